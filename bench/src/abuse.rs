@@ -155,7 +155,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
         let value = rest.next().ok_or_else(|| format!("{name} needs a value"))?;
         match name.as_str() {
             "--etcd" | "--kvorum" => {
-                options.programs.push(Program { name: name[2..].to_owned(), path: value.into(), floor: false });
+                options.programs.push(Program::new(&name[2..], value));
             }
             "--seconds" => options.seconds = value.parse().map_err(|error| format!("--seconds: {error}"))?,
             "--dir" => options.folder = value.into(),

@@ -8,7 +8,9 @@ mod cluster_failover;
 mod cluster_put;
 mod cluster_read;
 mod compaction;
+mod consoles;
 mod defragment;
+mod gateway;
 mod heavy_client;
 mod keepalive;
 mod kubernetes;
@@ -60,6 +62,8 @@ pub const ALL: &[Case] = &[
     watch_fan_out::CASE,
     watch_many::CASE,
     keepalive::CASE,
+    gateway::PUT,
+    gateway::RANGE,
     tls::PUT,
     tls::RANGE_ONE,
     auth_cost::PUT,
@@ -87,3 +91,6 @@ pub const ALL: &[Case] = &[
     cluster_failover::ASKED,
     kubernetes::CASE,
 ];
+
+/// Cases that etcd cannot run. They run only if `--only` names them.
+pub const KVORUM_ONLY: &[Case] = &[consoles::HUNDRED, consoles::LARGE_STORE];

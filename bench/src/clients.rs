@@ -81,7 +81,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
         match flag.as_str() {
             "--etcd" | "--kvorum" => {
                 let name = flag.trim_start_matches('-').to_owned();
-                servers.push(Program { name, path: PathBuf::from(value()?), floor: false });
+                servers.push(Program::new(name, value()?));
             }
             "--client" => {
                 let text = value()?;

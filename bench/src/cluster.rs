@@ -36,6 +36,10 @@ impl Processes for Cluster {
     fn pids(&self) -> Vec<u32> {
         self.members.iter().flat_map(Processes::pids).collect()
     }
+
+    fn first_address(&self) -> SocketAddr {
+        self.members[0].address()
+    }
 }
 
 impl Cluster {

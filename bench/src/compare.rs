@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::cases::{self, Case};
+use crate::extras::Extras;
 use crate::figures::{Figure, Row};
 use crate::process;
 use crate::report::{self, Report};
@@ -26,6 +27,8 @@ struct Options {
     keys: u64,
     folder: PathBuf,
     markdown: bool,
+    /// Whether both servers are Kvorum, so that small differences matter.
+    differences: bool,
     others_share_max: f64,
 }
 
@@ -43,6 +46,9 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
         } else {
             print!("{}", report.text());
         }
+        if options.differences {
+            println!("{}", report.differences());
+        }
     }
     Ok(())
 }
@@ -51,7 +57,12 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
 fn run_case(case: &Case, options: &Options) -> Report {
     let mut runs: Vec<Vec<_>> = options.programs.iter().map(|_| Vec::new()).collect();
     for number in 1..=options.runs {
-        for (program, runs) in options.programs.iter().zip(&mut runs) {
+        let mut turns: Vec<_> = options.programs.iter().zip(&mut runs).collect();
+        // A machine that gets slower or faster must not favour one server.
+        if number % 2 == 0 {
+            turns.reverse();
+        }
+        for (program, runs) in turns {
             if program.floor && !case.floor {
                 continue;
             }
@@ -117,6 +128,7 @@ fn describe(options: &Options) -> String {
 fn parse(arguments: &[String]) -> Result<Options, String> {
     let (mut etcd, mut kvorum, mut floor, mut markdown) = (None, None, true, false);
     let (mut seconds, mut runs, mut keys) = (SECONDS_DEFAULT, RUNS_DEFAULT, KEYS_DEFAULT);
+    let (mut before, mut extras) = (None, Extras::default());
     let mut others_percent_max = 100.0;
     let (mut folder, mut cases) = (PathBuf::from("target/bench"), cases::ALL.iter().collect());
     let mut rest = arguments.iter();
@@ -125,6 +137,8 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
         match flag.as_str() {
             "--etcd" => etcd = Some(PathBuf::from(value()?)),
             "--kvorum" => kvorum = Some(PathBuf::from(value()?)),
+            "--before" => before = Some(PathBuf::from(value()?)),
+            "--with" => extras = Extras::parse(value()?)?,
             "--dir" => folder = PathBuf::from(value()?),
             "--only" => cases = select(value()?)?,
             "--seconds" => seconds = number(flag, value()?)?,
@@ -139,21 +153,27 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
     if runs == 0 || keys == 0 || !(seconds > 0.0 && seconds.is_finite()) {
         return Err("--runs, --keys and --seconds must be above 0".to_owned());
     }
-    let program = |name: &str, path| Program { name: name.to_owned(), path, floor: name == "floor" };
-    let mut programs = vec![
-        program("etcd", etcd.ok_or("--etcd PATH is needed")?),
-        program("kvorum", kvorum.ok_or("--kvorum PATH is needed")?),
-    ];
-    if floor {
-        programs.push(program("floor", std::env::current_exe().map_err(|error| error.to_string())?));
+    let kvorum = Program { extras, ..Program::new("kvorum", kvorum.ok_or("--kvorum PATH is needed")?) };
+    let with_etcd = etcd.is_some();
+    let base = match (etcd, before) {
+        (Some(_), Some(_)) => return Err("--etcd and --before exclude each other".to_owned()),
+        (Some(etcd), None) => Some(Program::new("etcd", etcd)),
+        (None, Some(before)) => Some(Program::new("before", before)),
+        (None, None) => (extras != Extras::default()).then(|| Program::new("without", &kvorum.path)),
+    };
+    let differences = base.is_some() && !with_etcd;
+    let mut programs: Vec<Program> = base.into_iter().chain([kvorum]).collect();
+    if floor && with_etcd {
+        let path = std::env::current_exe().map_err(|error| error.to_string())?;
+        programs.push(Program { floor: true, ..Program::new("floor", path) });
     }
     let others_share_max = others_percent_max / 100.0;
-    Ok(Options { programs, cases, seconds, runs, keys, folder, markdown, others_share_max })
+    Ok(Options { programs, cases, seconds, runs, keys, folder, markdown, differences, others_share_max })
 }
 
 fn select(names: &str) -> Result<Vec<&'static Case>, String> {
     let find = |name| {
-        let found = cases::ALL.iter().find(|case| case.name == name);
+        let found = cases::ALL.iter().chain(cases::KVORUM_ONLY).find(|case| case.name == name);
         found.ok_or_else(|| format!("no case {name}; `kvorum-bench list` prints all"))
     };
     names.split(',').map(find).collect()
@@ -179,6 +199,19 @@ mod tests {
         for wrong in ["--etcd a", "--etcd a --kvorum b --only nothing", "--etcd a --kvorum b --runs 0", "--etcd"] {
             assert!(parse_line(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn kvorum_is_compared_with_itself() {
+        let sides = |line| {
+            let programs = parse_line(line).expect("valid").programs.into_iter();
+            let side = |program: Program| format!("{} {}", program.path.display(), program.extras != Extras::default());
+            programs.map(side).collect::<Vec<_>>()
+        };
+        assert_eq!(sides("--kvorum b --with audit,console"), ["b false", "b true"]);
+        assert_eq!(sides("--before a --kvorum b"), ["a false", "b false"]);
+        assert_eq!(sides("--kvorum b --only consoles"), ["b false"]);
+        assert!(parse_line("--kvorum b --with nothing").is_err());
     }
 
     #[test]

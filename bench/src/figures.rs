@@ -22,6 +22,8 @@ pub enum Figure {
     /// CPU seconds of the load generator per 100,000 requests: if it gets near the server's, the generator limits the
     /// result.
     ClientCpu,
+    /// The share of one core that the servers used together.
+    CoreShare,
     /// Bytes.
     PeakMemory,
     ResidentMemory,
@@ -67,6 +69,7 @@ impl Figure {
             Figure::ServerCpu => "CPU s/100k",
             Figure::CpuOverPlain => "CPU ratio",
             Figure::ClientCpu => "client CPU",
+            Figure::CoreShare => "of a core",
             Figure::PeakMemory => "peak MB",
             Figure::ResidentMemory => "resident MB",
             Figure::AnonymousMemory => "anonymous MB",
@@ -89,6 +92,7 @@ impl Figure {
     pub fn format(self, value: f64) -> String {
         match self {
             Figure::ForeignCpu => format!("{:.0} %", value * 100.0),
+            Figure::CoreShare => format!("{:.2} %", value * 100.0),
             Figure::PerSecond
             | Figure::WrittenPerPut
             | Figure::LogPerPut

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::task::{JoinSet, LocalSet};
@@ -59,6 +59,13 @@ pub struct Tally {
     pub latency: Histogram,
     /// The number of replies, or of whatever the case counts.
     pub count: u64,
+}
+
+impl Tally {
+    pub fn record(&mut self, latency: Duration) {
+        self.latency.record(latency);
+        self.count += 1;
+    }
 }
 
 impl Load {
@@ -182,8 +189,7 @@ impl Loop {
                     Received::End(status) => {
                         status?;
                         if recording {
-                            tally.latency.record(*now.get_or_insert_with(Instant::now) - call.started);
-                            tally.count += 1;
+                            tally.record(*now.get_or_insert_with(Instant::now) - call.started);
                         }
                         if self.source.wants_replies() {
                             self.source.reply(slot, &call.reply)?;

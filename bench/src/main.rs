@@ -2,7 +2,7 @@
 //! the same flags, the same disk and the same order of cases.
 //!
 //! How to read it. Every run starts a server on an empty folder, prepares what its case needs, warms up for a quarter
-//! of the time (at most a second), then records. Runs alternate: etcd, Kvorum, floor, etcd, and so on; the table has
+//! of the time (at most a second), then records. The servers take turns, in changing order; the table has
 //! medians. The load is a closed loop in this process, on the same cores as the server. So requests per second depend
 //! on what the load generator leaves of the machine, while CPU seconds per 100,000 requests hardly do. Where "others'
 //! CPU" is more than a few percent, something else was running, and rates and latencies mean little. The floor is an
@@ -13,12 +13,16 @@ mod cases;
 mod clients;
 mod cluster;
 mod compare;
+mod console;
 mod control;
+mod difference;
 mod disk;
+mod extras;
 mod figures;
 mod floor;
 mod histogram;
 mod http2;
+mod json;
 mod load;
 mod paced;
 mod process;
@@ -35,13 +39,15 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: kvorum-bench compare --etcd PATH --kvorum PATH [options]
+const USAGE: &str = "usage: kvorum-bench compare [--etcd PATH | --before PATH] --kvorum PATH [options]
        kvorum-bench compare-clients [--etcd PATH] [--kvorum PATH] --client NAME=PATH... [options]
        kvorum-bench abuse [--etcd PATH] [--kvorum PATH] [--only ATTACK,...] [--seconds N] [--dir PATH]
        kvorum-bench list
        kvorum-bench floor --listen-client-urls=http://ADDRESS
 
 options of compare:
+  --before PATH     compare with another build of Kvorum, and print the differences with their margins of error
+  --with EXTRA,...  the same for Kvorum without and with audit, traces, or a console in use
   --only CASE,...   only these cases; `list` prints all
   --seconds N       recorded time of a run (default 5)
   --runs N          runs per case and server; the median is printed (default 3)
@@ -61,7 +67,7 @@ fn main() -> ExitCode {
         Some((command, rest)) if command == "abuse" => abuse::run(rest),
         Some((command, rest)) if command == "floor" => floor::run(rest),
         Some((command, [])) if command == "list" => {
-            for case in cases::ALL {
+            for case in cases::ALL.iter().chain(cases::KVORUM_ONLY) {
                 println!("{:16} {}", case.name, case.about);
             }
             Ok(())

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use crate::difference::Difference;
 use crate::figures::{Figure, Row};
 
 /// Positions in `Report::sides`: the server that others are compared with, and the one that is compared.
@@ -78,6 +79,24 @@ impl Report {
         let failures = self.failures();
         if !failures.is_empty() {
             writeln!(text, "{}\n  {}\n", self.about, failures.join("\n  ")).expect("writing to a string cannot fail");
+        }
+        text
+    }
+
+    /// For each row, how much the second server differs from the first in speed and CPU time.
+    pub fn differences(&self) -> String {
+        let mut text = String::new();
+        for Line { label, .. } in self.lines() {
+            let describe = |figure: Figure| {
+                let value = |run: &Result<Vec<Row>, String>| {
+                    run.iter().flatten().find(|row| row.label == label)?.figures.get(&figure).copied()
+                };
+                let runs = self.runs[BASE].iter().zip(&self.runs[SUBJECT]);
+                let difference = Difference::of(runs.filter_map(|(base, subject)| value(base).zip(value(subject))))?;
+                Some(format!("; {} {difference}", figure.title()))
+            };
+            let figures: String = [Figure::PerSecond, Figure::ServerCpu].into_iter().filter_map(describe).collect();
+            writeln!(text, "{label}{figures}").expect("writing to a string cannot fail");
         }
         text
     }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_testkit::Folder;
@@ -9,6 +10,8 @@ use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Signal};
 use tokio_rustls::TlsConnector;
 
+use crate::control::Control;
+use crate::extras::Extras;
 use crate::tls::{Authority, signing_key};
 
 /// Larger than any case needs.
@@ -23,22 +26,42 @@ pub struct Program {
     pub path: PathBuf,
     /// The program is this one, with the command `floor` before etcd's flags.
     pub floor: bool,
+    pub extras: Extras,
+}
+
+impl Program {
+    pub fn new(name: impl Into<String>, path: impl Into<PathBuf>) -> Self {
+        Self { name: name.into(), path: path.into(), floor: false, extras: Extras::default() }
+    }
 }
 
 /// The measured processes: one server, or all members of a cluster.
 pub trait Processes {
     fn pids(&self) -> Vec<u32>;
+    fn first_address(&self) -> SocketAddr;
 }
 
 impl Processes for Server {
     fn pids(&self) -> Vec<u32> {
         vec![self.pid()]
     }
+
+    fn first_address(&self) -> SocketAddr {
+        self.address()
+    }
 }
 
 /// A server with its data.
 pub struct Server {
     pub member: Member,
+    /// Stops what runs for the server's [`Extras`].
+    extras: Arc<Control>,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.extras.stop();
+    }
 }
 
 impl Server {
@@ -97,6 +120,8 @@ impl Server {
     ) -> Result<Server, String> {
         let folder = Folder::below(parent).map_err(|error| format!("{}: {error}", parent.display()))?;
         let mut flags = flags(&folder);
+        let extras = Arc::default();
+        flags.extend(program.extras.flags(folder.path(), &extras)?);
         // A lower quota would stop the large cases while they fill the store. Both servers get the same one.
         flags.push(QUOTA.to_owned());
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -104,7 +129,7 @@ impl Server {
         if program.floor {
             member.set_program(&program.path, &["floor"]);
         }
-        Ok(Server { member })
+        Ok(Server { member, extras })
     }
 
     /// The folder of the server's log segments.

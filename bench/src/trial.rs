@@ -91,6 +91,7 @@ impl Trial {
         running: Vec<Running>,
         work: impl FnOnce() -> Result<Done, String>,
     ) -> Result<(Measured, Done), String> {
+        self.program.extras.use_console(server.first_address(), control);
         let window = self.record_window(server, control, work);
         control.stop();
         let mut tallies = Vec::new();
@@ -259,6 +260,11 @@ impl Measured {
     pub fn foreign_share(&self) -> f64 {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get()) as f64;
         self.foreign_cpu.as_secs_f64() / (self.elapsed.as_secs_f64() * cores)
+    }
+
+    /// The share of one core that the servers used together.
+    pub fn core_share(&self) -> f64 {
+        self.server_cpu.div_duration_f64(self.elapsed)
     }
 
     pub fn elapsed(&self) -> Duration {

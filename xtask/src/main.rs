@@ -32,6 +32,8 @@ commands:
   codegen --check  fail if the generated files are stale
   compare --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--keys N] [--markdown]
                    compare the speed of a release build (or the binary given) with etcd's; takes minutes
+  compare (--before PATH | --with audit,traces,console) [the same options]
+                   measure what a change or a feature costs, with margins of error; use many short runs
   compare-clients --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--markdown]
                    compare the speed of our client with Go's clientv3 and the crate etcd-client, on etcd and Kvorum
   dist [--profile NAME | --programs FOLDER]

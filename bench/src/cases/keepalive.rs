@@ -70,9 +70,7 @@ async fn renew(address: SocketAddr, control: Arc<Control>, tally: Rc<RefCell<Tal
         }
         let started = sent.pop_front().expect("each reply answers a renewal");
         if control.recording() {
-            let mut tally = tally.borrow_mut();
-            tally.latency.record(started.elapsed());
-            tally.count += 1;
+            tally.borrow_mut().record(started.elapsed());
         }
     }
 }

@@ -122,7 +122,7 @@ mod tests {
             vec![Ok(Counted { count, seconds: 2.0, cpu_seconds: 1.0, others })]
         };
         let mut table = Table::new(vec!["a".to_owned(), "b".to_owned(), "c".to_owned()]);
-        let server = Program { name: "etcd".to_owned(), path: "etcd".into(), floor: false };
+        let server = Program::new("etcd", "etcd");
         table.add(&server, &super::super::cases::ALL[0], vec![counted(1e4), counted(2e4), counted(8e4)]);
         let text = table.markdown();
         assert!(text.contains("per second | 5,000 | 10,000 | 40,000 | 4.00x |"), "{text}");
