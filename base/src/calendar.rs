@@ -12,20 +12,7 @@ pub fn utc_text(time: SystemTime) -> String {
     let time = OffsetDateTime::from(time.max(SystemTime::UNIX_EPOCH));
     let (year, month, day) = time.to_calendar_date();
     let (hour, minute, second, microsecond) = time.to_hms_micro();
-    // Digit by digit: formatting takes several times as long, and the audit file has a time for each request.
-    let mut text = String::with_capacity("2006-01-02T15:04:05.000000Z".len());
-    let mut part = |number: u32, digits: u32, end: char| {
-        text.extend((0..digits).rev().map(|place| char::from(b'0' + (number / 10_u32.pow(place) % 10) as u8)));
-        text.push(end);
-    };
-    part(year.unsigned_abs(), 4, '-');
-    part(u8::from(month).into(), 2, '-');
-    part(day.into(), 2, 'T');
-    part(hour.into(), 2, ':');
-    part(minute.into(), 2, ':');
-    part(second.into(), 2, '.');
-    part(microsecond, 6, 'Z');
-    text
+    format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{microsecond:06}Z", u8::from(month))
 }
 
 /// Parses RFC 3339 as Go writes it: `2026-01-02T15:04:05.000000001+02:00`.

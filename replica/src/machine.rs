@@ -1,8 +1,7 @@
 //! The half that applies committed entries to the store and answers the requests that wait for them. It may take long
 //! and read the backend: the cluster stays together without it.
 
-use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, Hasher};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
@@ -18,6 +17,7 @@ use kvorum_store::{
 
 use crate::durable::{Append, Commit, Install, SaveFile};
 use crate::limits::{DEEP_TXN_STACK_BYTES, ENTRIES_APPLIED_ALONG_MAX};
+use crate::requests::RequestMap;
 use crate::shared::{Decision, Shared, Work};
 use crate::{Outcome, ReplicaConfig};
 
@@ -132,7 +132,7 @@ pub struct Machine<W> {
     /// The configuration after the last applied entry.
     conf_state: raftpb::ConfState,
     /// Requests that wait for their entries.
-    waiting: HashMap<u64, W, BuildHasherDefault<IdHasher>>,
+    waiting: RequestMap<W>,
     /// Work from raft that is not done yet.
     queue: VecDeque<Work<W>>,
     /// The next entry, decoded, if it exceeded the amount that an earlier call was to apply.
@@ -156,7 +156,7 @@ impl<W> Machine<W> {
         Self {
             writer,
             conf_state,
-            waiting: HashMap::default(),
+            waiting: RequestMap::default(),
             queue: VecDeque::new(),
             postponed: None,
             leading_term: None,
@@ -500,24 +500,6 @@ fn position(entry: &LogEntry) -> Position {
 
 fn failure(position: Position, reason: impl ToString) -> MachineFailure {
     MachineFailure::Entry { index: position.index, reason: reason.to_string() }
-}
-
-/// Request ids are distinct by construction, so their low bits spread well without hashing.
-#[derive(Default)]
-struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, _bytes: &[u8]) {
-        unreachable!("ids are hashed as u64");
-    }
-
-    fn write_u64(&mut self, id: u64) {
-        self.0 = id.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
 }
 
 #[cfg(test)]

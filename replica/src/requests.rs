@@ -1,5 +1,8 @@
 //! Encoding of requests that are proposed to raft.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, RequestHeader};
 use kvorum_node::RequestIds;
@@ -39,4 +42,25 @@ pub fn clear_checkpoint(id: i64) -> InternalRaftRequest {
 /// Whether an encoded request revokes a lease.
 pub(crate) fn is_revocation(data: &Bytes) -> bool {
     InternalRaftRequest::decode(data.clone()).is_ok_and(|request| request.lease_revoke.is_some())
+}
+
+/// A map by the ids of this member's requests, which no client can choose.
+pub type RequestMap<T> = HashMap<u64, T, BuildHasherDefault<IdHasher>>;
+
+/// Request ids are distinct by construction, so their low bits spread well without hashing.
+#[derive(Default)]
+pub struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, _bytes: &[u8]) {
+        unreachable!("ids are hashed as u64");
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = id.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
 }

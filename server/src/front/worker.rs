@@ -72,6 +72,8 @@ pub struct Worker {
     pub resources: Arc<Resources>,
     index: usize,
     gathered_proposals: RefCell<Vec<Proposal<Waiter>>>,
+    /// Their clients by request id, for the audit file.
+    gathered_requesters: RefCell<Vec<(u64, Requester)>>,
     gathered_reads: RefCell<Vec<PendingRead>>,
     flusher: Cell<Option<Waker>>,
     pending: RefCell<Slab<PendingCall>>,
@@ -181,6 +183,7 @@ impl Worker {
             resources,
             index,
             gathered_proposals: RefCell::default(),
+            gathered_requesters: RefCell::default(),
             gathered_reads: RefCell::default(),
             flusher: Cell::default(),
             pending: RefCell::default(),
@@ -321,12 +324,15 @@ impl Worker {
         if data.len() > self.core.config.max_request_bytes {
             return self.finish(meta.method, respond, Err(EtcdError::RequestTooLarge.into()));
         }
-        self.core.note_requester(request_id, || requester(&respond));
+        if self.core.audit.is_some() {
+            self.gathered_requesters.borrow_mut().extend(requester(&respond).map(|requester| (request_id, requester)));
+        }
         respond.measure_as(meta.request_type);
-        let server_deadline = Instant::now() + self.core.config.request_timeout;
+        let now = Instant::now();
+        let server_deadline = now + self.core.config.request_timeout;
         let (deadline, began) = match meta.deadline {
             Some(deadline) if deadline < server_deadline => (deadline, None),
-            _ => (server_deadline, Some(self.core.now())),
+            _ => (server_deadline, Some(self.core.microseconds_at(now) / 1_000)),
         };
         let slot = self.pending.borrow_mut().insert(PendingCall {
             request_id,
@@ -399,6 +405,9 @@ impl Worker {
     }
 
     fn flush_proposals(self: &Rc<Self>) {
+        if let Some(audit) = &self.core.audit {
+            audit.requesters.note(self.gathered_requesters.borrow_mut().drain(..));
+        }
         let mut batch = std::mem::take(&mut *self.gathered_proposals.borrow_mut());
         let mut own = Vec::new();
         if self.core.drive_inline(&mut batch, self.index, &mut own) {

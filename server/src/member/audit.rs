@@ -16,15 +16,15 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
-use kvorum_api::{EtcdError, LogEntry};
+use kvorum_api::{EtcdError, LogEntry, raftpb};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_disk::file::sync_written;
 use kvorum_disk::{FileSystem, RealFileSystem};
 use kvorum_replica::Machine;
-use kvorum_store::{EventBatch, Reader};
+use kvorum_store::{EventBatch, Membership, Reader};
 use parking_lot::Mutex;
 
 use crate::limits::{AUDIT_UNWRITTEN_BYTES_MAX, AUDIT_WRITE_BYTES, AUDITED_DENIALS_PER_MINUTE_MAX};
@@ -76,7 +76,18 @@ struct AuditFile {
     /// Why there are no lines for the entries between `recorded` and `applied`.
     gap_reason: &'static str,
     unsynced: Unsynced,
+    recent: Recent,
 }
+
+/// What the lines of many entries have in common. Looking it up for each would cost more than the rest of the line.
+struct Recent {
+    until: Instant,
+    time: String,
+    members: Arc<Membership>,
+}
+
+/// How much earlier than its entry the time in a line may be.
+const TIME_PRECISION: Duration = Duration::from_millis(1);
 
 /// What must be synced before the lines are durable.
 #[derive(Default)]
@@ -120,6 +131,7 @@ impl Audit {
             revision: reader.revision(),
             gap_reason: BEFORE_START,
             unsynced: Unsynced::default(),
+            recent: Recent::look_up(&reader),
         };
         Self {
             config,
@@ -136,8 +148,8 @@ impl Audit {
     /// Writes the line that says whose file this is.
     pub fn start(&self, member_id: u64, cluster_id: u64) {
         self.file.lock().write_line(|file, line| {
-            line.value("after_index", file.recorded.index);
-            line.value("term", file.recorded.term);
+            line.number("after_index", file.recorded.index);
+            line.number("term", file.recorded.term);
             line.text("method", "Start");
             line.id("member", member_id);
             line.id("cluster", cluster_id);
@@ -154,9 +166,12 @@ impl Audit {
         Some(EtcdError::AuditUnwritable)
     }
 
-    /// Records the entry that `machine` has just applied. `events` may also contain those of earlier entries.
-    pub fn note<W>(&self, machine: &Machine<W>, entry: &LogEntry, events: &[EventBatch]) {
+    /// Records the entry that `machine` has applied `now`. `events` may also contain those of earlier entries.
+    pub fn note<W>(&self, machine: &Machine<W>, entry: &LogEntry, events: &[EventBatch], now: Instant) {
         let mut file = self.file.lock();
+        if now > file.recent.until || entry.kind != raftpb::EntryType::EntryNormal {
+            file.recent = Recent::look_up(&self.reader);
+        }
         let changes = events.last().filter(|changes| changes.revision > file.revision);
         if entry.index > file.applied.index + 1 {
             file.applied = Last { index: entry.index - 1, term: entry.term };
@@ -191,8 +206,8 @@ impl Audit {
                 return;
             }
             file.write_line(|file, line| {
-                line.value("after_index", file.recorded.index);
-                line.value("term", file.recorded.term);
+                line.number("after_index", file.recorded.index);
+                line.number("term", file.recorded.term);
                 line.text("method", method.rsplit('/').next().unwrap_or_default());
                 requester.write(line);
                 if !request.is_empty() {
@@ -200,7 +215,7 @@ impl Audit {
                 }
                 line.text("error", error.text());
                 if let Some(repeated) = repeated {
-                    line.value("repeated", repeated);
+                    line.number("repeated", repeated);
                 }
             });
         });
@@ -218,15 +233,15 @@ impl Audit {
         if !content.user().is_empty() {
             requester.user = Some(content.user().into());
         }
-        file.write_line(|_, line| {
-            line.value("index", entry.index);
-            line.value("term", entry.term);
+        file.write_recent_line(|file, line| {
+            line.number("index", entry.index);
+            line.number("term", entry.term);
             if let Some(changes) = changes {
-                line.value("revision", changes.revision);
+                line.number("revision", changes.revision);
             }
-            line.text("method", content.method());
+            line.word("method", content.method());
             requester.write(line);
-            if let Some(member) = self.member_of(content.request_id()) {
+            if let Some(member) = file.recent.member_of(content.request_id()) {
                 line.id("member", member);
             }
             content.write(line);
@@ -237,15 +252,9 @@ impl Audit {
                 line.text("error", refusal.text());
             }
             if entry.index <= self.replayed_until {
-                line.value("replayed", true);
+                line.flag("replayed", true);
             }
         });
-    }
-
-    /// The member that received a request: the id begins with the last two bytes of the member's.
-    fn member_of(&self, request_id: u64) -> Option<u64> {
-        let members = self.reader.members();
-        members.members.keys().copied().find(|member| request_id != 0 && member << 48 == request_id >> 48 << 48)
     }
 
     /// Makes all lines durable. Called before the backend commits the entries that they are about.
@@ -286,9 +295,15 @@ impl Audit {
 
 impl AuditFile {
     fn write_line(&mut self, write: impl FnOnce(&Self, &mut Object<'_>)) {
+        self.recent.time = utc_text(SystemTime::now());
+        self.write_recent_line(write);
+    }
+
+    /// Writes a line with the time of the previous one.
+    fn write_recent_line(&mut self, write: impl FnOnce(&Self, &mut Object<'_>)) {
         let mut lines = std::mem::take(&mut self.lines);
         let mut line = Object::begin(&mut lines);
-        line.text("time", &utc_text(SystemTime::now()));
+        line.word("time", &self.recent.time);
         write(self, &mut line);
         line.end();
         lines.push(b'\n');
@@ -301,10 +316,10 @@ impl AuditFile {
             return false;
         }
         self.write_line(|file, line| {
-            line.value("first_index", file.recorded.index + 1);
-            line.value("last_index", file.applied.index);
-            line.value("term", file.applied.term);
-            line.value("last_revision", file.revision);
+            line.number("first_index", file.recorded.index + 1);
+            line.number("last_index", file.applied.index);
+            line.number("term", file.applied.term);
+            line.number("last_revision", file.revision);
             line.text("method", "Missing");
             line.text("reason", file.gap_reason);
         });
@@ -319,9 +334,20 @@ impl AuditFile {
         }
         self.file.write_all(&self.lines)?;
         self.lines.clear();
-        self.lines.shrink_to(AUDIT_WRITE_BYTES);
+        self.lines.shrink_to(2 * AUDIT_WRITE_BYTES);
         self.unsynced.note(self.file.current());
         Ok(())
+    }
+}
+
+impl Recent {
+    fn look_up(reader: &Reader) -> Self {
+        Self { until: Instant::now() + TIME_PRECISION, time: utc_text(SystemTime::now()), members: reader.members() }
+    }
+
+    /// The member that received a request: the id begins with the last two bytes of the member's.
+    fn member_of(&self, request_id: u64) -> Option<u64> {
+        self.members.members.keys().copied().find(|member| request_id != 0 && member << 48 == request_id >> 48 << 48)
     }
 }
 

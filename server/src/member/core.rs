@@ -488,7 +488,7 @@ impl Core {
 
     /// Proposes an encoded request, even if the member is overloaded, and waits for the result.
     pub async fn submit(&self, id: u64, data: Bytes) -> Result<kvorum_store::Applied, EtcdError> {
-        self.note_requester(id, Requester::current);
+        self.note_requester(id);
         let (sender, receiver) = oneshot::channel();
         self.enqueue(std::iter::once(Proposal { id, data, waiter: Waiter::Channel(sender) }));
         let began = self.now();
@@ -502,12 +502,12 @@ impl Core {
         }
     }
 
-    /// Remembers for the audit file which client sent a request.
-    pub fn note_requester(&self, request_id: u64, requester: impl FnOnce() -> Option<Requester>) {
+    /// Remembers for the audit file for which client the current task makes a request.
+    pub fn note_requester(&self, request_id: u64) {
         if let Some(audit) = &self.audit
-            && let Some(requester) = requester()
+            && let Some(requester) = Requester::current()
         {
-            audit.requesters.note(request_id, requester);
+            audit.requesters.note([(request_id, requester)]);
         }
     }
 

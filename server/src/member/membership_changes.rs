@@ -10,7 +10,6 @@ use kvorum_store::{Member, Reader, Version};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::member::audit::Requester;
 use crate::member::core::{Core, Waiter};
 use crate::member::leases::{pause, wait_for_leader};
 use crate::member::own_entry;
@@ -96,7 +95,7 @@ async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member
     let kind = change.r#type().as_str_name();
     let subject = change.node_id.unwrap_or(0);
     let id = core.ids.next_id();
-    core.note_requester(id, Requester::current);
+    core.note_requester(id);
     core.with_raft(|raft, _, output| raft.propose_conf_change(id, change, Waiter::Channel(sender), output));
     match tokio::time::timeout(core.config.request_timeout, own_entry::outcome(receiver)).await {
         Ok(Ok(outcome)) => outcome?,

@@ -39,6 +39,11 @@ impl<'a> ApplyTiming<'a> {
         }
     }
 
+    /// When the last entry was applied.
+    pub fn last(&self) -> Instant {
+        self.last
+    }
+
     /// Logs the slow requests, and notes them in the timeline as a reason for others to be slow. `now` is the moment at
     /// which the round ended.
     pub fn log_slow(self, now: u64, timeline: &Timeline) {

@@ -9,6 +9,7 @@ mod collector;
 mod operations;
 mod spans;
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc as threads;
@@ -18,10 +19,11 @@ use bytes::Bytes;
 use http::HeaderMap;
 use kvorum_api::Code;
 use kvorum_api::kvorumpb::Stage;
+use kvorum_base::random::Random;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
-use opentelemetry::trace::{SpanContext, SpanId, SpanKind, TraceContextExt, TraceFlags};
+use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt, TraceFlags};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator, Sampler, SamplingDecision, ShouldSample};
+use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -33,6 +35,12 @@ use collector::Collector;
 const TRACE_PARENT: &str = "traceparent";
 
 const SAMPLING_RATE_MAX: i64 = 1_000_000;
+
+thread_local! {
+    /// Chooses the calls to trace. OpenTelemetry's sampler needs a new trace id for every call, traced or not.
+    static DICE: RefCell<Random> =
+        RefCell::new(Random::new(u64::from_le_bytes(RandomIdGenerator::default().new_span_id().to_bytes())));
+}
 
 /// Where traces go, and which calls are traced.
 #[derive(Clone, Debug, PartialEq)]
@@ -171,7 +179,7 @@ impl Queue {
 
 /// Decides which calls are traced.
 pub struct Traces {
-    sampler: Sampler,
+    rate_per_million: u64,
     propagator: TraceContextPropagator,
     ids: RandomIdGenerator,
     queue: Arc<Queue>,
@@ -193,9 +201,8 @@ impl Traces {
             drop(running);
         };
         std::thread::Builder::new().name("traces".to_owned()).spawn(run).map_err(|error| error.to_string())?;
-        let ratio = config.sampling_rate_per_million as f64 / SAMPLING_RATE_MAX as f64;
         Ok(Self {
-            sampler: Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio))),
+            rate_per_million: u64::try_from(config.sampling_rate_per_million).unwrap_or(0),
             propagator: TraceContextPropagator::new(),
             ids: RandomIdGenerator::default(),
             queue: Arc::new(Queue { sender: Mutex::new(Some(sender)), metrics: Arc::clone(metrics) }),
@@ -207,12 +214,9 @@ impl Traces {
     /// otherwise the sampling rate. Malformed headers count as none.
     pub fn begin(&self, method: GrpcMethod, headers: &HeaderMap) -> Option<Box<CallTrace>> {
         // Looking for a client's trace costs more than the decision, and few clients send one.
-        let context = headers.contains_key(TRACE_PARENT).then(|| self.propagator.extract(&Headers(headers)));
-        let parent = context.as_ref().map_or(SpanContext::NONE, |context| context.span().span_context().clone());
-        let trace_id = if parent.is_valid() { parent.trace_id() } else { self.ids.new_trace_id() };
-        let sampled =
-            self.sampler.should_sample(context.as_ref(), trace_id, method.path(), &SpanKind::Server, &[], &[]);
-        if sampled.decision != SamplingDecision::RecordAndSample {
+        let parent = headers.contains_key(TRACE_PARENT).then(|| self.parent(headers)).flatten();
+        let is_chosen = || DICE.with_borrow_mut(|dice| dice.below(SAMPLING_RATE_MAX as u64)) < self.rate_per_million;
+        if !parent.as_ref().map_or_else(is_chosen, SpanContext::is_sampled) {
             return None;
         }
         // Not to trace a call costs less than to drop its trace later.
@@ -220,8 +224,17 @@ impl Traces {
             self.queue.metrics.traces_dropped_total.increment();
             return None;
         }
-        let span = SpanContext::new(trace_id, self.ids.new_span_id(), TraceFlags::SAMPLED, false, sampled.trace_state);
+        let trace_id = parent.as_ref().map_or_else(|| self.ids.new_trace_id(), SpanContext::trace_id);
+        let parent = parent.unwrap_or(SpanContext::NONE);
+        let state = parent.trace_state().clone();
+        let span = SpanContext::new(trace_id, self.ids.new_span_id(), TraceFlags::SAMPLED, false, state);
         Some(Box::new(CallTrace { method, span, parent: parent.span_id(), queue: Arc::clone(&self.queue) }))
+    }
+
+    /// The client's span.
+    fn parent(&self, headers: &HeaderMap) -> Option<SpanContext> {
+        let context = self.propagator.extract_with_context(&opentelemetry::Context::new(), &Headers(headers));
+        Some(context.span().span_context().clone()).filter(SpanContext::is_valid)
     }
 
     /// Sends what is queued, unless that takes too long.

@@ -110,13 +110,13 @@ pub fn write_changes(changes: &EventBatch, line: &mut Object<'_>) {
     line.list("changes", events.iter().take(AUDITED_CHANGES_MAX), |event, change| {
         change.bytes("key", event.key());
         match event.kind {
-            EventKind::Delete => change.value("deleted", true),
+            EventKind::Delete => change.flag("deleted", true),
             EventKind::Put if event.lease() != 0 => change.id("lease", event.lease().cast_unsigned()),
             EventKind::Put => {}
         }
     });
     if events.len() > AUDITED_CHANGES_MAX {
-        line.value("changes_total", events.len());
+        line.number("changes_total", events.len());
     }
 }
 
@@ -125,7 +125,7 @@ fn write_member_change(change: &MemberChange, line: &mut Object<'_>) {
     match change {
         MemberChange::Add { peer_urls, learner, .. } => {
             line.bytes("peer_urls", peer_urls.join(",").as_bytes());
-            line.value("learner", learner);
+            line.flag("learner", *learner);
         }
         MemberChange::Update { peer_urls, .. } => line.bytes("peer_urls", peer_urls.join(",").as_bytes()),
         MemberChange::Promote { .. } | MemberChange::Remove { .. } => {}
@@ -150,17 +150,17 @@ fn write_request(request: &InternalRaftRequest, line: &mut Object<'_>) {
         write_range(&delete.key, &delete.range_end, line);
     }
     if let Some(compaction) = &request.compaction {
-        line.value("compact_revision", compaction.revision);
+        line.number("compact_revision", compaction.revision);
     }
     if let Some(grant) = &request.lease_grant {
         line.id("lease", grant.id.cast_unsigned());
-        line.value("ttl", grant.ttl);
+        line.number("ttl", grant.ttl);
     }
     if let Some(revoke) = &request.lease_revoke {
         line.id("lease", revoke.id.cast_unsigned());
     }
     if let Some(checkpoint) = &request.lease_checkpoint {
-        line.value("leases", checkpoint.checkpoints.len());
+        line.number("leases", checkpoint.checkpoints.len());
     }
     if let Some(alarm) = &request.alarm {
         line.text("action", AlarmAction::try_from(alarm.action).map_or("", |action| action.as_str_name()));
@@ -171,7 +171,7 @@ fn write_request(request: &InternalRaftRequest, line: &mut Object<'_>) {
         line.bytes("version", version.ver.as_bytes());
     }
     if let Some(downgrade) = &request.downgrade_info_set {
-        line.value("enabled", downgrade.enabled);
+        line.flag("enabled", downgrade.enabled);
         line.bytes("version", downgrade.ver.as_bytes());
     }
     if let Some(published) = &request.cluster_member_attr_set {

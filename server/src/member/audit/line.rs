@@ -1,8 +1,9 @@
 //! Writes one line of the audit file: a JSON object without nesting except for lists of changes. Keys are bytes that a
 //! client chose; the line is valid JSON whatever they are, and its length is limited.
+//!
+//! Every write has a line, so the common fields avoid `std::fmt`, which takes several times as long.
 
-use std::fmt::Display;
-use std::io::Write as _;
+use std::net::SocketAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,6 +27,7 @@ impl<'a> Object<'a> {
         self.out.push(b'}');
     }
 
+    #[inline]
     fn name(&mut self, name: &str) -> &mut Vec<u8> {
         if std::mem::replace(&mut self.has_fields, true) {
             self.out.push(b',');
@@ -40,19 +42,49 @@ impl<'a> Object<'a> {
         serde_json::to_writer(self.name(name), text).expect("a vector accepts all bytes");
     }
 
-    /// Numbers and booleans.
-    pub fn value(&mut self, name: &str, value: impl Display) {
-        write!(self.name(name), "{value}").expect("a vector accepts all bytes");
+    /// A text of our own that needs no escapes.
+    #[inline]
+    pub fn word(&mut self, name: &str, word: &str) {
+        quote(self.name(name), word.as_bytes());
+    }
+
+    #[inline]
+    pub fn number(&mut self, name: &str, number: impl itoa::Integer) {
+        push_number(self.name(name), number);
+    }
+
+    pub fn flag(&mut self, name: &str, flag: bool) {
+        self.name(name).extend_from_slice(if flag { b"true" } else { b"false" });
     }
 
     /// The id of a member or a lease, as `kvorumctl` prints it.
+    #[inline]
     pub fn id(&mut self, name: &str, id: u64) {
-        write!(self.name(name), "\"{id:x}\"").expect("a vector accepts all bytes");
+        let digits: [u8; 16] = std::array::from_fn(|place| b"0123456789abcdef"[(id >> (60 - 4 * place)) as usize & 15]);
+        quote(self.name(name), &digits[(id | 1).leading_zeros() as usize / 4..]);
+    }
+
+    #[inline]
+    pub fn address(&mut self, name: &str, address: SocketAddr) {
+        let SocketAddr::V4(address) = address else { return self.word(name, &address.to_string()) };
+        let out = self.name(name);
+        out.push(b'"');
+        for (octet, end) in address.ip().octets().into_iter().zip(*b"...:") {
+            push_number(out, octet);
+            out.push(end);
+        }
+        push_number(out, address.port());
+        out.push(b'"');
     }
 
     /// Something that a client chose and that may be long: its beginning, and then its length as `NAME_bytes`. Bytes
     /// that are no UTF-8 are written as `NAME_base64`.
     pub fn bytes(&mut self, name: &str, bytes: &[u8]) {
+        // Without an early exit, many bytes are checked at once.
+        let is_plain = |all, byte: &u8| all & matches!(byte, b' '..=b'~') & (*byte != b'"') & (*byte != b'\\');
+        if bytes.len() <= AUDITED_KEY_BYTES_MAX && bytes.iter().fold(true, is_plain) {
+            return quote(self.name(name), bytes);
+        }
         let shown = &bytes[..bytes.len().min(AUDITED_KEY_BYTES_MAX)];
         match std::str::from_utf8(shown) {
             Ok(text) => self.text(name, text),
@@ -63,7 +95,7 @@ impl<'a> Object<'a> {
             Err(_) => self.text(&format!("{name}_base64"), &STANDARD.encode(shown)),
         }
         if shown.len() < bytes.len() {
-            self.value(&format!("{name}_bytes"), bytes.len());
+            self.number(&format!("{name}_bytes"), bytes.len());
         }
     }
 
@@ -82,18 +114,45 @@ impl<'a> Object<'a> {
     }
 }
 
+#[inline]
+fn quote(out: &mut Vec<u8>, plain: &[u8]) {
+    out.push(b'"');
+    out.extend_from_slice(plain);
+    out.push(b'"');
+}
+
+#[inline]
+fn push_number(out: &mut Vec<u8>, number: impl itoa::Integer) {
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
 
     fn key(bytes: &[u8]) -> serde_json::Value {
+        written(|object| object.bytes("key", bytes))
+    }
+
+    fn written(write: impl FnOnce(&mut Object<'_>)) -> serde_json::Value {
         let mut out = Vec::new();
         let mut object = Object::begin(&mut out);
-        object.bytes("key", bytes);
+        write(&mut object);
         object.end();
         assert!(!out.contains(&b'\n'));
         serde_json::from_slice(&out).expect("valid JSON")
+    }
+
+    #[test]
+    fn ids_and_addresses_have_their_usual_form() {
+        for id in [0, 1, 15, 16, 0x0e9e_05c5_2164_694d, u64::MAX] {
+            assert_eq!(written(|object| object.id("id", id)), json!({ "id": format!("{id:x}") }));
+        }
+        for text in ["0.0.0.0:0", "10.255.0.7:65535", "[fe80::1]:2379"] {
+            let address = text.parse().expect("an address");
+            assert_eq!(written(|object| object.address("client", address)), json!({ "client": text }));
+        }
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Which client sent the requests that wait for their log entries. The log itself names only the user, and for some
 //! requests not even that.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kvorum_replica::requests::RequestMap;
 use parking_lot::Mutex;
 
 use super::line::Object;
@@ -35,15 +35,13 @@ impl Requester {
             None => work.await,
         }
     }
-}
 
-impl Requester {
     pub fn write(&self, line: &mut Object<'_>) {
         if let Some(user) = &self.user {
             line.bytes("user", user.as_bytes());
         }
         if let Some(client) = self.client {
-            line.value("client", format_args!("\"{client}\""));
+            line.address("client", client);
         }
     }
 }
@@ -54,17 +52,17 @@ pub struct Requesters(Mutex<Generations>);
 
 #[derive(Default)]
 struct Generations {
-    newer: HashMap<u64, Requester>,
-    older: HashMap<u64, Requester>,
+    newer: RequestMap<Requester>,
+    older: RequestMap<Requester>,
 }
 
 impl Requesters {
-    pub fn note(&self, request_id: u64, requester: Requester) {
+    pub fn note(&self, requesters: impl IntoIterator<Item = (u64, Requester)>) {
         let mut generations = self.0.lock();
         if generations.newer.len() >= AUDITED_REQUESTERS_MAX {
             generations.older = std::mem::take(&mut generations.newer);
         }
-        generations.newer.insert(request_id, requester);
+        generations.newer.extend(requesters);
     }
 
     pub fn take(&self, request_id: u64) -> Option<Requester> {
@@ -82,7 +80,7 @@ mod tests {
         let requesters = Requesters::default();
         let count = 3 * AUDITED_REQUESTERS_MAX as u64;
         for id in 0..count {
-            requesters.note(id, Requester::default());
+            requesters.note([(id, Requester::default())]);
         }
         assert_eq!(requesters.take(0), None);
         assert_eq!(requesters.take(count - 1), Some(Requester::default()));

@@ -230,7 +230,7 @@ impl Core {
         let applied = machine.apply_each(now, &self.shared, amount, output, |machine, entry, output| {
             timing.note(machine.last_request(), &entry.data);
             if let Some(audit) = &self.audit {
-                audit.note(machine, entry, &output.events);
+                audit.note(machine, entry, &output.events, timing.last());
             }
         });
         let progress = applied.map_err(|failure| failure.to_string())?;
