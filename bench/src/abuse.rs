@@ -14,9 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvorum_testkit::usage;
+
 use crate::cases::auth;
 use crate::control::Control;
-use crate::process;
 use crate::server::{Program, Server};
 use crate::trial::{Measured, Trial};
 use crate::{paced, requests};
@@ -47,7 +48,7 @@ struct Usage {
 
 impl Usage {
     fn of(pid: u32) -> Result<Usage, String> {
-        Ok(Usage { resident_bytes: process::memory(pid)?.resident_bytes, descriptors: process::descriptors(pid)? })
+        Ok(Usage { resident_bytes: usage::memory(pid)?.resident_bytes, descriptors: usage::descriptors(pid)? })
     }
 
     fn larger(self, other: Usage) -> Usage {

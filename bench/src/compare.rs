@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use kvorum_testkit::usage;
+
 use crate::cases::{self, Case};
 use crate::extras::Extras;
 use crate::figures::{Figure, Row};
-use crate::process;
 use crate::report::{self, Report};
 use crate::server::Program;
 use crate::trial::Trial;
@@ -80,7 +81,7 @@ fn run_case(case: &Case, options: &Options) -> Report {
                     .map_or_else(|| "done".to_owned(), |value| format!("{}/s", Figure::PerSecond.format(*value))),
                 Err(error) => format!("FAILED: {error}"),
             };
-            let load = process::load_average();
+            let load = usage::load_average();
             eprintln!("{} {number}/{} {}: {brief} (load average {load})", case.name, options.runs, program.name);
             runs.push(outcome);
         }

@@ -5,9 +5,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use kvorum_testkit::usage;
+
 use crate::cluster::Cluster;
 use crate::figures::{Figure, Row};
-use crate::process;
 use crate::server::Processes;
 
 /// The unit of the kernel's block device counters, whatever the device's own sector size.
@@ -36,7 +37,7 @@ impl Written {
             device_bytes: folders.first().and_then(|folder| device_bytes(folder)),
         };
         for pid in cluster.pids() {
-            written.processes_bytes += process::written_bytes(pid)?;
+            written.processes_bytes += usage::written_bytes(pid)?;
         }
         for folder in &folders {
             written.log_bytes += log_bytes(folder)?;

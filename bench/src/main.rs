@@ -25,7 +25,6 @@ mod http2;
 mod json;
 mod load;
 mod paced;
-mod process;
 mod report;
 mod requests;
 mod server;

@@ -10,12 +10,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_testkit::usage;
 use tokio_rustls::TlsConnector;
 
 use crate::control::Control;
 use crate::figures::{Figure, Row};
 use crate::load::{self, Load, Tally};
-use crate::process;
 use crate::server::{Processes, Program, Server};
 use crate::streams::Channel;
 
@@ -101,7 +101,7 @@ impl Trial {
             tallies.extend(tally.ok());
         }
         let (elapsed, used, done) = window?;
-        let memories = server.pids().into_iter().map(process::memory).collect::<Result<Vec<_>, String>>()?;
+        let memories = server.pids().into_iter().map(usage::memory).collect::<Result<Vec<_>, String>>()?;
         let peak_memory_bytes = memories.iter().map(|memory| memory.peak_bytes).sum();
         let foreign_cpu = used.machine.saturating_sub(used.server + used.client);
         let measured = Measured {
@@ -208,10 +208,10 @@ impl Used {
     fn now(server: &dyn Processes) -> Result<Used, String> {
         let (mut cpu, mut written_bytes) = (Duration::ZERO, 0);
         for pid in server.pids() {
-            cpu += process::cpu_time(pid)?;
-            written_bytes += process::written_bytes(pid)?;
+            cpu += usage::cpu_time(pid)?;
+            written_bytes += usage::written_bytes(pid)?;
         }
-        let (client, machine) = (process::own_cpu_time()?, process::machine_cpu_time()?);
+        let (client, machine) = (usage::own_cpu_time()?, usage::machine_cpu_time()?);
         Ok(Used { server: cpu, client, machine, written_bytes })
     }
 }

@@ -21,7 +21,7 @@
 //!
 //! Modules in reading order: [`embed`] and [`process`] start members, [`client`] sends requests to them, [`wait`] waits
 //! for results, [`folder`], [`ports`], [`certificates`] and [`name_server`] provide what members need, [`tools`] finds programs.
-//! With the feature `traces`, `traces::Collector` takes the traces of members.
+//! [`usage`] tells what a process costs. With the feature `traces`, `traces::Collector` takes the traces of members.
 
 pub mod certificates;
 pub mod client;
@@ -34,6 +34,7 @@ pub mod process;
 pub mod tools;
 #[cfg(feature = "traces")]
 pub mod traces;
+pub mod usage;
 pub mod wait;
 
 pub use client::Client;

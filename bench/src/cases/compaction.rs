@@ -5,10 +5,10 @@
 //! machine.
 
 use kvorum_api::etcdserverpb::CompactionRequest;
+use kvorum_testkit::usage;
 
 use super::{Case, beside};
 use crate::figures::{Figure, Row};
-use crate::process;
 use crate::requests::COMPACT;
 use crate::trial::Trial;
 use crate::wire;
@@ -22,9 +22,9 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let quiet = beside::with_reads(trial, &server, None, |control| control.wait(trial.time))?;
     let revision = beside::revision(trial, &server)?;
     let request = wire::frame(&CompactionRequest { revision, physical: true });
-    let written_before = process::written_bytes(server.pid())?;
+    let written_before = usage::written_bytes(server.pid())?;
     let during = beside::with_reads(trial, &server, None, |_| trial.call(&server, COMPACT, request))?;
-    let written = process::written_bytes(server.pid())? - written_before;
+    let written = usage::written_bytes(server.pid())? - written_before;
     let what = format!("while {} revisions are compacted", trial.keys);
     let mut rows = beside::rows_of("put", 0, &what, &quiet, &during);
     rows.extend(beside::rows_of("range", 1, &what, &quiet, &during));

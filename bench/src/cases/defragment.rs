@@ -3,11 +3,11 @@
 //! first alone, then until `Maintenance.Defragment` on another connection is answered.
 
 use kvorum_api::etcdserverpb::{CompactionRequest, DefragmentRequest, StatusRequest, StatusResponse};
+use kvorum_testkit::usage;
 use prost::Message;
 
 use super::{Case, beside};
 use crate::figures::{Figure, Row};
-use crate::process;
 use crate::requests::{COMPACT, DEFRAGMENT, STATUS};
 use crate::server::Server;
 use crate::trial::Trial;
@@ -24,10 +24,10 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     beside::settle();
     let before = file_bytes(trial, &server)?;
     let quiet = beside::with_reads(trial, &server, None, |control| control.wait(trial.time))?;
-    let written_before = process::written_bytes(server.pid())?;
+    let written_before = usage::written_bytes(server.pid())?;
     let request = wire::frame(&DefragmentRequest {});
     let during = beside::with_reads(trial, &server, None, |_| trial.call(&server, DEFRAGMENT, request))?;
-    let written = process::written_bytes(server.pid())? - written_before;
+    let written = usage::written_bytes(server.pid())? - written_before;
     let after = file_bytes(trial, &server)?;
     let what = "while the database is shrunk";
     let mut rows = beside::rows_of("put", 0, what, &quiet, &during);

@@ -5,11 +5,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_testkit::tools;
+use kvorum_testkit::usage;
 
 use super::Case;
 use crate::cluster::Cluster;
 use crate::figures::{Figure, Row};
-use crate::process;
 use crate::server::Processes;
 use crate::trial::Trial;
 
@@ -27,7 +27,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let program = tools::kubernetes_program("apiserver")?;
     let cluster = Cluster::start(trial)?;
     let pids = cluster.pids();
-    let cpu = || pids.iter().map(|pid| process::cpu_time(*pid)).sum::<Result<Duration, String>>();
+    let cpu = || pids.iter().map(|pid| usage::cpu_time(*pid)).sum::<Result<Duration, String>>();
     let addresses: Vec<String> = cluster.members.iter().map(|server| server.member.url().to_owned()).collect();
     let requests = trial.time.as_secs_f64() * REQUESTS_PER_SECOND;
     let before = cpu()?;
@@ -40,7 +40,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
         line.and_then(|value| value.parse::<f64>().ok()).ok_or_else(|| format!("no {name} in:\n{printed}"))
     };
     let writes = number("successful writes")?;
-    let memory = pids.iter().map(|pid| process::memory(*pid).map(|memory| memory.peak_bytes));
+    let memory = pids.iter().map(|pid| usage::memory(*pid).map(|memory| memory.peak_bytes));
     let row = Row::new(CASE.about)
         .with(Figure::PerSecond, writes / number("seconds")?)
         .with(Figure::P50, number("median ms")? / 1e3)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb::{MemberAddRequest, StatusRequest, StatusResponse};
+use kvorum_testkit::usage;
 use prost::Message;
 
 use super::Case;
@@ -15,7 +16,7 @@ use crate::figures::{Figure, Row};
 use crate::requests::{self, MEMBER_ADD, STATUS};
 use crate::server::Server;
 use crate::trial::Trial;
-use crate::{paced, process, wire};
+use crate::{paced, wire};
 
 const NAME: &str = "large/";
 
@@ -65,12 +66,12 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
 }
 
 fn fill(trial: &Trial, server: &Server) -> Result<Row, String> {
-    let cpu_before = process::cpu_time(server.pid())?;
+    let cpu_before = usage::cpu_time(server.pid())?;
     let started = Instant::now();
     trial.fill(server, requests::fill(NAME, trial.keys, VALUE_BYTES))?;
     let elapsed = started.elapsed();
     std::thread::sleep(SETTLING_TIME);
-    let cpu = process::cpu_time(server.pid())? - cpu_before;
+    let cpu = usage::cpu_time(server.pid())? - cpu_before;
     let keys = trial.keys as f64;
     let row = Row::new(format!("{} new keys of {VALUE_BYTES} B", trial.keys))
         .with(Figure::PerSecond, keys / elapsed.as_secs_f64())
@@ -91,7 +92,7 @@ fn use_all_over(trial: &Trial, server: &Server) -> Result<Vec<Row>, String> {
 }
 
 fn with_memory(row: Row, server: &Server) -> Result<Row, String> {
-    let memory = process::memory(server.pid())?;
+    let memory = usage::memory(server.pid())?;
     Ok(row
         .with(Figure::PeakMemory, memory.peak_bytes as f64)
         .with(Figure::ResidentMemory, memory.resident_bytes as f64)

@@ -5,11 +5,11 @@
 use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb::{RangeRequest, RangeResponse};
+use kvorum_testkit::usage;
 use prost::Message;
 
 use super::Case;
 use crate::figures::{Figure, Row};
-use crate::process;
 use crate::requests::{self, RANGE, VALUE_BYTES};
 use crate::server::Server;
 use crate::trial::Trial;
@@ -25,14 +25,14 @@ pub const CASE: Case =
 
 fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let mut server = trial.start()?;
-    let (written_before, cpu_before) = (process::written_bytes(server.pid())?, process::cpu_time(server.pid())?);
+    let (written_before, cpu_before) = (usage::written_bytes(server.pid())?, usage::cpu_time(server.pid())?);
     let started = Instant::now();
     trial.fill(&server, requests::fill(NAME, trial.keys, VALUE_BYTES))?;
     let elapsed = started.elapsed();
     std::thread::sleep(SETTLING_TIME);
-    let written = process::written_bytes(server.pid())? - written_before;
-    let cpu = process::cpu_time(server.pid())? - cpu_before;
-    let memory = process::memory(server.pid())?;
+    let written = usage::written_bytes(server.pid())? - written_before;
+    let cpu = usage::cpu_time(server.pid())? - cpu_before;
+    let memory = usage::memory(server.pid())?;
     let keys = trial.keys as f64;
     let filled = Row::new(format!("{} new keys of 256 B", trial.keys))
         .with(Figure::PerSecond, keys / elapsed.as_secs_f64())
@@ -50,7 +50,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     if found != i64::try_from(trial.keys).unwrap_or(i64::MAX) {
         return Err(format!("{found} of {} keys after the restart", trial.keys));
     }
-    let memory = process::memory(server.pid())?;
+    let memory = usage::memory(server.pid())?;
     let restarted = Row::new(format!("restart with {} keys", trial.keys))
         .with(Figure::UntilReady, until_ready.as_secs_f64())
         .with(Figure::UntilAnswer, until_answer.as_secs_f64())

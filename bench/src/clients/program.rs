@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use crate::process;
+use kvorum_testkit::usage;
 
 /// A program that prints nothing for this long counts as hanging.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -80,14 +80,14 @@ impl Running {
     /// Waits until the program begins to count.
     pub fn begin(&mut self) -> Result<(), String> {
         self.wait_for("begin")?;
-        self.cpu_at_begin = process::cpu_time(self.child.id())?;
+        self.cpu_at_begin = usage::cpu_time(self.child.id())?;
         Ok(())
     }
 
     /// Waits until the program has finished counting, and returns its results.
     pub fn end(mut self) -> Result<Counted, String> {
         let text = self.wait_for("end ")?;
-        let cpu_seconds = (process::cpu_time(self.child.id())?.saturating_sub(self.cpu_at_begin)).as_secs_f64();
+        let cpu_seconds = (usage::cpu_time(self.child.id())?.saturating_sub(self.cpu_at_begin)).as_secs_f64();
         let mut others = numbers(&text)?;
         let mut take = |name: &str| others.remove(name).ok_or_else(|| format!("no {name} in {text:?}"));
         let (count, seconds) = (take("count")?, take("seconds")?);

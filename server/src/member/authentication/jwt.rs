@@ -350,5 +350,4 @@ impl VerifyingKey {
 }
 
 #[cfg(test)]
-#[path = "jwt_tests.rs"]
 mod tests;
