@@ -9,7 +9,7 @@ metadata:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: kvorum-founding
+  name: kvorum-bootstrap
   namespace: kvorum
 data:
   state: new
@@ -111,8 +111,8 @@ spec:
             - --advertise-client-urls=https://$(POD_NAME).members.kvorum.svc:2379
             - --listen-peer-urls=https://0.0.0.0:2380
             - --initial-advertise-peer-urls=https://$(POD_NAME).members.kvorum.svc:2380
-            - --initial-cluster=$(FOUNDING_MEMBERS)
-            - --initial-cluster-state=$(FOUNDING_STATE)
+            - --initial-cluster=$(BOOTSTRAP_MEMBERS)
+            - --initial-cluster-state=$(BOOTSTRAP_STATE)
             - --cert-file=/etc/kvorum/member/tls.crt
             - --key-file=/etc/kvorum/member/tls.key
             - --trusted-ca-file=/etc/kvorum/member/ca.crt
@@ -130,12 +130,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            - name: FOUNDING_MEMBERS
+            - name: BOOTSTRAP_MEMBERS
               valueFrom:
-                configMapKeyRef: {name: kvorum-founding, key: members}
-            - name: FOUNDING_STATE
+                configMapKeyRef: {name: kvorum-bootstrap, key: members}
+            - name: BOOTSTRAP_STATE
               valueFrom:
-                configMapKeyRef: {name: kvorum-founding, key: state}
+                configMapKeyRef: {name: kvorum-bootstrap, key: state}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

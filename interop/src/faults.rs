@@ -218,7 +218,7 @@ async fn run_cluster(
         flags,
         deaf: (round.plant == Some(PlantedBug::UnsyncedLog)).then_some("/data/member/wal"),
     };
-    let mut cluster = Cluster::found(round.members, setup, folder.path())?;
+    let mut cluster = Cluster::bootstrap(round.members, setup, folder.path())?;
     cluster.wait_until_all_serve().await?;
     let workload = Workload::start(&cluster, round, recorder, &mut random);
     let mut schedule = Schedule::new(&mut cluster, Random::new(random.bits()), Arc::clone(recorder), &round.faults);

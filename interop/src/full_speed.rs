@@ -89,7 +89,7 @@ impl fmt::Display for Report {
 /// # Panics
 /// If the cluster cannot be started.
 pub async fn run(programs: [&Program; 3], length: Duration, seed: u64) -> (Report, Cluster) {
-    let mut cluster = Cluster::found(&programs, &[]).await;
+    let mut cluster = Cluster::bootstrap(&programs, &[]).await;
     let urls: Vec<String> = cluster.members.iter().map(|member| member.url().to_owned()).collect();
     let workload = Workload::start(urls);
     let mut report = Report::default();

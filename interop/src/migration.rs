@@ -136,7 +136,7 @@ pub async fn run(migration: &Migration) -> Result<Reports, String> {
     let Migration { programs, pace, .. } = migration;
     // Building them may take minutes, in which the clients of this thread could not renew their leases.
     let _ = (tools::kvorumctl(), tools::kvorumutl());
-    let mut site = Site::found(programs, &migration.flags).await;
+    let mut site = Site::bootstrap(programs, &migration.flags).await;
     let control = site.client(USER).await;
     let shared = Shared::new();
     let parked = control.lease().grant(PARKED_SECONDS).await.map_err(|error| error.to_string())?;

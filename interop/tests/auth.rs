@@ -404,7 +404,7 @@ async fn kvorum_and_etcd_members_have_the_same_users_roles_and_permissions() {
     let Some(kvorum) = tools::or_skip(tools::server_under_test()) else { return };
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let (kvorum, etcd) = (Program::new("kvorum", &kvorum), Program::new("etcd", &etcd));
-    let cluster = Cluster::found(&[&etcd, &kvorum, &kvorum], FLAGS).await;
+    let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], FLAGS).await;
     let mut side = Side::new(cluster.members.iter().map(|member| member.client().channel()).collect());
     for (turn, caller, step) in history(seed(), steps() / 4) {
         side.ask(turn, caller, &step).await;

@@ -54,7 +54,7 @@ async fn members_that_do_not_answer_are_named() {
     let kvorum = Program::new("kvorum", &tools::kvorum());
     // The leader must keep its place while nobody answers, even on a busy machine.
     let flags = [SLOW, &["--heartbeat-interval=100", "--election-timeout=5000"]].concat();
-    let mut cluster = Cluster::found(&[&kvorum; 3], &flags).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &flags).await;
     cluster.move_leader(0).await;
     cluster.client(0).put("fast", b"1").await;
     for follower in &mut cluster.members[1..] {

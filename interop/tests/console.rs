@@ -16,7 +16,7 @@ const WRITE: &str = "KVORUM_WRITE_PICTURES";
 async fn people_use_the_console() {
     let Some(browser) = tools::or_skip(tools::browser()) else { return };
     let member = Program::new("infra", &tools::kvorum());
-    let cluster = Cluster::found(&[&member; 3], &[]).await;
+    let cluster = Cluster::bootstrap(&[&member; 3], &[]).await;
     let folder = Folder::new();
     let pictures = folder.path().join("pictures");
     let script = tools::workspace_root().join("tests/browser/console.mjs");

@@ -78,7 +78,7 @@ async fn compact(cluster: &Cluster, through: usize) {
 /// Damages the data of the member at `victim` while the one at `leader` leads, and waits until an alarm names the
 /// victim.
 async fn find_damage(programs: [&Program; 3], flags: &[&str], leader: usize, victim: usize) {
-    let mut cluster = Cluster::found(&programs, flags).await;
+    let mut cluster = Cluster::bootstrap(&programs, flags).await;
     cluster.client(0).put("a", b"1").await;
     cluster.client(1).put("marked", MARKED).await;
     cluster.client(2).put("b", b"2").await;
@@ -134,7 +134,7 @@ async fn etcd_finds_damage_in_a_compaction_of_kvorum() {
 #[tokio::test]
 async fn a_damaged_member_of_either_program_does_not_start() {
     let Some((kvorum, etcd)) = programs() else { return };
-    let mut cluster = Cluster::found(&[&kvorum, &etcd, &kvorum], AT_START).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], AT_START).await;
     cluster.client(1).put("marked", MARKED).await;
     cluster.agree().await;
     for victim in [0, 1] {
@@ -153,7 +153,7 @@ async fn a_damaged_member_of_either_program_does_not_start() {
 #[tokio::test]
 async fn healthy_members_under_load_raise_no_alarm() {
     let Some((kvorum, etcd)) = programs() else { return };
-    let cluster = Cluster::found(&[&kvorum, &etcd, &kvorum], BOTH).await;
+    let cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], BOTH).await;
     for leader in [0, 1] {
         cluster.move_leader(leader).await;
         let channels = cluster.members.iter().map(|member| member.client().channel()).collect();

@@ -136,7 +136,7 @@ async fn one_directory_there_and_back() {
 #[tokio::test]
 async fn a_cluster_goes_back_member_by_member() {
     let Some([kvorum, etcd_36]) = programs() else { return };
-    let mut cluster = Cluster::found(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
     let learner = cluster.join(&kvorum, true, 0).await;
     let load = async |cluster: &Cluster, seed: u64| {
         let channels = cluster.voters().await.iter().map(|member| member.client().channel()).collect();
@@ -172,7 +172,7 @@ async fn a_cluster_goes_back_member_by_member() {
 #[tokio::test]
 async fn a_forced_new_cluster_goes_back() {
     let Some([kvorum, etcd_36]) = programs() else { return };
-    let mut cluster = Cluster::found(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
     cluster.client(0).put("a", b"1").await;
     cluster.agree().await;
     let mut survivor = cluster.members.remove(0);

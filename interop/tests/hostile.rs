@@ -185,7 +185,7 @@ fn kvorum() -> Option<Program> {
 async fn kvorum_and_etcd_interpret_log_entries_alike() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let (Some(kvorum), etcd) = (kvorum(), Program::new("etcd", &etcd)) else { return };
-    let mut cluster = Cluster::found(&[&etcd, &kvorum, &kvorum], &["--max-txn-ops=10000"]).await;
+    let mut cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], &["--max-txn-ops=10000"]).await;
     deep_txn(&cluster).await;
     let mut random = seed();
     attack_all(&cluster, &mut random).await;
@@ -285,7 +285,7 @@ async fn messages_accepted_by_etcd_3_6_stop_no_other_member() {
         return println!("SKIPPED: no etcd 3.6");
     };
     let previous = Program::new("etcd36", &previous);
-    let cluster = Cluster::found(&[&previous, &kvorum, &kvorum], &[]).await;
+    let cluster = Cluster::bootstrap(&[&previous, &kvorum, &kvorum], &[]).await;
     attack_all(&cluster, &mut seed()).await;
     cluster.agree().await;
 }

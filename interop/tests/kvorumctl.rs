@@ -178,7 +178,7 @@ async fn clusters() {
     let Some((etcdctl, kvorumctl)) = programs() else { return };
     let Some(binary) = tools::or_skip(tools::server_under_test()) else { return };
     let program = Program::new("kvorum", &binary);
-    let cluster = Cluster::found(&[&program, &program, &program], &[]).await;
+    let cluster = Cluster::bootstrap(&[&program, &program, &program], &[]).await;
     let leader = cluster.leader().await;
     let url = |index: usize| cluster.members[index].url();
     let followers: Vec<usize> = (0..3).filter(|index| *index != leader).collect();

@@ -62,7 +62,7 @@ async fn load(cluster: &Cluster, what: &str, seed: u64, operations: u64) {
 /// A new member joins a cluster of three as a learner, catches up from the log and is promoted. The load then runs on
 /// all four while old and new members lead.
 async fn join_and_lead(initial: [&Program; 3], joiner: &Program) {
-    let mut cluster = Cluster::found(&initial, LENIENT).await;
+    let mut cluster = Cluster::bootstrap(&initial, LENIENT).await;
     let joined = cluster.join(joiner, true, 0).await;
     cluster.promote(joined, 1).await;
     load(&cluster, "joined", 2, operations() / 2).await;
@@ -129,7 +129,7 @@ async fn the_previous_etcd_joins_kvorum() {
 #[tokio::test]
 async fn a_cluster_is_downgraded_to_etcd_3_6() {
     let (Some(kvorum), Some(etcd), Some(previous)) = (kvorum(), etcd(), previous_etcd()) else { return };
-    let mut cluster = Cluster::found(&[&kvorum, &kvorum, &etcd], LENIENT).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &etcd], LENIENT).await;
     load(&cluster, "before the downgrade", 21, operations() / 5).await;
     cluster.move_leader(0).await;
     downgrade(&cluster, 1, pb::downgrade_request::DowngradeAction::Enable).await;
@@ -164,7 +164,7 @@ async fn downgrade(cluster: &Cluster, through: usize, action: pb::downgrade_requ
 /// with the first entry, and receives a database snapshot from the leader, which is Kvorum.
 async fn join_by_snapshot(initial: [&Program; 3], joiner: &Program) {
     let flags = ["--strict-reconfig-check=false", "--snapshot-count=20", "--max-wals=1", "--max-snapshots=1"];
-    let mut cluster = Cluster::found(&initial, &flags).await;
+    let mut cluster = Cluster::bootstrap(&initial, &flags).await;
     load(&cluster, "before", 31, operations() / 5).await;
     cluster.move_leader(0).await;
     let value = vec![b'v'; 1_000_000];
@@ -199,7 +199,7 @@ async fn etcd_3_6_applies_a_snapshot_from_kvorum() {
 #[tokio::test]
 async fn a_cluster_is_replaced_member_by_member() {
     let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
-    let mut cluster = Cluster::found(&[&etcd, &etcd, &etcd], LENIENT).await;
+    let mut cluster = Cluster::bootstrap(&[&etcd, &etcd, &etcd], LENIENT).await;
     let channels = cluster.members.iter().map(|member| member.client().channel()).collect();
     let mut light = Load::new(channels, 7, u64::MAX);
     light.tolerant = true;
@@ -233,7 +233,7 @@ async fn a_cluster_is_replaced_member_by_member() {
 async fn alarms_quotas_and_downgrades() {
     let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
     let flags = ["--strict-reconfig-check=false", "--quota-backend-bytes=4194304"];
-    let cluster = Cluster::found(&[&etcd, &kvorum, &etcd], &flags).await;
+    let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &etcd], &flags).await;
     for leader in [0, 1] {
         cluster.move_leader(leader).await;
         fill_and_free(&cluster).await;
@@ -343,7 +343,7 @@ async fn checkpoint_and_change_leader(first: &Program, second: &Program) {
     const TTL: i64 = 700;
     const CHECKPOINT_SECONDS: u64 = 300;
     let gates = "--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true";
-    let cluster = Cluster::found(&[first, second, first], &[gates]).await;
+    let cluster = Cluster::bootstrap(&[first, second, first], &[gates]).await;
     cluster.move_leader(0).await;
     let grant = pb::LeaseGrantRequest { ttl: TTL, id: 7 };
     cluster.client(0).lease().lease_grant(grant).await.expect("a lease is granted");

@@ -188,7 +188,7 @@ async fn streams_that_require_a_leader(
 
 async fn script(program: &Program) -> Table {
     let mut table = Table::default();
-    let mut cluster = Cluster::found(&[program, program, program], &[]).await;
+    let mut cluster = Cluster::bootstrap(&[program, program, program], &[]).await;
     let leader = cluster.leader().await;
     cluster.members.swap(0, leader);
     let [leader, follower] = [&cluster.members[0], &cluster.members[1]];

@@ -66,7 +66,7 @@ async fn kvorum_and_etcd_members_require_each_others_certificates() {
         ],
     );
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let mut cluster = Cluster::found(&[&etcd, &kvorum, &kvorum], &flags).await;
+    let mut cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], &flags).await;
     work(&cluster, 1).await;
     let joined = cluster.join(&etcd, true, 1).await;
     cluster.promote(joined, 1).await;
@@ -77,7 +77,7 @@ async fn kvorum_and_etcd_members_require_each_others_certificates() {
 #[tokio::test]
 async fn kvorum_and_etcd_members_with_peer_auto_tls() {
     let Some((kvorum, etcd)) = programs() else { return };
-    let cluster = Cluster::found(&[&etcd, &kvorum], &["--peer-auto-tls"]).await;
+    let cluster = Cluster::bootstrap(&[&etcd, &kvorum], &["--peer-auto-tls"]).await;
     work(&cluster, 10).await;
 }
 

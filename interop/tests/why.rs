@@ -153,7 +153,7 @@ async fn a_slow_network_to_one_member() {
         let flags = vec![ANY_DISK.to_owned(), "--election-timeout=3000".to_owned()];
         let setup = Setup { binary: tools::kvorum(), library: library.clone(), flags, deaf: None };
         let folder = Folder::new();
-        let mut cluster = Cluster::found(3, setup, &folder).expect("the cluster starts");
+        let mut cluster = Cluster::bootstrap(3, setup, &folder).expect("the cluster starts");
         cluster.wait_until_all_serve().await.expect("all members serve");
         let slow = Flow::Delayed(std::time::Duration::from_millis(50));
         cluster.network.set_boundary(&[2], slow, slow);

@@ -316,7 +316,7 @@ fn serializable_reads_come_from_the_cache_until_a_write_passes() {
 fn clients_of_the_proxy_survive_the_death_of_a_member() {
     run(async {
         let program = Program::new("kvorum", &kvorum());
-        let mut cluster = Cluster::found(&[&program, &program, &program], &[]).await;
+        let mut cluster = Cluster::bootstrap(&[&program, &program, &program], &[]).await;
         let urls = cluster.urls();
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
         let grpc = grpc_proxy(&urls, &[]);

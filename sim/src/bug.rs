@@ -19,7 +19,7 @@ pub enum Bug {
     ReadWithoutQuorum,
     /// A leader answers linearizable reads without confirming that it still leads.
     StaleLeaderReads,
-    /// A snapshot carries the configuration of the founding members instead of the current one.
+    /// A snapshot carries the configuration of the bootstrap members instead of the current one.
     SnapshotWithoutConfState,
     /// A snapshot's contents are older than the index it claims.
     SnapshotTooOld,

@@ -69,7 +69,7 @@ const QUICK_FLAGS: &[&str] = &["--heartbeat-interval=50", "--election-timeout=50
 /// Starts a cluster. None if the program is missing, which is printed.
 async fn start_cluster(server: Server, size: usize) -> Option<Cluster> {
     let program = Program::new("m", &tools::or_skip(server.binary())?);
-    Some(Cluster::found(&vec![&program; size], QUICK_FLAGS).await)
+    Some(Cluster::bootstrap(&vec![&program; size], QUICK_FLAGS).await)
 }
 
 /// A watch reports every acknowledged write once and in order, even if the leader is killed.

@@ -12,7 +12,7 @@ use crate::world::soon;
 async fn one_member_tells_about_all() {
     let Some(kvorum) = tools::or_skip(tools::server_under_test()) else { return };
     let program = Program::new("m", &kvorum);
-    let mut cluster = Cluster::found(&[&program; 3], &[]).await;
+    let mut cluster = Cluster::bootstrap(&[&program; 3], &[]).await;
     let client = Client::connect(cluster.members[0].url()).await.unwrap();
     let activity = async |client: &Client| soon(client.diagnostics().activity(ActivityRequest::default())).await;
 

@@ -48,7 +48,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts a new cluster without waiting until it serves.
-    pub fn found(size: usize, setup: Setup, folder: &Path) -> Result<Cluster, String> {
+    pub fn bootstrap(size: usize, setup: Setup, folder: &Path) -> Result<Cluster, String> {
         let members: Result<Vec<MemberProcess>, String> = (0..size)
             .map(|index| MemberProcess::new(&format!("m{index}"), &setup.binary, folder, &setup.library))
             .collect();

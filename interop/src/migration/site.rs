@@ -67,7 +67,7 @@ impl Site {
     ///
     /// # Panics
     /// If a member does not start, or a request is refused.
-    pub async fn found(programs: &Programs, flags: &[String]) -> Site {
+    pub async fn bootstrap(programs: &Programs, flags: &[String]) -> Site {
         let folder = Folder::new();
         let authority = Authority::new("authority");
         write(folder.path(), "ca.crt", authority.pem());

@@ -91,7 +91,7 @@ async fn keys(cluster: &Cluster, through: usize) -> BTreeMap<String, Vec<u8>> {
 async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
     let Some(programs) = Programs::find() else { return };
     let kvorum = Program::new("kvorum", &programs.server);
-    let mut cluster = Cluster::found(&[&kvorum, &kvorum, &kvorum], &FLAGS).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &kvorum], &FLAGS).await;
     let disk = ForgetfulDisk::new(&programs.library, cluster.members[VICTIM].folder()).expect("a folder");
     let mut expected = BTreeMap::new();
     // Every step in CI, otherwise each second one.

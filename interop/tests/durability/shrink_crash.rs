@@ -88,7 +88,7 @@ fn unfinished(cluster: &Cluster) -> usize {
 async fn a_member_is_killed_while_it_defragments() {
     let Some(programs) = Programs::find() else { return };
     let kvorum = Program::new("kvorum", &programs.server);
-    let mut cluster = Cluster::found(&[&kvorum, &kvorum, &kvorum], &[]).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &kvorum], &[]).await;
     let disk = ForgetfulDisk::new(&programs.library, cluster.members[VICTIM].folder()).expect("a folder");
     for (round, (name, kill)) in KILLS.iter().enumerate() {
         cluster.move_leader(0).await;

@@ -38,7 +38,7 @@ async fn api_server_keeps_its_guarantees_under_faults() {
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
     let Some(api_server) = tools::or_skip(tools::kubernetes_program("apiserver")) else { return };
     let server = Program::new("member", &server);
-    let mut cluster = Cluster::found(&[&server; 3], &[]).await;
+    let mut cluster = Cluster::bootstrap(&[&server; 3], &[]).await;
     run_api_server(&api_server, &mut cluster).await;
     // A lease without an event is left if the member was killed in between.
     let expired = until(async || {

@@ -77,8 +77,8 @@ impl StatefulSet {
     /// Lets a pod start with this content of the ConfigMap.
     fn configure(&mut self, index: usize, members: &str, state: &str) {
         let mut replacements = vec![
-            ("$(FOUNDING_MEMBERS)".to_owned(), members.to_owned()),
-            ("$(FOUNDING_STATE)".to_owned(), state.to_owned()),
+            ("$(BOOTSTRAP_MEMBERS)".to_owned(), members.to_owned()),
+            ("$(BOOTSTRAP_STATE)".to_owned(), state.to_owned()),
             ("$(POD_NAME)".to_owned(), self.pods[index].member.name.clone()),
             (POD_CERTIFICATES.to_owned(), self.certificates.path().display().to_string()),
             ("/var/lib/kvorum/data".to_owned(), self.pods[index].member.folder().file("data")),
@@ -129,10 +129,10 @@ async fn the_stateful_set_forms_a_cluster_and_grows() {
     let certificates = certificates(&manifests["dns_names"]);
     let pods = (0..3).map(|number| Pod::prepare(&server, &format!("kvorum-{number}"))).collect();
     let mut set = StatefulSet { manifests, certificates, pods };
-    let founding = set.manifests["stateful_set"]["environment"].clone();
-    let founding = |name: &str| founding[name].as_str().expect("a value of the ConfigMap").to_owned();
+    let bootstrap = set.manifests["stateful_set"]["environment"].clone();
+    let bootstrap = |name: &str| bootstrap[name].as_str().expect("a value of the ConfigMap").to_owned();
     for index in 0..3 {
-        set.configure(index, &founding("FOUNDING_MEMBERS"), &founding("FOUNDING_STATE"));
+        set.configure(index, &bootstrap("BOOTSTRAP_MEMBERS"), &bootstrap("BOOTSTRAP_STATE"));
     }
     start_together(&mut set.pods.iter_mut().map(|pod| &mut pod.member).collect::<Vec<_>>()).expect("the pods start");
     let client = set.client(0).await;
@@ -149,7 +149,7 @@ async fn the_stateful_set_forms_a_cluster_and_grows() {
     let peer_url = set.pods[3].member.peer_url().to_owned();
     let added = until(async || client.cluster().add_learner([peer_url.as_str()]).await.map_err(retry)).await;
     let id = added.expect("a learner is added").member.expect("the response names it").id;
-    let members = format!("{},{name}=https://{name}.members.kvorum.svc:2380", founding("FOUNDING_MEMBERS"));
+    let members = format!("{},{name}=https://{name}.members.kvorum.svc:2380", bootstrap("BOOTSTRAP_MEMBERS"));
     set.configure(3, &members, "existing");
     set.pods[3].member.restart().expect("the new pod starts");
     let promoted = until(async || client.cluster().promote(id).await.map_err(retry)).await;

@@ -49,7 +49,7 @@ pub struct Machine {
     pub calendar_offset: i64,
     pub start: u64,
     pub running: Option<Running>,
-    /// Joins the cluster instead of founding it.
+    /// Joins the cluster instead of bootstrapping it.
     pub joins: bool,
     /// Removed from the cluster and stopped for good.
     pub is_removed: bool,

@@ -82,7 +82,7 @@ fn rest(reader: &Reader, conf_state: &ConfState, founders: u64) -> String {
     let leases: Vec<_> =
         reader.lease_ids().into_iter().map(|id| (id, reader.lease(id), reader.lease_keys(id))).collect();
     let members = reader.members();
-    // While the founders' own entries are applied, a founding member already counts them all and a joining one does
+    // While the founders' own entries are applied, a bootstrap member already counts them all and a joining one does
     // not.
     let is_founded = reader.applied_index() > founders;
     let conf_state = is_founded.then_some(conf_state);

@@ -38,7 +38,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If a member does not start.
-    pub async fn found(programs: &[&Program], flags: &[&str]) -> Cluster {
+    pub async fn bootstrap(programs: &[&Program], flags: &[&str]) -> Cluster {
         let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         let mut cluster = Cluster { members: Vec::new(), flags, members_named: 0 };
         for program in programs {

@@ -489,8 +489,8 @@ fn defaults_depend_on_name_and_urls() {
 }
 
 fn initial_members(config: &Config) -> Result<Vec<Member>, String> {
-    let founding = bootstrap::configured_members(&config.initial_cluster(), &SystemResolver);
-    founding.map(|founding| founding.members).map_err(|error| error.to_string())
+    let configured = bootstrap::configured_members(&config.initial_cluster(), &SystemResolver);
+    configured.map(|configured| configured.members).map_err(|error| error.to_string())
 }
 
 /// Errors in flags that only a first start reads. The texts are those of etcd 3.7.1 where it has them.

@@ -1,4 +1,4 @@
-// Command founding prints why etcd 3.7.1 refuses to bootstrap or join a cluster.
+// Command bootstrap prints why etcd 3.7.1 refuses to bootstrap or join a cluster.
 //
 // It takes etcd's flags for that, and prints the reason on stdout, or "started" if etcd accepts them. It chooses its
 // own ports and folder. It must not judge anything itself: it prints what etcd says.
@@ -16,7 +16,7 @@ import (
 func main() {
 	reason, err := run()
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "founding:", err)
+		fmt.Fprintln(os.Stderr, "bootstrap:", err)
 		os.Exit(1)
 	}
 	fmt.Println(reason)
@@ -39,7 +39,7 @@ func run() (string, error) {
 	anywhere := url.URL{Scheme: "http", Host: "127.0.0.1:0"}
 	c.ListenPeerUrls, c.ListenClientUrls = []url.URL{anywhere}, []url.URL{anywhere}
 	c.LogLevel = "panic"
-	if c.Dir, err = os.MkdirTemp("", "founding-*"); err != nil {
+	if c.Dir, err = os.MkdirTemp("", "bootstrap-*"); err != nil {
 		return "", err
 	}
 	defer os.RemoveAll(c.Dir)

@@ -19,11 +19,11 @@ const MISTAKES: &[&[&str]] = &[
 #[test]
 fn bootstrap_errors_match_etcd() {
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
-    let Some(founding) = tools::or_skip(tools::go_program("founding")) else { return };
+    let Some(bootstrap) = tools::or_skip(tools::go_program("bootstrap")) else { return };
     for &mistake in MISTAKES {
         let flags: Vec<&str> =
             ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1"].iter().chain(mistake).copied().collect();
-        let reason = tools::run(Command::new(&founding).args(&flags)).expect("the program prints etcd's reason");
+        let reason = tools::run(Command::new(&bootstrap).args(&flags)).expect("the program prints etcd's reason");
         let folder = Folder::new();
         let anywhere = "http://127.0.0.1:0";
         let mut member = Command::new(&server);
