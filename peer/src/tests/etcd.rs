@@ -1,14 +1,14 @@
 //! Runs a real etcd in a cluster of two, whose other member is this transport with a minimal follower. Skipped if there
-//! is no etcd: `KVORUM_TEST_ETCD` names the binary, by default `etcd` on the path.
+//! is no etcd.
 
-use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use kvorum_api::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use kvorum_testkit::process::Member;
+use kvorum_testkit::tools;
 use parking_lot::Mutex;
 
 use super::world::{Node, append, dialer, entry};
@@ -23,28 +23,6 @@ use kvorum_base::urls::Url;
 const TOKEN: &str = "peer-test";
 const DEADLINE: Duration = Duration::from_secs(120);
 
-fn find_etcd() -> Option<PathBuf> {
-    if let Some(path) = std::env::var_os("KVORUM_TEST_ETCD").filter(|path| !path.is_empty()) {
-        return Some(path.into());
-    }
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join("etcd")).find(|candidate| candidate.is_file())
-}
-
-fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("an address")
-}
-
-struct Etcd(Child);
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
 /// Stops the follower's thread, even if the test fails.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
@@ -56,33 +34,16 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
-    let Some(binary) = find_etcd() else {
-        let required = std::env::var("KVORUM_REQUIRE_TOOLS").as_deref() == Ok("1");
-        assert!(!required, "etcd not installed, and KVORUM_REQUIRE_TOOLS=1 demands it");
-        println!("SKIPPED: etcd not installed");
-        return;
-    };
+    let Some(binary) = tools::or_skip(tools::etcd()) else { return };
+    let mut etcd = Member::prepare(&binary, &["--initial-cluster-token", TOKEN]);
+    etcd.name = "theirs".to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let (ours, theirs) =
-        (format!("http://{}", listener.local_addr().expect("an address")), format!("http://{}", free_address()));
+    let (ours, theirs) = (format!("http://{}", listener.local_addr().expect("an address")), etcd.peer_url().to_owned());
     let (our_id, their_id) = (member_id(&[&ours], TOKEN, None), member_id(&[&theirs], TOKEN, None));
     let cluster = cluster_id(&[our_id, their_id]);
     let node = Node::start_on(cluster, our_id, listener);
-    let folder = tempfile::tempdir().expect("a folder");
-    let log = std::fs::File::create(folder.path().join("log")).expect("created");
-    let client = format!("http://{}", free_address());
-    let child = Command::new(binary)
-        .args(["--name", "theirs", "--initial-cluster-token", TOKEN, "--logger", "zap"])
-        .args(["--initial-cluster", &format!("ours={ours},theirs={theirs}")])
-        .args(["--listen-peer-urls", &theirs, "--initial-advertise-peer-urls", &theirs])
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .arg("--data-dir")
-        .arg(folder.path().join("data"))
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn();
-    let etcd = Etcd(child.expect("etcd starts"));
+    etcd.set_initial_cluster(format!("ours={ours},theirs={theirs}"), false);
+    etcd.launch().expect("etcd starts");
     node.transport.add_peer(their_id, std::slice::from_ref(&theirs)).expect("a URL");
 
     let follower = Mutex::new(Follower::new(our_id, their_id));
@@ -107,7 +68,7 @@ fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
         });
         let _end = StopOnDrop(done);
         if committed.recv_timeout(Duration::from_secs(60)).is_err() {
-            let log = std::fs::read_to_string(folder.path().join("log")).unwrap_or_default();
+            let log = etcd.log();
             panic!("{:?}\n{log}", follower.lock().seen);
         }
         send_all_requests(&Url::parse(&theirs).expect("a URL"), cluster, our_id, their_id);
@@ -120,7 +81,7 @@ fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
     }
     assert!(follower.voted && node.transport.is_active(their_id));
     lead(&node, &follower);
-    send_outdated_snapshot(&node, &follower, &folder.path().join("data/member/snap"));
+    send_outdated_snapshot(&node, &follower, &etcd.folder().join("data/member/snap"));
 
     drop(etcd);
     node.recorder

@@ -158,7 +158,7 @@ fn without_streams_messages_are_posted() {
 fn the_pipeline_tries_the_next_url_and_is_bounded() {
     let (one, two) = (Node::start(1), Node::start(2));
     // A port where nothing listens may sort first or second: both orders must work.
-    let dead = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("an address");
+    let dead = kvorum_testkit::ports::free_address();
     let urls = vec![format!("http://{dead}"), two.urls().remove(0)];
     one.transport.add_remote(2, &urls).expect("URLs");
     let delivered = std::iter::repeat_with(|| {
@@ -270,7 +270,7 @@ fn bad_urls_are_refused_and_updates_are_followed() {
     assert!(one.transport.add_peer(2, &[]).is_err());
     assert!(one.transport.add_peer(2, &["ftp://x:1".to_owned()]).is_err());
     assert!(one.transport.add_remote(2, &["x".to_owned()]).is_err());
-    let unused = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("an address");
+    let unused = kvorum_testkit::ports::free_address();
     one.transport.add_peer(2, &[format!("http://{unused}")]).expect("a URL");
     two.transport.add_peer(1, &one.urls()).expect("a URL");
     one.transport.update_peer(2, &two.urls()).expect("a URL");
