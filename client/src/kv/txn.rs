@@ -135,11 +135,14 @@ impl<T> CompareWith<T> {
 
 /// An operation of a transaction.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)]
 pub enum Op {
+    /// Reads keys.
     Get(Get),
+    /// Writes a key.
     Put(Put),
+    /// Deletes keys.
     Delete(Delete),
+    /// A nested transaction.
     Txn(Txn),
 }
 
@@ -329,11 +332,14 @@ impl Header for TxnResponse {
 
 /// The answer to one operation.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs)]
 pub enum OpResponse {
+    /// The answer to [`Op::Get`].
     Get(GetResponse),
+    /// The answer to [`Op::Put`].
     Put(PutResponse),
+    /// The answer to [`Op::Delete`].
     Delete(DeleteResponse),
+    /// The answer to [`Op::Txn`].
     Txn(TxnResponse),
 }
 
