@@ -12,14 +12,7 @@ pub mod members;
 pub mod membership_v2;
 pub mod meta;
 
-/// Go's JSON encoder escapes these characters inside strings; serde's does not.
-pub(crate) fn go_json_escapes(json: String) -> String {
-    if !json.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
-        return json;
-    }
-    json.replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026")
-        .replace('\u{2028}', "\\u2028")
-        .replace('\u{2029}', "\\u2029")
+/// JSON as Go's `encoding/json` writes it.
+pub(crate) fn go_json(value: &impl serde::Serialize) -> String {
+    kvorum_base::golang::json::escape_markup(&serde_json::to_string(value).expect("plain fields always serialize"))
 }

@@ -3,6 +3,7 @@
 
 use kvorum_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use kvorum_api::prost::Message;
+use kvorum_api::prost::length_delimiter_len;
 use kvorum_store::{Event, EventKind, KvBytes};
 
 use super::HeaderSource;
@@ -47,11 +48,6 @@ impl SmallBuffer {
     }
 }
 
-fn varint_length(value: usize) -> usize {
-    let bits = (usize::BITS - (value | 1).leading_zeros()) as usize;
-    bits.div_ceil(7)
-}
-
 pub(super) fn header(source: &dyn HeaderSource, revision: i64) -> ResponseHeader {
     ResponseHeader {
         cluster_id: source.cluster_id(),
@@ -91,14 +87,14 @@ impl EventRef<'_> {
     /// The length of the `Event` message.
     fn message_length(&self) -> usize {
         let kind = if self.event.kind == EventKind::Delete { 2 } else { 0 };
-        let field = |kv: &KvBytes| 1 + varint_length(kv.len()) + kv.len();
+        let field = |kv: &KvBytes| 1 + length_delimiter_len(kv.len()) + kv.len();
         kind + field(&self.event.kv) + self.previous.map_or(0, field)
     }
 
     /// The length of the event's field in the response.
     fn field_length(&self) -> usize {
         let inner = self.message_length();
-        1 + varint_length(inner) + inner
+        1 + length_delimiter_len(inner) + inner
     }
 
     /// The bytes that precede the `KeyValue`.

@@ -14,7 +14,7 @@ const PREFIX: &str = "kvorum-";
 const LAYERS: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("base", &[]),
-    ("store", &["api"]),
+    ("store", &["api", "base"]),
     ("node", &["api", "base", "store"]),
     ("disk", &["api", "base", "store"]),
     ("replica", &["api", "disk", "node", "store"]),

@@ -126,11 +126,25 @@ pub fn push_string(text: &mut String, value: &str, escapes_markup: bool) {
         match character {
             '\x08' => text.push_str("\\b"),
             '\x0c' => text.push_str("\\f"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' if escapes_markup => push_unicode_escape(text, character),
+            _ if escapes_markup && is_markup(character) => push_unicode_escape(text, character),
             _ => push_escaped(text, character),
         }
     }
     text.push('"');
+}
+
+/// Adds the escapes of `encoding/json` to JSON from another encoder.
+#[must_use]
+pub fn escape_markup(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for character in json.chars() {
+        if is_markup(character) { push_unicode_escape(&mut text, character) } else { text.push(character) }
+    }
+    text
+}
+
+fn is_markup(character: char) -> bool {
+    matches!(character, '<' | '>' | '&' | '\u{2028}' | '\u{2029}')
 }
 
 /// Appends the contents of a JSON string, escaping only what JSON requires, as in etcd's log.

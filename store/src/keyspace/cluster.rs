@@ -17,8 +17,7 @@ struct DowngradeJson {
 
 pub fn downgrade(downgrade: &Downgrade) -> Box<[u8]> {
     let json = DowngradeJson { target_version: downgrade.target_version.clone(), enabled: downgrade.enabled };
-    let text = serde_json::to_string(&json).expect("two plain fields always serialize");
-    super::go_json_escapes(text).into_bytes().into()
+    super::go_json(&json).into_bytes().into()
 }
 
 pub fn parse_downgrade(value: &[u8]) -> Result<Downgrade, String> {

@@ -32,15 +32,14 @@ pub fn parse_key(key: &[u8]) -> Result<u64, String> {
 }
 
 pub fn value(member: &Member) -> Box<[u8]> {
-    let text = serde_json::to_string(&MemberJson::from(member)).expect("plain fields always serialize");
-    super::go_json_escapes(text).into_bytes().into()
+    super::go_json(&MemberJson::from(member)).into_bytes().into()
 }
 
 /// A list of members as etcd serves it to its peers; `null` when there are none.
 pub fn list<'a>(members: impl IntoIterator<Item = &'a Member>) -> Vec<u8> {
     let members: Vec<MemberJson> = members.into_iter().map(MemberJson::from).collect();
     let members = (!members.is_empty()).then_some(members);
-    super::go_json_escapes(serde_json::to_string(&members).expect("plain fields always serialize")).into_bytes()
+    super::go_json(&members).into_bytes()
 }
 
 /// Parses a list written by [`list`] or by etcd.

@@ -8,6 +8,7 @@
 
 use serde::Serialize;
 
+use super::go_json;
 use crate::member::{Member, Membership};
 
 /// Capacity of the event history of a v2 store.
@@ -105,11 +106,6 @@ impl Store {
         };
         go_json(&saved).into_bytes()
     }
-}
-
-/// JSON as Go's encoder writes it.
-fn go_json(value: &impl Serialize) -> String {
-    super::go_json_escapes(serde_json::to_string(value).expect("plain fields always serialize"))
 }
 
 #[derive(Serialize)]

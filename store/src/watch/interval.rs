@@ -5,6 +5,8 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use kvorum_base::random::Random;
+
 const NIL: u32 = u32::MAX;
 
 /// A node of the tree; valid until it is removed.
@@ -30,13 +32,13 @@ pub(super) struct Intervals {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: u32,
-    /// State of the random generator for priorities. Its seed is fixed: priorities only balance the tree.
-    priorities: u32,
+    /// The seed is fixed: priorities only balance the tree.
+    priorities: Random,
 }
 
 impl Default for Intervals {
     fn default() -> Self {
-        Self { nodes: Vec::new(), free: Vec::new(), root: NIL, priorities: 0x9e37_79b9 }
+        Self { nodes: Vec::new(), free: Vec::new(), root: NIL, priorities: Random::new(0) }
     }
 }
 
@@ -107,11 +109,8 @@ impl Intervals {
     }
 
     fn allocate(&mut self, start: Arc<[u8]>, end: End, head: u32) -> u32 {
-        // xorshift32
-        self.priorities ^= self.priorities << 13;
-        self.priorities ^= self.priorities >> 17;
-        self.priorities ^= self.priorities << 5;
-        let node = Node { start, end, head, priority: self.priorities, left: NIL, right: NIL, greatest: NIL };
+        let priority = self.priorities.number() as u32;
+        let node = Node { start, end, head, priority, left: NIL, right: NIL, greatest: NIL };
         let index = match self.free.pop() {
             Some(index) => {
                 self.nodes[index as usize] = node;
