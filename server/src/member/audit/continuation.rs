@@ -1,8 +1,10 @@
 //! Where a member continues its audit file after a restart. What was written since the last commit of the store may be
 //! incomplete after a crash, and the log contains it again: damaged lines are cut off, complete ones are not repeated.
+//! Damage in older lines is left as it is.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use serde_json::Value;
@@ -43,17 +45,31 @@ fn find_in(path: &Path, committed: u64) -> io::Result<Option<Last>> {
     let (length, mut tail_bytes) = (metadata.len(), TAIL_BYTES);
     loop {
         let start = length.saturating_sub(tail_bytes);
-        let tail = Tail::read(&file, start)?;
+        let tail = Tail::read(&file, start, committed)?;
         if start > 0 && tail.first.is_none_or(|first| first > committed) {
             tail_bytes *= 8;
             continue;
         }
         // A file without any valid line is not an audit file, and stays as it is.
         if tail.last.is_some() && tail.end < length {
-            file.set_len(tail.end)?;
+            cut_off(path, &file, tail.end)?;
         }
         return Ok(tail.last);
     }
+}
+
+/// Moves everything from `end` on to a file beside the audit file: no line is destroyed, even a damaged one.
+fn cut_off(path: &Path, mut file: &File, end: u64) -> io::Result<()> {
+    let mut copy = path.as_os_str().to_owned();
+    copy.push(".damaged");
+    file.seek(SeekFrom::Start(end))?;
+    let bytes = io::copy(&mut file, &mut OpenOptions::new().append(true).create(true).mode(0o600).open(&copy)?)?;
+    tracing::warn!(
+        moved_to = %copy.display(),
+        bytes,
+        "the end of the audit file is damaged, which is normal after a crash; lines are restored from the log"
+    );
+    file.set_len(end)
 }
 
 /// The valid lines at the end of a file.
@@ -66,23 +82,24 @@ struct Tail {
 }
 
 impl Tail {
-    fn read(mut file: &File, start: u64) -> io::Result<Self> {
+    fn read(mut file: &File, start: u64, committed: u64) -> io::Result<Self> {
         file.seek(SeekFrom::Start(start))?;
         let mut lines = BufReader::new(file);
         let mut tail = Self { end: start, ..Self::default() };
         if start > 0 {
             tail.end += lines.skip_until(b'\n')? as u64;
         }
-        let mut line = Vec::new();
+        let (mut line, mut position) = (Vec::new(), tail.end);
         loop {
             line.clear();
-            lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-            let Some(last) = line.strip_suffix(b"\n").and_then(|line| continued(tail.last, line)) else {
-                return Ok(tail);
-            };
-            tail.first = tail.first.or(Some(last.index));
-            tail.last = Some(last);
-            tail.end += line.len() as u64;
+            let is_intact = position == tail.end;
+            position += lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? as u64;
+            let Some(line) = line.strip_suffix(b"\n") else { return Ok(tail) };
+            // A crash cannot have damaged anything before a durable line.
+            let durable = || continued(None, line).filter(|last| last.index <= committed);
+            if let Some(last) = continued(tail.last, line).filter(|_| is_intact).or_else(durable) {
+                tail = Self { first: tail.first.or(Some(last.index)), last: Some(last), end: position };
+            }
         }
     }
 }
@@ -125,6 +142,19 @@ mod tests {
         fs::write(&path, "something else").expect("writable");
         assert_eq!(find(&path, 2).expect("readable"), None);
         assert_eq!(fs::read_to_string(&path).expect("readable"), "something else");
+    }
+
+    #[test]
+    fn damage_destroys_no_line() {
+        let folder = Folder::new();
+        let path = folder.join("audit.log");
+        let rest = ["damaged\n".to_owned(), entry(3), entry(4)].concat();
+        let whole = entry(1) + &rest;
+        fs::write(&path, &whole).expect("writable");
+        assert_eq!(find(&path, 3).expect("readable"), Some(Last { index: 4, term: 2 }));
+        assert_eq!(fs::read_to_string(&path).expect("readable"), whole);
+        assert_eq!(find(&path, 1).expect("readable"), Some(Last { index: 1, term: 2 }));
+        assert_eq!(fs::read_to_string(folder.join("audit.log.damaged")).expect("readable"), rest);
     }
 
     #[test]
