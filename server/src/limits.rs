@@ -336,7 +336,7 @@ pub const SEPARATOR_BYTES_MAX: usize = 16;
 /// Bytes of a key or a name in the audit file; the rest is left out.
 pub const AUDITED_KEY_BYTES_MAX: usize = 1024;
 
-/// Changed keys that a line of the audit file lists. With [`AUDITED_KEY_BYTES_MAX`] this keeps a line below a mebibyte.
+/// After this many changes, a line of the audit file lists no more deleted keys, only the ranges that contain them.
 pub const AUDITED_CHANGES_MAX: usize = 128;
 
 /// Audit lines of this size together are written by the thread that applies entries; fewer ones are written before the

@@ -166,6 +166,33 @@ fn the_history_of_a_key_tells_who_changed_it() {
     });
 }
 
+#[test]
+fn many_changes_hide_no_others() {
+    run(async {
+        let folder = Folder::new();
+        let path = folder.join("audit.log");
+        let member = Member::start_with_flags(&[format!("--audit-log={}", path.display())]);
+        let client = member.client();
+        join_all((0..130).map(async |number| client.put(&format!("junk/{number}"), "").await)).await;
+        client.put("deleted", "").await;
+        let delete = |key: &'static str, end: &'static str| {
+            Request::RequestDeleteRange(pb::DeleteRangeRequest {
+                key: key.into(),
+                range_end: end.into(),
+                prev_kv: false,
+            })
+        };
+        let operations = [delete("junk/", "junk0"), delete("deleted", ""), Request::RequestPut(put("written", ""))];
+        let success = operations.map(|request| pb::RequestOp { request: Some(request) }).into();
+        client.kv().txn(pb::TxnRequest { success, ..pb::TxnRequest::default() }).await.expect("a write");
+        drop(member);
+        let line = lines(&path).into_iter().find(|line| line["method"] == "Txn").expect("a line");
+        assert_eq!((&line["changes"][128]["key"], &line["changes_total"]), (&"written".into(), &132.into()));
+        let ranges = serde_json::json!([{"key": "junk/", "range_end": "junk0"}, {"key": "deleted"}]);
+        assert_eq!(line["delete_ranges"], ranges);
+    });
+}
+
 /// `/dev/full` behaves like a full disk. Replacing the link frees space.
 fn fill(path: &Path) {
     symlink("/dev/full", path).expect("a link");

@@ -182,7 +182,7 @@ impl Audit {
         if !is_recorded && file.lines.len() < AUDIT_UNWRITTEN_BYTES_MAX {
             file.announce_gap();
             let kind = machine.last_request().map(|(kind, _)| kind);
-            let content = Content::of(entry, kind, changes.is_some());
+            let content = Content::of(entry, kind, changes.map_or(0, |changes| changes.events.len()));
             self.write_entry(&mut file, entry, &content, changes, machine.last_refusal());
             file.recorded = Last { index: entry.index, term: entry.term };
         } else if !is_recorded {

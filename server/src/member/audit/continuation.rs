@@ -14,8 +14,8 @@ use crate::rotating_file::backups;
 /// How much of the end of a file is read first. Usually this contains everything since the last commit.
 const TAIL_BYTES: u64 = 1 << 20;
 
-/// More than the longest line, see [`crate::limits::AUDITED_CHANGES_MAX`].
-const LINE_BYTES_MAX: u64 = 1 << 20;
+/// More than the longest line, which is about six times as long as the largest request.
+const LINE_BYTES_MAX: u64 = 256 << 20;
 
 /// The last log entry that a file describes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use kvorum_api::authpb::permission;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
-use kvorum_api::etcdserverpb::{AlarmType, InternalRaftRequest, RequestHeader};
+use kvorum_api::etcdserverpb::request_op::Request;
+use kvorum_api::etcdserverpb::{AlarmType, DeleteRangeRequest, InternalRaftRequest, RequestHeader, TxnRequest};
 use kvorum_api::{LogEntry, raftpb};
 use kvorum_node::consensus::decode_conf_change;
 use kvorum_store::{EventBatch, EventKind, MemberChange, RequestKind, decode_request};
@@ -35,7 +36,7 @@ pub enum Content {
 
 impl Content {
     /// `kind` is that of the applied request. Transactions that nest very deeply have none, and are not decoded here.
-    pub fn of(entry: &LogEntry, kind: Option<RequestKind>, has_changes: bool) -> Self {
+    pub fn of(entry: &LogEntry, kind: Option<RequestKind>, changes: usize) -> Self {
         if entry.kind != raftpb::EntryType::EntryNormal {
             let change = decode_conf_change(&entry.data).ok();
             let request_id = change.as_ref().and_then(|change| change.id).unwrap_or(0);
@@ -46,7 +47,11 @@ impl Content {
             return Self::Election;
         }
         let kind = kind.unwrap_or(RequestKind::Txn);
-        let is_described = kind == RequestKind::Txn || (kind == RequestKind::Put && has_changes);
+        let is_described = match kind {
+            RequestKind::Txn => changes <= AUDITED_CHANGES_MAX,
+            RequestKind::Put => changes > 0,
+            _ => false,
+        };
         let request = if is_described { None } else { decode_request(&entry.data).ok().map(Box::new) };
         Self::Request { kind, header: header(&entry.data).unwrap_or_default(), request }
     }
@@ -104,10 +109,13 @@ fn header(data: &Bytes) -> Option<RequestHeader> {
     None
 }
 
-/// Lists the keys that an entry put or deleted, in order. A long list is cut off.
+/// Lists the keys that an entry put or deleted, in order. A long list leaves out deleted keys, whose ranges or lease
+/// the line names. It has all puts, so that nobody can hide one behind other changes.
 pub fn write_changes(changes: &EventBatch, line: &mut Object<'_>) {
     let events = &changes.events;
-    line.list("changes", events.iter().take(AUDITED_CHANGES_MAX), |event, change| {
+    let (first, further) = events.split_at(events.len().min(AUDITED_CHANGES_MAX));
+    let further = further.iter().filter(|event| event.kind == EventKind::Put);
+    line.list("changes", first.iter().chain(further), |event, change| {
         change.bytes("key", event.key());
         match event.kind {
             EventKind::Delete => change.flag("deleted", true),
@@ -139,6 +147,21 @@ fn write_range(key: &[u8], range_end: &[u8], line: &mut Object<'_>) {
     }
 }
 
+/// The deletes in all branches of a transaction.
+fn deletes(txn: &TxnRequest) -> Vec<&DeleteRangeRequest> {
+    let (mut deletes, mut unread) = (Vec::new(), vec![txn]);
+    while let Some(txn) = unread.pop() {
+        for operation in txn.success.iter().chain(&txn.failure) {
+            match &operation.request {
+                Some(Request::RequestDeleteRange(delete)) => deletes.push(delete),
+                Some(Request::RequestTxn(nested)) => unread.push(nested),
+                _ => {}
+            }
+        }
+    }
+    deletes
+}
+
 fn write_request(request: &InternalRaftRequest, line: &mut Object<'_>) {
     if let Some(range) = &request.range {
         write_range(&range.key, &range.range_end, line);
@@ -148,6 +171,11 @@ fn write_request(request: &InternalRaftRequest, line: &mut Object<'_>) {
     }
     if let Some(delete) = &request.delete_range {
         write_range(&delete.key, &delete.range_end, line);
+    }
+    if let Some(txn) = &request.txn {
+        line.list("delete_ranges", deletes(txn).into_iter(), |delete, range| {
+            write_range(&delete.key, &delete.range_end, range);
+        });
     }
     if let Some(compaction) = &request.compaction {
         line.number("compact_revision", compaction.revision);
