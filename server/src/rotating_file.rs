@@ -80,6 +80,12 @@ impl RotatingFile {
         self.current.as_ref().map(|current| Arc::clone(&current.file))
     }
 
+    /// Lets the next line create the file again if somebody has deleted or renamed it.
+    pub fn reopen_if_gone(&mut self) {
+        let inode = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|found| (found.dev(), found.ino()));
+        self.current.take_if(|current| inode(current.file.metadata()) != inode(fs::metadata(&self.path)));
+    }
+
     fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         let mut current = match self.current.take() {
             Some(current) => current,

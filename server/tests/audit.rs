@@ -193,6 +193,19 @@ fn many_changes_hide_no_others() {
     });
 }
 
+#[test]
+fn a_deleted_file_is_created_again() {
+    run(async {
+        let folder = Folder::new();
+        let path = folder.join("audit.log");
+        let member = Member::start_with_flags(&[format!("--audit-log={}", path.display())]);
+        fs::remove_file(&path).expect("the member has created it");
+        member.client().put("after", "").await;
+        drop(member);
+        assert!(lines(&path).iter().any(|line| line["changes"][0]["key"] == "after"));
+    });
+}
+
 /// `/dev/full` behaves like a full disk. Replacing the link frees space.
 fn fill(path: &Path) {
     symlink("/dev/full", path).expect("a link");

@@ -332,6 +332,7 @@ impl AuditFile {
         if self.lines.is_empty() {
             return Ok(());
         }
+        self.file.reopen_if_gone();
         self.file.write_all(&self.lines)?;
         self.lines.clear();
         self.lines.shrink_to(2 * AUDIT_WRITE_BYTES);
