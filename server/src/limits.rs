@@ -349,5 +349,6 @@ pub const AUDIT_UNWRITTEN_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Requests whose client is remembered for the audit file until they are applied; twice as many while there are more.
 pub const AUDITED_REQUESTERS_MAX: usize = PROPOSAL_QUEUE_MAX;
 
-/// Lines of the audit file per minute about refused calls and logins; the next line tells how many were left out.
-pub const AUDITED_DENIALS_PER_MINUTE_MAX: u32 = 60;
+/// Lines of the audit file per minute about refused calls and logins, for each address, user and error; the next line
+/// tells how many were left out.
+pub const AUDITED_DENIALS_PER_MINUTE_MAX: u32 = 20;

@@ -291,8 +291,11 @@ fn refused_calls_and_logins_are_recorded_without_passwords() {
         let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         client.auth().user_grant_role(grant).await.expect("a role");
         client.auth().auth_enable(pb::AuthEnableRequest {}).await.expect("authentication");
+        for _ in 0..70 {
+            client.try_put(put("flood", "")).await.expect_err("nobody is logged in");
+        }
         let login = |password: &str| pb::AuthenticateRequest { name: "ann".into(), password: password.into() };
-        client.auth().authenticate(login("wrong secret")).await.expect_err("the password is wrong");
+        client.auth().authenticate(login(&"wrong secret".repeat(500))).await.expect_err("the password is wrong");
         let token = client.auth().authenticate(login("ann's secret")).await.expect("a login").into_inner().token;
         let mut write = tonic::Request::new(put("forbidden", "secret value"));
         write.metadata_mut().insert("token", token.parse().expect("ASCII"));
@@ -300,14 +303,18 @@ fn refused_calls_and_logins_are_recorded_without_passwords() {
         let mut read = tonic::Request::new(key_range("hidden"));
         read.metadata_mut().insert("token", token.parse().expect("ASCII"));
         client.kv().range(read).await.expect_err("she has no role");
+        let mut copy = tonic::Request::new(pb::SnapshotRequest {});
+        copy.metadata_mut().insert("token", token.parse().expect("ASCII"));
+        client.maintenance().snapshot(copy).await.expect_err("she is no administrator");
         drop(member);
 
         let text = fs::read_to_string(&path).expect("readable");
         assert!(!text.contains("secret") && !text.contains(&token), "{text}");
         let lines = lines(&path);
         let refused: Vec<&Value> = lines.iter().filter(|line| line["error"].is_string()).collect();
-        let [login, put, range] = refused[..] else { panic!("{refused:#?}") };
-        for (line, method) in [(login, "Authenticate"), (put, "Put"), (range, "Range")] {
+        let [ref flood @ .., login, put, range, copy] = refused[..] else { panic!("{refused:#?}") };
+        assert_eq!(flood.len(), 20);
+        for (line, method) in [(login, "Authenticate"), (put, "Put"), (range, "Range"), (copy, "Snapshot")] {
             assert_eq!((&line["method"], &line["user"]), (&method.into(), &"ann".into()));
             assert!(line["client"].as_str().is_some_and(|client| client.starts_with("127.0.0.1:")));
         }

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::AuthenticateRequest;
 use kvorum_store::{Reply, RequestKind};
-use prost::Message;
 
 use crate::front::port::ConnectionInfo;
 use crate::member::metrics::{GrpcMethod, RequestType};
@@ -125,7 +123,7 @@ impl CallRecord {
 
     /// The user that a login names.
     pub fn login_name(&self) -> Option<String> {
-        AuthenticateRequest::decode(self.request.clone()).ok().map(|login| login.name)
+        slow_requests::bytes_field(&self.request, 1).map(|name| String::from_utf8_lossy(name).into_owned())
     }
 
     /// Describes the request by its keys.

@@ -309,6 +309,10 @@ pub fn begin_stream(
         if matches!(call.method, GrpcMethod::RangeStream | GrpcMethod::Snapshot | GrpcMethod::Observe)
             && let Err(error) = identify_stream(&worker, &mut call).await
         {
+            if let Some(audit) = &worker.core.audit {
+                let requester = Requester { client: call.client, user: call.identity.map(|identity| identity.user) };
+                audit.note_denial(call.method.path(), "", &requester, error);
+            }
             return respond.fail(&error.into());
         }
         match call.method {

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use kvorum_api::{EtcdError, LogEntry, raftpb};
 use kvorum_base::calendar::utc_text;
-use kvorum_base::repeats::RepeatLimit;
+use kvorum_base::repeats::{RepeatLimit, RepeatLimits};
 use kvorum_disk::file::sync_written;
 use kvorum_disk::{FileSystem, RealFileSystem};
 use kvorum_replica::Machine;
@@ -61,7 +61,7 @@ pub struct Audit {
     pub requesters: Requesters,
     file: Mutex<AuditFile>,
     is_failing: AtomicBool,
-    denials: RepeatLimit,
+    denials: RepeatLimits,
 }
 
 /// The file, and the lines that it does not have yet.
@@ -141,7 +141,7 @@ impl Audit {
             requesters: Requesters::default(),
             file: Mutex::new(file),
             is_failing: AtomicBool::new(false),
-            denials: RepeatLimit::per_minute(AUDITED_DENIALS_PER_MINUTE_MAX),
+            denials: RepeatLimits::per_minute(AUDITED_DENIALS_PER_MINUTE_MAX),
         }
     }
 
@@ -198,9 +198,13 @@ impl Audit {
         }
     }
 
-    /// Records a call that was refused because of who made it. A flood of them leaves a count.
+    /// Records a call that was refused because of who made it. A flood of them leaves a count, and hides nothing that
+    /// other addresses or users did.
     pub fn note_denial(&self, method: &str, request: &str, requester: &Requester, error: EtcdError) {
-        self.denials.report(|repeated| {
+        // Anybody can name any user in a login.
+        let user = requester.user.as_deref().filter(|_| error == EtcdError::PermissionDenied);
+        let cause = format!("{:?} {user:?} {error}", requester.client.map(|client| client.ip()));
+        self.denials.report(&cause, |repeated| {
             let mut file = self.file.lock();
             if file.lines.len() >= AUDIT_UNWRITTEN_BYTES_MAX {
                 return;

@@ -146,32 +146,38 @@ pub fn first_key(kind: RequestKind, message: &[u8]) -> Option<(&[u8], bool)> {
 /// The key of the first comparison of a transaction, or else of its first operation.
 fn first_txn_key(txn: &[u8]) -> Option<&[u8]> {
     const COMPARE_KEY: u64 = 3;
-    if let Some(compare) = bytes_field(txn, 1) {
+    if let Some(compare) = bytes_fields(txn, 1).next() {
         return bytes_field(compare, COMPARE_KEY);
     }
-    let operation = bytes_field(txn, 2)?;
+    let operation = bytes_fields(txn, 2).next()?;
     (1..=3).find_map(|kind| bytes_field(operation, kind)).and_then(|operation| bytes_field(operation, 1))
 }
 
-/// The first field with this number that consists of bytes, as far as the message goes.
-pub fn bytes_field(mut message: &[u8], number: u64) -> Option<&[u8]> {
+/// The field with this number that consists of bytes, as far as the message goes. If a client sends it twice, the last
+/// one counts, as in every decoder.
+pub fn bytes_field(message: &[u8], number: u64) -> Option<&[u8]> {
+    bytes_fields(message, number).last()
+}
+
+fn bytes_fields(mut message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
     use prost::encoding::decode_varint;
-    while !message.is_empty() {
-        let tag = decode_varint(&mut message).ok()?;
-        let value = decode_varint(&mut message).ok()?;
-        match tag & 7 {
-            0 => {}
-            2 => {
-                let (content, rest) = message.split_at(message.len().min(usize::try_from(value).ok()?));
-                if tag >> 3 == number {
-                    return Some(content);
-                }
-                message = rest;
+    std::iter::from_fn(move || {
+        while !message.is_empty() {
+            let tag = decode_varint(&mut message).ok()?;
+            let length = match tag & 7 {
+                0 => decode_varint(&mut message).ok().and(Some(0))?,
+                1 => 8,
+                2 => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
+                5 => 4,
+                _ => return None,
+            };
+            let content = message.split_off(..message.len().min(length));
+            if tag == number << 3 | 2 {
+                return content;
             }
-            _ => return None,
         }
-    }
-    None
+        None
+    })
 }
 
 #[cfg(test)]
@@ -190,6 +196,8 @@ mod tests {
         let message = put.encode_to_vec();
         assert_eq!(describe(RequestKind::Put, &message), r#"put:<key:"long key">"#);
         assert_eq!(describe(RequestKind::Put, &message[..6]), r#"put:<key:"long">"#);
+        let twice = [&b"\x0a\x05decoy\x7d1234"[..], &message].concat();
+        assert_eq!(describe(RequestKind::Put, &twice), r#"put:<key:"long key">"#);
         let op = RequestOp { request: Some(Request::RequestPut(put)) };
         let mut txn = TxnRequest { success: vec![op], ..Default::default() };
         assert_eq!(describe(RequestKind::Txn, &txn.encode_to_vec()), r#"txn:<first key:"long key">"#);
