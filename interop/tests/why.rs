@@ -218,14 +218,21 @@ async fn huge_ranges() {
 
 #[tokio::test]
 async fn a_huge_delete() {
-    is_named("huge-delete", &["127.0.0.1", "50,000 keys", "/logs/"], async || {
-        let member = start(&[]);
-        fill(&member.client(), "/logs/", 50_000, b"1").await;
-        let delete = pb::DeleteRangeRequest { key: "/logs/".into(), range_end: "/logs0".into(), ..Default::default() };
-        member.client().kv().delete_range(delete).await.expect("a delete succeeds");
-        why(member.url()).await
-    })
-    .await;
+    for is_in_txn in [false, true] {
+        is_named("huge-delete", &["127.0.0.1", "50,000 keys", "/logs/"], async || {
+            let member = start(&[]);
+            fill(&member.client(), "/logs/", 50_000, b"1").await;
+            let delete = pb::DeleteRangeRequest { key: "/logs/".into(), range_end: "/logs0".into(), prev_kv: false };
+            if is_in_txn {
+                let success = vec![pb::RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
+                member.client().kv().txn(pb::TxnRequest { success, ..Default::default() }).await.expect("a delete");
+            } else {
+                member.client().kv().delete_range(delete).await.expect("a delete succeeds");
+            }
+            why(member.url()).await
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

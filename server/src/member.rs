@@ -38,7 +38,6 @@ pub mod membership_changes;
 pub mod metrics;
 pub mod misplaced_data;
 pub mod outgoing;
-pub mod own_entry;
 #[cfg(test)]
 pub mod panic_points;
 pub mod peer_bridge;
@@ -47,6 +46,7 @@ pub mod quota_recovery;
 pub mod shared_job;
 pub mod slow_requests;
 pub mod snapshot_transfer;
+pub mod task_waits;
 pub mod timeline;
 pub mod traces;
 pub mod unreachable;

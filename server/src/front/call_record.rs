@@ -100,7 +100,7 @@ impl CallRecord {
             Reply::Range(range) => Counts { operations: 0, keys: range.count },
             Reply::DeleteRange { deleted, .. } => Counts { operations: 0, keys: *deleted },
             Reply::Put { .. } => Counts { operations: 1, keys: 0 },
-            Reply::Txn(txn) => Counts { operations: txn.responses.len(), keys: 0 },
+            Reply::Txn(txn) => Counts { operations: txn.responses.len(), keys: deleted_keys(reply) },
             _ => Counts::default(),
         };
     }
@@ -134,6 +134,14 @@ impl CallRecord {
     /// The first key of the request, and whether it has no others.
     pub fn first_key(&self, method: GrpcMethod) -> Option<(&[u8], bool)> {
         slow_requests::first_key(kind_of(method)?, &self.request)
+    }
+}
+
+fn deleted_keys(reply: &Reply) -> i64 {
+    match reply {
+        Reply::DeleteRange { deleted, .. } => *deleted,
+        Reply::Txn(txn) => txn.responses.iter().map(|operation| deleted_keys(&operation.reply)).sum(),
+        _ => 0,
     }
 }
 

@@ -283,6 +283,7 @@ fn begin_call(
                     message = poll_fn(|context| messages.poll_message(context)) => message,
                     () = services::deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
                 };
+                respond.restart_clock();
                 services::begin_received(&worker, call, message, respond);
                 await_request_end(messages).await;
             });

@@ -115,7 +115,9 @@ impl<'a> EndedCall<'a> {
         };
         let weight = thread.borrow_mut().count(&load, self.result.is_err());
         if weight > 0 {
-            let key = self.record.first_key(self.method);
+            // Callers without an account must not choose what administrators see.
+            let is_stranger = self.record.user.is_none() && self.core.reader.auth_generation() != 0;
+            let key = self.record.first_key(self.method).filter(|_| !is_stranger);
             let names = CallNames {
                 method: self.method,
                 user: self.record.user.as_ref().map(|user| user.as_bytes()),
@@ -213,7 +215,7 @@ impl<'a> EndedCall<'a> {
     fn size_text(&self) -> String {
         match (self.method, self.record.counts.keys) {
             (_, ..EXPLAINING_KEYS_MIN) => String::new(),
-            (GrpcMethod::DeleteRange, keys) => format!("; it deleted {keys} keys"),
+            (GrpcMethod::DeleteRange | GrpcMethod::Txn, keys) => format!("; it deleted {keys} keys"),
             (_, keys) => {
                 format!("; {keys} keys are in its range, and the reply has {} bytes", self.result.unwrap_or(0))
             }

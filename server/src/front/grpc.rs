@@ -24,6 +24,7 @@ use crate::front::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 pub use crate::front::status::{MESSAGE_BYTES_MAX, Status};
 use crate::front::stream_meter::StreamMeter;
 use crate::member::metrics::{GrpcCode, GrpcMethod, Metrics, RequestType};
+use crate::member::task_waits::TaskWaits;
 use crate::member::traces::{CallTrace, StreamTrace};
 use kvorum_base::golang::quote;
 use kvorum_store::Reply;
@@ -136,6 +137,14 @@ impl Responder {
         }
     }
 
+    /// Lets the call begin now. As in etcd, the time until a request has arrived does not count: any client could
+    /// otherwise fill the list of the slowest requests.
+    pub fn restart_clock(&mut self) {
+        if let Some(record) = &mut self.record {
+            record.began = std::time::Instant::now();
+        }
+    }
+
     /// Notes the reply, of which the log may need the size.
     pub fn note_reply(&mut self, reply: &Reply) {
         if let Some(record) = &mut self.record {
@@ -157,10 +166,11 @@ impl Responder {
         }
     }
 
-    /// Notes the log entry that a task proposed for the call, see [`own_entry::observe`](crate::member::own_entry::observe).
-    pub fn note_proposed(&mut self, entry: Option<u64>) {
+    /// Notes what the task that answered the call waited for.
+    pub fn note_task(&mut self, waits: TaskWaits) {
+        self.note_confirmation(waits.confirmation);
         if let Some(record) = &mut self.record
-            && let Some(index) = entry
+            && let Some(index) = waits.entry
         {
             record.entry_index = index;
             record.is_in_log = true;

@@ -33,7 +33,7 @@ use crate::member::authentication::matrix::{self, DeferredCheck, RequiredIdentit
 use crate::member::authentication::{Credentials, Identity};
 use crate::member::core::Core;
 use crate::member::metrics::GrpcMethod;
-use crate::member::own_entry;
+use crate::member::task_waits;
 use watch::WatchStreams;
 
 /// A call's request headers, decoded.
@@ -131,8 +131,9 @@ fn dispatch(worker: &Rc<Worker>, call: Call, message: Bytes, respond: Responder)
             let (requester, worker) = (requester(), Rc::clone(worker));
             let mut respond = respond;
             tokio::task::spawn_local(Requester::work_for(requester, async move {
-                let (result, entry) = own_entry::observe(answer_in_parts(&worker, &call, &message, &mut respond)).await;
-                respond.note_proposed(entry);
+                let (result, waits) =
+                    task_waits::observe(answer_in_parts(&worker, &call, &message, &mut respond)).await;
+                respond.note_task(waits);
                 worker.finish(call.method, respond, result);
             }));
         }
@@ -150,8 +151,8 @@ fn dispatch(worker: &Rc<Worker>, call: Call, message: Bytes, respond: Responder)
                     let left = || Err(Status::new(Code::Canceled, "context canceled"));
                     respond.unless_canceled(work).await.unwrap_or_else(left)
                 } else {
-                    let (result, entry) = own_entry::observe(work).await;
-                    respond.note_proposed(entry);
+                    let (result, waits) = task_waits::observe(work).await;
+                    respond.note_task(waits);
                     result
                 };
                 worker.finish(call.method, respond, result);

@@ -47,8 +47,8 @@ use crate::member::core::locks::{Rank, Ranked, RankedGuard};
 use crate::member::mailbox::{Mailbox, SlotKey};
 use crate::member::metrics::{Metrics, RequestType, is_proposal_failure};
 use crate::member::outgoing::{Outgoing, Peers};
-use crate::member::own_entry;
 use crate::member::quota_alarm::{self, QuotaAlarm};
+use crate::member::task_waits;
 use crate::member::timeline::Timeline;
 use crate::member::unreachable::unreachable_members;
 use kvorum_base::ids::to_hex;
@@ -438,6 +438,7 @@ impl Core {
     /// Waits until a linearizable read may be served.
     pub async fn linearize(&self) -> Result<(), EtcdError> {
         let (sender, receiver) = oneshot::channel();
+        let _wait = task_waits::Confirming(Instant::now());
         self.read(Waiter::Read(sender));
         match receiver.await {
             Ok(confirmed) => confirmed,
@@ -492,7 +493,7 @@ impl Core {
         let (sender, receiver) = oneshot::channel();
         self.enqueue(std::iter::once(Proposal { id, data, waiter: Waiter::Channel(sender) }));
         let began = self.now();
-        match tokio::time::timeout(self.config.request_timeout, own_entry::outcome(receiver)).await {
+        match tokio::time::timeout(self.config.request_timeout, task_waits::outcome(receiver)).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(EtcdError::Stopped),
             Err(_) => {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::member::core::{Core, Waiter};
 use crate::member::leases::{pause, wait_for_leader};
-use crate::member::own_entry;
+use crate::member::task_waits;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::reconfiguration::{self, Connections, Promotion};
 use kvorum_cluster::{monitor, versions};
@@ -97,7 +97,7 @@ async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member
     let id = core.ids.next_id();
     core.note_requester(id);
     core.with_raft(|raft, _, output| raft.propose_conf_change(id, change, Waiter::Channel(sender), output));
-    match tokio::time::timeout(core.config.request_timeout, own_entry::outcome(receiver)).await {
+    match tokio::time::timeout(core.config.request_timeout, task_waits::outcome(receiver)).await {
         Ok(Ok(outcome)) => outcome?,
         Ok(Err(_)) => return Err(EtcdError::Stopped),
         Err(_) => return Err(core.timeout_error(began)),

@@ -44,6 +44,16 @@ impl Http2 {
         body: impl Into<Bytes>,
         change: impl FnOnce(&mut http::Request<()>),
     ) -> Result<Answer, h2::Error> {
+        self.call_with_late_body(path, async { body.into() }, change).await
+    }
+
+    /// As [`Self::call`]; the headers are sent before the body is there.
+    pub async fn call_with_late_body(
+        &self,
+        path: &str,
+        body: impl Future<Output = Bytes>,
+        change: impl FnOnce(&mut http::Request<()>),
+    ) -> Result<Answer, h2::Error> {
         let mut request = http::Request::builder()
             .method("POST")
             .uri(format!("http://member{path}"))
@@ -55,7 +65,7 @@ impl Http2 {
         let mut sender = self.sender.clone().ready().await?;
         let (response, mut stream) = sender.send_request(request, false)?;
         // The server may respond before it has read the whole body.
-        drop(stream.send_data(body.into(), true));
+        drop(stream.send_data(body.await, true));
         let (head, mut body) = response.await?.into_parts();
         let mut bytes = BytesMut::new();
         while let Some(chunk) = body.data().await {

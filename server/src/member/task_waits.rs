@@ -1,0 +1,50 @@
+//! What a task waited for, so that a slow call can tell.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot::Receiver;
+use tokio::sync::oneshot::error::RecvError;
+
+#[derive(Clone, Copy, Default)]
+pub struct TaskWaits {
+    /// The index of the last log entry that the task proposed; 0 until that entry is applied.
+    pub entry: Option<u64>,
+    /// Until the leader was confirmed, for linearizable reads.
+    pub confirmation: Duration,
+}
+
+tokio::task_local! {
+    static WAITS: Cell<TaskWaits>;
+}
+
+/// Runs `work`, and returns also what it waited for.
+pub async fn observe<T>(work: impl Future<Output = T>) -> (T, TaskWaits) {
+    let observed = async {
+        let result = work.await;
+        (result, WAITS.with(Cell::get))
+    };
+    WAITS.scope(Cell::default(), observed).await
+}
+
+/// Waits for the outcome of an entry that the current task proposed, which comes with the entry's index.
+pub async fn outcome<T>(receiver: Receiver<(T, u64)>) -> Result<T, RecvError> {
+    note(|waits| TaskWaits { entry: Some(0), ..waits });
+    let (outcome, index) = receiver.await?;
+    note(|waits| TaskWaits { entry: Some(index), ..waits });
+    Ok(outcome)
+}
+
+/// Counts the time until it is dropped as a wait for the leader's confirmation, even if the call gives up.
+pub struct Confirming(pub Instant);
+
+impl Drop for Confirming {
+    fn drop(&mut self) {
+        note(|waits| TaskWaits { confirmation: waits.confirmation + self.0.elapsed(), ..waits });
+    }
+}
+
+fn note(change: impl FnOnce(TaskWaits) -> TaskWaits) {
+    // Not every task is observed.
+    let _ = WAITS.try_with(|waits| waits.update(change));
+}
