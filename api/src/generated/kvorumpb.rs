@@ -130,6 +130,11 @@ pub struct Condition {
     pub is_compacting: bool,
     #[prost(bool, tag = "17")]
     pub is_defragmenting: bool,
+    /// The audit file cannot be written, and the member refuses writes because of that.
+    #[prost(bool, tag = "18")]
+    pub is_audit_failing: bool,
+    #[prost(bool, tag = "19")]
+    pub audit_refuses_writes: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Link {
@@ -945,6 +950,31 @@ pub struct Change {
     #[prost(string, tag = "4")]
     pub client: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FirstLeasesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FirstLeasesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub leases: ::prost::alloc::vec::Vec<super::etcdserverpb::LeaseStatus>,
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FirstLeaseKeysRequest {
+    #[prost(int64, tag = "1")]
+    pub lease: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FirstLeaseKeysResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+}
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
 pub mod keys_client {
@@ -1085,6 +1115,55 @@ pub mod keys_client {
                 .insert(GrpcMethod::new("kvorumpb.Keys", "ListRevisions"));
             self.inner.unary(req, path, codec).await
         }
+        /// Like LeaseLeases, but only the first 50, and the number of all.
+        pub async fn first_leases(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FirstLeasesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FirstLeasesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvorumpb.Keys/FirstLeases",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Keys", "FirstLeases"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like the keys of LeaseTimeToLive, but only the first 200, and the number of all.
+        pub async fn first_lease_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FirstLeaseKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FirstLeaseKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvorumpb.Keys/FirstLeaseKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvorumpb.Keys", "FirstLeaseKeys"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1116,6 +1195,22 @@ pub mod keys_server {
             request: tonic::Request<super::ListRevisionsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListRevisionsResponse>,
+            tonic::Status,
+        >;
+        /// Like LeaseLeases, but only the first 50, and the number of all.
+        async fn first_leases(
+            &self,
+            request: tonic::Request<super::FirstLeasesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FirstLeasesResponse>,
+            tonic::Status,
+        >;
+        /// Like the keys of LeaseTimeToLive, but only the first 200, and the number of all.
+        async fn first_lease_keys(
+            &self,
+            request: tonic::Request<super::FirstLeaseKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FirstLeaseKeysResponse>,
             tonic::Status,
         >;
     }
@@ -1268,6 +1363,94 @@ pub mod keys_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListRevisionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Keys/FirstLeases" => {
+                    #[allow(non_camel_case_types)]
+                    struct FirstLeasesSvc<T: Keys>(pub Arc<T>);
+                    impl<T: Keys> tonic::server::UnaryService<super::FirstLeasesRequest>
+                    for FirstLeasesSvc<T> {
+                        type Response = super::FirstLeasesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FirstLeasesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Keys>::first_leases(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FirstLeasesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Keys/FirstLeaseKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct FirstLeaseKeysSvc<T: Keys>(pub Arc<T>);
+                    impl<
+                        T: Keys,
+                    > tonic::server::UnaryService<super::FirstLeaseKeysRequest>
+                    for FirstLeaseKeysSvc<T> {
+                        type Response = super::FirstLeaseKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FirstLeaseKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Keys>::first_lease_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FirstLeaseKeysSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

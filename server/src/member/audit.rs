@@ -157,9 +157,13 @@ impl Audit {
         self.save();
     }
 
+    pub fn refuses_writes(&self) -> bool {
+        self.config.refuse_writes && self.is_failing.load(Ordering::Relaxed)
+    }
+
     /// The error for a client's write, if it must be refused because it could not be recorded.
     pub fn refusal(&self) -> Option<EtcdError> {
-        if !self.config.refuse_writes || !self.is_failing.load(Ordering::Relaxed) {
+        if !self.refuses_writes() {
             return None;
         }
         self.metrics.audit_refused_writes_total.increment();

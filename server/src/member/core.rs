@@ -461,7 +461,11 @@ impl Core {
         identity: Option<&Identity>,
         request: InternalRaftRequest,
     ) -> Result<kvorum_store::Applied, EtcdError> {
-        match self.write_refusal() {
+        use RequestKind::{AuthRoleGet, AuthRoleList, AuthUserGet, AuthUserList};
+        let is_read =
+            matches!(RequestKind::of(&request), Some(AuthUserGet | AuthUserList | AuthRoleGet | AuthRoleList));
+        let refusal = if is_read { self.refusal() } else { self.write_refusal() };
+        match refusal {
             Some(error) => Err(error),
             None => self.propose_as(identity.map_or(Caller::NOBODY, Identity::caller), request).await,
         }

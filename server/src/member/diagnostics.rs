@@ -85,6 +85,8 @@ fn condition(core: &Core) -> Condition {
     Condition {
         is_compacting: core.backend.compactions_scheduled() > core.backend.compactions_finished(),
         is_defragmenting: core.metrics.defrag_inflight.value() != 0,
+        is_audit_failing: core.metrics.audit_failing.value() != 0,
+        audit_refuses_writes: core.audit.as_ref().is_some_and(|audit| audit.refuses_writes()),
         ..core.records.readings.since_oldest(&read_counters(core))
     }
 }

@@ -38,6 +38,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     found.extend(unreachable_members(cluster));
     found.extend(corrupt(cluster));
     found.extend(no_space(cluster));
+    found.extend(cluster.answering().filter_map(|member| failing_audit(cluster, member)));
     found.extend(nearly_full(cluster));
     found.extend(free_space(cluster));
     found.extend(lagging_members(cluster));
@@ -89,6 +90,17 @@ fn no_leader(cluster: &Cluster) -> Option<Suspicion> {
     };
     let explains = &["unreachable-member", "failing-requests", "lagging-member", "leader-changes", "slow-network"];
     Some(Suspicion { explains, ..state(Severity::Critical, "no-leader", summary, advice) })
+}
+
+fn failing_audit(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion> {
+    let condition = member.condition.as_ref().filter(|condition| condition.is_audit_failing)?;
+    let (severity, effect, explains): (_, _, &[&str]) = match condition.audit_refuses_writes {
+        true => (Severity::Critical, "it refuses writes", &["failing-requests"]),
+        false => (Severity::Warning, "lines will be lost", &[]),
+    };
+    let summary = format!("{} cannot write its audit file, so {effect}.", cluster.name(member.member_id));
+    let advice = "Free space on the disk of --audit-log. The log line \"cannot write the audit file\" has the error.";
+    Some(Suspicion { member_id: member.member_id, explains, ..state(severity, "audit-failing", summary, advice) })
 }
 
 fn unreachable_members(cluster: &Cluster) -> Vec<Suspicion> {
