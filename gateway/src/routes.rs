@@ -55,6 +55,8 @@ const ROUTES: &[(&str, &str)] = &[
     // Kvorum's own.
     ("keys/folder", "/kvorumpb.Keys/ListFolder"),
     ("keys/revisions", "/kvorumpb.Keys/ListRevisions"),
+    ("keys/leases", "/kvorumpb.Keys/FirstLeases"),
+    ("keys/of-lease", "/kvorumpb.Keys/FirstLeaseKeys"),
     ("diagnostics/activity", "/kvorumpb.Diagnostics/Activity"),
     ("diagnostics/slow-requests", "/kvorumpb.Diagnostics/SlowRequests"),
     ("diagnostics/diagnose", "/kvorumpb.Diagnostics/Diagnose"),

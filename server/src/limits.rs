@@ -327,6 +327,10 @@ pub const DISCOVERY_ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Entries in one answer of `Keys.ListFolder`.
 pub const FOLDER_ENTRIES_MAX: usize = 1000;
 
+/// Leases in the answer of `Keys.FirstLeases`, and keys in that of `Keys.FirstLeaseKeys`.
+pub const FIRST_LEASES_MAX: usize = 50;
+pub const FIRST_LEASE_KEYS_MAX: usize = 200;
+
 /// Revisions in one answer of `Keys.ListRevisions`; the audit file is searched for each.
 pub const LISTED_REVISIONS_MAX: usize = 100;
 

@@ -65,8 +65,13 @@ impl Leases {
         self.by_id.len()
     }
 
-    pub(crate) fn ids(&self) -> Vec<i64> {
-        self.by_id.keys().copied().collect()
+    pub(crate) fn ids(&self) -> impl Iterator<Item = i64> {
+        self.by_id.keys().copied()
+    }
+
+    /// The number of a lease's keys, apart from moves that are not merged yet.
+    pub(crate) fn key_count(&self, id: i64) -> usize {
+        self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
     }
 
     /// The keys attached to a lease, in no particular order; none if there is no such lease.

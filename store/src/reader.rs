@@ -213,7 +213,17 @@ impl Reader {
 
     /// In ascending order.
     pub fn lease_ids(&self) -> Vec<i64> {
-        self.shared.leases.read().ids()
+        self.first_lease_ids(usize::MAX)
+    }
+
+    pub fn first_lease_ids(&self, limit: usize) -> Vec<i64> {
+        self.shared.leases.read().ids().take(limit).collect()
+    }
+
+    /// Some keys of a lease, and the number of all, which lags for a moment after a large entry.
+    pub fn first_lease_keys(&self, id: i64, limit: usize) -> (Vec<Box<[u8]>>, usize) {
+        let leases = self.shared.leases.read();
+        (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
     }
 
     pub fn lease_count(&self) -> usize {

@@ -251,6 +251,8 @@ async fn answer(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Byte
         GrpcMethod::HealthList => Ok(health::list(worker)),
         GrpcMethod::ListFolder => keys::list_folder(worker, call, message).await,
         GrpcMethod::ListRevisions => keys::list_revisions(worker, call, message).await,
+        GrpcMethod::FirstLeases => lease::first_leases(worker, call).await,
+        GrpcMethod::FirstLeaseKeys => lease::first_keys(worker, call, message).await,
         GrpcMethod::Activity => diagnostics::activity(worker, message).await,
         GrpcMethod::SlowRequests => diagnostics::slow_requests(worker, message).await,
         GrpcMethod::Diagnose => diagnostics::diagnose(worker, message).await,

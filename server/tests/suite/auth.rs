@@ -215,6 +215,8 @@ fn matrix() -> Vec<(GrpcMethod, Vec<u8>, &'static str)> {
         (M::LeaseTimeToLive, pb::LeaseTimeToLiveRequest { id: 7, keys: true }.encode_to_vec(), READS),
         (M::LeaseTimeToLive, pb::LeaseTimeToLiveRequest { id: 7, keys: false }.encode_to_vec(), ANY_USER),
         (M::LeaseLeases, Vec::new(), READS),
+        (M::FirstLeases, Vec::new(), READS),
+        (M::FirstLeaseKeys, kvorumpb::FirstLeaseKeysRequest { lease: 7 }.encode_to_vec(), READS),
         (M::LeaseKeepAlive, pb::LeaseKeepAliveRequest { id: 7 }.encode_to_vec(), WRITES),
         (M::LeaseRevoke, pb::LeaseRevokeRequest { id: 7 }.encode_to_vec(), WRITES),
         (M::MemberList, Vec::new(), ANY_USER),

@@ -292,3 +292,18 @@ fn a_request_that_was_cut_off_is_not_executed() {
         assert_eq!(post(&member, "/v3/lease/leases", "{}").await.1["leases"], serde_json::Value::Null);
     });
 }
+
+#[test]
+fn the_console_gets_only_the_first_leases_and_keys() {
+    run(async {
+        let member = start();
+        let client = member.client();
+        grant(&member, &(1..=51).collect::<Vec<_>>()).await;
+        let puts = (0..201).map(|number| client.try_put(leased(&format!("key{number}"), 1)));
+        futures_util::future::try_join_all(puts).await.expect("writes");
+        let (_, leases) = post(&member, "/v3/keys/leases", "{}").await;
+        assert_eq!((leases["leases"].as_array().map(Vec::len), &leases["count"]), (Some(50), &"51".into()));
+        let (_, keys) = post(&member, "/v3/keys/of-lease", r#"{"lease":"1"}"#).await;
+        assert_eq!((keys["keys"].as_array().map(Vec::len), &keys["count"]), (Some(200), &"201".into()));
+    });
+}

@@ -8,10 +8,6 @@ import { identifier, integer, number, seconds } from "./format.js";
 import { refreshable, then } from "./screen.js";
 import { keyLink } from "./tree.js";
 
-/** The server is asked for each lease that is shown. */
-const LEASES_SHOWN = 50;
-const KEYS_SHOWN = 200;
-
 export function showLeases(main, chosen, signal) {
   refreshable(
     main,
@@ -23,11 +19,11 @@ export function showLeases(main, chosen, signal) {
 }
 
 async function allLeases(signal, refresh) {
-  const { leases = [] } = await call("lease/leases", {}, { signal });
-  const shown = await Promise.all(leases.slice(0, LEASES_SHOWN).map(({ ID }) => call("lease/timetolive", { ID }, { signal })));
+  const { leases = [], count = 0 } = await call("keys/leases", {}, { signal });
+  const shown = await Promise.all(leases.map(({ ID }) => call("lease/timetolive", { ID }, { signal })));
   const expires = ({ TTL }) => (number(TTL) < 0 ? "expired" : `in ${seconds(TTL)}`);
   return panel(
-    `Leases: ${integer(leases.length)}`,
+    `Leases: ${integer(count)}`,
     shown.length > 0 &&
       table(
         "Leases",
@@ -38,17 +34,17 @@ async function allLeases(signal, refresh) {
         ],
         shown,
       ),
-    leases.length > shown.length && h("p", { class: "quiet" }, `The first ${LEASES_SHOWN}. Keys name their lease, too.`),
+    number(count) > shown.length && h("p", { class: "quiet" }, `The first ${shown.length}. Keys name their lease, too.`),
     h("div", { class: "buttons" }, actionButton(grant(refresh))),
   );
 }
 
 async function oneLease(id, signal, refresh) {
   const ID = String(BigInt.asIntN(64, BigInt(`0x${id}`)));
-  const lease = await call("lease/timetolive", { ID, keys: true }, { signal });
+  const lease = await call("lease/timetolive", { ID }, { signal });
   const back = h("p", {}, h("a", { href: "#/leases" }, "‹ Leases"));
   if (number(lease.TTL) < 0) return [back, h("p", { class: "message" }, `Lease ${id} does not exist or has expired.`)];
-  const keys = lease.keys ?? [];
+  const { keys = [], count = 0 } = await call("keys/of-lease", { lease: ID }, { signal });
   return [
     back,
     panel(
@@ -56,19 +52,19 @@ async function oneLease(id, signal, refresh) {
       h(
         "p",
         {},
-        `Expires in ${seconds(lease.TTL)}, unless it is kept alive for another ${seconds(lease.grantedTTL)}. Then ${integer(keys.length)} keys are deleted:`,
+        `Expires in ${seconds(lease.TTL)}, unless it is kept alive for another ${seconds(lease.grantedTTL)}. Then ${integer(count)} keys are deleted:`,
       ),
       h(
         "ul",
         {},
-        keys.slice(0, KEYS_SHOWN).map((key) => h("li", {}, keyLink(fromBase64(key)))),
+        keys.map((key) => h("li", {}, keyLink(fromBase64(key)))),
       ),
-      keys.length > KEYS_SHOWN && h("p", { class: "quiet" }, `and ${integer(keys.length - KEYS_SHOWN)} more`),
+      number(count) > keys.length && h("p", { class: "quiet" }, `and ${integer(number(count) - keys.length)} more`),
       h(
         "div",
         { class: "buttons" },
         actionButton(keepAlive(id, ID, refresh)),
-        actionButton(revoke(id, ID, keys.length, refresh)),
+        actionButton(revoke(id, ID, number(count), refresh)),
       ),
     ),
   ];

@@ -10,11 +10,13 @@ use kvorum_api::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
+use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
 use kvorum_store::{Access, Reply, quota_cost};
 
 use super::{Call, linearize};
 use crate::front::grpc::{MessageReader, Responder, Status, decode, decode_streamed, frame_of};
 use crate::front::worker::Worker;
+use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX};
 use crate::member::activity::Load;
 use crate::member::authentication::Identity;
 use crate::member::leases::{renew, times};
@@ -83,14 +85,37 @@ fn check_may_read(worker: &Rc<Worker>, call: &Call, keys: &[Bytes]) -> Result<()
 /// Lists the leases that this member has applied, which may be out of date, as in etcd. The caller needs permission to
 /// read the keys of all leases.
 pub fn leases(worker: &Rc<Worker>, call: &Call) -> Result<Bytes, Status> {
-    let ids = worker.reader.lease_ids();
+    let leases = readable(worker, call, worker.reader.lease_ids())?;
+    Ok(frame_of(&LeaseLeasesResponse { header: worker.core.response_header(worker.reader.revision()), leases }))
+}
+
+/// `Keys.FirstLeases`: the beginning of [`leases`], for the console.
+pub async fn first_leases(worker: &Rc<Worker>, call: &Call) -> Result<Bytes, Status> {
+    linearize(&worker.core).await?;
+    let leases = readable(worker, call, worker.reader.first_lease_ids(FIRST_LEASES_MAX))?;
+    let header = worker.core.response_header(worker.reader.revision());
+    Ok(frame_of(&FirstLeasesResponse { header, leases, count: worker.reader.lease_count() as u64 }))
+}
+
+/// `Keys.FirstLeaseKeys`: the beginning of the keys of [`time_to_live`], for the console.
+pub async fn first_keys(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+    let FirstLeaseKeysRequest { lease } = decode(&message)?;
+    linearize(&worker.core).await?;
+    let (keys, count) = worker.reader.first_lease_keys(lease, FIRST_LEASE_KEYS_MAX);
+    let keys: Vec<Bytes> = keys.into_iter().map(Bytes::from).collect();
+    check_may_read(worker, call, &keys)?;
+    let header = worker.core.response_header(worker.reader.revision());
+    Ok(frame_of(&FirstLeaseKeysResponse { header, keys, count: count as u64 }))
+}
+
+/// These leases, if the caller may read all their keys.
+fn readable(worker: &Rc<Worker>, call: &Call, ids: Vec<i64>) -> Result<Vec<LeaseStatus>, EtcdError> {
     if let Some(auth) = worker.auth() {
         for id in &ids {
             worker.reader.check_lease_permission(&auth, call.caller(), Access::Read, *id)?;
         }
     }
-    let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok(frame_of(&LeaseLeasesResponse { header: worker.core.response_header(worker.reader.revision()), leases }))
+    Ok(ids.into_iter().map(|id| LeaseStatus { id }).collect())
 }
 
 /// Answers renewals in order until the client closes the stream.

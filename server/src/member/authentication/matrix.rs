@@ -72,7 +72,9 @@ pub fn row(method: GrpcMethod) -> (RequiredIdentity, DeferredCheck) {
         M::LeaseGrant => (RequiredIdentity::User, DeferredCheck::Nothing),
         M::LeaseRevoke => (RequiredIdentity::User, DeferredCheck::Applied),
         M::LeaseKeepAlive => (RequiredIdentity::User, DeferredCheck::WritesLease),
-        M::LeaseTimeToLive | M::LeaseLeases => (RequiredIdentity::User, DeferredCheck::ReadsLeases),
+        M::LeaseTimeToLive | M::LeaseLeases | M::FirstLeases | M::FirstLeaseKeys => {
+            (RequiredIdentity::User, DeferredCheck::ReadsLeases)
+        }
         M::MemberList | M::Status => (RequiredIdentity::User, DeferredCheck::Nothing),
         M::Alarm => (RequiredIdentity::UserOrAdmin, DeferredCheck::Nothing),
         M::Compact | M::Defragment | M::Downgrade | M::Hash | M::HashKv | M::MoveLeader | M::Snapshot => {

@@ -110,6 +110,8 @@ methods! {
     Unlock = "v3lockpb.Lock" / "Unlock" "unary";
     ListFolder = "kvorumpb.Keys" / "ListFolder" "unary";
     ListRevisions = "kvorumpb.Keys" / "ListRevisions" "unary";
+    FirstLeases = "kvorumpb.Keys" / "FirstLeases" "unary";
+    FirstLeaseKeys = "kvorumpb.Keys" / "FirstLeaseKeys" "unary";
     Activity = "kvorumpb.Diagnostics" / "Activity" "unary";
     SlowRequests = "kvorumpb.Diagnostics" / "SlowRequests" "unary";
     Diagnose = "kvorumpb.Diagnostics" / "Diagnose" "unary";
