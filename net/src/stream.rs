@@ -21,13 +21,21 @@ impl Stream {
     /// Whether the other side has closed the connection, or its sending half. Data may be left to read.
     #[must_use]
     pub fn is_read_closed(&self) -> bool {
-        let socket = match self {
-            Stream::Plain(socket) => socket,
-            Stream::Secured(stream) => &stream.get_ref().0.socket,
-        };
-        let mut ready = std::pin::pin!(socket.ready(Interest::READABLE));
+        let mut ready = std::pin::pin!(self.socket().ready(Interest::READABLE));
         let polled = ready.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         matches!(polled, Poll::Ready(Ok(ready)) if ready.is_read_closed())
+    }
+
+    /// Completes when the socket has bytes to read, or has ended. Reads nothing.
+    pub fn poll_input(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.socket().poll_peek(context, &mut ReadBuf::new(&mut [0])).map(drop)
+    }
+
+    fn socket(&self) -> &TcpStream {
+        match self {
+            Stream::Plain(socket) => socket,
+            Stream::Secured(stream) => &stream.get_ref().0.socket,
+        }
     }
 }
 

@@ -120,6 +120,9 @@ pub const CLOSE_MILLISECONDS_MAX: u64 = 500;
 /// How often a call of the JSON gateway over HTTP/1.1 checks whether its client has closed the connection.
 pub const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The same for a call that waits for a lock, while unread bytes hide the end of its connection.
+pub const PROMPT_CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Largest message that the JSON gateway accepts over a WebSocket, where clients send only the requests of streams.
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 

@@ -64,7 +64,7 @@ async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> Respo
         _ if config.has_profiles && kvorum_profiles::has_page(head.uri.path()) => {
             let client_gone = async {
                 match &context.client {
-                    Some(client) => poll_fn(|context| client.poll_closed_by_client(context)).await,
+                    Some(client) => poll_fn(|context| client.poll_closed_by_client(false, context)).await,
                     None => std::future::pending().await,
                 }
             };

@@ -152,6 +152,7 @@ impl Running {
     /// Completes accepted requests, makes them durable and stops. Can be called repeatedly.
     pub fn stop(&mut self) {
         self.core.lifecycle.start_draining();
+        self.core.lifecycle.wait_for_cleanups();
         membership_changes::transfer_leadership_before_stop(&self.core);
         membership_changes::wait_for_replies(&self.core);
         self.core.stop();

@@ -2,12 +2,14 @@
 //! like etcd's is tested in `interop`.
 
 use futures_util::{SinkExt, StreamExt};
+use kvorum_api::framing::frame_of;
+use kvorum_api::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 
-use super::raw::{begin_http1, exchange, http1_with};
+use super::raw::{Http2, begin_http1, exchange, http1_with};
 use super::*;
 
 /// The example of RFC 6455.
@@ -177,14 +179,74 @@ fn a_lock_has_one_owner() {
     });
 }
 
+/// A member on which lease 1 holds the lock `m`, and lease 2 exists.
+async fn start_locked() -> Member {
+    let member = start();
+    grant(&member, &[1, 2]).await;
+    post(&member, "/v3/lock/lock", r#"{"name":"bQ==","lease":"1"}"#).await;
+    member
+}
+
+const SECOND_LOCK: &str = r#"{"name":"bQ==","lease":"2"}"#;
+
+#[test]
+fn a_caller_that_has_just_left_does_not_get_the_lock() {
+    run(async {
+        let member = start_locked().await;
+        let leaving = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
+        eventually(|| running_watches(&member) == 2).await;
+        drop(leaving);
+        post(&member, "/v3/lock/unlock", r#"{"key":"bS8x"}"#).await;
+        eventually(|| member.core().reader.lease_keys(2).is_empty()).await;
+    });
+}
+
+#[test]
+fn a_repeated_call_that_gives_up_deletes_the_key_of_the_first() {
+    run(async {
+        let member = start_locked().await;
+        member.client().try_put(leased("m/2", 2)).await.expect("the key of a call to a member that was killed");
+        let leaving = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
+        eventually(|| running_watches(&member) == 2).await;
+        drop(leaving);
+        eventually(|| member.core().reader.lease_keys(2).is_empty()).await;
+    });
+}
+
+#[test]
+fn a_member_that_stops_deletes_the_keys_of_waiting_callers() {
+    run(async {
+        let mut member = start_locked().await;
+        let _waiting = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
+        eventually(|| running_watches(&member) == 2).await;
+        member.stop();
+        member.restart();
+        assert_eq!([1, 2].map(|lease| member.core().reader.lease_keys(lease).len()), [1, 0]);
+    });
+}
+
+#[test]
+fn a_caller_whose_key_is_deleted_with_the_owners_does_not_get_the_lock() {
+    run(async {
+        let member = start_locked().await;
+        let connection = Http2::connect(&member.client().address).await;
+        let lock = frame_of(&LockRequest { name: "m".into(), lease: 2 });
+        // A task answers each of the three, so their entries follow each other in one batch.
+        let delete = |key: &'static str| {
+            connection.call("/v3lockpb.Lock/Unlock", frame_of(&UnlockRequest { key: key.into() }), |_| {})
+        };
+        let (locked, ..) =
+            tokio::join!(biased; connection.call("/v3lockpb.Lock/Lock", lock, |_| {}), delete("m/2"), delete("m/1"));
+        assert_ne!(locked.expect("an answer").status().0, 0);
+    });
+}
+
 /// Go's server would wait until the owner has left, although the lock can no longer be had.
 #[test]
 fn a_caller_whose_lease_ends_stops_waiting() {
     run(async {
-        let member = start();
-        grant(&member, &[1, 2]).await;
-        post(&member, "/v3/lock/lock", r#"{"name":"bQ==","lease":"1"}"#).await;
-        let mut waiting = stream(&member, "/v3/lock/lock", r#"{"name":"bQ==","lease":"2"}"#).await;
+        let member = start_locked().await;
+        let mut waiting = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
         eventually(|| running_watches(&member) == 2).await;
         assert_eq!(post(&member, "/v3/lease/revoke", r#"{"ID":"2"}"#).await.0, 200);
         assert_eq!(next_json(&mut waiting).await["message"], "mutex: session is expired");

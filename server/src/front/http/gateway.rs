@@ -139,6 +139,7 @@ async fn begin(
         writer: ReplyWriter::new(descriptor.response, is_stream),
         json: Json::default(),
         is_stream,
+        takes_lock: matches!(method, GrpcMethod::Lock | GrpcMethod::Campaign),
         first: None,
         client: client.clone(),
         buffered: Rc::clone(buffered),
@@ -199,6 +200,8 @@ struct GatewayReply {
     /// What is converted and was not taken yet.
     json: Json,
     is_stream: bool,
+    /// A client that has gone must not get the lock.
+    takes_lock: bool,
     /// The beginning of the reply, until it is sent.
     first: Option<Bytes>,
     /// The connection, if it does not report by itself that the client has gone.
@@ -219,7 +222,11 @@ impl GatewayReply {
             let part = match replies.poll_next(context) {
                 Poll::Ready(part) => part,
                 Poll::Pending => {
-                    ready!(self.client.as_ref().map_or(Poll::Pending, |client| client.poll_closed_by_client(context)));
+                    ready!(
+                        self.client
+                            .as_ref()
+                            .map_or(Poll::Pending, |client| client.poll_closed_by_client(self.takes_lock, context))
+                    );
                     ReplyPart::End(Err(Status::new(Code::Canceled, "context canceled")))
                 }
             };

@@ -15,7 +15,7 @@ use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use crate::limits::CLIENT_CHECK_INTERVAL;
+use crate::limits::{CLIENT_CHECK_INTERVAL, PROMPT_CLIENT_CHECK_INTERVAL};
 
 #[derive(Clone)]
 pub struct SharedStream {
@@ -53,13 +53,25 @@ impl SharedStream {
         *self.reading.borrow_mut() = Reading::Idle;
     }
 
-    /// Completes some time after the client has closed the connection, or its sending side.
-    pub fn poll_closed_by_client(&self, context: &mut Context<'_>) -> Poll<()> {
+    /// Completes some time after the client has closed the connection, or its sending side; `promptly` at once, which
+    /// costs a system call.
+    pub fn poll_closed_by_client(&self, promptly: bool, context: &mut Context<'_>) -> Poll<()> {
         let mut next_look = self.next_look.borrow_mut();
         let next_look = next_look.get_or_insert_with(|| Box::pin(tokio::time::sleep(CLIENT_CHECK_INTERVAL)));
+        let mut interval = CLIENT_CHECK_INTERVAL;
+        if promptly {
+            ready!(self.stream.borrow().poll_input(context));
+            if self.stream.borrow().is_read_closed() {
+                return Poll::Ready(());
+            }
+            // An end that follows unread bytes, such as the last alert of TLS, wakes nobody.
+            interval = PROMPT_CLIENT_CHECK_INTERVAL;
+            let sooner = next_look.deadline().min(Instant::now() + interval);
+            next_look.as_mut().reset(sooner);
+        }
         loop {
             ready!(next_look.as_mut().poll(context));
-            next_look.as_mut().reset(Instant::now() + CLIENT_CHECK_INTERVAL);
+            next_look.as_mut().reset(Instant::now() + interval);
             if self.stream.borrow().is_read_closed() {
                 return Poll::Ready(());
             }

@@ -3,7 +3,6 @@
 //! each other.
 
 use bytes::Bytes;
-use kvorum_api::Code;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::request_op::Request;
@@ -14,6 +13,7 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::mvccpb::KeyValue;
 use kvorum_api::mvccpb::event::EventType;
+use kvorum_api::{Code, EtcdError};
 
 use super::deadline_reached;
 use super::parts::Parts;
@@ -80,26 +80,48 @@ pub fn if_created_at(key: &Bytes, revision: i64, then: Request, otherwise: Optio
 }
 
 /// Waits until the place is the first. Returns false if the caller's key is gone by then: its lease has expired, or another
-/// client deleted it. If the caller leaves or its deadline passes, the key that it created is deleted.
+/// client deleted it. If the caller leaves, its deadline passes or the member is stopped, it loses its place.
 pub async fn wait_for_turn(
     parts: &Parts<'_>,
     name: &[u8],
     place: &mut Place,
     respond: &mut Responder,
 ) -> Result<bool, Status> {
+    let lifecycle = &parts.worker.core.lifecycle;
+    let (_delay, mut leaving) = (lifecycle.delay_stop(), lifecycle.watch_leaving());
     let waiting = async {
         tokio::select! {
             is_first = wait_until_first(parts, name, place) => is_first,
             () = deadline_reached(parts.call.deadline) => Err(Status::deadline_exceeded()),
+            _ = leaving.wait_for(|is_leaving| *is_leaving) => Err(EtcdError::Stopped.into()),
         }
     };
-    let waited = respond.unless_canceled(waiting).await;
+    let waited = respond.unless_canceled(waiting).await.filter(|_| !respond.is_abandoned());
     let waited = waited.unwrap_or_else(|| Err(Status::new(Code::Canceled, "context canceled")));
-    if waited.is_err() && place.existing.is_none() {
+    if waited.is_err() {
         // If this fails, the key ends with its lease.
-        drop(leave(parts, &place.key, place.create_revision).await);
+        drop(parts.txn(&give_up(name, place)).await);
     }
     waited
+}
+
+/// Deletes the key of a caller that waits no longer. A key of an earlier call stays if it is the first: that call may
+/// have been told that it owns.
+fn give_up(name: &[u8], place: &Place) -> TxnRequest {
+    let delete = delete_if_created_at(&place.key, place.create_revision);
+    if place.existing.is_none() {
+        return delete;
+    }
+    let (key, range_end) = range_of(name);
+    let none_is_older = Compare {
+        result: CompareResult::Greater.into(),
+        target: CompareTarget::Create.into(),
+        key,
+        range_end,
+        target_union: Some(TargetUnion::CreateRevision(place.create_revision - 1)),
+    };
+    let failure = vec![RequestOp { request: Some(Request::RequestTxn(delete)) }];
+    TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure }
 }
 
 async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> Result<bool, Status> {
@@ -113,13 +135,11 @@ async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> 
         max_create_revision: place.create_revision - 1,
         ..RangeRequest::default()
     };
-    let mut has_waited = false;
     loop {
         let found = parts.range(&newest_before).await?;
         let Some(previous) = found.kvs.first() else { break };
         let next_revision = found.header.map_or(0, |header| header.revision + 1);
         let mut events = parts.watch(&[(&previous.key, b""), (&place.key, b"")], next_revision).await;
-        has_waited = true;
         let deleted = loop {
             let event = events.next().await?;
             if event.r#type() == EventType::Delete {
@@ -130,9 +150,7 @@ async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> 
             break;
         }
     }
-    if !has_waited {
-        return Ok(true);
-    }
+    // Even without a wait: the key may have been deleted together with those before it.
     let own = parts.range(&RangeRequest { key: place.key.clone(), ..RangeRequest::default() }).await?;
     place.header = own.header;
     Ok(own.kvs.first().is_some_and(|own| own.create_revision == place.create_revision))
@@ -140,6 +158,10 @@ async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> 
 
 /// Deletes the caller's key, if it is still the same one.
 pub async fn leave(parts: &Parts<'_>, key: &Bytes, create_revision: i64) -> Result<TxnResponse, Status> {
+    parts.txn(&delete_if_created_at(key, create_revision)).await
+}
+
+fn delete_if_created_at(key: &Bytes, revision: i64) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
-    parts.txn(&if_created_at(key, create_revision, Request::RequestDeleteRange(delete), None)).await
+    if_created_at(key, revision, Request::RequestDeleteRange(delete), None)
 }

@@ -1,10 +1,14 @@
 //! The state of a member between start and end, and notifications about its changes.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
+
+/// How long a stop waits for calls that clean up.
+const CLEANUP_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Lifecycle {
@@ -13,6 +17,8 @@ pub struct Lifecycle {
     became_ready: Condvar,
     /// True once connections should accept no further requests.
     draining: watch::Sender<bool>,
+    /// Counts the calls that must write something when draining begins.
+    cleanups: Arc<()>,
     /// Set when a stop waits for the last replies: no further proposals are accepted.
     refuses_proposals: AtomicBool,
     /// True while clients should use other members, although this one answers.
@@ -47,6 +53,19 @@ impl Lifecycle {
     /// Asks connections to drain: clients move to other members, and their running requests are still answered.
     pub fn start_draining(&self) {
         self.draining.send_replace(true);
+    }
+
+    /// While the result exists, a requested stop waits a little, so that the caller can delete its keys.
+    pub fn delay_stop(&self) -> Arc<()> {
+        Arc::clone(&self.cleanups)
+    }
+
+    /// See [`Self::delay_stop`].
+    pub fn wait_for_cleanups(&self) {
+        let until = Instant::now() + CLEANUP_TIME_MAX;
+        while Arc::strong_count(&self.cleanups) > 1 && !self.is_stopping() && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// See [`super::Core::refuse_proposals`].
