@@ -11,8 +11,9 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::{SocketAddr as LocalAddress, UnixListener};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with, sockopt};
 
 /// A bound port.
 pub enum Listener {
@@ -114,9 +115,24 @@ pub fn set_nodelay(socket: &tokio::net::TcpStream) -> io::Result<()> {
     if is_local(socket) { Ok(()) } else { socket.set_nodelay(true) }
 }
 
+/// Sets the options of a connection that a client may leave idle. If the machine at its other end disappears, the
+/// connection ends: `timeout` after data or a probe was not acknowledged, as in grpc-go. Zero is the system's time.
+pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> io::Result<()> {
+    /// As on etcd's client port.
+    const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+    if is_local(socket) {
+        return Ok(());
+    }
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, PROBE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(socket, PROBE_INTERVAL)?;
+    sockopt::set_tcp_user_timeout(socket, u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX))?;
+    socket.set_nodelay(true)
+}
+
 /// Whether a connection goes through a socket in the file system.
 pub fn is_local(socket: &tokio::net::TcpStream) -> bool {
-    rustix::net::sockopt::socket_domain(socket) == Ok(AddressFamily::UNIX)
+    sockopt::socket_domain(socket) == Ok(AddressFamily::UNIX)
 }
 
 /// Removes a socket file to which nobody listens.
@@ -145,6 +161,14 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+
+    #[tokio::test]
+    async fn idle_connections_of_clients_are_probed() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let socket = tokio::net::TcpStream::connect(listener.local_addr().expect("an address")).await.expect("open");
+        set_client_options(&socket, Duration::from_secs(20)).expect("options of TCP");
+        assert_eq!((sockopt::socket_keepalive(&socket), sockopt::tcp_user_timeout(&socket)), (Ok(true), Ok(20_000)));
+    }
 
     fn bind(path: &Path) -> io::Result<Listener> {
         Listener::bind_local(path.to_str().expect("UTF-8"))

@@ -15,6 +15,7 @@ use kvorum_api::framing::parse_timeout;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_net::ACCEPT_PAUSE;
 use kvorum_net::authority::HEADER_LIST_BYTES_MAX;
+use kvorum_net::listener::set_client_options;
 use kvorum_net::pinger::Pinger;
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_net::protocol::{self, Protocol};
@@ -77,10 +78,7 @@ pub async fn accept(listener: TcpListener, port: Arc<Port>, connections: Arc<Sem
 }
 
 async fn serve(socket: TcpStream, port: &Arc<Port>) {
-    // As in grpc-go: a connection whose data is not acknowledged is closed after the same time as one whose pings are
-    // not.
-    let timeout = u32::try_from(port.keepalive.timeout.as_millis()).unwrap_or(u32::MAX);
-    if socket.set_nodelay(true).is_err() || rustix::net::sockopt::set_tcp_user_timeout(&socket, timeout).is_err() {
+    if set_client_options(&socket, port.keepalive.timeout).is_err() {
         return;
     }
     let (stream, is_http2) = match &port.tls {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvorum_base::golang::{duration_text, io_error_text};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_net::ACCEPT_PAUSE;
+use kvorum_net::listener::set_client_options;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -83,7 +84,7 @@ impl Gateway {
             match remote.connect().await {
                 Ok(mut member) => {
                     // Small requests must not wait for more data. Without this they are only slower.
-                    drop((client.set_nodelay(true), member.set_nodelay(true)));
+                    drop([&client, &member].map(|socket| set_client_options(socket, Duration::ZERO)));
                     // The error says that one side broke the connection, which ends both.
                     drop(copy_bidirectional(&mut client, &mut member).await);
                     return;

@@ -57,12 +57,7 @@ const HTTP2: &[u8] = b"h2";
 
 /// Serves one connection until it closes.
 pub async fn serve(worker: Rc<Worker>, stream: TcpStream, port: Arc<Port>, config: Rc<ConnectionConfig>) {
-    // As in grpc-go: a connection whose data is not acknowledged is closed after the same time as one whose pings are
-    // not.
-    let timeout = u32::try_from(config.keepalive.timeout.as_millis()).unwrap_or(u32::MAX);
-    if !listener::is_local(&stream)
-        && (stream.set_nodelay(true).is_err() || rustix::net::sockopt::set_tcp_user_timeout(&stream, timeout).is_err())
-    {
+    if listener::set_client_options(&stream, config.keepalive.timeout).is_err() {
         return;
     }
     let remote = stream.peer_addr().ok();
