@@ -13,7 +13,7 @@ use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::RangeRequest;
 use prost::Message;
 
-use crate::limits::{CACHE_BYTES_MAX, CACHE_ENTRIES_MAX, CACHE_WRITES_REMEMBERED};
+use crate::limits::{CACHE_BYTES_MAX, CACHE_ENTRIES_MAX, CACHE_WRITE_KEY_BYTES_MAX, CACHE_WRITES_REMEMBERED};
 
 /// A reply larger than this part of the cache is not cached.
 const LARGEST_PART: usize = 16;
@@ -26,8 +26,11 @@ pub struct Keys {
 }
 
 impl Keys {
-    pub fn new(key: &Bytes, end: &Bytes) -> Self {
-        Self { key: key.clone(), end: end.clone() }
+    pub const ALL: Self = Self { key: Bytes::new(), end: Bytes::from_static(&[0]) };
+
+    /// Copies them: a piece of a request would keep all of it in memory.
+    pub fn new(key: &[u8], end: &[u8]) -> Self {
+        Self { key: Bytes::copy_from_slice(key), end: Bytes::copy_from_slice(end) }
     }
 
     fn is_single(&self) -> bool {
@@ -124,7 +127,7 @@ impl Cache {
     /// Stores the reply to a request that was sent at the time `asked`, unless one of its keys was written since.
     pub fn add(&mut self, question: Question, request: &RangeRequest, reply: &[u8], asked: u64) {
         let keys = Keys::new(&request.key, &request.range_end);
-        let is_current = request.revision == 0;
+        let is_current = request.revision <= 0;
         let is_outdated = is_current
             && (asked < self.forgotten
                 || self.writes.iter().rev().take_while(|(at, _)| *at > asked).any(|(_, write)| write.overlaps(&keys)));
@@ -162,7 +165,8 @@ impl Cache {
         {
             self.forgotten = at;
         }
-        self.writes.push_back((self.now, keys.clone()));
+        let is_long = keys.key.len() + keys.end.len() > CACHE_WRITE_KEY_BYTES_MAX;
+        self.writes.push_back((self.now, if is_long { Keys::ALL } else { keys.clone() }));
         let mut found: Vec<Arc<Question>> = if keys.is_single() {
             self.singles.get(&keys.key).cloned().unwrap_or_default()
         } else {
@@ -257,6 +261,24 @@ mod tests {
         (0..=CACHE_WRITES_REMEMBERED).for_each(|_| cache.invalidate(&keys("b", "")));
         cache.add(Question::new(None, &read), &read, b"old", asked);
         assert!(!is_cached(&mut cache, &read));
+    }
+
+    #[test]
+    fn a_negative_revision_is_the_current_one() {
+        let (mut cache, read) = (Cache::default(), RangeRequest { revision: -1, ..request("a", "") });
+        for write in [keys("a", ""), Keys::ALL] {
+            add(&mut cache, &read);
+            cache.invalidate(&write);
+            assert!(!is_cached(&mut cache, &read));
+        }
+    }
+
+    #[test]
+    fn large_writes_are_not_kept() {
+        let (mut cache, request) = (Cache::default(), Bytes::from(vec![1; 1 << 20]));
+        cache.invalidate(&Keys::new(&request.slice(..1), &[]));
+        cache.invalidate(&Keys::new(&request, &[]));
+        assert!(request.is_unique() && cache.writes.iter().all(|(_, keys)| keys.key.len() <= 1));
     }
 
     #[test]

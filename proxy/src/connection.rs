@@ -195,7 +195,7 @@ fn begin(services: &Arc<Services>, client: &Arc<Client>, request: Request<RecvSt
         path: head.uri.path().to_owned(),
         caller: Caller { token: token.map(Arc::from), require_leader },
         timeout,
-        requests: Requests::new(body),
+        requests: Requests::new(body, &client.unread),
         reply,
     };
     client.calls.fetch_add(1, Ordering::Relaxed);

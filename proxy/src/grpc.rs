@@ -54,7 +54,7 @@ impl From<Failure> for Status {
     }
 }
 
-/// Counts the bytes of replies that a connection's client has not read yet.
+/// Counts the bytes of replies that a connection's client has not read yet, and of requests that it has not finished.
 pub struct Unread {
     connection: AtomicUsize,
     all: Arc<AtomicUsize>,
@@ -97,18 +97,25 @@ impl Drop for UnreadGuard {
 pub struct Requests {
     body: RecvStream,
     unframer: Unframer,
+    /// Counts what `unframer` holds.
+    unfinished: UnreadGuard,
 }
 
 impl Requests {
-    pub fn new(body: RecvStream) -> Self {
-        Self { body, unframer: Unframer::default() }
+    pub fn new(body: RecvStream, unread: &Arc<Unread>) -> Self {
+        Self { body, unframer: Unframer::default(), unfinished: unread.hold(0) }
     }
 
     /// The next message; None at the end. Dropping the future loses no message.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(message) = self.take()? {
-                return Ok(Some(message));
+            let message = self.take()?;
+            self.unfinished = self.unfinished.unread.hold(self.unframer.waiting_bytes());
+            if message.is_some() {
+                return Ok(message);
+            }
+            if !self.unframer.is_empty() && self.unfinished.unread.is_full() {
+                return Err(EtcdError::RequestTooManyRequests.into());
             }
             match poll_fn(|context| self.body.poll_data(context)).await {
                 Some(Ok(piece)) => {
@@ -170,6 +177,11 @@ impl Reply {
     pub async fn finish(self, outcome: Result<Bytes, Status>) {
         match outcome {
             Err(status) => self.refuse(StatusCode::OK, &status),
+            // Not "too many requests", which says that nothing was executed.
+            Ok(message) if message.len() > COPIED_MESSAGE_BYTES_MAX && self.unread.is_full() => {
+                let text = "the proxy dropped the reply, because the client does not read earlier ones";
+                self.refuse(StatusCode::OK, &Status::new(Code::Unknown, text));
+            }
             Ok(message) => {
                 let Some(mut stream) = self.stream() else { return };
                 if stream.send(message).await {

@@ -13,10 +13,11 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_client::{Connection, namespace};
 use parking_lot::Mutex;
 use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use crate::cache::{Cache, Keys, Question};
 use crate::grpc::Status;
-use crate::limits::{OWNER_PAUSE_MAX, OWNER_PAUSE_MIN};
+use crate::limits::{CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, TXN_PARTS_MAX};
 use crate::metrics::Metrics;
 use crate::ownership::{self, Guarded, Ownership};
 
@@ -55,6 +56,9 @@ impl Kv {
         token: Option<&Arc<str>>,
         message: Bytes,
     ) -> Result<Bytes, Status> {
+        if path == TXN && count_parts(&message, NESTING_MAX).ok_or_else(malformed)? > TXN_PARTS_MAX {
+            return Err(EtcdError::TooManyOps.into());
+        }
         let outcome = match path {
             "/etcdserverpb.KV/Range" => self.range(path, connection, token, message).await,
             "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/DeleteRange" | TXN if self.ownership.is_some() => {
@@ -156,6 +160,7 @@ impl Kv {
         let mut written = Vec::new();
         collect_writes(&request, true, &mut written, NESTING_MAX)?;
         if self.namespace.is_empty() {
+            drop(request);
             return self.write(&written, connection.forward(path, message)).await;
         }
         if !has_keys(&request) {
@@ -243,6 +248,9 @@ struct Invalidation<'a> {
 impl Invalidation<'_> {
     fn run(&self) {
         let mut cache = self.cache.lock();
+        if self.written.len() > CACHE_INVALIDATED_KEYS_MAX {
+            return cache.invalidate(&Keys::ALL);
+        }
         self.written.iter().for_each(|keys| cache.invalidate(keys));
     }
 }
@@ -280,6 +288,32 @@ fn collect_writes(
         }
     }
     Ok(())
+}
+
+/// The comparisons and operations of an encoded transaction, at all depths; `None` if it is malformed.
+fn count_parts(txn: &[u8], nesting_left: usize) -> Option<usize> {
+    const BRANCHES: [u32; 2] = [2, 3];
+    const NESTED_TXN: u32 = 4;
+    let nesting_left = nesting_left.checked_sub(1)?;
+    let nested = |field, txn: &[u8]| if field == NESTED_TXN { count_parts(txn, nesting_left) } else { Some(0) };
+    sum_over_fields(txn, &|field, part| {
+        Some(1 + if BRANCHES.contains(&field) { sum_over_fields(part, &nested)? } else { 0 })
+    })
+}
+
+/// Sums up `count` for the number and content of each field that has a length, until there are too many.
+fn sum_over_fields(mut message: &[u8], count: &dyn Fn(u32, &[u8]) -> Option<usize>) -> Option<usize> {
+    let mut sum = 0;
+    while !message.is_empty() && sum <= TXN_PARTS_MAX {
+        match decode_key(&mut message).ok()? {
+            (field, WireType::LengthDelimited) => {
+                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+                sum += count(field, message.split_off(..length)?)?;
+            }
+            (field, other) => skip_field(other, field, &mut message, DecodeContext::default()).ok()?,
+        }
+    }
+    Some(sum)
 }
 
 /// Whether no key of a transaction is empty.
@@ -335,6 +369,8 @@ mod tests {
         let mut written = Vec::new();
         assert_eq!(collect_writes(&txn, true, &mut written, NESTING_MAX), Ok(()));
         assert_eq!(written.iter().map(|keys| keys.key.clone()).collect::<Vec<_>>(), ["a", "c", "b"]);
+        assert_eq!(count_parts(&encode(&txn), NESTING_MAX), Some(4));
+        assert_eq!(count_parts(&encode(&txn), 1), None);
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub const PENDING_RESETS_MAX: usize = 256;
 /// Largest request, as in etcd's proxy.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of replies that the client of one connection leaves unread, and that all clients leave unread. Above the first
+/// Bytes of unread replies and unfinished requests of one connection, and of all. Above the first
 /// limit, further calls of that connection are refused with "too many requests"; above the second, those of every
 /// connection that has more than [`CONNECTION_UNREAD_BYTES_FLOOR`] unread.
 pub const CONNECTION_UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -50,6 +50,16 @@ pub const CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Writes that the cache remembers, to detect replies that are older than a write. While a read takes longer than this
 /// many writes, its reply is not cached.
 pub const CACHE_WRITES_REMEMBERED: usize = 1024;
+
+/// A write with longer keys is remembered as one of all keys.
+pub const CACHE_WRITE_KEY_BYTES_MAX: usize = 4096;
+
+/// A transaction with more keys empties the cache, instead of searching it for each.
+pub const CACHE_INVALIDATED_KEYS_MAX: usize = 128;
+
+/// Comparisons and operations of a transaction, at all depths. One with more is refused before it is decoded, which
+/// takes a hundred times the memory of the shortest operation.
+pub const TXN_PARTS_MAX: usize = 32_768;
 
 /// Watches of one stream; a further one is canceled when it is created, with "too many requests".
 pub const STREAM_WATCHES_MAX: usize = 100_000;

@@ -68,7 +68,9 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
     let own_connection = upstream.connection(&Caller::default()).with_timeout(DIAL_TIMEOUT);
     let own_client = Client::over(&own_connection).in_namespace(&namespace);
     let metrics = Arc::new(Metrics::default());
-    let feeds = Feeds::new(Arc::clone(&upstream), namespace.clone(), Arc::clone(&metrics));
+    // Each token has streams of its own, which must not use up those for reads and writes.
+    let separate = || upstream.separate().map(Arc::new).map_err(|error| error.to_string());
+    let feeds = Feeds::new(separate()?, namespace.clone(), Arc::clone(&metrics));
     let ownership = Ownership::new(parsed.value(&flags::LEASING_PREFIX).to_owned().into());
     if ownership.is_some() {
         tracing::warn!(
@@ -83,7 +85,7 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
         namespace: namespace.clone(),
         kv: Kv::new(namespace, parsed.is_set(&flags::ORDERING), ownership, Arc::clone(&metrics)),
         feeds: Arc::clone(&feeds),
-        keep_alives: KeepAlives::new(Arc::clone(&upstream)),
+        keep_alives: KeepAlives::new(separate()?),
         proxies: Proxies::start(advertised, registration(parsed), &own_client),
         logs_calls: parsed.is_set(&flags::GRPC_LOGGING),
     };
