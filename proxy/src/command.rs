@@ -59,13 +59,6 @@ const GRPC_PROXY: Subcommand = Subcommand {
 pub fn run(arguments: &[String], program: &Program) -> ExitCode {
     let (name, rest) = arguments.split_first().map_or(("", arguments), |(name, rest)| (name, rest));
     let subcommand = if name == GATEWAY.name { &GATEWAY } else { &GRPC_PROXY };
-    let rest = match rest {
-        [start, rest @ ..] if start == "start" => rest,
-        _ => {
-            println!("{}", overview(subcommand));
-            return ExitCode::SUCCESS;
-        }
-    };
     let words: Vec<Word> = rest.iter().map(|argument| Word::from(argument.as_str())).collect();
     let parsed = match flags::parse(&subcommand.flags.iter().collect::<Vec<_>>(), &words) {
         Ok(parsed) => parsed,
@@ -74,6 +67,10 @@ pub fn run(arguments: &[String], program: &Program) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if parsed.operands.first() != Some(&Word::from("start")) {
+        println!("{}", overview(subcommand));
+        return ExitCode::SUCCESS;
+    }
     if parsed.is_set(&HELP) {
         println!("{}\n\n{}\nExamples:\n{}", subcommand.start, usage(subcommand), subcommand.examples);
         return ExitCode::SUCCESS;

@@ -161,7 +161,7 @@ fn failure(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
 /// Fetches a member's metrics. An endpoint without a scheme has that of the request, as in etcd.
 async fn fetch_metrics(endpoint: &str, is_secure: bool, tls: &Tls) -> Result<Vec<u8>, String> {
     let (is_secure, address) = match endpoint.split_once("://") {
-        Some((scheme, address)) => (scheme == "https", address),
+        Some((scheme, address)) => (scheme == "https", address.trim_end_matches('/')),
         None => (is_secure, endpoint),
     };
     let socket = TcpStream::connect(address).await.map_err(|error| error.to_string())?;

@@ -55,6 +55,7 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
     tracing::info!(address, "listening for gRPC proxy client requests");
 
     let cluster_tls = cluster_tls(parsed)?;
+    let serves_calls = may_serve_calls(parsed)?;
     let found = flags::discovered(parsed, &flags::CA_CERT).await?;
     let mut endpoints: Vec<String> = found.into_iter().map(|found| found.endpoint).collect();
     if endpoints.is_empty() {
@@ -114,7 +115,8 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
         })
     };
     let connections = Arc::new(Semaphore::new(connections_max(1)));
-    let clients = port(incoming(options.clone(), CLIENT_CHECKS)?, Some(Arc::new(services)));
+    let checks = if serves_calls { CLIENT_CHECKS } else { Checks { protocols: PAGE_PROTOCOLS, ..CLIENT_CHECKS } };
+    let clients = port(incoming(options.clone(), checks)?, serves_calls.then(|| Arc::new(services)));
     let serving = tokio::spawn(accept(listener, clients, Arc::clone(&connections)));
     if let Some((url, listener)) = metrics_listener(parsed).await? {
         let options = options.filter(|_| url.scheme() == Scheme::Https);
@@ -202,10 +204,7 @@ fn cluster_tls(parsed: &Parsed) -> Result<Option<Tls>, String> {
         tls = tls.ca_file(ca);
     }
     match (certificate, key) {
-        (Some(certificate), Some(key)) => {
-            check_common_name(&certificate)?;
-            tls = tls.identity_files(certificate, key);
-        }
+        (Some(certificate), Some(key)) => tls = tls.identity_files(certificate, key),
         (None, None) => {}
         _ => return Err("--cert and --key must be given together".to_owned()),
     }
@@ -220,15 +219,23 @@ fn cluster_tls(parsed: &Parsed) -> Result<Option<Tls>, String> {
     Ok(Some(tls))
 }
 
-/// Refuses a certificate with a common name: members would take it for a user, and every client of the proxy for that
-/// user.
-fn check_common_name(file: &Path) -> Result<(), String> {
+/// Not if its certificate has a common name: members would take it for a user, and every client of the proxy for that
+/// user. That is an error, unless the proxy is there for metrics, as in OpenShift.
+fn may_serve_calls(parsed: &Parsed) -> Result<bool, String> {
+    let Some(file) = &optional::<PathBuf>(parsed, &flags::CERT) else { return Ok(true) };
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
     let pem = std::fs::read(file).map_err(|error| failed(&error))?;
     let certificate = CertificateDer::from_pem_slice(&pem).map_err(|_| failed(&"no certificate in PEM format"))?;
     let name = CertificateFields::parse(&certificate).map_err(|error| failed(&error))?.common_name;
     match name.is_empty() {
-        true => Ok(()),
+        true => Ok(true),
+        false if parsed.is_given(&flags::METRICS_ADDR) => {
+            tracing::warn!(
+                common_name = name,
+                "serving only metrics and health, no gRPC: --cert has a common name, and every client would act as that user"
+            );
+            Ok(false)
+        }
         false => Err(format!("cert has non empty Common Name ({name}): {}", file.display())),
     }
 }

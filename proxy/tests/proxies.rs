@@ -452,7 +452,11 @@ fn metrics_are_served_with_other_certificates_than_those_of_the_member() {
         let folder = Folder::new();
         let authority = certificates::Authority::new("authority");
         let ca = certificates::write(folder.path(), "ca.crt", authority.pem());
-        let spec = certificates::CertificateSpec { names: &["127.0.0.1"], ..Default::default() };
+        let spec = certificates::CertificateSpec {
+            names: &["127.0.0.1"],
+            common_name: "system:etcd-peer:a",
+            ..Default::default()
+        };
         let (certificate, key) = certificates::write_pair(folder.path(), "both", &authority.issue(spec));
         let flag = |name: &str, path: &std::path::Path| format!("--{name}={}", path.display());
         let serving = [flag("cert-file", &certificate), flag("key-file", &key), flag("trusted-ca-file", &ca)];
@@ -469,7 +473,7 @@ fn metrics_are_served_with_other_certificates_than_those_of_the_member() {
             "--advertise-client-url=".to_owned(),
         ];
         let flags: Vec<&str> = upstream.iter().chain(&serving).map(String::as_str).collect();
-        let _proxy = grpc_proxy(&[&metrics_of_member], &flags);
+        let _proxy = grpc_proxy(&[&format!("{metrics_of_member}/")], &flags);
         let Some(curl) = or_skip(program("curl")) else { return };
         let mut request = std::process::Command::new(curl);
         request.args(["--silent", "--show-error", "--fail", "--cacert"]).arg(&ca).arg("--cert").arg(&certificate);
