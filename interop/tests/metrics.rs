@@ -109,7 +109,7 @@ fn the_same_operations_change_the_same_metrics() {
     assert!(expected["etcd_mvcc_put_total"] > 3.0, "{expected:?}");
 }
 
-/// What the alerts and dashboards of etcd's mixin ask for.
+/// What the alerts and dashboards of etcd's mixin ask for, and the members.
 const DASHBOARD_SERIES: &[&str] = &[
     "etcd_disk_backend_commit_duration_seconds_bucket",
     "etcd_disk_wal_fsync_duration_seconds_bucket",
@@ -117,6 +117,7 @@ const DASHBOARD_SERIES: &[&str] = &[
     "etcd_mvcc_db_total_size_in_use_in_bytes",
     "etcd_network_client_grpc_received_bytes_total",
     "etcd_network_client_grpc_sent_bytes_total",
+    "etcd_network_known_peers",
     "etcd_network_peer_received_bytes_total",
     "etcd_network_peer_round_trip_time_seconds_bucket",
     "etcd_network_peer_sent_bytes_total",

@@ -58,7 +58,10 @@ impl HealthSource for MemberHealth<'_> {
     }
 
     fn metric_labels(&self) -> Labels {
+        let membership = self.reader().members();
+        let members = membership.members.keys().map(|id| (to_hex(*id), true));
         Labels {
+            known_peers: members.chain(membership.removed.iter().map(|id| (to_hex(*id), false))).collect(),
             server_id: to_hex(self.worker.core.config.member_id),
             cluster_version: self.cluster_version().map(|version| major_minor(&version)),
             feature_gates: self.worker.core.config.feature_gates.clone(),

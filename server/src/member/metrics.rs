@@ -63,6 +63,8 @@ pub struct Labels {
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,
     /// Raised alarms, as member id in hexadecimal and alarm type.
     pub alarms: Vec<(String, &'static str)>,
+    /// Members in hexadecimal, and whether they still belong to the cluster.
+    pub known_peers: Vec<(String, bool)>,
     /// Metrics of the connections to other members.
     pub peers: Vec<std::sync::Arc<PeerMetrics>>,
 }
@@ -213,7 +215,7 @@ metrics! {
     /// Duration of writing a snapshot file and its fsync, in seconds.
     snapshot_fsync_seconds: Histogram(DISK_BUCKETS) = "etcd_snap_fsync_duration_seconds" as histogram;
     /// Time to receive and save a database from the leader, in seconds.
-    received_database_seconds: Histogram(COPY_BUCKETS) = "etcd_snap_db_save_total_duration_seconds" as histogram;
+    received_database_seconds: Histogram(SHRINK_BUCKETS.split_at(10).0) = "etcd_snap_db_save_total_duration_seconds" as histogram;
     /// Time to make a received database durable, in seconds.
     received_database_fsync_seconds: Histogram(DISK_BUCKETS) = "etcd_snap_db_fsync_duration_seconds" as histogram;
     /// Traces of calls that did not reach the OpenTelemetry collector.
@@ -274,6 +276,11 @@ impl Metrics {
         if !facts.server_id.is_empty() {
             page.family("etcd_server_id", "gauge", "This member's identifier.");
             page.sample("etcd_server_id", &labels(&[("server_id", &facts.server_id)]), 1.0);
+        }
+        page.family("etcd_network_known_peers", "gauge", "1 for each member, 0 for each one that was removed.");
+        for (member, is_known) in &facts.known_peers {
+            let labels = labels(&[("Local", &facts.server_id), ("Remote", member)]);
+            page.sample("etcd_network_known_peers", &labels, f64::from(u8::from(*is_known)));
         }
         if !facts.feature_gates.is_empty() {
             page.family("etcd_server_feature_enabled", "gauge", "Feature gates and whether they are on.");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 fn facts() -> Labels {
     Labels {
+        known_peers: vec![("8e9e05c52164694d".to_owned(), true)],
         server_id: "8e9e05c52164694d".to_owned(),
         cluster_version: Some("3.7".to_owned()),
         alarms: vec![("8e9e05c52164694d".to_owned(), "NOSPACE")],
@@ -47,7 +48,7 @@ fn parse(text: &str) -> HashMap<String, f64> {
         assert_eq!(base, family, "{line}");
         for label in labels.split(',').filter(|label| !label.is_empty()) {
             let (name, value) = label.split_once('=').expect(line);
-            assert!(name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{line}");
+            assert!(name.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_'), "{line}");
             assert!(value.len() >= 2 && value.starts_with('"') && value.ends_with('"'), "{line}");
         }
         let number = if value == "+Inf" { f64::INFINITY } else { value.parse().expect(line) };
