@@ -132,6 +132,14 @@ async function check(page, name) {
 
 const picture = (page, name) => page.screenshot({ path: join(pictures, `${name}.png`) });
 
+/** Changes the replies to a call before the page gets them. */
+const changeReplies = (page, path, change) =>
+  page.route(`**/v3/${path}`, async (route) => {
+    const json = await (await route.fetch()).json();
+    change(json);
+    await route.fulfill({ json });
+  });
+
 // What people do
 
 async function logsIn() {
@@ -253,6 +261,28 @@ async function survivesHostileData(page) {
   await check(page, "hostile keys");
 }
 
+async function opensWithoutLeader(page, token) {
+  const diagnosis = page.locator(".findings, .message.good");
+  await visit(page, "now");
+  // Like a member without a leader, this lets a call wait unless it asks not to.
+  await page.route("**/v3/auth/**", async (route) => {
+    if (route.request().headers()["grpc-metadata-hasleader"] !== "true") return;
+    await route.fulfill({ status: 503, json: { code: 14, message: "etcdserver: no leader" } });
+  });
+  await page.reload();
+  await diagnosis.waitFor();
+  await page.getByRole("button", { name: "Log out" }).click();
+  await page.reload();
+  await page.getByText("Logging in needs a leader").waitFor();
+  // As if authentication were off: a page without a token gets the diagnosis.
+  await page.route("**/v3/diagnostics/*", (route) =>
+    route.continue({ headers: { ...route.request().headers(), authorization: token } }),
+  );
+  await page.reload();
+  await diagnosis.waitFor();
+  assert.deepEqual(page.problems, []);
+}
+
 async function readerSeesOnlyHisKeys() {
   const page = await open();
   const calls = [];
@@ -337,6 +367,7 @@ try {
     await findsDifferences(page);
     await losesNoUpdate(page, token);
     await survivesHostileData(page);
+    await opensWithoutLeader(page, token);
     await page.context().close();
     await readerSeesOnlyHisKeys();
     await looksRight();

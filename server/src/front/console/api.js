@@ -3,7 +3,10 @@
 const gateway = new URL("../v3/", import.meta.url);
 
 /** gRPC's codes for errors that the console handles. */
-export const Code = { permissionDenied: 7, unauthenticated: 16 };
+export const Code = { invalidArgument: 3, deadlineExceeded: 4, permissionDenied: 7, unavailable: 14, unauthenticated: 16 };
+
+/** How long the page waits for the leader when it opens. A member takes a while to notice that its leader is gone. */
+const LEADER_SECONDS_MAX = 2;
 
 export class CallError extends Error {
   constructor(message, code) {
@@ -22,6 +25,8 @@ export const session = {
   /** Whether the user has the role root. */
   isRoot: false,
   roles: [],
+  /** True if no leader answered when the session began. Then `roles` is not known. */
+  isProvisional: false,
   get user() {
     return sessionStorage.getItem(storage.user);
   },
@@ -34,12 +39,14 @@ export const onLostSession = (handler) => (lostSession = handler);
 
 /**
  * Makes one call, such as `call("kv/range", { key })`, and returns the response.
- * @param {{signal?: AbortSignal, seconds?: number}} options cancel the call
+ * @param {{signal?: AbortSignal, seconds?: number, needsLeader?: boolean}} options cancel the call; `needsLeader` does so at once
+ * if the member has no leader
  */
-export async function call(path, request = {}, { signal, seconds = 10 } = {}) {
+export async function call(path, request = {}, { signal, seconds = 10, needsLeader = false } = {}) {
   const token = sessionStorage.getItem(storage.token);
   const headers = { "content-type": "application/json", "grpc-timeout": `${seconds}S` };
   if (token) headers.authorization = token;
+  if (needsLeader) headers["grpc-metadata-hasleader"] = "true";
   // The server observes the timeout too. The browser's is for a server that does not answer.
   const signals = [AbortSignal.timeout((seconds + 2) * 1000), signal].filter(Boolean);
   let response;
@@ -79,7 +86,20 @@ const forget = () => Object.values(storage).forEach((name) => sessionStorage.rem
 
 /** Finds out what the server knows about this session. Returns whether somebody must log in first. */
 export async function beginSession() {
-  const status = await call("auth/status").catch((error) => {
+  try {
+    const mustLogIn = await beginWithLeader();
+    session.isProvisional = false;
+    return mustLogIn;
+  } catch (error) {
+    if (error.code !== Code.unavailable && error.code !== Code.deadlineExceeded) throw error;
+    session.isProvisional = true;
+    return beginWithoutLeader();
+  }
+}
+
+async function beginWithLeader() {
+  const options = { needsLeader: true, seconds: LEADER_SECONDS_MAX };
+  const status = await call("auth/status", {}, options).catch((error) => {
     // An old token. The status itself is public.
     if (error.code === Code.unauthenticated) return { enabled: true };
     throw error;
@@ -91,14 +111,35 @@ export async function beginSession() {
     return false;
   }
   if (!session.user) return true;
-  const { roles = [] } = await call("auth/user/get", { name: session.user });
+  const { roles = [] } = await call("auth/user/get", { name: session.user }, options);
   session.roles = roles;
   session.isRoot = roles.includes("root");
   return false;
 }
 
+/** The diagnosis needs no leader, and only administrators get it: its refusal tells what the user may do. */
+async function beginWithoutLeader() {
+  try {
+    await call("diagnostics/diagnose", { accept_recent: true });
+    session.isRoot = true;
+  } catch (error) {
+    if (![Code.invalidArgument, Code.permissionDenied, Code.unauthenticated].includes(error.code)) throw error;
+    session.isRoot = false;
+  }
+  session.roles = [];
+  session.required = Boolean(session.user) || !session.isRoot;
+  return session.required && !session.user;
+}
+
+/** The roles of the user, also in a provisional session, where this fails until there is a leader. */
+export async function readOwnRoles(signal) {
+  if (!session.isProvisional) return session.roles;
+  const { roles = [] } = await call("auth/user/get", { name: session.user }, { signal, needsLeader: true });
+  return roles;
+}
+
 export async function logIn(name, password) {
-  const { token } = await call("auth/authenticate", { name, password });
+  const { token } = await call("auth/authenticate", { name, password }, { needsLeader: true });
   sessionStorage.setItem(storage.token, token);
   sessionStorage.setItem(storage.user, name);
 }

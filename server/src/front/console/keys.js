@@ -1,6 +1,6 @@
 // The keys: a tree and a search on one side, the chosen key on the other.
 
-import { call, session } from "./api.js";
+import { call, readOwnRoles, session } from "./api.js";
 import { openAction } from "./actions.js";
 import {
   describeRange,
@@ -14,7 +14,7 @@ import {
   toAddress,
   toBase64,
 } from "./bytes.js";
-import { h, replace } from "./dom.js";
+import { alertBox, h, replace } from "./dom.js";
 import { quote } from "./format.js";
 import { showKey } from "./key.js";
 import { keyLink, markCurrent, tree } from "./tree.js";
@@ -39,7 +39,8 @@ export function showKeys(main, rest, signal) {
     { "aria-label": "Folders end with" },
     ["/", ".", ":", "-"].map((text) => h("option", {}, text)),
   );
-  const refresh = () => showTree(list, search.value, fromText(separator.value), signal);
+  const refresh = () =>
+    showTree(list, search.value, fromText(separator.value), signal).catch((error) => replace(list, alertBox(error.message)));
   let timer;
   search.addEventListener("input", () => {
     clearTimeout(timer);
@@ -96,7 +97,8 @@ async function showTree(list, searched, separator, signal) {
 }
 
 async function readableRanges(signal) {
-  const roles = await Promise.all(session.roles.map((role) => call("auth/role/get", { role }, { signal })));
+  const names = await readOwnRoles(signal);
+  const roles = await Promise.all(names.map((role) => call("auth/role/get", { role }, { signal })));
   return roles.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
 }
 

@@ -1,11 +1,13 @@
 // The form for name and password.
 
-import { logIn } from "./api.js";
+import { logIn, session } from "./api.js";
 import { alertBox, h, replace } from "./dom.js";
+
+const NO_LEADER = "Logging in needs a leader, and this member reaches none. Check that most members run and reach each other.";
 
 /** Shows the form until somebody has logged in, then calls `done`. */
 export function showLogin(main, done) {
-  const problem = h("div", {});
+  const problem = h("div", {}, session.isProvisional && alertBox(NO_LEADER));
   const button = h("button", { class: "primary" }, "Log in");
   const name = h("input", { id: "user", name: "username", autocomplete: "username", autocapitalize: "none", required: true });
   const password = h("input", { id: "password", type: "password", autocomplete: "current-password", required: true });
@@ -43,4 +45,7 @@ export function showLogin(main, done) {
   name.focus();
 }
 
-const explain = (error) => (error.message.includes("authentication failed") ? "Wrong user or password." : error.message);
+function explain({ message }) {
+  if (message.includes("authentication failed")) return "Wrong user or password.";
+  return message.includes("no leader") ? NO_LEADER : message;
+}

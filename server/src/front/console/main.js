@@ -1,7 +1,7 @@
 // The frame around all screens: who is logged in, the navigation, and which screen the page's address names.
 
 import { beginSession, logOut, onLostSession, session } from "./api.js";
-import { alertBox, h, replace } from "./dom.js";
+import { alertBox, h, replace, waiting } from "./dom.js";
 import { showKeys } from "./keys.js";
 import { showLeases } from "./leases.js";
 import { showLogin } from "./login.js";
@@ -23,7 +23,7 @@ const screens = {
 
 const navigation = h("nav", { "aria-label": "Screens" });
 const account = h("div", { class: "account" });
-const main = h("main", { id: "main", tabindex: -1 });
+const main = h("main", { id: "main", tabindex: -1 }, waiting());
 let leaving = new AbortController();
 let shown = { name: "", change: null };
 
@@ -60,13 +60,18 @@ async function begin() {
     if (await beginSession()) askToLogIn();
     else show();
   } catch (error) {
+    leave();
     replace(main, alertBox(error.message), h("button", { onclick: begin }, "Try again"));
   }
 }
 
-function askToLogIn() {
+function leave() {
   leaving.abort();
   shown = { name: "", change: null };
+}
+
+function askToLogIn() {
+  leave();
   document.title = "Log in · Kvorum";
   replace(navigation);
   replace(account);
@@ -75,7 +80,8 @@ function askToLogIn() {
 
 onLostSession(askToLogIn);
 addEventListener("hashchange", () => {
-  if (!session.required || session.user) show();
+  if (session.isProvisional) begin();
+  else if (!session.required || session.user) show();
 });
 replace(
   document.body,

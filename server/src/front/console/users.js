@@ -1,7 +1,7 @@
 // Users, their roles, and what the roles may do.
 
 import { actionButton } from "./actions.js";
-import { call, session } from "./api.js";
+import { call, readOwnRoles, session } from "./api.js";
 import { describeRange, everything, fromBase64, fromText, prefixEnd, toBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
 import { integer, quote } from "./format.js";
@@ -15,7 +15,7 @@ export function showUsers(main, _rest, signal) {
 }
 
 async function ownRoles(signal, refresh) {
-  const roles = await readRoles(session.roles, signal);
+  const roles = await readRoles(await readOwnRoles(signal), signal);
   return [
     panel(
       `You are ${session.user}`,
