@@ -261,6 +261,21 @@ async function survivesHostileData(page) {
   await check(page, "hostile keys");
 }
 
+async function comparesLargeValues(page, token) {
+  const cases = [
+    ["binary", (end) => "\0".repeat(17_000) + end, "differ beyond what is shown"],
+    ["lines", (line) => `${line}\n`.repeat(70_000), "The first 2,000 of 140,001 lines."],
+    ["same", () => "same", "The values are the same."],
+  ];
+  for (const [name, value, expected] of cases) {
+    for (const letter of "xy") await put(`hostile/two-${name}`, value(letter), token);
+    await visit(page, address(`hostile/two-${name}`));
+    await page.getByRole("heading", { name: `two-${name}` }).waitFor();
+    await page.getByLabel("Compare with").selectOption({ index: 2 });
+    await page.getByText(expected).waitFor();
+  }
+}
+
 async function opensWithoutLeader(page, token) {
   const diagnosis = page.locator(".findings, .message.good");
   await visit(page, "now");
@@ -367,6 +382,7 @@ try {
     await findsDifferences(page);
     await losesNoUpdate(page, token);
     await survivesHostileData(page);
+    await comparesLargeValues(page, token);
     await opensWithoutLeader(page, token);
     await page.context().close();
     await readerSeesOnlyHisKeys();

@@ -2,7 +2,7 @@
 
 import { openAction } from "./actions.js";
 import { Code, call } from "./api.js";
-import { fromBase64, fromText, printable, toBase64 } from "./bytes.js";
+import { equal, fromBase64, fromText, printable, toBase64 } from "./bytes.js";
 import { differences } from "./diff.js";
 import { alertBox, h, replace, waiting } from "./dom.js";
 import { identifier, integer, number, quote, size } from "./format.js";
@@ -11,6 +11,8 @@ import { decode, textBlock } from "./values.js";
 const REVISIONS_PER_PAGE = 10;
 /** Longer texts are compared only up to here. */
 const COMPARED_CHARACTERS_MAX = 500_000;
+/** Each line of a comparison is an element of the page. */
+const DIFFERENCE_LINES_MAX = 2000;
 
 /** Fills `detail`. Calls `changed` after a deletion. */
 export async function showKey(detail, key, signal, changed) {
@@ -204,19 +206,31 @@ function differenceView(from, to) {
 }
 
 function differenceBlock(before, after, label) {
-  const [old, now] = [before, after].map((value) => decode(value).text.slice(0, COMPARED_CHARACTERS_MAX));
+  const note = (text) => h("p", { class: "quiet" }, text);
+  if (equal(before, after)) return note("The values are the same.");
+  const decoded = [before, after].map(decode);
+  const [old, now] = decoded.map(({ text }) => text.slice(0, COMPARED_CHARACTERS_MAX));
+  if (old === now) return note("The values differ beyond what is shown: in a part that is left out, or in their formatting.");
   const lines = differences(old, now);
   const isNear = lines.map((_, index) =>
     lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(({ kind }) => kind !== "same"),
   );
   const tags = { same: "span", removed: "del", added: "ins" };
   const signs = { same: " ", removed: "−", added: "+" };
-  const shown = lines.map(({ kind, text }, index) => {
+  // Of the lines between two changes, the first stands for all.
+  const relevant = [...lines.keys()].filter((index) => index === 0 || isNear[index] || isNear[index - 1]);
+  const shown = relevant.slice(0, DIFFERENCE_LINES_MAX).map((index) => {
+    const { kind, text } = lines[index];
     if (isNear[index]) return h(tags[kind], { class: "line" }, `${signs[kind]} ${text}\n`);
-    return index > 0 && !isNear[index - 1] ? null : h("span", { class: "line quiet" }, "…\n");
+    return h("span", { class: "line quiet" }, "…\n");
   });
-  if (!isNear.includes(true)) return h("p", { class: "quiet" }, "The values are the same.");
-  return [h("p", { class: "quiet" }, label), h("pre", { tabindex: 0, role: "region", "aria-label": label }, shown)];
+  const isShortened = decoded.some(({ text, isPartial }) => isPartial || text.length > COMPARED_CHARACTERS_MAX);
+  return [
+    note(label),
+    h("pre", { tabindex: 0, role: "region", "aria-label": label }, shown),
+    relevant.length > shown.length && note(`The first ${integer(shown.length)} of ${integer(relevant.length)} lines.`),
+    isShortened && note("The values may also differ in parts that are not shown."),
+  ];
 }
 
 /**

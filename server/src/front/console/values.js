@@ -12,16 +12,16 @@ const DUMPED_BYTES_MAX = 16_384;
 const INDENT_MAX = 2 * 64;
 
 /**
- * Says what a value is: `{ kind, text, source }`. `text` is what to show and compare, `source` the text to edit, or null if
- * the value is no text.
+ * Says what a value is: `{ kind, text, source, isPartial }`. `text` is what to show and compare, `source` the text to edit, or
+ * null if the value is no text. `isPartial` means that `text` may leave something out.
  */
 export function decode(bytes) {
   if (bytes.length === 0) return { kind: "empty", text: "", source: "" };
   const object = startsWith(bytes, kubernetesMagic) && kubernetesText(bytes);
-  if (object) return { kind: "Kubernetes object", text: visible(object), source: null };
+  if (object) return { kind: "Kubernetes object", text: visible(object), source: null, isPartial: true };
   const source = toText(bytes);
   if (source === null || /[\u0000-\u0008\u000b\u000c\u000e-\u001f]/.test(source)) {
-    return { kind: "binary", text: dump(bytes), source: null };
+    return { kind: "binary", text: dump(bytes), source: null, isPartial: bytes.length > DUMPED_BYTES_MAX };
   }
   const json = indentJson(source);
   return json === null ? { kind: "text", text: visible(source), source } : { kind: "JSON", text: visible(json), source };
