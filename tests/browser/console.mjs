@@ -276,6 +276,16 @@ async function comparesLargeValues(page, token) {
   }
 }
 
+/** This would take minutes if the time grew with the square of the number of fields. */
+async function readsRepeatedFields(page, token) {
+  const type = field(1, message(field(1, "v1"), field(2, "Other")));
+  // Field 2, of 2 ** 18 bytes.
+  const object = message(Buffer.from([0x12, 0x80, 0x80, 0x10]), Buffer.alloc(2 ** 18, "4801", "hex"));
+  await put("hostile/repeated", message(Buffer.from("k8s\0"), type, object), token);
+  await visit(page, address("hostile/repeated"));
+  await page.getByText("field 9: 1").waitFor();
+}
+
 async function opensWithoutLeader(page, token) {
   const diagnosis = page.locator(".findings, .message.good");
   await visit(page, "now");
@@ -383,6 +393,7 @@ try {
     await losesNoUpdate(page, token);
     await survivesHostileData(page);
     await comparesLargeValues(page, token);
+    await readsRepeatedFields(page, token);
     await opensWithoutLeader(page, token);
     await page.context().close();
     await readerSeesOnlyHisKeys();

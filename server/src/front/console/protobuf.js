@@ -5,6 +5,8 @@ import { toText } from "./bytes.js";
 import { messages } from "./kubernetes.js";
 
 const NESTING_MAX = 40;
+/** Two bytes can become a long, indented line, so the text ends here. */
+const LINES_MAX = 20_000;
 
 /** Kubernetes writes this before each object: a message with the type and the object itself. */
 export const kubernetesMagic = new Uint8Array([0x6b, 0x38, 0x73, 0]);
@@ -17,7 +19,12 @@ export function kubernetesText(bytes) {
     const type = fields(find(envelope, 1));
     const [apiVersion, kind] = [1, 2].map((number) => toText(find(type, number)));
     const object = named(fields(find(envelope, 2)), messages.has(kind) ? kind : "Unknown", 0);
-    return `apiVersion: ${apiVersion}\nkind: ${kind}\n${write(object, "")}`;
+    const lines = [`apiVersion: ${apiVersion}`, `kind: ${kind}`];
+    for (const line of mapLines(object, "")) {
+      if (lines.length === LINES_MAX) return `${lines.join("\n")}\n… (the rest is not shown)\n`;
+      lines.push(line);
+    }
+    return `${lines.join("\n")}\n`;
   } catch {
     return null;
   }
@@ -62,7 +69,8 @@ function named(list, message, depth) {
     const decoded = types[type]?.(value) ?? (value instanceof Uint8Array ? content(value, type, depth + 1) : value);
     const known = result.get(name);
     if (known instanceof Map && type in maps) decoded.forEach((inner, key) => known.set(key, inner));
-    else result.set(name, known === undefined ? decoded : [known, decoded].flat());
+    else if (Array.isArray(known)) known.push(decoded);
+    else result.set(name, known === undefined ? decoded : [known, decoded]);
   }
   return result;
 }
@@ -108,27 +116,23 @@ function content(bytes, message, depth) {
 }
 
 /** Writes a map in the style of YAML. */
-const write = (map, indent) =>
-  [...map]
-    .map(([name, value]) =>
-      [value]
-        .flat()
-        .map((one) => `${indent}${name}:${written(one, indent)}`)
-        .join(""),
-    )
-    .join("");
-
-function written(value, indent) {
-  if (value instanceof Map) return value.size ? `\n${write(value, `${indent}  `)}` : " {}\n";
-  if (value instanceof Uint8Array) {
-    const start = Array.from(value.subarray(0, 32), (byte) => byte.toString(16).padStart(2, "0")).join(" ");
-    return ` ${start}${value.length > 32 ? ` … (${value.length} bytes)` : ""}\n`;
+function* mapLines(map, indent) {
+  for (const [name, values] of map) {
+    for (const value of [values].flat()) yield* valueLines(`${indent}${name}:`, value, `${indent}  `);
   }
-  const text = String(value);
-  return text.includes("\n")
-    ? ` |\n${text
-        .split("\n")
-        .map((line) => `${indent}  ${line}\n`)
-        .join("")}`
-    : ` ${text}\n`;
+}
+
+function* valueLines(label, value, indent) {
+  if (value instanceof Map) {
+    yield value.size ? label : `${label} {}`;
+    yield* mapLines(value, indent);
+  } else if (value instanceof Uint8Array) {
+    const start = Array.from(value.subarray(0, 32), (byte) => byte.toString(16).padStart(2, "0")).join(" ");
+    yield `${label} ${start}${value.length > 32 ? ` … (${value.length} bytes)` : ""}`;
+  } else if (String(value).includes("\n")) {
+    yield `${label} |`;
+    for (const line of value.split("\n")) yield indent + line;
+  } else {
+    yield `${label} ${value}`;
+  }
 }
