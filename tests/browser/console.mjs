@@ -286,6 +286,20 @@ async function readsRepeatedFields(page, token) {
   await page.getByText("field 9: 1").waitFor();
 }
 
+async function escapesNames(page) {
+  const [name, shown] = ["a/\u202Egnp.exe", "a/\\u{202e}gnp.exe"];
+  await changeReplies(page, "diagnostics/activity", ({ members }) => (members[0].keys = [{ name, microseconds: 1e12 }]));
+  await changeReplies(page, "diagnostics/diagnose", (reply) => (reply.findings = [{ summary: name, advice: name }]));
+  await changeReplies(page, "auth/user/get", ({ roles }) => roles.push(name));
+  for (const screen of ["now", "users"]) {
+    await visit(page, screen);
+    const cell = page.getByRole("cell", { name: screen === "now" ? shown : `jobs, ${shown}` });
+    await cell.first().waitFor();
+    assert.ok(!(await page.content()).includes("\u202E"), screen);
+  }
+  await page.unrouteAll({ behavior: "wait" });
+}
+
 async function opensWithoutLeader(page, token) {
   const diagnosis = page.locator(".findings, .message.good");
   await visit(page, "now");
@@ -394,6 +408,7 @@ try {
     await survivesHostileData(page);
     await comparesLargeValues(page, token);
     await readsRepeatedFields(page, token);
+    await escapesNames(page);
     await opensWithoutLeader(page, token);
     await page.context().close();
     await readerSeesOnlyHisKeys();

@@ -1,6 +1,7 @@
 // Dialogs for everything that changes the cluster. Each shows the command of kvorumctl that does the same, so that people
 // can repeat it in a script.
 
+import { printableText } from "./bytes.js";
 import { alertBox, h, replace } from "./dom.js";
 
 /**
@@ -23,7 +24,7 @@ export function openAction({ title, text, fields = [], confirm, command, run }) 
       ? h(
           "select",
           attributes,
-          options.map((option) => h("option", {}, option)),
+          options.map((option) => h("option", { value: option }, option)),
         )
       : h("input", { ...attributes, type, autocomplete: type === "password" ? "new-password" : "off", autocapitalize: "none" });
     return [h("label", { for: `field-${name}` }, label), control];
@@ -33,7 +34,7 @@ export function openAction({ title, text, fields = [], confirm, command, run }) 
   const values = () => Object.fromEntries(fields.map(({ name }) => [name, form.elements[name].value]));
   const refresh = () => {
     shownCommand.textContent = `kvorumctl ${command(values())}`;
-    if (typed) button.disabled = typed.value !== confirm;
+    if (typed) button.disabled = typed.value !== printableText(confirm);
   };
   const submit = async (event) => {
     event.preventDefault();

@@ -74,11 +74,15 @@ export function printable(bytes) {
   if (text === null) {
     return Array.from(bytes, (byte) => (byte > 0x1f && byte < 0x7f ? String.fromCharCode(byte) : `\\x${hex(byte, 2)}`)).join("");
   }
-  return text.replace(deceptive, (character) => {
+  return printableText(text);
+}
+
+/** The same for a name or a sentence. */
+export const printableText = (text) =>
+  text.replace(deceptive, (character) => {
     const code = character.charCodeAt(0);
     return code < 0x80 ? `\\x${hex(code, 2)}` : `\\u{${hex(code, 4)}}`;
   });
-}
 
 /** The keys of a request or permission, in base64, in words. */
 export function describeRange(key, rangeEnd) {

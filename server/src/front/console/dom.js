@@ -1,5 +1,7 @@
 // Builds the page. Nothing here or elsewhere parses HTML: keys and values only ever become text, and the browser refuses
-// `innerHTML` on this page.
+// `innerHTML` on this page. Clients choose the names in many texts, so invisible characters are escaped in all of them.
+
+import { printableText } from "./bytes.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -16,6 +18,7 @@ function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else if (name === "value") element.value = value;
+    else if (name === "title" && value) element.setAttribute(name, printableText(value));
     else if (value === true) element.setAttribute(name, "");
     else if (value !== false && value != null) element.setAttribute(name, value);
   }
@@ -23,7 +26,14 @@ function fill(element, attributes, children) {
   return element;
 }
 
-const present = (children) => children.flat(Infinity).filter((child) => child != null && child !== false);
+const present = (children) =>
+  children
+    .flat(Infinity)
+    .filter((child) => child != null && child !== false)
+    .map((child) => (typeof child === "string" ? printableText(child) : child));
+
+/** A child that is not escaped, for the lines of a value that `decode` has made safe. */
+export const verbatim = (text) => document.createTextNode(text);
 
 export const replace = (element, ...children) => element.replaceChildren(...present(children));
 

@@ -4,7 +4,7 @@ import { openAction } from "./actions.js";
 import { Code, call } from "./api.js";
 import { equal, fromBase64, fromText, printable, toBase64 } from "./bytes.js";
 import { differences } from "./diff.js";
-import { alertBox, h, replace, waiting } from "./dom.js";
+import { alertBox, h, replace, verbatim, waiting } from "./dom.js";
 import { identifier, integer, number, quote, size } from "./format.js";
 import { decode, textBlock } from "./values.js";
 
@@ -221,8 +221,8 @@ function differenceBlock(before, after, label) {
   const relevant = [...lines.keys()].filter((index) => index === 0 || isNear[index] || isNear[index - 1]);
   const shown = relevant.slice(0, DIFFERENCE_LINES_MAX).map((index) => {
     const { kind, text } = lines[index];
-    if (isNear[index]) return h(tags[kind], { class: "line" }, `${signs[kind]} ${text}\n`);
-    return h("span", { class: "line quiet" }, "…\n");
+    if (isNear[index]) return h(tags[kind], { class: "line" }, verbatim(`${signs[kind]} ${text}\n`));
+    return h("span", { class: "line quiet" }, verbatim("…\n"));
   });
   const isShortened = decoded.some(({ text, isPartial }) => isPartial || text.length > COMPARED_CHARACTERS_MAX);
   return [

@@ -1,7 +1,7 @@
 // Shows values: text, JSON, Kubernetes' objects, or bytes.
 
 import { startsWith, toText } from "./bytes.js";
-import { h, replace } from "./dom.js";
+import { h, replace, verbatim } from "./dom.js";
 import { integer, size } from "./format.js";
 import { kubernetesMagic, kubernetesText } from "./protobuf.js";
 
@@ -77,11 +77,11 @@ function dump(bytes) {
 
 /** A block of text that can be scrolled with the keyboard; a long one is cut until somebody asks for the rest. */
 export function textBlock(text, label) {
-  const block = h("pre", { tabindex: 0, role: "region", "aria-label": label }, text.slice(0, CHARACTERS_SHOWN));
+  const block = h("pre", { tabindex: 0, role: "region", "aria-label": label }, verbatim(text.slice(0, CHARACTERS_SHOWN)));
   if (text.length <= CHARACTERS_SHOWN) return block;
   const showAll = () => {
     replace(rest);
-    replace(block, text);
+    replace(block, verbatim(text));
   };
   const rest = h(
     "p",
