@@ -300,6 +300,22 @@ async function escapesNames(page) {
   await page.unrouteAll({ behavior: "wait" });
 }
 
+async function createsKeyThatLooksLikeFlag(page, token) {
+  const key = "--endpoints=evil:1";
+  const command = () => page.locator("dialog[open] .command code").textContent();
+  await visit(page, "keys");
+  await page.getByRole("button", { name: "jobs/" }).waitFor();
+  await page.getByRole("button", { name: "New key…" }).click();
+  await page.getByRole("textbox", { name: "Key" }).fill(key);
+  assert.equal(await command(), `kvorumctl put -- ${key} ''`);
+  await page.getByRole("button", { name: "Create key" }).click();
+  await page.getByRole("link", { name: key }).waitFor();
+  await page.getByRole("button", { name: "Delete…" }).click();
+  assert.equal(await command(), `kvorumctl del -- ${key}`);
+  await page.keyboard.press("Escape");
+  await post("kv/deleterange", { key: base64(key) }, token);
+}
+
 async function opensWithoutLeader(page, token) {
   const diagnosis = page.locator(".findings, .message.good");
   await visit(page, "now");
@@ -409,6 +425,7 @@ try {
     await comparesLargeValues(page, token);
     await readsRepeatedFields(page, token);
     await escapesNames(page);
+    await createsKeyThatLooksLikeFlag(page, token);
     await opensWithoutLeader(page, token);
     await page.context().close();
     await readerSeesOnlyHisKeys();

@@ -44,6 +44,12 @@ export const clock = (milliseconds) =>
 /** Identifiers of members, leases and clusters as `kvorumctl` prints them. */
 export const identifier = (decimal) => BigInt.asUintN(64, BigInt(decimal ?? 0)).toString(16);
 
+/** The last arguments of a command. After `--`, a name that begins with a dash is not taken for a flag. */
+export function operands(...values) {
+  const hasDash = values.some(([first]) => first === "-" || first === "-".charCodeAt(0));
+  return (hasDash ? "-- " : "") + values.map(quote).join(" ");
+}
+
 /** An argument for a shell, from a text or bytes. No program gets arguments with a zero byte, so these are no valid command. */
 export function quote(value) {
   const bytes = typeof value === "string" ? fromText(value) : value;

@@ -5,7 +5,7 @@ import { Code, call } from "./api.js";
 import { equal, fromBase64, fromText, printable, toBase64 } from "./bytes.js";
 import { differences } from "./diff.js";
 import { alertBox, h, replace, verbatim, waiting } from "./dom.js";
-import { identifier, integer, number, quote, size } from "./format.js";
+import { identifier, integer, number, operands, size } from "./format.js";
 import { decode, textBlock } from "./values.js";
 
 const REVISIONS_PER_PAGE = 10;
@@ -287,7 +287,7 @@ function editor(key, opened, saved, cancel) {
       "p",
       { class: "command" },
       h("span", { class: "quiet" }, "The same in a terminal"),
-      h("code", {}, `kvorumctl put --ignore-lease ${quote(key)} < FILE`),
+      h("code", {}, `kvorumctl put --ignore-lease ${operands(key)} < FILE`),
     ),
     h(
       "div",
@@ -322,7 +322,7 @@ function deletion(key, { mod_revision }, done) {
     title: "Delete key",
     text: `Deletes ${printable(key)}. Its value can be read until its revisions are compacted, with --rev=${mod_revision}.`,
     confirm: printable(key),
-    command: () => `del ${quote(key)}`,
+    command: () => `del ${operands(key)}`,
     async run() {
       const encoded = toBase64(key);
       const { succeeded } = await call("kv/txn", {

@@ -15,7 +15,7 @@ import {
   toBase64,
 } from "./bytes.js";
 import { alertBox, h, replace } from "./dom.js";
-import { quote } from "./format.js";
+import { operands } from "./format.js";
 import { showKey } from "./key.js";
 import { keyLink, markCurrent, tree } from "./tree.js";
 
@@ -68,7 +68,7 @@ export function showKeys(main, rest, signal) {
       { class: "side panel" },
       h("form", { class: "search", role: "search", onsubmit: open }, search, separator),
       list,
-      h("div", { class: "buttons" }, h("button", { onclick: () => openAction(newKey(search.value)) }, "New key…")),
+      h("div", { class: "buttons" }, h("button", { onclick: () => openAction(newKey(search.value, refresh)) }, "New key…")),
     ),
     detail,
   );
@@ -105,14 +105,14 @@ async function readableRanges(signal) {
 const isEverything = ({ key, range_end }) =>
   equal(fromBase64(range_end), everything) && [empty, everything].some((first) => equal(fromBase64(key), first));
 
-const newKey = (prefix) => ({
+const newKey = (prefix, created) => ({
   title: "Create key",
   text: "If the key exists already, nothing changes.",
   fields: [
     { name: "key", label: "Key", value: prefix },
     { name: "value", label: "Value", optional: true },
   ],
-  command: ({ key, value }) => `put ${quote(key)} ${quote(value)}`,
+  command: ({ key, value }) => `put ${operands(key, value)}`,
   async run({ key, value }) {
     const name = toBase64(fromText(key));
     const { succeeded } = await call("kv/txn", {
@@ -121,5 +121,6 @@ const newKey = (prefix) => ({
     });
     if (!succeeded) throw new Error("This key exists already. Open it to change it.");
     location.hash = `#/keys/${toAddress(fromText(key))}`;
+    created();
   },
 });

@@ -3,7 +3,7 @@
 import { actionButton } from "./actions.js";
 import { call, session } from "./api.js";
 import { h, panel, table } from "./dom.js";
-import { identifier, integer, number, quote, size } from "./format.js";
+import { identifier, integer, number, operands, quote, size } from "./format.js";
 import { refreshable, then } from "./screen.js";
 
 /** Rewriting a large database takes a while. */
@@ -94,7 +94,7 @@ const add = (refresh) => ({
     { name: "name", label: "Name" },
     { name: "url", label: "Its address for other members", type: "url" },
   ],
-  command: ({ name, url }) => `member add ${quote(name || "NAME")} --learner --peer-urls=${quote(url || "URL")}`,
+  command: ({ name, url }) => `member add --learner --peer-urls=${quote(url || "URL")} ${operands(name || "NAME")}`,
   run: then(({ url }) => call("cluster/member/add", { peerURLs: [url], isLearner: true }), refresh),
 });
 

@@ -4,7 +4,7 @@ import { actionButton } from "./actions.js";
 import { call, readOwnRoles, session } from "./api.js";
 import { describeRange, everything, fromBase64, fromText, prefixEnd, toBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
-import { integer, quote } from "./format.js";
+import { integer, operands } from "./format.js";
 import { refreshable, then } from "./screen.js";
 
 /** The server is asked for each user and role that is shown. */
@@ -166,7 +166,7 @@ const addUser = (refresh) => ({
     { name: "name", label: "Name" },
     { name: "password", label: "Password", type: "password" },
   ],
-  command: ({ name }) => `user add ${quote(name || "NAME")}`,
+  command: ({ name }) => `user add ${operands(name || "NAME")}`,
   run: then(({ name, password }) => call("auth/user/add", { name, password }), refresh),
 });
 
@@ -174,7 +174,7 @@ const changePassword = (name, refresh) => ({
   title: "Change password",
   text: `Sets a new password for ${name}.`,
   fields: [{ name: "password", label: "New password", type: "password" }],
-  command: () => `user passwd ${quote(name)}`,
+  command: () => `user passwd ${operands(name)}`,
   run: then(({ password }) => call("auth/user/changepw", { name, password }), refresh),
 });
 
@@ -182,7 +182,7 @@ const deleteUser = (name, refresh) => ({
   title: "Delete user",
   text: `Clients that use ${name} are refused at once.`,
   confirm: name,
-  command: () => `user delete ${quote(name)}`,
+  command: () => `user delete ${operands(name)}`,
   run: then(() => call("auth/user/delete", { name }), refresh),
 });
 
@@ -190,7 +190,7 @@ const grantRole = (user, roles, refresh) => ({
   title: "Grant role",
   text: `${user} may then do what the role may.`,
   fields: [{ name: "role", label: "Role", options: roles }],
-  command: ({ role }) => `user grant-role ${quote(user)} ${quote(role)}`,
+  command: ({ role }) => `user grant-role ${operands(user, role)}`,
   run: then(({ role }) => call("auth/user/grant", { user, role }), refresh),
 });
 
@@ -198,7 +198,7 @@ const revokeRole = (name, roles, refresh) => ({
   title: "Revoke role",
   text: `Takes effect at once for every client that uses ${name}.`,
   fields: [{ name: "role", label: "Role", options: roles }],
-  command: ({ role }) => `user revoke-role ${quote(name)} ${quote(role)}`,
+  command: ({ role }) => `user revoke-role ${operands(name, role)}`,
   run: then(({ role }) => call("auth/user/revoke", { name, role }), refresh),
 });
 
@@ -206,7 +206,7 @@ const addRole = (refresh) => ({
   title: "Add role",
   text: "A new role has no permissions.",
   fields: [{ name: "name", label: "Name" }],
-  command: ({ name }) => `role add ${quote(name || "NAME")}`,
+  command: ({ name }) => `role add ${operands(name || "NAME")}`,
   run: then(({ name }) => call("auth/role/add", { name }), refresh),
 });
 
@@ -214,7 +214,7 @@ const deleteRole = (role, refresh) => ({
   title: "Delete role",
   text: "Its users lose its permissions at once.",
   confirm: role,
-  command: () => `role delete ${quote(role)}`,
+  command: () => `role delete ${operands(role)}`,
   run: then(() => call("auth/role/delete", { role }), refresh),
 });
 
@@ -225,7 +225,7 @@ const grantPermission = (name, refresh) => ({
     { name: "type", label: "May", options: ["read", "write", "readwrite"] },
     { name: "prefix", label: "Keys that begin with", optional: true },
   ],
-  command: ({ type, prefix }) => `role grant-permission --prefix ${quote(name)} ${type} ${quote(prefix)}`,
+  command: ({ type, prefix }) => `role grant-permission --prefix ${operands(name, type, prefix)}`,
   run: then(({ type, prefix }) => {
     const key = fromText(prefix);
     const perm = { permType: type.toUpperCase(), key: toBase64(prefix ? key : everything), range_end: toBase64(prefixEnd(key)) };
@@ -237,10 +237,6 @@ const revokePermission = (role, { key, range_end }, refresh) => ({
   title: "Revoke permission",
   text: `Users with the role ${role} may no longer use ${describeRange(key, range_end)}.`,
   confirm: role,
-  command: () =>
-    `role revoke-permission ${quote(role)} ${[key, range_end]
-      .filter(Boolean)
-      .map((end) => quote(fromBase64(end)))
-      .join(" ")}`,
+  command: () => `role revoke-permission ${operands(role, ...[key, range_end].filter(Boolean).map(fromBase64))}`,
   run: then(() => call("auth/role/revoke", { role, key, range_end }), refresh),
 });
