@@ -342,7 +342,10 @@ async function readerSeesOnlyHisKeys() {
   const page = await open();
   const calls = [];
   page.on("response", (response) => calls.push([new URL(response.url()).pathname, response.status()]));
+  await changeReplies(page, "maintenance/status", (reply) => (reply.errors = [`memberID:${reply.leader} alarm:NOSPACE`]));
   await logIn(page, "reader");
+  await page.getByText("alarm NOSPACE").waitFor();
+  await page.unrouteAll({ behavior: "wait" });
   await page.getByText("reader does not have it").waitFor();
   await visit(page, "keys");
   await page.getByRole("link", { name: "0001" }).waitFor();
@@ -366,6 +369,7 @@ async function readerSeesOnlyHisKeys() {
     await check(page, `${screen} for a reader`);
   }
   assert.equal(await page.getByRole("button", { name: "Remove…" }).count(), 0);
+  assert.ok(!calls.some(([path]) => path.endsWith("/alarm")), "asking for alarms writes to the log");
   await page.context().close();
 }
 

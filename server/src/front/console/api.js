@@ -82,6 +82,13 @@ function parse(text) {
   }
 }
 
+/** The alarms in a reply of `maintenance/status`. Asking `maintenance/alarm` needs a leader and writes an entry to the log. */
+export const alarmsOf = ({ errors = [] }) =>
+  errors.flatMap((error) => {
+    const [, memberID, alarm] = /^(?:memberID:(\d+) )?alarm:(\w+)/.exec(error) ?? [];
+    return alarm ? [{ memberID, alarm }] : [];
+  });
+
 const forget = () => Object.values(storage).forEach((name) => sessionStorage.removeItem(name));
 
 /** Finds out what the server knows about this session. Returns whether somebody must log in first. */

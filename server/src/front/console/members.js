@@ -1,7 +1,7 @@
 // The members of the cluster, and maintenance.
 
 import { actionButton } from "./actions.js";
-import { call, session } from "./api.js";
+import { alarmsOf, call, session } from "./api.js";
 import { h, panel, table } from "./dom.js";
 import { identifier, integer, number, operands, quote, size } from "./format.js";
 import { refreshable, then } from "./screen.js";
@@ -11,10 +11,9 @@ const DEFRAGMENT_SECONDS_MAX = 600;
 
 export function showMembers(main, _rest, signal) {
   refreshable(main, "Members", signal, async (refresh) => {
-    const [{ members = [] }, status, { alarms = [] }] = await Promise.all([
+    const [{ members = [] }, status] = await Promise.all([
       call("cluster/member/list", {}, { signal }),
       call("maintenance/status", {}, { signal }),
-      call("maintenance/alarm", { action: "GET" }, { signal }),
     ]);
     const isLeader = ({ ID }) => ID === status.leader;
     const columns = [
@@ -48,7 +47,7 @@ export function showMembers(main, _rest, signal) {
     }
     const own = members.find(({ ID }) => ID === status.header.member_id);
     return [
-      alarms.map((alarm) =>
+      alarmsOf(status).map((alarm) =>
         h(
           "p",
           { class: "message bad" },

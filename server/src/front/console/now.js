@@ -1,6 +1,6 @@
 // What happens in the cluster at this moment: members, load, and what is wrong.
 
-import { call, session } from "./api.js";
+import { alarmsOf, call, session } from "./api.js";
 import { describeRange } from "./bytes.js";
 import { chart } from "./chart.js";
 import { alertBox, h, panel, replace, table, waiting } from "./dom.js";
@@ -97,10 +97,9 @@ const periods = (current) =>
 /** For other users: what the members tell everybody who is logged in. */
 function showOwnMember(content, _period, signal) {
   return async () => {
-    const [{ members = [] }, status, { alarms = [] }] = await Promise.all([
+    const [{ members = [] }, status] = await Promise.all([
       call("cluster/member/list", {}, { signal }),
       call("maintenance/status", {}, { signal }),
-      call("maintenance/alarm", { action: "GET" }, { signal }),
     ]);
     const known = members.map((member) => {
       const shared = { member_id: member.ID, member_name: member.name, is_learner: member.isLearner, leader: status.leader };
@@ -117,7 +116,7 @@ function showOwnMember(content, _period, signal) {
     });
     replace(
       content,
-      panel("Members", memberTable(known, alarms)),
+      panel("Members", memberTable(known, alarmsOf(status))),
       h(
         "p",
         { class: "message" },
