@@ -316,6 +316,21 @@ async function createsKeyThatLooksLikeFlag(page, token) {
   await post("kv/deleterange", { key: base64(key) }, token);
 }
 
+async function showsAuthors(page) {
+  const change = { user: "ann", client: "10.0.0.7:4000", time: "2026-01-02T03:04:05Z" };
+  await changeReplies(page, "keys/revisions", ({ revisions }) => revisions.forEach((revision) => (revision.change = change)));
+  await visit(page, address("config/web"));
+  await page.getByRole("heading", { name: "config/web" }).waitFor();
+  const oldest = page.locator(".revision").last();
+  for (const size of [sizes.narrow, sizes.wide]) {
+    await page.setViewportSize(size);
+    assert.match(await oldest.innerText(), / B\nann/);
+    const { x, width } = await oldest.boundingBox();
+    assert.ok(x + width <= size.width, "the oldest revision is out of view");
+  }
+  await page.unrouteAll({ behavior: "wait" });
+}
+
 async function opensWithoutLeader(page, token) {
   const diagnosis = page.locator(".findings, .message.good");
   await visit(page, "now");
@@ -430,6 +445,7 @@ try {
     await readsRepeatedFields(page, token);
     await escapesNames(page);
     await createsKeyThatLooksLikeFlag(page, token);
+    await showsAuthors(page);
     await opensWithoutLeader(page, token);
     await page.context().close();
     await readerSeesOnlyHisKeys();
