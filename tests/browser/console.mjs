@@ -331,6 +331,21 @@ async function showsAuthors(page) {
   await page.unrouteAll({ behavior: "wait" });
 }
 
+async function warnsBeforeMemberChanges(page) {
+  await changeReplies(page, "cluster/member/list", ({ members }) => members.push({ ID: "7", name: "new", isLearner: true }));
+  await visit(page, "members");
+  const press = (state, name) => page.locator("tr", { hasText: state }).getByRole("button", { name }).first().click();
+  for (const [state, voters] of Object.entries({ follower: 2, learner: 3 })) {
+    await press(state, "Remove…");
+    await page.getByText(`${voters} voting members remain, of which 2 must run.`).waitFor();
+    await page.keyboard.press("Escape");
+  }
+  await press("follower", "Change address…");
+  assert.ok(await page.getByRole("dialog").getByRole("button", { name: "Change address" }).isDisabled());
+  await page.keyboard.press("Escape");
+  await page.unrouteAll({ behavior: "wait" });
+}
+
 async function opensWithoutLeader(page, token) {
   const diagnosis = page.locator(".findings, .message.good");
   await visit(page, "now");
@@ -382,6 +397,7 @@ async function readerSeesOnlyHisKeys() {
     await visit(page, screen);
     await page.locator("main table, main .message").first().waitFor();
     await check(page, `${screen} for a reader`);
+    assert.equal(await page.getByRole("button", { name: "Change password…" }).count(), 0);
   }
   assert.equal(await page.getByRole("button", { name: "Remove…" }).count(), 0);
   assert.ok(!calls.some(([path]) => path.endsWith("/alarm")), "asking for alarms writes to the log");
@@ -446,6 +462,7 @@ try {
     await escapesNames(page);
     await createsKeyThatLooksLikeFlag(page, token);
     await showsAuthors(page);
+    await warnsBeforeMemberChanges(page);
     await opensWithoutLeader(page, token);
     await page.context().close();
     await readerSeesOnlyHisKeys();

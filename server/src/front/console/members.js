@@ -41,7 +41,7 @@ export function showMembers(main, _rest, signal) {
             member.isLearner && actionButton(promote(member, refresh)),
             !member.isLearner && !isLeader(member) && actionButton(makeLeader(member, refresh)),
             actionButton(changeUrls(member, refresh)),
-            actionButton(remove(member, members.length, refresh)),
+            actionButton(remove(member, members, refresh)),
           ),
       });
     }
@@ -115,15 +115,23 @@ const changeUrls = (member, refresh) => ({
   title: "Change address",
   text: `Tells the cluster where ${label(member)} can be reached by the other members. Wrong addresses cut it off.`,
   fields: [{ name: "urls", label: "Addresses, separated by commas", value: (member.peerURLs ?? []).join(",") }],
+  confirm: label(member),
   command: ({ urls }) => `member update ${identifier(member.ID)} --peer-urls=${quote(urls)}`,
   run: then(({ urls }) => call("cluster/member/update", { ID: member.ID, peerURLs: urls.split(",") }), refresh),
 });
 
 const majority = (members) => Math.floor(members / 2) + 1;
 
+function remainingVoters(removed, members) {
+  const voters = members.filter(({ ID, isLearner }) => !isLearner && ID !== removed.ID).length;
+  if (voters === 0) return "No voting member would remain.";
+  if (voters === 1) return "1 voting member remains, which must run.";
+  return `${voters} voting members remain, of which ${majority(voters)} must run.`;
+}
+
 const remove = (member, members, refresh) => ({
   title: "Remove",
-  text: `${label(member)} stops for good and cannot come back with its data. ${members - 1} members remain, of which ${majority(members - 1)} must run.`,
+  text: `${label(member)} stops for good and cannot come back with its data. ${remainingVoters(member, members)}`,
   confirm: label(member),
   command: () => `member remove ${identifier(member.ID)}`,
   run: then(() => call("cluster/member/remove", { ID: member.ID }), refresh),

@@ -11,18 +11,14 @@ import { refreshable, then } from "./screen.js";
 const SHOWN = 100;
 
 export function showUsers(main, _rest, signal) {
-  refreshable(main, "Users", signal, (refresh) => (session.isRoot ? everybody(signal, refresh) : ownRoles(signal, refresh)));
+  refreshable(main, "Users", signal, (refresh) => (session.isRoot ? everybody(signal, refresh) : ownRoles(signal)));
 }
 
-async function ownRoles(signal, refresh) {
+async function ownRoles(signal) {
   const roles = await readRoles(await readOwnRoles(signal), signal);
   return [
-    panel(
-      `You are ${session.user}`,
-      roleTable(roles),
-      h("div", { class: "buttons" }, actionButton(changePassword(session.user, refresh))),
-    ),
-    h("p", { class: "message" }, "Other users and roles are shown to users with the role ", h("code", {}, "root"), "."),
+    panel(`You are ${session.user}`, roleTable(roles)),
+    h("p", { class: "message" }, "Only users with the role ", h("code", {}, "root"), " see other users and change passwords."),
   ];
 }
 
