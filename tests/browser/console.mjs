@@ -160,8 +160,10 @@ async function logsIn() {
 
 async function chartsMove(page) {
   const area = () => page.locator(".chart polygon").first().getAttribute("points");
+  await page.getByRole("region", { name: "Members" }).focus();
   const before = await area();
   await page.waitForFunction((old) => document.querySelector(".chart polygon").getAttribute("points") !== old, before);
+  assert.equal(await page.evaluate(() => document.activeElement.ariaLabel), "Members", "the focus after a refresh");
 }
 
 async function readsHistory(page) {

@@ -75,6 +75,16 @@ export function table(caption, columns, rows) {
   );
 }
 
+/** Like `replace`, but if a table has the keyboard focus, its successor gets the focus and the scroll position. */
+export function replaceTables(element, ...children) {
+  const focused = element.contains(document.activeElement) ? document.activeElement : null;
+  const [caption, left] = [focused?.getAttribute("aria-label"), focused?.scrollLeft];
+  replace(element, children);
+  const successor = [...element.querySelectorAll(".scroll")].find((region) => region.getAttribute("aria-label") === caption);
+  successor?.focus({ preventScroll: true });
+  successor?.scrollTo({ left });
+}
+
 export const panel = (title, ...content) => h("section", { class: "panel" }, h("h2", {}, title), content);
 
 /** An error or another message that a screen reader reads out at once. */

@@ -3,7 +3,7 @@
 import { alarmsOf, call, session } from "./api.js";
 import { describeRange } from "./bytes.js";
 import { chart } from "./chart.js";
-import { alertBox, h, panel, replace, table, waiting } from "./dom.js";
+import { alertBox, h, panel, replace, replaceTables, table, waiting } from "./dom.js";
 import { clock, identifier, integer, microseconds, number, rate, seconds, size } from "./format.js";
 import { poll } from "./poll.js";
 import { stageBar, stageClass, stageOf, stages } from "./stages.js";
@@ -52,7 +52,7 @@ function showActivity(content, period, signal) {
     }
     const [activity, diagnosis, requestsOfDay] = await Promise.all(asked);
     const all = (activity.members ?? []).map((member) => (member.unavailable ? member : { ...zeros, ...member }));
-    replace(members, panel("Members", memberTable(all, all[0].alarms ?? [])));
+    replaceTables(members, panel("Members", memberTable(all, all[0].alarms ?? [])));
     const intervals = sumIntervals(all);
     requests.update(intervals.map(({ time, callsPerSecond }) => ({ time, values: [callsPerSecond] })));
     times.update(
@@ -62,11 +62,11 @@ function showActivity(content, period, signal) {
       })),
     );
     traffic.update(intervals.map(({ time, received, sent }) => ({ time, values: [received, sent] })));
-    replace(usage, usageTables(all));
-    replace(lagging, laggingWatchers(all));
+    replaceTables(usage, usageTables(all));
+    replaceTables(lagging, laggingWatchers(all));
     if (diagnosis) {
       replace(findings, showDiagnosis(diagnosis, all));
-      replace(slow, slowRequests(requestsOfDay.requests ?? [], all));
+      replaceTables(slow, slowRequests(requestsOfDay.requests ?? [], all));
     }
     if (!requests.isConnected) {
       replace(
@@ -114,7 +114,7 @@ function showOwnMember(content, _period, signal) {
         db_size_quota: status.dbSizeQuota,
       };
     });
-    replace(
+    replaceTables(
       content,
       panel("Members", memberTable(known, alarmsOf(status))),
       h(
