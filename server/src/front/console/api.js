@@ -6,7 +6,7 @@ const gateway = new URL("../v3/", import.meta.url);
 export const Code = { invalidArgument: 3, deadlineExceeded: 4, permissionDenied: 7, unavailable: 14, unauthenticated: 16 };
 
 /** How long the page waits for the leader when it opens. A member takes a while to notice that its leader is gone. */
-const LEADER_SECONDS_MAX = 2;
+const LEADER_SECONDS_MAX = 4;
 
 export class CallError extends Error {
   constructor(message, code) {
