@@ -9,11 +9,12 @@ mod manifests;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_testkit::process::{Cluster, Program};
+use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::wait::until;
-use kvorum_testkit::{Folder, tools};
+use kvorum_testkit::{Folder, tools, usage};
 use tonic::Status;
 
 /// The first word of a line in which the Go program asks for a fault. It waits for any line as the answer.
@@ -29,6 +30,21 @@ impl Drop for Process {
     }
 }
 
+/// What the members used. It is printed for comparisons, and never checked.
+#[derive(Default)]
+struct Cost {
+    cpu: Duration,
+    peak_bytes: u64,
+}
+
+impl Cost {
+    /// Adds a process that is about to end.
+    fn add(&mut self, member: &Member) {
+        self.cpu += usage::cpu_time(member.process_id()).expect("the member runs");
+        self.peak_bytes = self.peak_bytes.max(usage::memory(member.process_id()).expect("the member runs").peak_bytes);
+    }
+}
+
 #[tokio::test]
 async fn api_server_keeps_its_guarantees_under_faults() {
     if !tools::is_thorough() {
@@ -39,7 +55,11 @@ async fn api_server_keeps_its_guarantees_under_faults() {
     let Some(api_server) = tools::or_skip(tools::kubernetes_program("apiserver")) else { return };
     let server = Program::new("member", &server);
     let mut cluster = Cluster::bootstrap(&[&server; 3], &[]).await;
-    run_api_server(&api_server, &mut cluster).await;
+    let mut cost = Cost::default();
+    run_api_server(&api_server, &mut cluster, &mut cost).await;
+    cluster.members.iter().for_each(|member| cost.add(member));
+    println!("CPU seconds of all members: {:.2}", cost.cpu.as_secs_f64());
+    println!("peak MB of a member: {}", cost.peak_bytes / 1_000_000);
     // A lease without an event is left if the member was killed in between.
     let expired = until(async || {
         let leases = cluster.client(0).lease().lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner().leases;
@@ -50,7 +70,7 @@ async fn api_server_keeps_its_guarantees_under_faults() {
 }
 
 /// Runs the Go program, and does what it asks for.
-async fn run_api_server(program: &Path, cluster: &mut Cluster) {
+async fn run_api_server(program: &Path, cluster: &mut Cluster, cost: &mut Cost) {
     let folder = Folder::new();
     let log = std::fs::File::create(folder.path().join("log")).expect("a log file");
     let mut command = Command::new(program);
@@ -63,7 +83,7 @@ async fn run_api_server(program: &Path, cluster: &mut Cluster) {
         let line = line.expect("the program prints text");
         println!("{line}");
         if let Some(fault) = line.strip_prefix(REQUEST) {
-            inject(fault, cluster, &mut killed).await;
+            inject(fault, cluster, &mut killed, cost).await;
             writeln!(answers).expect("the program waits for an answer");
         }
     }
@@ -72,7 +92,7 @@ async fn run_api_server(program: &Path, cluster: &mut Cluster) {
 }
 
 /// Injects a fault. `killed` is the member that was killed last.
-async fn inject(fault: &str, cluster: &mut Cluster, killed: &mut usize) {
+async fn inject(fault: &str, cluster: &mut Cluster, killed: &mut usize, cost: &mut Cost) {
     match fault {
         "move the leader" => {
             let moved = until(async || {
@@ -89,12 +109,9 @@ async fn inject(fault: &str, cluster: &mut Cluster, killed: &mut usize) {
                 defragmented.await.expect("a member is defragmented");
             }
         }
-        "kill the leader" => {
-            *killed = cluster.leader().await;
-            cluster.members[*killed].kill();
-        }
-        "kill a follower" => {
-            *killed = (cluster.leader().await + 1) % cluster.members.len();
+        "kill the leader" | "kill a follower" => {
+            *killed = (cluster.leader().await + usize::from(fault == "kill a follower")) % cluster.members.len();
+            cost.add(&cluster.members[*killed]);
             cluster.members[*killed].kill();
         }
         "start" => {
