@@ -8,7 +8,8 @@ use kvorum_interop::year::{Changes, Programs, Report, Year, markdown, run, trans
 
 const USAGE: &str = "usage: cargo xtask year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
 
-  --programs FOLDER  kvorum, kvorumctl and kvorumutl, or etcd and its tools (default: those of the workspace)
+  --programs FOLDER  kvorum, kvorumctl and kvorumutl, or etcd and its tools (default: those of the workspace);
+                     or the archive of `cargo xtask dist`, which is installed first
   --before FOLDER    the programs before the upgrade, for example those of etcd 3.6 (default: the same)
   --etcd FOLDER      etcd, etcdctl and etcdutl 3.7: the cluster moves there and back, and the year is repeated on etcd
   --typed            also print the output of all commands";
@@ -50,7 +51,11 @@ async fn years(mut arguments: impl Iterator<Item = String>) -> Result<(), String
         *folder = Some(PathBuf::from(arguments.next().ok_or_else(|| USAGE.to_owned())?));
     }
     let found = |folder: Option<PathBuf>| folder.as_deref().map(Programs::in_folder).transpose();
-    let programs = found(programs)?.map_or_else(Programs::of_workspace, Ok)?;
+    let installation = kvorum_testkit::Folder::new();
+    let programs = match programs {
+        Some(archive) if archive.is_file() => Programs::from_archive(&archive, installation.path())?,
+        folder => found(folder)?.map_or_else(Programs::of_workspace, Ok)?,
+    };
     let (before, etcd) = (found(before)?, found(etcd)?);
     let show = |report: &Report| {
         println!("{report}");

@@ -29,6 +29,13 @@ impl Programs {
         }
     }
 
+    /// Installs the archive of a release in an empty folder, as docs/packages.md says.
+    pub fn from_archive(archive: &Path, folder: &Path) -> Result<Programs, String> {
+        tools::run(Command::new("tar").arg("-xzf").arg(archive).args(["--strip-components=1", "-C"]).arg(folder))?;
+        tools::run(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(folder))?;
+        Programs::in_folder(folder)
+    }
+
     /// The programs of this workspace, or the server under test with the tools of this workspace.
     pub fn of_workspace() -> Result<Programs, String> {
         Ok(Programs { server: tools::server_under_test()?, ctl: tools::kvorumctl(), utl: tools::kvorumutl() })
