@@ -8,7 +8,7 @@ const INTRODUCTION: &str = "\
 # All flags of the server
 
 Flags have etcd's names, defaults and effects. Each can also be set by an environment variable, such as `ETCD_DATA_DIR` for `--data-dir`, or
-in a YAML file, under its name without dashes: `kvorum --config-file kvorum.yaml`. With a file, other flags and variables are ignored.
+in a YAML file, under its name without the `--`: `kvorum --config-file kvorum.yaml`. With a file, other flags and variables are ignored.
 
 `kvorum --help` prints this list, `kvorumctl --help` that of the command-line tool.
 ";
