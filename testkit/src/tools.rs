@@ -199,6 +199,8 @@ fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> 
     let mut build = Command::new(&go);
     // Tables for debuggers are of no use here, and linking them takes time.
     build.current_dir(&source).args(["build", "-buildvcs=false", "-ldflags=-w", "-o"]).arg(&binary).arg(package);
+    // With fewer garbage collections, the compiler needs less time.
+    build.env("GOGC", "400");
     run(&mut build).expect("the Go programs of the tests must build");
     Ok(binary)
 }
