@@ -14,10 +14,11 @@ use kvorum_api::framing::{HEAD_BYTES, Unframer, head, percent_encoded};
 use kvorum_api::{Code, EtcdError};
 use kvorum_client::Error;
 use kvorum_client::transport::Failure;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::limits::{
-    CONNECTION_UNREAD_BYTES_FLOOR, CONNECTION_UNREAD_BYTES_MAX, COPIED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
-    UNREAD_BYTES_MAX,
+    CONNECTION_READS_MAX, CONNECTION_UNREAD_BYTES_FLOOR, CONNECTION_UNREAD_BYTES_MAX, COPIED_MESSAGE_BYTES_MAX,
+    REQUEST_BYTES_MAX, UNREAD_BYTES_MAX,
 };
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
@@ -58,12 +59,18 @@ impl From<Failure> for Status {
 pub struct Unread {
     connection: AtomicUsize,
     all: Arc<AtomicUsize>,
+    /// A reply counts only once it has arrived, so the number of those that are arriving is limited too.
+    arriving: Semaphore,
 }
 
 impl Unread {
     /// For one connection; `all` is the sum of all connections.
     pub fn new(all: &Arc<AtomicUsize>) -> Arc<Self> {
-        Arc::new(Self { connection: AtomicUsize::new(0), all: Arc::clone(all) })
+        Arc::new(Self {
+            connection: AtomicUsize::new(0),
+            all: Arc::clone(all),
+            arriving: Semaphore::new(CONNECTION_READS_MAX),
+        })
     }
 
     /// Whether the client gets no further replies until it has read some.
@@ -97,7 +104,7 @@ impl Drop for UnreadGuard {
 pub struct Requests {
     body: RecvStream,
     unframer: Unframer,
-    /// Counts what `unframer` holds.
+    /// Counts what `unframer` holds, and the last message.
     unfinished: UnreadGuard,
 }
 
@@ -110,7 +117,8 @@ impl Requests {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             let message = self.take()?;
-            self.unfinished = self.unfinished.unread.hold(self.unframer.waiting_bytes());
+            let bytes = self.unframer.waiting_bytes() + message.as_ref().map_or(0, Bytes::len);
+            self.unfinished = self.unfinished.unread.hold(bytes);
             if message.is_some() {
                 return Ok(message);
             }
@@ -128,6 +136,11 @@ impl Requests {
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
             }
         }
+    }
+
+    /// Waits until this client may ask for one more reply that can be large.
+    pub async fn turn(&self) -> SemaphorePermit<'_> {
+        self.unfinished.unread.arriving.acquire().await.expect("the semaphore is never closed")
     }
 
     fn take(&mut self) -> Result<Option<Bytes>, Status> {

@@ -39,6 +39,9 @@ pub const CONNECTION_UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const CONNECTION_UNREAD_BYTES_FLOOR: usize = 4 * 1024 * 1024;
 
+/// Ranges and transactions of one connection that wait for the cluster; further ones wait for their turn.
+pub const CONNECTION_READS_MAX: usize = 128;
+
 /// A message up to this size is copied behind its header, to be sent in one frame.
 pub const COPIED_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 

@@ -120,6 +120,8 @@ impl Services {
         let work = async {
             let message =
                 requests.next().await?.ok_or_else(|| Status::new(Code::Internal, "the request has no message"))?;
+            let reads = matches!(path, "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/Txn");
+            let _turn = if reads { Some(requests.turn().await) } else { None };
             self.answer(path, connection, caller, message).await
         };
         // If the client cancels the call, dropping the work cancels it in the cluster too.
