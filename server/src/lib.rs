@@ -17,6 +17,7 @@ pub mod embed;
 mod front;
 #[doc(hidden)]
 pub mod fuzz_entry;
+mod headers;
 #[allow(missing_docs, reason = "tests use some of it")]
 mod limits;
 #[doc(hidden)]

@@ -27,6 +27,7 @@ use crate::front::services::watch::WatchStreams;
 use crate::front::services::{self, Call};
 use crate::front::socket::{GatheringSocket, gather};
 use crate::front::worker::Worker;
+use crate::headers::header;
 use crate::limits::{
     CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, ERROR_RESETS_MAX, HEADER_LIST_BYTES_MAX, PENDING_RESETS_MAX,
     REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES,
@@ -225,7 +226,7 @@ fn begin_call(
     if !is_grpc {
         return refuse_content_type(content_type, respond);
     }
-    let timeout = match head.headers.get("grpc-timeout").map(parse_timeout).transpose() {
+    let timeout = match header(&head.headers, "grpc-timeout").map(parse_timeout).transpose() {
         Ok(timeout) => timeout,
         Err(text) => {
             let status = Status::new(Code::Internal, format!("malformed grpc-timeout: {text}"));
@@ -241,14 +242,14 @@ fn begin_call(
     let Some(method) = GrpcMethod::from_path(path) else {
         return respond.fail(&Status::unimplemented(path));
     };
-    if head.headers.get("client-api-version").is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
+    if header(&head.headers, "client-api-version").is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
         return respond.fail(&EtcdError::InvalidClientAPIVersion.into());
     }
     respond.set_trace(worker.begin_trace(method, &head.headers));
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let require_leader = services::requires_leader(&head.headers);
     let streaming = method.is_streaming();
-    let encoding = head.headers.get("grpc-encoding");
+    let encoding = header(&head.headers, "grpc-encoding");
     let mut messages = MessageReader::new(body, config.message_bytes_max, encoding, !streaming, buffered);
     if buffered.is_full() {
         worker.finish(method, respond, Err(EtcdError::RequestTooManyRequests.into()));

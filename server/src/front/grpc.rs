@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_core::Stream;
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use kvorum_api::Code;
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::{self, Unframer, head, percent_encoded};
@@ -32,8 +32,8 @@ use kvorum_store::Reply;
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 const EMPTY: HeaderValue = HeaderValue::from_static("");
-const GRPC_STATUS: &str = "grpc-status";
-const GRPC_MESSAGE: &str = "grpc-message";
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// Starts a frame: reserves its head. The message is appended by the caller.
 pub fn begin_frame(capacity: usize) -> Vec<u8> {

@@ -28,6 +28,7 @@ use kvorum_store::Caller;
 
 use crate::front::grpc::{MessageReader, Responder, Status};
 use crate::front::worker::{Worker, requester};
+use crate::headers::header;
 use crate::member::audit::Requester;
 use crate::member::authentication::matrix::{self, DeferredCheck, RequiredIdentity};
 use crate::member::authentication::{Credentials, Identity};
@@ -59,7 +60,7 @@ impl Call {
 
 /// Whether a call with this metadata must fail while there is no leader.
 pub fn requires_leader(metadata: &HeaderMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value == "true")
+    header(metadata, "hasleader").is_some_and(|value| value == "true")
 }
 
 /// Starts a unary call whose message was received, or could not be; `None` if there was none.

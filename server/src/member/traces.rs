@@ -27,6 +27,7 @@ use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::headers::header;
 use crate::limits::{TRACE_STATE_BYTES_MAX, TRACED_CALLS_QUEUED_MAX, TRACES_FLUSH_TIME_MAX};
 use crate::member::metrics::{GrpcMethod, Metrics};
 use collector::Collector;
@@ -214,7 +215,7 @@ impl Traces {
     /// otherwise the sampling rate. Malformed headers count as none.
     pub fn begin(&self, method: GrpcMethod, headers: &HeaderMap) -> Option<Box<CallTrace>> {
         // Looking for a client's trace costs more than the decision, and few clients send one.
-        let parent = headers.contains_key(TRACE_PARENT).then(|| self.parent(headers)).flatten();
+        let parent = header(headers, TRACE_PARENT).and_then(|_| self.parent(headers));
         let is_chosen = || DICE.with_borrow_mut(|dice| dice.below(SAMPLING_RATE_MAX as u64)) < self.rate_per_million;
         if !parent.as_ref().map_or_else(is_chosen, SpanContext::is_sampled) {
             return None;
