@@ -30,6 +30,7 @@ struct Options {
     markdown: bool,
     /// Whether both servers are Kvorum, so that small differences matter.
     differences: bool,
+    together: bool,
     others_share_max: f64,
 }
 
@@ -59,14 +60,12 @@ fn run_case(case: &Case, options: &Options) -> Report {
     let mut runs: Vec<Vec<_>> = options.programs.iter().map(|_| Vec::new()).collect();
     for number in 1..=options.runs {
         let mut turns: Vec<_> = options.programs.iter().zip(&mut runs).collect();
+        turns.retain(|(program, _)| case.floor || !program.floor);
         // A machine that gets slower or faster must not favour one server.
         if number % 2 == 0 {
             turns.reverse();
         }
-        for (program, runs) in turns {
-            if program.floor && !case.floor {
-                continue;
-            }
+        let run = |(program, runs): (&Program, &mut Vec<_>)| {
             let trial = Trial {
                 program: program.clone(),
                 folder: options.folder.clone(),
@@ -84,6 +83,11 @@ fn run_case(case: &Case, options: &Options) -> Report {
             let load = usage::load_average();
             eprintln!("{} {number}/{} {}: {brief} (load average {load})", case.name, options.runs, program.name);
             runs.push(outcome);
+        };
+        if options.together {
+            std::thread::scope(|scope| turns.into_iter().for_each(|turn| drop(scope.spawn(move || run(turn)))));
+        } else {
+            turns.into_iter().for_each(run);
         }
     }
     let sides = options.programs.iter().map(|program| program.name.clone()).collect();
@@ -129,8 +133,8 @@ fn describe(options: &Options) -> String {
 fn parse(arguments: &[String]) -> Result<Options, String> {
     let (mut etcd, mut kvorum, mut floor, mut markdown) = (None, None, true, false);
     let (mut seconds, mut runs, mut keys) = (SECONDS_DEFAULT, RUNS_DEFAULT, KEYS_DEFAULT);
-    let (mut before, mut extras) = (None, Extras::default());
-    let mut others_percent_max = 100.0;
+    let (mut before, mut extras, mut together) = (None, Extras::default(), false);
+    let mut others_percent_max = f64::INFINITY;
     let (mut folder, mut cases) = (PathBuf::from("target/bench"), cases::ALL.iter().collect());
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
@@ -146,6 +150,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
             "--runs" => runs = number(flag, value()?)?,
             "--keys" => keys = number(flag, value()?)?,
             "--others-max" => others_percent_max = number(flag, value()?)?,
+            "--together" => together = true,
             "--no-floor" => floor = false,
             "--markdown" => markdown = true,
             _ => return Err(format!("unknown option {flag}\n{}", crate::USAGE)),
@@ -169,7 +174,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
         programs.push(Program { floor: true, ..Program::new("floor", path) });
     }
     let others_share_max = others_percent_max / 100.0;
-    Ok(Options { programs, cases, seconds, runs, keys, folder, markdown, differences, others_share_max })
+    Ok(Options { programs, cases, seconds, runs, keys, folder, markdown, differences, together, others_share_max })
 }
 
 fn select(names: &str) -> Result<Vec<&'static Case>, String> {

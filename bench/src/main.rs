@@ -47,6 +47,7 @@ const USAGE: &str = "usage: kvorum-bench compare [--etcd PATH | --before PATH] -
 options of compare:
   --before PATH     compare with another build of Kvorum, and print the differences with their margins of error
   --with EXTRA,...  the same for Kvorum without and with audit, traces, or a console in use
+  --together        run the servers at the same time, so that a noisy machine slows both alike; use it with taskset -c 0
   --only CASE,...   only these cases; `list` prints all
   --seconds N       recorded time of a run (default 5)
   --runs N          runs per case and server; the median is printed (default 3)
