@@ -45,6 +45,8 @@ struct OutboxState {
     tail_events: u64,
     bytes: usize,
     messages: usize,
+    /// See [`OutboxReceiver::last_messages`].
+    last_messages: usize,
     receiver_waker: Option<Waker>,
     receiver_gone: bool,
     producer_gone: bool,
@@ -74,6 +76,7 @@ pub(super) fn outbox(shared: Rc<OutboxShared>, client: Option<SocketAddr>) -> (O
         tail_events: 0,
         bytes: 0,
         messages: 0,
+        last_messages: 0,
         receiver_waker: None,
         receiver_gone: false,
         producer_gone: false,
@@ -117,6 +120,7 @@ impl OutboxState {
         let chunk = self.chunks.pop_front()?;
         self.bytes -= chunk.bytes.len();
         self.messages -= chunk.messages;
+        self.last_messages = chunk.messages;
         let shared = Rc::clone(&self.shared);
         shared.thread_bytes.set(shared.thread_bytes.get() - chunk.bytes.len());
         shared.counters.add_pending_events(-(chunk.events as i64));
@@ -275,6 +279,11 @@ impl FrameWriter<'_> {
 }
 
 impl OutboxReceiver {
+    /// How many messages end in the bytes that were taken last.
+    pub fn last_messages(&self) -> usize {
+        self.state.borrow().last_messages
+    }
+
     /// The next piece of the stream's body: one or more complete frames, or a part of a large one. `None` once the
     /// service has ended and everything was taken.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {

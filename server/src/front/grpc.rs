@@ -320,11 +320,15 @@ enum StreamSink {
 }
 
 impl StreamResponder {
-    /// Sends one or more complete frames, subject to the client's flow control. Returns false once the client has
-    /// disconnected.
-    pub async fn send(&mut self, mut frames: Bytes) -> bool {
+    /// Sends a message, subject to the client's flow control. Returns false once the client has disconnected.
+    pub async fn send(&mut self, frame: Bytes) -> bool {
+        self.send_messages(frame, 1).await
+    }
+
+    /// As [`Self::send`], for bytes in which so many messages end.
+    pub async fn send_messages(&mut self, mut frames: Bytes, messages: usize) -> bool {
         if let Some(meter) = &self.meter {
-            meter.note_sent(&frames);
+            meter.note_sent(messages);
         }
         let (stream, buffered) = match &mut self.sink {
             StreamSink::Connection { stream, buffered } => (stream, buffered),

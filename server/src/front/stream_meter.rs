@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use kvorum_api::framing::HEAD_BYTES;
-
 use crate::member::metrics::{GrpcCode, GrpcMethod, Metrics, RequestDurations};
 
 /// A streaming call in progress. It ends when this is dropped.
@@ -24,9 +22,8 @@ impl StreamMeter {
         Self { metrics, durations, method, began: Instant::now(), code: GrpcCode::CANCELED }
     }
 
-    /// Counts the messages in complete frames.
-    pub fn note_sent(&self, frames: &[u8]) {
-        self.metrics.grpc.sent(self.method, messages_in(frames));
+    pub fn note_sent(&self, messages: usize) {
+        self.metrics.grpc.sent(self.method, messages as u64);
     }
 }
 
@@ -34,25 +31,5 @@ impl Drop for StreamMeter {
     fn drop(&mut self) {
         self.metrics.grpc.handled(self.method, self.code);
         self.durations.observe_call(self.method, self.began.elapsed());
-    }
-}
-
-fn messages_in(mut frames: &[u8]) -> u64 {
-    let mut count = 0;
-    while let Some([_, length @ ..]) = frames.first_chunk::<HEAD_BYTES>() {
-        count += 1;
-        frames = frames.get(HEAD_BYTES + u32::from_be_bytes(*length) as usize..).unwrap_or_default();
-    }
-    count
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_are_counted_by_their_heads() {
-        assert_eq!(messages_in(b""), 0);
-        assert_eq!(messages_in(b"\0\0\0\0\x02ab\0\0\0\0\0\0\0\0\0\x01c"), 3);
     }
 }

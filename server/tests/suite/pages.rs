@@ -148,3 +148,19 @@ fn profiles_are_served_if_they_are_enabled() {
         .expect("the profile has ended");
     });
 }
+
+/// A large value is sent as a piece of its own.
+#[test]
+fn an_event_counts_as_one_message_whatever_its_size() {
+    run(async {
+        let member = start();
+        let client = member.client();
+        let mut watch = client.watch(watch_all()).await;
+        client.put("large", vec![0; 100_000]).await;
+        watch.events().await;
+        let (_, _, page) = super::raw::http1(&client.address, "GET", "/metrics").await;
+        let series = r#"grpc_server_msg_sent_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch""#;
+        let line = page.lines().find(|line| line.starts_with(series)).expect("a series");
+        assert!(line.ends_with(" 2"), "the creation and the event: {line}");
+    });
+}

@@ -172,7 +172,7 @@ async fn respond_from(
         if let Ok(identity) = &*caller_identity.borrow() {
             worker.count_stream(&call, identity.as_ref(), &Load::sent(frames.len()));
         }
-        if !stream.send(frames).await {
+        if !stream.send_messages(frames, receiver.last_messages()).await {
             return;
         }
     }
