@@ -91,6 +91,17 @@ impl Histogram {
         self.observe(duration.as_secs_f64());
     }
 
+    /// As [`Self::observe_duration`] but cheaper, if no two threads record at the same time. Otherwise it loses
+    /// observations.
+    #[inline]
+    pub fn observe_duration_alone(&self, duration: std::time::Duration) {
+        let add = |sum: &AtomicU64, more| sum.store(sum.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
+        let seconds = duration.as_secs_f64();
+        // Most durations are in the first buckets.
+        add(&self.counts[self.bounds.iter().take_while(|bound| **bound < seconds).count()], 1);
+        add(&self.sum_millionths, duration.as_micros() as u64);
+    }
+
     /// Adds the observations of another histogram with the same buckets.
     pub fn add(&self, other: &Histogram) {
         for (count, more) in self.counts.iter().zip(&other.counts) {

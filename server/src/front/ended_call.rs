@@ -153,7 +153,8 @@ impl<'a> EndedCall<'a> {
     }
 
     fn remember(&self, load: &Load) {
-        let (now, slowest) = (self.core.now(), &self.core.records.activity.slowest);
+        let now = (self.core.microseconds_at(self.record.began) + load.microseconds) / 1_000;
+        let slowest = &self.core.records.activity.slowest;
         if !slowest.lock().would_keep(now, self.method, load.microseconds) {
             return;
         }

@@ -486,7 +486,7 @@ impl Core {
         if let Some(kind) = kind {
             // As in etcd, a request that was refused when it was applied has succeeded.
             let has_succeeded = outcome.as_ref().err().is_none_or(|error| !is_proposal_failure(error.code()));
-            self.metrics.durations.others.observe(RequestType::Kind(kind), has_succeeded, began.elapsed());
+            self.metrics.durations.others.lock().observe(RequestType::Kind(kind), has_succeeded, began.elapsed());
         }
         outcome
     }

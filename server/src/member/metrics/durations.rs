@@ -54,7 +54,7 @@ impl RequestType {
     }
 }
 
-/// Durations by type, of failures and of successes.
+/// Durations by type, of failures and of successes. One thread at a time observes them.
 struct ByType(Vec<[Histogram; 2]>);
 
 impl ByType {
@@ -63,7 +63,7 @@ impl ByType {
     }
 
     fn observe(&self, of: RequestType, has_succeeded: bool, took: Duration) {
-        self.0[of.index()][usize::from(has_succeeded)].observe_duration(took);
+        self.0[of.index()][usize::from(has_succeeded)].observe_duration_alone(took);
     }
 
     fn add(&self, other: &Self) {
@@ -120,7 +120,7 @@ pub struct Durations {
     is_extensive: bool,
     threads: Mutex<Vec<Arc<RequestDurations>>>,
     /// Of requests that no connection thread proposed itself; these are rare.
-    pub others: Arc<RequestDurations>,
+    pub others: Mutex<Arc<RequestDurations>>,
     applies: ByType,
 }
 
@@ -128,7 +128,7 @@ impl Durations {
     pub(super) fn new(is_extensive: bool) -> Self {
         let others = Arc::new(RequestDurations::new(is_extensive));
         let threads = Mutex::new(vec![Arc::clone(&others)]);
-        Self { is_extensive, threads, others, applies: ByType::new(APPLY_BUCKETS) }
+        Self { is_extensive, threads, others: Mutex::new(others), applies: ByType::new(APPLY_BUCKETS) }
     }
 
     /// For a new thread.
