@@ -8,6 +8,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kvorum_store::Member;
 
 use super::addresses::{Resolve, same_endpoints};
@@ -283,12 +284,9 @@ fn check_advertised_urls(
 /// Whether a peer knows that the member has run and published its client URLs. All peers are asked, because one that
 /// lags behind may not know it yet. Peers that do not answer are skipped: they may not have started yet.
 async fn has_run(id: u64, urls: &[String], peers: &impl Peers) -> bool {
-    for url in urls {
-        if peers.members_of(url, BOOTSTRAP_TIMEOUT).await.is_ok_and(|cluster| cluster.has_run(id)) {
-            return true;
-        }
-    }
-    false
+    // At once: members that start together have opened their ports, but do not answer yet.
+    let answers = join_all(urls.iter().map(|url| peers.members_of(url, BOOTSTRAP_TIMEOUT))).await;
+    answers.iter().flatten().any(|cluster| cluster.has_run(id))
 }
 
 /// Requests the member list from one URL after the other, and takes the first answer.

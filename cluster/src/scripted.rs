@@ -25,6 +25,8 @@ pub struct Answers {
     pub members: BTreeMap<String, PeerMembers>,
     pub versions: BTreeMap<String, Versions>,
     pub downgrade_enabled: BTreeMap<String, bool>,
+    /// Questions about members are never answered.
+    pub is_silent: bool,
     pub asked: RefCell<Vec<String>>,
 }
 
@@ -37,7 +39,8 @@ impl Answers {
 
 impl Peers for Answers {
     async fn members_of(&self, url: &str, _timeout: Duration) -> Result<PeerMembers, String> {
-        self.look_up(&self.members, url, super::MEMBERS_PATH)
+        let answer = self.look_up(&self.members, url, super::MEMBERS_PATH);
+        if self.is_silent { std::future::pending().await } else { answer }
     }
 
     async fn versions_of(&self, url: &str, _timeout: Duration) -> Result<Versions, String> {

@@ -85,6 +85,13 @@ fn ids_are_etcds() {
     assert_eq!(own, Err(no_local_member("x")));
 }
 
+#[test]
+fn a_silent_peer_does_not_delay_the_question_to_the_next() {
+    let peers = Answers { is_silent: true, ..Answers::default() };
+    assert_eq!(futures_util::FutureExt::now_or_never(has_run(1, &[local(1), local(2)], &peers)), None);
+    assert_eq!(peers.asked.borrow().len(), 2);
+}
+
 /// Texts of etcd 3.7.1 for the same flags.
 #[test]
 fn mistakes_in_flags() {
