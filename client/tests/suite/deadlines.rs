@@ -304,7 +304,9 @@ async fn every_future_ends_when_nothing_answers(world: World) {
         }
         // Afterwards the client works as before.
         world.proxy.set(Mode::Pass);
-        let revision = world.client.with_timeout(LONG).put("rest", "1").await.unwrap().revision();
+        // A connection that has lost bytes may still be open, and break with the first write.
+        let revision =
+            retry_transient(async || world.client.with_timeout(LONG).put("rest", "1").await).await.revision();
         read_until(&mut idle_watch, revision).await;
     }
     assert!(!lasting.is_lost());
