@@ -119,14 +119,21 @@ pub fn set_nodelay(socket: &tokio::net::TcpStream) -> io::Result<()> {
 /// connection ends: `timeout` after data or a probe was not acknowledged, as in grpc-go. Zero is the system's time.
 pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> io::Result<()> {
     /// As on etcd's client port.
-    const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+    const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+    /// A connection survives two lost probes in a row.
+    const INTERVALS_PER_TIMEOUT: u32 = 4;
     if is_local(socket) {
         return Ok(());
     }
+    // Linux counts the timeout from the last packet received, not from the first probe.
+    let interval = match timeout {
+        Duration::ZERO => PROBE_INTERVAL_MAX,
+        _ => (timeout / INTERVALS_PER_TIMEOUT).clamp(Duration::from_secs(1), PROBE_INTERVAL_MAX),
+    };
     sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, PROBE_INTERVAL)?;
-    sockopt::set_tcp_keepintvl(socket, PROBE_INTERVAL)?;
-    sockopt::set_tcp_user_timeout(socket, u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX))?;
+    sockopt::set_tcp_keepidle(socket, interval)?;
+    sockopt::set_tcp_keepintvl(socket, interval)?;
+    sockopt::set_tcp_user_timeout(socket, timeout.as_millis().min(i32::MAX as u128) as u32)?;
     socket.set_nodelay(true)
 }
 
@@ -168,6 +175,9 @@ mod tests {
         let socket = tokio::net::TcpStream::connect(listener.local_addr().expect("an address")).await.expect("open");
         set_client_options(&socket, Duration::from_secs(20)).expect("options of TCP");
         assert_eq!((sockopt::socket_keepalive(&socket), sockopt::tcp_user_timeout(&socket)), (Ok(true), Ok(20_000)));
+        let times = [sockopt::tcp_keepidle(&socket), sockopt::tcp_keepintvl(&socket)];
+        let [idle, interval] = times.map(|time| time.expect("an option of TCP"));
+        assert!(idle + 2 * interval < Duration::from_secs(20), "a third probe is sent before the timeout");
     }
 
     fn bind(path: &Path) -> io::Result<Listener> {

@@ -83,7 +83,7 @@ impl Gateway {
         while let Some(remote) = self.pick() {
             match remote.connect().await {
                 Ok(mut member) => {
-                    // Small requests must not wait for more data. Without this they are only slower.
+                    // The connection works without these options, too.
                     drop([&client, &member].map(|socket| set_client_options(socket, Duration::ZERO)));
                     // The error says that one side broke the connection, which ends both.
                     drop(copy_bidirectional(&mut client, &mut member).await);
