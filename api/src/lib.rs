@@ -1,12 +1,14 @@
 //! etcd's wire format: the messages and services of etcd 3.7, and the texts of its errors.
 //!
 //! Messages and services are generated from `api/proto` by `cargo xtask codegen`. The only logic here is gRPC's framing
-//! of messages ([`framing`]) and protobuf's of nested ones ([`nested`]). The feature `grpc` adds the generated tonic clients and servers.
+//! of messages ([`framing`]) and protobuf's of fields ([`fields`], [`nested`]). The feature `grpc` adds the generated
+//! tonic clients and servers.
 
 #![allow(clippy::all)]
 
 pub mod descriptors;
 mod error;
+pub mod fields;
 pub mod framing;
 pub mod nested;
 mod raft_log;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb as pb;
+use kvorum_api::fields::{Content, take_field};
 use prost::Message;
 use tonic::transport::Channel;
 
@@ -152,14 +153,9 @@ fn encoded(message: &impl Message) -> Bytes {
 /// The message without field 1, which is the header in all of etcd's replies. Bytes that are not a valid message are
 /// returned unchanged.
 fn without_header(bytes: Bytes) -> Bytes {
-    const HEADER_KEY: u8 = 0x0a;
-    let mut rest = bytes.clone();
-    if rest.first() != Some(&HEADER_KEY) {
-        return bytes;
-    }
-    rest = rest.slice(1..);
-    match prost::encoding::decode_varint(&mut rest) {
-        Ok(length) if length as usize <= rest.len() => rest.slice(length as usize..),
+    let mut rest = bytes.as_ref();
+    match take_field(&mut rest) {
+        Some((1, Content::Bytes(_))) => bytes.slice_ref(rest),
         _ => bytes,
     }
 }

@@ -491,13 +491,9 @@ fn added_member(text: &str) -> Option<u64> {
     u64::from_str_radix(id.trim_start_matches('"').split([',', '"']).next()?, radix).ok()
 }
 
-fn varint(mut value: u64) -> Vec<u8> {
+fn varint(value: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
+    prost::encoding::encode_varint(value, &mut bytes);
     bytes
 }
 

@@ -9,11 +9,11 @@ use kvorum_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, TxnRequest, TxnResponse, request_op,
 };
+use kvorum_api::fields::{Content, take_field};
 use kvorum_api::{Code, EtcdError};
 use kvorum_client::{Connection, namespace};
 use parking_lot::Mutex;
 use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use crate::cache::{Cache, Keys, Question};
 use crate::grpc::Status;
@@ -292,8 +292,8 @@ fn collect_writes(
 
 /// The comparisons and operations of an encoded transaction, at all depths; `None` if it is malformed.
 fn count_parts(txn: &[u8], nesting_left: usize) -> Option<usize> {
-    const BRANCHES: [u32; 2] = [2, 3];
-    const NESTED_TXN: u32 = 4;
+    const BRANCHES: [u64; 2] = [2, 3];
+    const NESTED_TXN: u64 = 4;
     let nesting_left = nesting_left.checked_sub(1)?;
     let nested = |field, txn: &[u8]| if field == NESTED_TXN { count_parts(txn, nesting_left) } else { Some(0) };
     sum_over_fields(txn, &|field, part| {
@@ -302,15 +302,13 @@ fn count_parts(txn: &[u8], nesting_left: usize) -> Option<usize> {
 }
 
 /// Sums up `count` for the number and content of each field that has a length, until there are too many.
-fn sum_over_fields(mut message: &[u8], count: &dyn Fn(u32, &[u8]) -> Option<usize>) -> Option<usize> {
+fn sum_over_fields(mut message: &[u8], count: &dyn Fn(u64, &[u8]) -> Option<usize>) -> Option<usize> {
     let mut sum = 0;
     while !message.is_empty() && sum <= TXN_PARTS_MAX {
-        match decode_key(&mut message).ok()? {
-            (field, WireType::LengthDelimited) => {
-                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
-                sum += count(field, message.split_off(..length)?)?;
-            }
-            (field, other) => skip_field(other, field, &mut message, DecodeContext::default()).ok()?,
+        match take_field(&mut message)? {
+            (field, Content::Bytes(content)) => sum += count(field, content)?,
+            (_, Content::Truncated(_)) => return None,
+            _ => {}
         }
     }
     Some(sum)

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kvorum_api::descriptors::Described;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
+use kvorum_api::fields::{Content, take_field};
 use prost::Message;
 
 use crate::request_v2;
@@ -211,20 +212,13 @@ impl Fields {
     /// The length of the first field and, if it is length-delimited, its number and the offset of its content.
     fn measure(rest: &[u8]) -> Option<(usize, Option<(u64, usize)>)> {
         let mut bytes = rest;
-        let tag = prost::encoding::decode_varint(&mut bytes).ok()?;
-        let mut nested = None;
-        match tag & 7 {
-            0 => drop(prost::encoding::decode_varint(&mut bytes).ok()?),
-            1 => bytes = bytes.get(8..)?,
-            5 => bytes = bytes.get(4..)?,
-            2 => {
-                let length = usize::try_from(prost::encoding::decode_varint(&mut bytes).ok()?).ok()?;
-                nested = Some((tag >> 3, rest.len() - bytes.len()));
-                bytes = bytes.get(length..)?;
-            }
-            _ => return None,
+        let (number, content) = take_field(&mut bytes)?;
+        let length = rest.len() - bytes.len();
+        match content {
+            Content::Number(_) | Content::Fixed => Some((length, None)),
+            Content::Bytes(content) => Some((length, Some((number, length - content.len())))),
+            Content::Truncated(_) | Content::Group => None,
         }
-        Some((rest.len() - bytes.len(), nested))
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use bytes::{Bytes, BytesMut};
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use kvorum_api::fields::{Content, take_field};
 
 use crate::requests::WATCH;
 use crate::streams::{Channel, Duplex};
@@ -52,8 +53,6 @@ struct Summary {
     events: u64,
 }
 
-const WIRE_VARINT: u64 = 0;
-const WIRE_BYTES: u64 = 2;
 const FIELD_CREATED: u64 = 3;
 const FIELD_CANCELED: u64 = 4;
 const FIELD_EVENTS: u64 = 11;
@@ -63,35 +62,15 @@ fn summarize(message: &[u8]) -> Result<Summary, String> {
     let mut summary = Summary::default();
     let mut rest = message;
     while !rest.is_empty() {
-        let tag = varint(&mut rest)?;
-        let (field, wire_type, number) = (tag >> 3, tag & 7, varint(&mut rest)?);
-        match wire_type {
-            WIRE_VARINT if field == FIELD_CANCELED && number != 0 => {
-                return Err("the server cancelled a watcher".to_owned());
-            }
-            WIRE_VARINT => summary.created |= field == FIELD_CREATED && number != 0,
-            WIRE_BYTES => {
-                let length = usize::try_from(number).map_err(|error| error.to_string())?;
-                rest = rest.get(length..).ok_or("WatchResponse is truncated")?;
-                summary.events += u64::from(field == FIELD_EVENTS);
-            }
-            _ => return Err(format!("WatchResponse with wire type {wire_type}")),
+        match take_field(&mut rest) {
+            Some((FIELD_CANCELED, Content::Number(1..))) => return Err("the server cancelled a watcher".to_owned()),
+            Some((FIELD_CREATED, Content::Number(1..))) => summary.created = true,
+            Some((FIELD_EVENTS, Content::Bytes(_))) => summary.events += 1,
+            Some((_, Content::Number(_) | Content::Bytes(_))) => {}
+            _ => return Err("WatchResponse is malformed".to_owned()),
         }
     }
     Ok(summary)
-}
-
-fn varint(bytes: &mut &[u8]) -> Result<u64, String> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let (byte, rest) = bytes.split_first().ok_or("WatchResponse is truncated")?;
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Ok(number);
-        }
-    }
-    Err("WatchResponse with an invalid number".to_owned())
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::ResponseHeader;
+use kvorum_api::fields::{Content, take_field};
 use prost::Message;
-use prost::encoding::decode_varint;
 
 /// What is known about an endpoint's cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,10 +67,8 @@ pub fn choose(in_use: Option<u64>, endpoints: &[Membership], waited: bool) -> Ch
 
 /// The id of the cluster that an answer comes from. Every answer of etcd's API begins with its header; None for anything else.
 pub fn cluster_of(answer: &Bytes) -> Option<u64> {
-    const HEADER_KEY: u8 = 0x0a;
-    let mut rest = answer.strip_prefix(&[HEADER_KEY])?;
-    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-    let header = ResponseHeader::decode(rest.get(..length)?).ok()?;
+    let (1, Content::Bytes(header)) = take_field(&mut answer.as_ref())? else { return None };
+    let header = ResponseHeader::decode(header).ok()?;
     Some(header.cluster_id).filter(|id| *id != 0)
 }
 

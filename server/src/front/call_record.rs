@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_api::fields::bytes_field;
 use kvorum_store::{Reply, RequestKind};
 
 use crate::front::port::ConnectionInfo;
@@ -123,7 +124,7 @@ impl CallRecord {
 
     /// The user that a login names.
     pub fn login_name(&self) -> Option<String> {
-        slow_requests::bytes_field(&self.request, 1).map(|name| String::from_utf8_lossy(name).into_owned())
+        bytes_field(&self.request, 1).map(|name| String::from_utf8_lossy(name).into_owned())
     }
 
     /// Describes the request by its keys.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_api::fields::{bytes_field, bytes_fields};
 use kvorum_api::kvorumpb::Stage;
 use kvorum_base::golang::{duration_text, quote};
 use kvorum_base::repeats::RepeatLimit;
@@ -151,33 +152,6 @@ fn first_txn_key(txn: &[u8]) -> Option<&[u8]> {
     }
     let operation = bytes_fields(txn, 2).next()?;
     (1..=3).find_map(|kind| bytes_field(operation, kind)).and_then(|operation| bytes_field(operation, 1))
-}
-
-/// The field with this number that consists of bytes, as far as the message goes. If a client sends it twice, the last
-/// one counts, as in every decoder.
-pub fn bytes_field(message: &[u8], number: u64) -> Option<&[u8]> {
-    bytes_fields(message, number).last()
-}
-
-fn bytes_fields(mut message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
-    use prost::encoding::decode_varint;
-    std::iter::from_fn(move || {
-        while !message.is_empty() {
-            let tag = decode_varint(&mut message).ok()?;
-            let length = match tag & 7 {
-                0 => decode_varint(&mut message).ok().and(Some(0))?,
-                1 => 8,
-                2 => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
-                5 => 4,
-                _ => return None,
-            };
-            let content = message.split_off(..message.len().min(length));
-            if tag == number << 3 | 2 {
-                return content;
-            }
-        }
-        None
-    })
 }
 
 #[cfg(test)]

@@ -6,17 +6,17 @@ use kvorum_api::authpb::permission;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{AlarmType, DeleteRangeRequest, InternalRaftRequest, RequestHeader, TxnRequest};
+use kvorum_api::fields::bytes_fields;
 use kvorum_api::{LogEntry, raftpb};
 use kvorum_node::consensus::decode_conf_change;
 use kvorum_store::{EventBatch, EventKind, MemberChange, RequestKind, decode_request};
 use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use super::line::Object;
 use crate::limits::AUDITED_CHANGES_MAX;
 
 /// The number of the field `header` in `InternalRaftRequest`.
-const HEADER_FIELD: u32 = 100;
+const HEADER_FIELD: u64 = 100;
 
 /// The part of a log entry that its line needs besides the changes of keys.
 pub enum Content {
@@ -97,16 +97,7 @@ impl Content {
 
 /// Reads the header of an encoded request, and skips all else.
 fn header(data: &Bytes) -> Option<RequestHeader> {
-    let mut data = data.as_ref();
-    while !data.is_empty() {
-        let (field, wire_type) = decode_key(&mut data).ok()?;
-        if field == HEADER_FIELD && wire_type == WireType::LengthDelimited {
-            let length = usize::try_from(decode_varint(&mut data).ok()?).ok()?;
-            return RequestHeader::decode(data.get(..length)?).ok();
-        }
-        skip_field(wire_type, field, &mut data, DecodeContext::default()).ok()?;
-    }
-    None
+    RequestHeader::decode(bytes_fields(data, HEADER_FIELD).next()?).ok()
 }
 
 /// Lists the keys that an entry put or deleted, in order. A long list leaves out deleted keys, whose ranges or lease

@@ -4,13 +4,13 @@ use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use kvorum_api::fields::bytes_field;
 use kvorum_store::is_read_only;
 use opentelemetry::KeyValue;
 use prost::Message;
 
 use super::TracedCall;
 use crate::member::metrics::GrpcMethod;
-use crate::member::slow_requests::bytes_field;
 
 pub struct Operation {
     pub name: &'static str,
