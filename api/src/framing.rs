@@ -1,10 +1,10 @@
 //! gRPC's framing: the five-byte header of every message, and the percent-encoding of status texts. Messages are
 //! neither decoded nor checked here; the receiver decides what it accepts.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use prost::Message;
 
 /// The length of a message's header, which has the compression flag and the length of the message.
@@ -115,36 +115,14 @@ impl Unframer {
 /// Encodes a status text for `grpc-message`: printable ASCII except `%` stays; the rest is percent-encoded UTF-8.
 #[must_use]
 pub fn percent_encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if (b' '..=b'~').contains(&byte) && byte != b'%' {
-            encoded.push(char::from(byte));
-        } else {
-            write!(encoded, "%{byte:02X}").expect("a string takes all text");
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(text, ESCAPED).collect()
 }
 
 /// Decodes a status text from `grpc-message`. Invalid escapes stay as they are.
 #[must_use]
 pub fn percent_decoded(bytes: &[u8]) -> String {
-    let mut text = Vec::with_capacity(bytes.len());
-    let mut rest = bytes;
-    while let Some((&first, after)) = rest.split_first() {
-        let digit = |at: usize| after.get(at).and_then(|byte| char::from(*byte).to_digit(16));
-        match (first, digit(0), digit(1)) {
-            (b'%', Some(high), Some(low)) => {
-                text.push((high * 16 + low) as u8);
-                rest = &after[2..];
-            }
-            _ => {
-                text.push(first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&text).into_owned()
+    percent_decode(bytes).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

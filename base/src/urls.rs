@@ -176,22 +176,16 @@ impl Url {
 
 /// Decodes `%20` and other escaped bytes. What is no escape stays as it is.
 fn unescape(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, after @ ..] = rest {
-        let escaped = after.get(..2).filter(|_| *first == b'%').and_then(|digits| std::str::from_utf8(digits).ok());
-        match escaped.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+/// Parses a query string as Go does: skips pairs that do not decode or contain a semicolon.
+pub fn parse_query(query: &str) -> Vec<(String, String)> {
+    let is_escape = |after: &str| after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let is_valid = |pair: &&str| !pair.is_empty() && !pair.contains(';') && pair.split('%').skip(1).all(is_escape);
+    let decode = |text: &str| unescape(&text.replace('+', " "));
+    let pairs = query.split('&').filter(is_valid).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| (decode(name), decode(value))).collect()
 }
 
 /// Parses a comma-separated list as etcd's URL flags do: sorted, without duplicates.
@@ -269,6 +263,11 @@ fn split_host_port(text: &str) -> Option<(&str, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_two_hexadecimal_digits_are_an_escape() {
+        assert_eq!(unescape("a%20b%+1%2"), "a b%+1%2");
+    }
 
     #[test]
     fn accepted_urls() {

@@ -14,6 +14,7 @@ use crate::member::metrics::{Labels, Metrics};
 use kvorum_api::ETCD_VERSION;
 use kvorum_base::golang::json::escape_into;
 use kvorum_base::repeats::RepeatLimits;
+use kvorum_base::urls::parse_query;
 
 /// Supplies a member's state to the pages.
 pub trait HealthSource {
@@ -260,34 +261,6 @@ fn go_json(text: &str) -> String {
 
 fn excluded(query: &[(String, String)]) -> impl Iterator<Item = &str> {
     query.iter().filter(|(name, value)| name == "exclude" && !value.is_empty()).map(|(_, value)| value.as_str())
-}
-
-/// Parses a query string as Go does: skips pairs that do not decode or contain a semicolon.
-fn parse_query(query: &str) -> Vec<(String, String)> {
-    let pairs = query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';'));
-    pairs
-        .filter_map(|pair| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Some((percent_decode(name)?, percent_decode(value)?))
-        })
-        .collect()
-}
-
-fn percent_decode(text: &str) -> Option<String> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'+' => decoded.push(b' '),
-            b'%' => {
-                let high = char::from(bytes.next()?).to_digit(16)?;
-                let low = char::from(bytes.next()?).to_digit(16)?;
-                decoded.push(u8::try_from(high * 16 + low).expect("two hexadecimal digits fit a byte"));
-            }
-            other => decoded.push(other),
-        }
-    }
-    Some(String::from_utf8_lossy(&decoded).into_owned())
 }
 
 #[cfg(test)]
