@@ -1,12 +1,10 @@
 //! A database from the leader replaces store and log: what happens to requests that wait meanwhile.
 
-mod support;
-
+use crate::support::Member;
 use kvorum_api::raftpb::{self, MessageType};
 use kvorum_node::{HardState, LeaseTimers, Start};
 use kvorum_replica::durable::Write;
 use kvorum_replica::{RaftOutput, Shared};
-use support::Member;
 
 /// The index of the database, which the read waits for too.
 const INDEX: u64 = 50;

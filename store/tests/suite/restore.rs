@@ -1,9 +1,8 @@
 //! A member that fell behind takes over the state of another one while its readers continue.
 
-mod support;
-
 use std::sync::Arc;
 
+use crate::support::config;
 use kvorum_api::etcdserverpb::*;
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
@@ -11,7 +10,6 @@ use kvorum_store::{
     Writer, open,
 };
 use prost::Message;
-use support::config;
 
 /// One member, without a log: entries come from the test.
 struct Member {

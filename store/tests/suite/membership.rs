@@ -2,8 +2,7 @@
 //! cluster, a fourth joins as a learner and is promoted, further ones are refused, one is updated, one removed; then a
 //! downgrade starts.
 
-mod support;
-
+use crate::support::{Commits, Harness, config};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{
@@ -11,7 +10,6 @@ use kvorum_api::membershippb::{
 };
 use kvorum_api::raftpb::{ConfChange, ConfChangeType as Kind};
 use kvorum_store::{Bucket, MemberChange, Position, ReplyTo};
-use support::{Commits, Harness, config};
 
 const A: u64 = 0xef7d_31c5_6216_4e8e;
 const B: u64 = 0x67da_20e7_ea92_0434;

@@ -1,15 +1,13 @@
 //! Files that are damaged, truncated, of another format or of a newer release: the error must name the file and say what to do, and
 //! no file may be changed.
 
-mod support;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::support::{fill, kvorumutl, run, save, text};
 use kvorum_interop::disk::tree;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
-use support::{fill, kvorumutl, run, save, text};
 
 /// How to damage a valid file.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +90,7 @@ async fn server_names_damaged_files() {
     let (member, _) = stopped_member(&server).await;
     let source = member.folder().join("data");
     let exported = member.folder().join("etcd");
-    support::succeed(kvorumutl(), &["export", "--data-dir", text(&source), "--to", text(&exported)]);
+    crate::support::succeed(kvorumutl(), &["export", "--data-dir", text(&source), "--to", text(&exported)]);
     let backend = |data: &Path| data.join("member/backend/data.mdb");
     let log = |data: &Path| file_with_suffix(&data.join("member/wal"), ".wal");
     let database = |data: &Path| data.join("member/snap/db");
@@ -149,7 +147,7 @@ async fn server_sets_a_damaged_snap_file_aside() {
     let (member, _) = stopped_member_with(&server, "--snapshot-count=100").await;
     let source = member.folder().join("data");
     let exported = member.folder().join("etcd");
-    support::succeed(kvorumutl(), &["export", "--data-dir", text(&source), "--to", text(&exported)]);
+    crate::support::succeed(kvorumutl(), &["export", "--data-dir", text(&source), "--to", text(&exported)]);
     let newest_snap_file = |data: &Path| {
         let mut names: Vec<PathBuf> = fs::read_dir(data.join("member/snap"))
             .expect("a folder")
@@ -171,7 +169,7 @@ async fn server_sets_a_damaged_snap_file_aside() {
             damage.apply(&path);
             let damaged = fs::read(&path).expect("it was just written");
             new_member.restart().unwrap_or_else(|error| panic!("{case}: {error}"));
-            let state = support::state(&new_member).await;
+            let state = crate::support::state(&new_member).await;
             assert_eq!(*expected.get_or_insert(state.clone()), state, "{case}");
             let log = new_member.log();
             let warning =

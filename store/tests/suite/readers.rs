@@ -1,9 +1,8 @@
 //! Readers that run concurrently with a writer see a single revision, whatever happens in the meantime.
 
-mod support;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::support::{Commits, Harness, config};
 use kvorum_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
@@ -11,7 +10,6 @@ use kvorum_store::{
     CompactionStep, EventKind, Previous, Progress, RangeCursor, ReadError, Reader, Reply, is_read_only,
 };
 use prost::Message;
-use support::{Commits, Harness, config};
 
 const KEYS: usize = 250;
 

@@ -1,8 +1,5 @@
 //! Fills members with data, reads their state over gRPC for comparison, and runs tools.
 
-// Each test program uses only some of these functions.
-#![allow(dead_code)]
-
 use std::path::Path;
 use std::process::{Command, Output};
 

@@ -1,7 +1,5 @@
 //! A store under test, with its log, its backend, and commits that may lag behind.
 
-#![allow(dead_code)]
-
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 

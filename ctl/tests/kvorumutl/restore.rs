@@ -1,14 +1,12 @@
 //! Compares `kvorumutl` with `etcdutl`: snapshots of Kvorum and etcd must give the same data, whichever tool restores them for
 //! whichever server.
 
-mod support;
-
 use std::path::{Path, PathBuf};
 
+use crate::support::{State, check_private, disarm, fill, kv, kvorumutl, put, run, save, state, succeed, text};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
-use support::{State, check_private, disarm, fill, kv, kvorumutl, put, run, save, state, succeed, text};
 
 const FORMATS: [&str; 6] = ["simple", "table", "json", "fields", "protobuf", "bogus"];
 

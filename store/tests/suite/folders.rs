@@ -1,10 +1,8 @@
 //! The keys as a tree.
 
-mod support;
-
+use crate::support::{Commits, Harness, config};
 use kvorum_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use kvorum_store::{Folder, FolderItem, FolderQuery, prefix_end};
-use support::{Commits, Harness, config};
 
 fn store(keys: impl IntoIterator<Item = String>) -> Harness {
     let mut store = Harness::new(config(u64::MAX), Commits::Eager);

@@ -1,7 +1,6 @@
 //! Entries that cannot be applied stop the member, and the error says where.
 
-mod support;
-
+use crate::support::{Commits, Harness, config};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::*;
 use kvorum_api::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
@@ -10,7 +9,6 @@ use kvorum_store::{
     AUTH_NAME_BYTES_MAX, Backend, Bucket, Effects, OpenError, Operation, Position, ReplyTo, Writer, open,
 };
 use std::sync::Arc;
-use support::{Commits, Harness, config};
 
 fn writer() -> Writer {
     open(config(0), Arc::new(MemoryBackend::new())).expect("an empty backend").0

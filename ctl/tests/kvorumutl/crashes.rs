@@ -2,17 +2,15 @@
 //! etcd, and starting on etcd's data. All writes that were not synced are lost. The directory must then be missing, unchanged or
 //! complete, and repeating the operation must succeed.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::support::{State, fill, kvorumutl, run, save, state, succeed, text};
 use kvorum_interop::disk::{Calls, Fault, ForgetfulDisk, Forgetting, Strike, forgetful_disk, tree};
 use kvorum_interop::random::Random;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
-use support::{State, fill, kvorumutl, run, save, state, succeed, text};
 
 /// An operation has hundreds of steps, most of which write pages. A crash is tested at each of the first steps, then at ever larger
 /// distances.

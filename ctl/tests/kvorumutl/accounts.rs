@@ -1,16 +1,14 @@
 //! Users with their passwords, roles, leases and alarms must survive a restore, and must reach a new member that receives the
 //! database from another one. Tested between Kvorum and etcd, in both directions.
 
-mod support;
-
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::support::{fill, kvorumutl, succeed, text};
 use kvorum_api::authpb;
 use kvorum_client::{Client, Config, EtcdError, Permission};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
-use support::{fill, kvorumutl, succeed, text};
 
 const ROOT: (&str, &str) = ("root", "of root");
 const READER: (&str, &str) = ("ann", "of ann");

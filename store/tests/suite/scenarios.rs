@@ -1,24 +1,21 @@
 //! Golden scenarios: each file in `tests/scenarios` runs with every value budget and every commit lag, and must
-//! reproduce its own text. `KVORUM_REWRITE=1 cargo test -p kvorum-store --test scenarios` writes the actual output into
+//! reproduce its own text. `KVORUM_REWRITE=1 cargo test -p kvorum-store scenarios::` writes the actual output into
 //! the files instead: review it before you keep it.
 //!
 //! A step consists of the lines of a request, `----`, and the lines of its answer. Steps are separated by an empty
 //! line.
 
-mod support;
-#[path = "support/text.rs"]
-mod text;
-
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use crate::support::{Commits, Harness, config};
+use crate::text;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::*;
 use kvorum_store::{
     Access, Bucket, Caller, CompactionStep, EventKind, HistoryError, MemberChange, Previous, ReadError, TokenChange,
     check_delete_range, check_put, check_range, check_txn, is_read_only,
 };
-use support::{Commits, Harness, config};
 
 const TXN_OPS_MAX: usize = 128;
 

@@ -1,13 +1,11 @@
 //! Migration in both directions: Kvorum starts on etcd's data directory, and etcd on one that `kvorumutl export` wrote. No data
 //! may be lost.
 
-mod support;
-
 use std::path::Path;
 
+use crate::support::{State, check_private, disarm, fill, identity, kvorumutl, put, state, succeed, term, text};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
-use support::{State, check_private, disarm, fill, identity, kvorumutl, put, state, succeed, term, text};
 
 /// Migrates from `source` to Kvorum and back to `target`, which are etcd servers. `snapshot_count`: entries between two snapshots
 /// of etcd; `is_killed`: whether Kvorum is killed before the export, instead of stopped.
@@ -125,7 +123,7 @@ async fn etcd_3_4_is_refused_until_upgraded() {
     else {
         return;
     };
-    let version = support::run(&older, &["--version"]);
+    let version = crate::support::run(&older, &["--version"]);
     if !String::from_utf8_lossy(&version.stdout).contains("etcd Version: 3.4.") {
         return println!("SKIPPED: the installed etcd is no 3.4");
     }

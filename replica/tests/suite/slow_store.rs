@@ -1,7 +1,6 @@
 //! A store that cannot keep up: its backlog is bounded on the leader and on a follower, and both continue afterwards.
 
-mod support;
-
+use crate::support::Member;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, PutRequest};
 use kvorum_api::{EtcdError, raftpb};
@@ -11,7 +10,6 @@ use kvorum_replica::limits::{COMMIT_APPLY_GAP_MAX, UNAPPLIED_BYTES_MAX};
 use kvorum_replica::requests::Proposal;
 use kvorum_replica::{ApplyAmount, MachineOutput};
 use prost::Message;
-use support::Member;
 
 const ENTRY_BYTES: usize = 32 * 1024 * 1024;
 

@@ -1,10 +1,9 @@
 //! The replies to applied entries. The reads for a reply cost only the member on which the client waits.
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use crate::support::{Commits, Harness, config, encode_in_pieces};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
@@ -14,7 +13,6 @@ use kvorum_store::{
     ReadError, ReadTransaction, Reply, ReplyTo, Writer, open,
 };
 use prost::Message;
-use support::{Commits, Harness, config, encode_in_pieces};
 
 /// Counts reads, and can be made to fail.
 #[derive(Default)]

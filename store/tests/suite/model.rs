@@ -1,10 +1,9 @@
 //! Compares random requests with a naive model that keeps the full history: with and without values in memory, with
 //! lagging commits, unfinished compactions, ranges that stay open, partly applied entries, and restarts at any point.
 
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::support::{Commits, Harness, config};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
@@ -13,7 +12,6 @@ use kvorum_api::mvccpb::KeyValue;
 use kvorum_store::{Bucket, HistoryError, Progress, RangeCursor, RangeReply, ReadError, Reply, Revision};
 use proptest::prelude::*;
 use prost::Message;
-use support::{Commits, Harness, config};
 
 const KEYS: u8 = 7;
 const LEASES: i64 = 3;

@@ -1,0 +1,9 @@
+//! Runs `kvorumutl` on data directories and snapshots, beside etcd's programs where they are installed.
+
+mod accounts;
+mod bad_files;
+mod crashes;
+mod etcdutl;
+mod restore;
+mod support;
+mod take_over;

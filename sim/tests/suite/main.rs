@@ -1,0 +1,4 @@
+//! Simulated clusters: with fixed seeds, and with planted bugs.
+
+mod planted;
+mod seeds;

@@ -1,0 +1,14 @@
+//! Tests of the store through its public interface.
+
+mod apply;
+mod checks;
+mod encoding;
+mod folders;
+mod membership;
+mod model;
+mod readers;
+mod replies;
+mod restore;
+mod scenarios;
+mod support;
+mod text;
