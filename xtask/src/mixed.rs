@@ -4,10 +4,10 @@
 
 use std::process::Command;
 
-const TESTS: &[&str] = &["mixed", "refusals", "corruption", "hostile"];
+const TESTS: &[&str] = &["mixed::", "refusals::", "corruption::", "hostile::"];
 
 /// The test that runs for as long as `--minutes` says.
-const FULL_SPEED: &str = "full_speed";
+const FULL_SPEED: &str = "full_speed::";
 
 /// The number of operations without `--operations`.
 const OPERATIONS: &str = "10000";
@@ -16,16 +16,14 @@ const OPERATIONS: &str = "10000";
 pub fn run(arguments: &[&str]) -> Result<(), String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut tests = Command::new(cargo);
-    tests.args(["test", "--package", "kvorum-interop"]);
+    tests.args(["test", "--package", "kvorum-interop", "--test", "suite"]);
     if arguments.contains(&"--minutes") {
-        tests.args(["--release", "--test", FULL_SPEED]);
+        tests.args(["--release", "--"]);
     } else {
-        for test in TESTS.iter().chain([&FULL_SPEED]) {
-            tests.args(["--test", test]);
-        }
+        tests.arg("--").args(TESTS);
     }
     // One test at a time: each runs a cluster of four or more members.
-    tests.args(["--", "--nocapture", "--test-threads=1"]);
+    tests.args([FULL_SPEED, "--nocapture", "--test-threads=1"]);
     tests.env("KVORUM_MIXED_OPERATIONS", OPERATIONS);
     let mut rest = arguments.iter();
     while let Some(&argument) = rest.next() {

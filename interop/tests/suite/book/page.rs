@@ -126,7 +126,7 @@ fn read_block(
     } else if language == "console" {
         read_session(block, &needs, tolerance, parts)?;
     } else if !SHOWN_ONLY.contains(&language) && !is_include {
-        return Err(format!("line {line}: nothing runs this block; interop/tests/book/page.rs lists the marks"));
+        return Err(format!("line {line}: nothing runs this block; interop/tests/suite/book/page.rs lists the marks"));
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ async fn every_response_matches_etcd() {
         Ok(summary) => println!("seed {seed}: {summary:?} in {:?}", begun.elapsed()),
         Err(difference) => panic!(
             "seed {seed}, {difference}\n\nrepeat with: KVORUM_DIFF_SEED={seed} KVORUM_DIFF_REQUESTS={requests} \
-             cargo test -p kvorum-interop --test differential"
+             cargo test -p kvorum-interop differential::"
         ),
     }
 }

@@ -1,5 +1,5 @@
 //! Runs Go's `etcdctl` 3.7 and `kvorumctl` with the same commands against the same server: output and exit code must be
-//! equal, byte for byte. The commands are in `tests/kvorumctl`. `KVORUM_TEST_CTL` selects another program to compare
+//! equal, byte for byte. The commands are in `kvorumctl/`. `KVORUM_TEST_CTL` selects another program to compare
 //! with (such as Go's own, to see what differs between any two runs).
 
 use std::path::{Path, PathBuf};

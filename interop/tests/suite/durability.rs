@@ -1,5 +1,4 @@
 //! Members whose processes are killed, whose machines crash, and whose disks fail: they lose no acknowledged write.
-//! All in one program, because these tests mostly wait for disks and elections, and can do so together.
 
 mod crash;
 mod disk_faults;

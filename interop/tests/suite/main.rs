@@ -1,0 +1,37 @@
+//! All tests from outside, except those in `why.rs`, which need a quiet machine. They are one program, so that they
+//! wait for disks and elections together. `cargo test --workspace mixed::` runs one module.
+
+// The same requests to etcd and to the server under test.
+mod auth;
+mod bootstrap;
+mod differential;
+mod edges;
+mod gateway;
+mod hashkv;
+mod keepalive;
+mod metrics;
+mod refusals;
+
+// Members of both in one cluster, and data that move between them.
+mod corruption;
+mod discovery;
+mod downgrade;
+mod full_speed;
+mod hostile;
+mod migration;
+mod mixed;
+mod snapshot;
+mod tls;
+
+// Real clients.
+mod console;
+mod etcdctl;
+mod kubernetes;
+mod kvorumctl;
+mod walks;
+
+// What operators do, and what happens to them.
+mod book;
+mod causes;
+mod durability;
+mod year;
