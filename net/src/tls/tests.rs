@@ -1,5 +1,5 @@
 //! Handshakes between [`IncomingTls`] and [`OutgoingTls`], without HTTP: who is rejected, when files are reloaded, and
-//! when a handshake times out. `server/tests/tls.rs` tests each flag on the ports of a whole member.
+//! when a handshake times out. `server/tests/suite/tls.rs` tests each flag on the ports of a whole member.
 
 use std::sync::Arc;
 

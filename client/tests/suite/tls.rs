@@ -1,8 +1,6 @@
 //! TLS with servers that require client certificates, Kvorum and a real etcd: trusted, untrusted, unverified and
 //! renewed certificates, and those for another name.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;

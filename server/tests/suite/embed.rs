@@ -1,5 +1,6 @@
 //! Tests of a member inside the test's process, through real sockets. This module adds the helpers that `testkit`
-//! lacks.
+//! lacks. With `KVORUM_TEST_VALUE_BUDGET=0` no values stay in memory, so that every read goes to the backend;
+//! `cargo xtask test` runs them both ways.
 
 mod advisories;
 mod auth;
@@ -41,7 +42,7 @@ use kvorum_testkit::{Client, run};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-/// Starts a member with the value budget of this test binary.
+/// Starts a member with the value budget of this run.
 fn start() -> Member {
     start_with(|_| {})
 }
@@ -67,7 +68,7 @@ fn start_cluster(count: usize, change: impl Fn(&mut Config)) -> Cluster {
 }
 
 fn with_value_budget(config: &mut Config) {
-    if let Some(value_budget_bytes) = crate::VALUE_BUDGET_BYTES {
+    if let Some(value_budget_bytes) = kvorum_testkit::tools::number("KVORUM_TEST_VALUE_BUDGET") {
         config.store.value_budget_bytes = value_budget_bytes;
     }
 }

@@ -1,0 +1,8 @@
+//! Tests of whole members. Those in `../http2` are a program of their own, because they use up the process's sockets.
+
+mod audit;
+mod command_line;
+mod embed;
+mod failure;
+mod log_lines;
+mod tls;
