@@ -1,13 +1,12 @@
 //! Users, roles, tokens.
 
-use std::future::Future;
 use std::time::Duration;
 
 use kvorum_client::{Client, Code, Config, ErrorKind, EtcdError, EventExt, Header, Permission, WatchError};
 
 use kvorum_testkit::{Folder, tools};
 
-use crate::world::{World, tests_on};
+use crate::world::{World, retry_transient, tests_on};
 
 tests_on!(crate::world::ALL_SERVERS => users_and_roles, logging_in, tokens_are_renewed, configured_tokens, authentication_enabled_later);
 
@@ -190,16 +189,6 @@ async fn json_web_tokens(world: World) {
     app.put("app/last", "1").await.unwrap();
     assert_eq!(made_later.next().await.unwrap().unwrap().events[0].key(), b"app/last");
     assert!(!guard.is_lost());
-}
-
-/// Retries a call that a lost connection interrupted.
-async fn retry_transient<T, F: Future<Output = kvorum_client::Result<T>>>(call: impl Fn() -> F) -> T {
-    loop {
-        match call().await {
-            Ok(value) => return value,
-            Err(error) => assert!(error.is_transient(), "{error:?}"),
-        }
-    }
 }
 
 async fn configured_tokens(world: World) {

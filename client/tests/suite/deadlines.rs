@@ -17,7 +17,7 @@ use kvorum_client::{
 use tokio::time::{Instant, timeout};
 
 use crate::watch::poll_and_drop;
-use crate::world::{LONG, Mode, World, soon, tests_on};
+use crate::world::{LONG, Mode, World, retry_transient, soon, tests_on};
 
 tests_on!(crate::world::CURRENT_SERVERS => every_future_ends_when_nothing_answers, a_dropped_future_affects_no_other_call);
 
@@ -45,16 +45,6 @@ impl<'a> Resources<'a> {
             leaderships: [lead("led").await, lead("also led").await],
             lease: retry_transient(async || client.lease().hold(60).await).await,
             session: retry_transient(async || Session::new(client, 60).await).await,
-        }
-    }
-}
-
-/// Retries a call that timed out because the machine is busy.
-async fn retry_transient<T>(call: impl AsyncFn() -> Result<T, Error>) -> T {
-    loop {
-        match call().await {
-            Ok(value) => return value,
-            Err(error) => assert!(error.is_transient(), "{error:?}"),
         }
     }
 }

@@ -271,3 +271,13 @@ async fn pass(mut client: TcpStream, mut state: watch::Receiver<ProxyState>) {
         }
     }
 }
+
+/// Retries a call that a lost connection interrupted.
+pub async fn retry_transient<T, F: Future<Output = kvorum_client::Result<T>>>(call: impl Fn() -> F) -> T {
+    loop {
+        match call().await {
+            Ok(value) => return value,
+            Err(error) => assert!(error.is_transient(), "{error:?}"),
+        }
+    }
+}
