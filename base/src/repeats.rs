@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+const MINUTE: Duration = Duration::from_secs(60);
+
 /// Limits one kind of log line to `lines_max` per second or minute.
 pub struct RepeatLimit {
     lines_max: u32,
@@ -27,7 +29,7 @@ impl RepeatLimit {
     }
 
     pub const fn per_minute(lines_max: u32) -> RepeatLimit {
-        RepeatLimit::new(lines_max, Duration::from_secs(60))
+        RepeatLimit::new(lines_max, MINUTE)
     }
 
     const fn new(lines_max: u32, interval: Duration) -> RepeatLimit {
@@ -89,19 +91,56 @@ impl RepeatLimits {
     }
 
     fn admit(&self, cause: &str, now: Instant) -> Option<Option<u64>> {
-        const INTERVAL: Duration = Duration::from_secs(60);
         let mut by_cause = self.by_cause.lock();
         if by_cause.len() >= CAUSES_MAX && !by_cause.contains_key(cause) {
-            by_cause.retain(|_, counts| !counts.is_over(now, INTERVAL));
+            by_cause.retain(|_, counts| !counts.is_over(now, MINUTE));
         }
         let cause = if by_cause.len() < CAUSES_MAX || by_cause.contains_key(cause) { cause } else { "" };
-        by_cause.entry(cause.to_owned()).or_default().admit(now, self.lines_max, INTERVAL)
+        by_cause.entry(cause.to_owned()).or_default().admit(now, self.lines_max, MINUTE)
+    }
+}
+
+/// Different lines per minute from one place in the code: more than a cluster has members.
+const LINES_PER_PLACE_MAX: u32 = 10;
+
+/// Limits all warnings that have no limit of their own, by their place in the code.
+#[derive(Default)]
+pub struct RepeatFilter {
+    /// By file and line: the counts, and the hashes of the lines written in this minute.
+    places: HashMap<(&'static str, u32), (LineCounts, Vec<u64>)>,
+}
+
+impl RepeatFilter {
+    /// Decides about a line with this hash. None if it is to be omitted, otherwise the value of its field `repeated`.
+    pub fn admit(&mut self, place: (&'static str, u32), hash: u64, now: Instant) -> Option<Option<u64>> {
+        let (counts, written) = self.places.entry(place).or_default();
+        if counts.is_over(now, MINUTE) {
+            written.clear();
+        }
+        if written.contains(&hash) {
+            counts.omitted += 1;
+            return None;
+        }
+        counts.admit(now, LINES_PER_PLACE_MAX, MINUTE).inspect(|_| written.push(hash))
+    }
+
+    /// Something has happened that may have ended a problem, so the same warning is news again.
+    pub fn forget_lines(&mut self) {
+        self.places.values_mut().for_each(|(_, written)| written.clear());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_same_line_comes_once_a_minute_with_a_count() {
+        let (mut filter, start) = (RepeatFilter::default(), Instant::now());
+        let lines =
+            [0, 4, 59, 60, 64].map(|seconds| filter.admit(("a.rs", 1), 7, start + Duration::from_secs(seconds)));
+        assert_eq!(lines, [Some(None), None, None, Some(Some(2)), None]);
+    }
 
     #[test]
     fn first_lines_are_written_and_later_ones_report_the_omitted() {

@@ -2,6 +2,8 @@
 //! `tracing::info!(member_id = 7, "ready to serve client requests")`, and our `tracing` subscriber writes the line.
 //! Underscores in field names become dashes, as in etcd's fields.
 //!
+//! No warning or error can flood the log: repeats are omitted and counted ([`RepeatFilter`]).
+//!
 //! On a terminal, lines are for people instead (`terminal`), unless `--log-format` is given.
 //!
 //! Each line is written immediately and as a whole, under a lock of its output only. Nothing is buffered, so nothing is
@@ -12,14 +14,16 @@ mod line;
 mod terminal;
 
 use std::fs::{File, OpenOptions};
+use std::hash::{DefaultHasher, Hasher};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::panic::Location;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use kvorum_base::calendar::utc_text;
+use kvorum_base::repeats::RepeatFilter;
 use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber, span};
@@ -148,7 +152,7 @@ static GLOBAL: OnceLock<Arc<Logger>> = OnceLock::new();
 pub fn init(config: &LogConfig) -> Result<(), String> {
     let logger = Arc::new(Logger::open(config)?);
     if GLOBAL.set(Arc::clone(&logger)).is_ok() {
-        let dispatch = tracing::Dispatch::new(Writer(logger));
+        let dispatch = tracing::Dispatch::new(Writer { logger, repeats: Default::default() });
         // An error means that the surrounding program has already set a subscriber, which is kept.
         if tracing::dispatcher::set_global_default(dispatch).is_err() {
             return Ok(());
@@ -262,7 +266,7 @@ impl Logger {
 
     /// A `tracing` subscriber that writes to this logger.
     pub fn into_subscriber(self) -> impl Subscriber + Send + Sync {
-        Writer(Arc::new(self))
+        Writer { logger: Arc::new(self), repeats: Default::default() }
     }
 
     /// Whether an event is logged. Libraries log every frame at debug level, so only their warnings and errors are
@@ -293,20 +297,26 @@ fn go_text(error: &io::Error) -> String {
 }
 
 /// The `tracing` subscriber. Spans are ignored: every line has all its fields.
-struct Writer(Arc<Logger>);
+struct Writer {
+    logger: Arc<Logger>,
+    repeats: parking_lot::Mutex<RepeatFilter>,
+}
+
+/// The field that counts omitted lines. A warning that sets it has a limit of its own.
+const REPEATED: &str = "repeated";
 
 impl Subscriber for Writer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.0.is_enabled(metadata) { Interest::always() } else { Interest::never() }
+        if self.logger.is_enabled(metadata) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.0.is_enabled(metadata)
+        self.logger.is_enabled(metadata)
     }
 
     fn max_level_hint(&self) -> Option<tracing::level_filters::LevelFilter> {
         use tracing::level_filters::LevelFilter;
-        Some(match self.0.level {
+        Some(match self.logger.level {
             Level::Debug => LevelFilter::DEBUG,
             Level::Info => LevelFilter::INFO,
             Level::Warn => LevelFilter::WARN,
@@ -332,13 +342,16 @@ impl Subscriber for Writer {
         event.record(&mut collected);
         let metadata = event.metadata();
         let file = metadata.file().unwrap_or(metadata.target());
-        self.0.write(
-            Level::of(metadata.level()),
-            file,
-            metadata.line().unwrap_or(0),
-            &collected.message,
-            &collected.fields,
-        );
+        let (level, line) = (Level::of(metadata.level()), metadata.line().unwrap_or(0));
+        if level == Level::Info {
+            self.repeats.lock().forget_lines();
+        }
+        if level >= Level::Warn && metadata.fields().field(REPEATED).is_none() {
+            let hash = collected.hash();
+            let Some(repeated) = self.repeats.lock().admit((file, line), hash, Instant::now()) else { return };
+            collected.fields.extend(repeated.map(|count| (REPEATED.to_owned(), Value::Unsigned(count))));
+        }
+        self.logger.write(level, file, line, &collected.message, &collected.fields);
     }
 }
 
@@ -349,6 +362,12 @@ struct Collected {
 }
 
 impl Collected {
+    fn hash(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(format!("{}{:?}", self.message, self.fields).as_bytes());
+        hasher.finish()
+    }
+
     fn push(&mut self, field: &Field, value: Value) {
         self.fields.push((field.name().replace('_', "-"), value));
     }

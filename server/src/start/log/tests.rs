@@ -159,3 +159,17 @@ fn files_are_appended_to_and_missing_folders_are_reported() {
     let expected = format!("open sink \"{path}\": open {path}: no such file or directory");
     assert_eq!(Logger::open(&config).err(), Some(expected));
 }
+
+#[test]
+fn repeated_warnings_are_omitted_and_counted() {
+    let warn = |member: u64| tracing::warn!(member, "inactive");
+    let log = logged(Level::Info, LogFormat::Json, || {
+        (0..100).for_each(|_| warn(0));
+        tracing::info!("active");
+        (0..100).for_each(warn);
+        tracing::error!("another problem");
+    });
+    let lines: Vec<&str> = log.lines().collect();
+    assert_eq!(lines.len(), 12, "{log}");
+    assert!(lines[2].ends_with(r#""member":0,"repeated":99}"#) && lines[11].contains("another problem"), "{log}");
+}
