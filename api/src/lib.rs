@@ -13,6 +13,7 @@ pub mod framing;
 pub mod nested;
 mod raft_log;
 mod secrets;
+pub mod status;
 
 pub use error::{Code, EtcdError};
 pub use raft_log::{HardState, LogEntry};

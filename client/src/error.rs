@@ -16,6 +16,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kvorum_api::status::Status;
+
 pub use kvorum_api::{Code, EtcdError};
 
 /// The result type of this crate.
@@ -95,6 +97,21 @@ pub struct Failure {
     pub sent: Sent,
     /// The endpoint that answered or was called.
     pub endpoint: Option<Arc<str>>,
+}
+
+/// For the proxy, which passes the cluster's status on unchanged: clients match on its text.
+#[doc(hidden)]
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        Self::new(error.code(), error.text().to_owned())
+    }
+}
+
+#[doc(hidden)]
+impl From<Failure> for Status {
+    fn from(failure: Failure) -> Self {
+        Self::new(failure.code, failure.text)
+    }
 }
 
 impl Failure {

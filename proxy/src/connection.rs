@@ -10,11 +10,10 @@ use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Request, StatusCode};
-use kvorum_api::Code;
-use kvorum_api::framing::parse_timeout;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_net::ACCEPT_PAUSE;
 use kvorum_net::authority::HEADER_LIST_BYTES_MAX;
+use kvorum_net::grpc::CallHeaders;
 use kvorum_net::listener::set_client_options;
 use kvorum_net::pinger::Pinger;
 use kvorum_net::pings::KeepaliveConfig;
@@ -24,7 +23,7 @@ use kvorum_net::tls::IncomingTls;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::grpc::{Reply, Requests, Status, Unread};
+use crate::grpc::{Reply, Requests, Unread};
 use crate::limits::{
     CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, ERROR_RESETS_MAX, PENDING_RESETS_MAX, PREFACE_TIME,
     STREAM_WINDOW_BYTES,
@@ -172,30 +171,22 @@ impl Drop for Running {
 fn begin(services: &Arc<Services>, client: &Arc<Client>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let (head, body) = request.into_parts();
     let reply = Reply::new(respond, &client.unread);
-    let content_type = head.headers.get(http::header::CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
-    if !content_type.starts_with(b"application/grpc") {
-        let text = format!("invalid gRPC request content-type {:?}", String::from_utf8_lossy(content_type));
-        return reply.refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, &Status::new(Code::InvalidArgument, text));
-    }
-    let timeout = match head.headers.get("grpc-timeout").map(|value| parse_timeout(value.as_bytes()).ok_or(value)) {
-        Some(Err(value)) => {
-            let status = Status::new(Code::Internal, format!("malformed grpc-timeout: {value:?}"));
-            return reply.refuse(StatusCode::BAD_REQUEST, &status);
-        }
-        Some(Ok(timeout)) => Some(timeout),
-        None => None,
+    let headers = CallHeaders::of(&head.headers);
+    let timeout = match headers.check(&head.method) {
+        Ok(timeout) => timeout,
+        Err((http_status, status)) => return reply.refuse(http_status, &status),
     };
     if client.unread.is_full() {
         return reply.refuse(StatusCode::OK, &kvorum_api::EtcdError::RequestTooManyRequests.into());
     }
     let token = head.headers.get("token").and_then(|token| token.to_str().ok()).filter(|token| !token.is_empty());
-    let require_leader = head.headers.get("hasleader").is_some_and(|value| value == "true");
+    let require_leader = headers.requires_leader();
     let call = Call {
         client_number: client.number,
         path: head.uri.path().to_owned(),
         caller: Caller { token: token.map(Arc::from), require_leader },
         timeout,
-        requests: Requests::new(body, &client.unread),
+        requests: Requests::new(body, headers.encoding, &client.unread),
         reply,
     };
     client.calls.fetch_add(1, Ordering::Relaxed);

@@ -9,51 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
-use kvorum_api::framing::{HEAD_BYTES, Unframer, head, percent_encoded};
+use http::{HeaderValue, StatusCode};
+use kvorum_api::framing::{HEAD_BYTES, head};
+pub use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError};
-use kvorum_client::Error;
-use kvorum_client::transport::Failure;
+use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::limits::{
     CONNECTION_READS_MAX, CONNECTION_UNREAD_BYTES_FLOOR, CONNECTION_UNREAD_BYTES_MAX, COPIED_MESSAGE_BYTES_MAX,
     REQUEST_BYTES_MAX, UNREAD_BYTES_MAX,
 };
-
-const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
-
-/// How a call ended, if not with OK.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    pub code: Code,
-    pub text: String,
-}
-
-impl Status {
-    pub fn new(code: Code, text: impl Into<String>) -> Self {
-        Self { code, text: text.into() }
-    }
-}
-
-impl From<EtcdError> for Status {
-    fn from(error: EtcdError) -> Self {
-        Self::new(error.code(), error.text())
-    }
-}
-
-/// The status that the cluster answered with, unchanged: clients match on its text.
-impl From<Error> for Status {
-    fn from(error: Error) -> Self {
-        Self::new(error.code(), error.text())
-    }
-}
-
-impl From<Failure> for Status {
-    fn from(failure: Failure) -> Self {
-        Self::new(failure.code, failure.text)
-    }
-}
 
 /// Counts the bytes of replies that a connection's client has not read yet, and of requests that it has not finished.
 pub struct Unread {
@@ -103,37 +69,36 @@ impl Drop for UnreadGuard {
 /// The messages of a request.
 pub struct Requests {
     body: RecvStream,
-    unframer: Unframer,
-    /// Counts what `unframer` holds, and the last message.
+    frames: MessageFrames,
+    /// Counts what `frames` holds, and the last message.
     unfinished: UnreadGuard,
 }
 
 impl Requests {
-    pub fn new(body: RecvStream, unread: &Arc<Unread>) -> Self {
-        Self { body, unframer: Unframer::default(), unfinished: unread.hold(0) }
+    pub fn new(body: RecvStream, encoding: Option<&HeaderValue>, unread: &Arc<Unread>) -> Self {
+        Self { body, frames: MessageFrames::new(REQUEST_BYTES_MAX, encoding, false), unfinished: unread.hold(0) }
     }
 
     /// The next message; None at the end. Dropping the future loses no message.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            let message = self.take()?;
-            let bytes = self.unframer.waiting_bytes() + message.as_ref().map_or(0, Bytes::len);
+            let message = self.frames.take_message()?;
+            let bytes = self.frames.waiting_bytes() + message.as_ref().map_or(0, Bytes::len);
             self.unfinished = self.unfinished.unread.hold(bytes);
             if message.is_some() {
                 return Ok(message);
             }
-            if !self.unframer.is_empty() && self.unfinished.unread.is_full() {
+            if self.frames.waiting_bytes() > 0 && self.unfinished.unread.is_full() {
                 return Err(EtcdError::RequestTooManyRequests.into());
             }
             match poll_fn(|context| self.body.poll_data(context)).await {
                 Some(Ok(piece)) => {
                     // A stream that was reset meanwhile has no window to give back.
                     drop(self.body.flow_control().release_capacity(piece.len()));
-                    self.unframer.push(piece);
+                    self.frames.push(piece);
                 }
                 Some(Err(_)) => return Err(EtcdError::Canceled.into()),
-                None if self.unframer.is_empty() => return Ok(None),
-                None => return Err(Status::new(Code::Internal, "unexpected EOF")),
+                None => return self.frames.end().transpose(),
             }
         }
     }
@@ -141,21 +106,6 @@ impl Requests {
     /// Waits until this client may ask for one more reply that can be large.
     pub async fn turn(&self) -> SemaphorePermit<'_> {
         self.unfinished.unread.arriving.acquire().await.expect("the semaphore is never closed")
-    }
-
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
-        match self.unframer.head() {
-            Some((flag, _)) if flag != 0 => {
-                let text = "grpc: compressed messages are not supported; send them uncompressed";
-                Err(Status::new(Code::Unimplemented, text))
-            }
-            Some((_, length)) if length > REQUEST_BYTES_MAX => {
-                let text = format!("grpc: received message larger than max ({length} vs. {REQUEST_BYTES_MAX})");
-                Err(Status::new(Code::ResourceExhausted, text))
-            }
-            Some(_) => Ok(self.unframer.take()),
-            None => Ok(None),
-        }
     }
 
     /// Waits for the end of the request for a while. h2 resets a stream whose request is dropped before its end, which
@@ -206,17 +156,15 @@ impl Reply {
 
     /// Ends the call with a status and without a message.
     pub fn refuse(mut self, http_status: StatusCode, status: &Status) {
-        let mut response = Response::new(());
+        let mut response = head_of(CONTENT_TYPE);
         *response.status_mut() = http_status;
-        response.headers_mut().insert(http::header::CONTENT_TYPE, CONTENT_TYPE);
-        append(response.headers_mut(), status);
+        append_status(response.headers_mut(), status);
         drop(self.respond.send_response(response, true));
     }
 
     /// Begins a reply of any number of messages; None if the client has gone.
     pub fn stream(mut self) -> Option<ReplyStream> {
-        let mut response = Response::new(());
-        response.headers_mut().insert(http::header::CONTENT_TYPE, CONTENT_TYPE);
+        let response = head_of(CONTENT_TYPE);
         let stream = self.respond.send_response(response, false).ok()?;
         Some(ReplyStream { stream, unread: self.unread })
     }
@@ -271,21 +219,10 @@ impl ReplyStream {
     }
 
     pub fn finish(mut self, outcome: Result<(), Status>) {
-        let mut trailers = HeaderMap::with_capacity(2);
-        match outcome {
-            Ok(()) => drop(trailers.insert("grpc-status", HeaderValue::from_static("0"))),
-            Err(status) => append(&mut trailers, &status),
-        }
-        if self.stream.send_trailers(trailers).is_err() {
+        if self.stream.send_trailers(trailers(outcome.as_ref().err())).is_err() {
             self.stream.send_reset(Reason::CANCEL);
         }
     }
-}
-
-fn append(headers: &mut HeaderMap, status: &Status) {
-    headers.insert("grpc-status", HeaderValue::from(status.code as i32));
-    let text = HeaderValue::from_str(&percent_encoded(&status.text));
-    headers.insert("grpc-message", text.unwrap_or(HeaderValue::from_static("")));
 }
 
 #[cfg(test)]

@@ -331,7 +331,7 @@ fn has_keys(txn: &TxnRequest) -> bool {
 fn denies_access(status: &Status) -> bool {
     [EtcdError::UserEmpty, EtcdError::PermissionDenied, EtcdError::InvalidAuthToken, EtcdError::AuthOldRevision]
         .iter()
-        .any(|error| error.text() == status.text)
+        .any(|error| error.text() == status.message)
 }
 
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {

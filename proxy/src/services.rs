@@ -64,7 +64,8 @@ impl Services {
         let Call { client_number, path, caller, timeout, requests, reply } = call;
         let known = descriptors::method(&path).filter(|_| SERVICES.iter().any(|service| path.starts_with(service)));
         let Some(path) = known.map(|method| method.path) else {
-            return reply.refuse(http::StatusCode::OK, &unimplemented(&path));
+            let has_service = |service: &str| SERVICES.iter().any(|known| known.trim_matches('/') == service);
+            return reply.refuse(http::StatusCode::OK, &Status::unimplemented(&path, has_service));
         };
         if self.logs_calls {
             let (service, method) = path[1..].split_once('/').unwrap_or_default();
@@ -160,9 +161,7 @@ async fn with_timeout<T>(
 ) -> Result<T, Status> {
     match timeout {
         None => work.await,
-        Some(timeout) => tokio::time::timeout(timeout, work)
-            .await
-            .unwrap_or_else(|_| Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded"))),
+        Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(Status::deadline_exceeded())),
     }
 }
 
@@ -195,15 +194,4 @@ async fn forward_stream(
     let outcome = with_timeout(timeout, work).await;
     reply.finish(outcome);
     requests.end().await;
-}
-
-/// grpc-go's texts for an unknown service or method.
-fn unimplemented(path: &str) -> Status {
-    let (service, method) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/')).unwrap_or((path, ""));
-    let is_known = SERVICES.iter().any(|known| known.trim_matches('/') == service);
-    let text = match is_known {
-        true => format!("unknown method {method} for service {service}"),
-        false => format!("unknown service {service}"),
-    };
-    Status::new(Code::Unimplemented, text)
 }

@@ -135,7 +135,7 @@ impl Stream<'_> {
         }
         let header = match self.current(&key, &end).await {
             Ok(header) => header,
-            Err(status) => return Err((ResponseHeader::default(), status.text)),
+            Err(status) => return Err((ResponseHeader::default(), status.message.into_owned())),
         };
         let watch_id = match request.watch_id {
             0 => self.free_id(),

@@ -3,7 +3,7 @@
 //! - [`worker_thread`] runs one connection thread. [`worker`] is the state that its connections share: it batches
 //!   proposals, confirms linearizable reads together, and matches replies from the [`mailbox`](crate::member::mailbox) to their calls.
 //! - [`connection`] serves one client on a [`port`]. It uses [`socket`] (gathers writes into few system calls),
-//!   `authority` and `pings` of `kvorum-net` (where h2 differs from Go's server), [`grpc`] (frames), [`status`] and
+//!   `authority` and `pings` of `kvorum-net` (where h2 differs from Go's server), [`grpc`] (responders) and
 //!   [`call_record`], [`ended_call`] (what the log and the member's records learn of a call), [`payload`] and [`buffered_bytes`] (limit how much memory a slow client can use).
 //! - [`services`] has one file for each gRPC service.
 //! - [`http`] answers plain HTTP requests: with one of the [`pages`], or through the JSON gateway, which calls the same
@@ -26,7 +26,6 @@ pub mod reply_channel;
 pub mod services;
 pub mod shared_answers;
 pub mod socket;
-pub mod status;
 pub mod stream_meter;
 pub mod worker;
 pub mod worker_thread;

@@ -3,8 +3,9 @@
 
 /// gRPC requests from clients.
 pub mod requests {
-    pub use crate::front::grpc::{MessageFrames, Status, parse_timeout};
+    pub use crate::front::grpc::Status;
     pub use crate::front::services::kv::wrap;
+    pub use kvorum_net::grpc::{MessageFrames, parse_timeout};
 }
 
 /// Tokens, and the keys that sign them.

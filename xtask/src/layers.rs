@@ -23,7 +23,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("profiles", &[]),
     ("watch", &["api", "base", "store"]),
     ("cluster", &["api", "base", "node", "store"]),
-    ("net", &["base"]),
+    ("net", &["api", "base"]),
     ("peer", &["api", "base", "cluster", "disk", "net", "node", "store"]),
     ("client", &["api", "net"]),
     ("proxy", &["api", "base", "client", "dns", "net", "profiles"]),

@@ -9,10 +9,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Context;
 
+use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError};
 use tokio::time::Sleep;
 
-use crate::front::status::Status;
 use crate::limits::{BufferLimits, LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX};
 
 /// The bytes buffered for one connection.

@@ -11,15 +11,16 @@ use std::time::{Duration, Instant};
 
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
-use http::{Request, StatusCode};
+use http::Request;
 use kvorum_net::client_socket::ClientSocket;
+use kvorum_net::grpc::CallHeaders;
 use kvorum_net::listener;
 use kvorum_net::stream::Stream;
 use tokio::net::TcpStream;
 
 use crate::front::buffered_bytes::BufferedBytes;
 use crate::front::call_record::CallRecord;
-use crate::front::grpc::{MessageReader, Responder, Status, answer_content_type, parse_timeout};
+use crate::front::grpc::{MessageReader, Responder, Status};
 use crate::front::http::{HttpContext, http1, http2};
 use crate::front::payload::Payload;
 use crate::front::port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
@@ -27,15 +28,13 @@ use crate::front::services::watch::WatchStreams;
 use crate::front::services::{self, Call};
 use crate::front::socket::{GatheringSocket, gather};
 use crate::front::worker::Worker;
-use crate::headers::header;
 use crate::limits::{
     CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, ERROR_RESETS_MAX, HEADER_LIST_BYTES_MAX, PENDING_RESETS_MAX,
     REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES,
 };
 use crate::member::authentication::Credentials;
 use crate::member::metrics::GrpcMethod;
-use kvorum_api::{Code, EtcdError};
-use kvorum_base::golang::quote;
+use kvorum_api::EtcdError;
 use kvorum_net::pinger::Pinger;
 use kvorum_net::protocol::{self, Protocol};
 use kvorum_net::tls::{Accepted, IncomingTls};
@@ -202,11 +201,11 @@ fn begin_call(
     context: &mut Context<'_>,
 ) {
     let ConnectionContext { worker, config, info, buffered, watches } = connection_context;
-    let content_type = request.headers().get(http::header::CONTENT_TYPE);
-    let answer_type = content_type.and_then(answer_content_type);
-    let is_grpc = answer_type.is_some();
+    let (head, body) = request.into_parts();
+    let headers = CallHeaders::of(&head.headers);
+    let answer_type = headers.answer_type();
     let is_page = match info.serves {
-        PortContent::Everything => info.is_secure && !is_grpc,
+        PortContent::Everything => info.is_secure && answer_type.is_none(),
         PortContent::Calls => false,
         PortContent::Pages | PortContent::Metrics => true,
     };
@@ -218,39 +217,26 @@ fn begin_call(
             buffered: Rc::clone(buffered),
             client: None,
         };
-        return http2::begin(context, request, respond);
+        return http2::begin(context, Request::from_parts(head, body), respond);
     }
-    let (head, body) = request.into_parts();
-    let content_type = head.headers.get(http::header::CONTENT_TYPE);
     let mut respond = Responder::new(respond, answer_type, buffered, CallRecord::new(Some(Rc::clone(info))));
-    if !is_grpc {
-        return refuse_content_type(content_type, respond);
-    }
-    let timeout = match header(&head.headers, "grpc-timeout").map(parse_timeout).transpose() {
+    let timeout = match headers.check(&head.method) {
         Ok(timeout) => timeout,
-        Err(text) => {
-            let status = Status::new(Code::Internal, format!("malformed grpc-timeout: {text}"));
-            return respond.abort(StatusCode::BAD_REQUEST, &status);
-        }
+        Err((http_status, status)) => return respond.abort(http_status, &status),
     };
-    if head.method != http::Method::POST {
-        let text = format!("Received a HEADERS frame with :method \"{}\" which should be POST", head.method);
-        return respond.abort(StatusCode::METHOD_NOT_ALLOWED, &Status::new(Code::Internal, text));
-    }
     // In gRPC a query is part of the path, and no method has one.
     let path = head.uri.path_and_query().map_or("", |path| path.as_str());
     let Some(method) = GrpcMethod::from_path(path) else {
-        return respond.fail(&Status::unimplemented(path));
+        return respond.fail(&Status::unimplemented(path, GrpcMethod::has_service));
     };
-    if header(&head.headers, "client-api-version").is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
+    if headers.client_api_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
         return respond.fail(&EtcdError::InvalidClientAPIVersion.into());
     }
     respond.set_trace(worker.begin_trace(method, &head.headers));
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
-    let require_leader = services::requires_leader(&head.headers);
+    let require_leader = headers.requires_leader();
     let streaming = method.is_streaming();
-    let encoding = header(&head.headers, "grpc-encoding");
-    let mut messages = MessageReader::new(body, config.message_bytes_max, encoding, !streaming, buffered);
+    let mut messages = MessageReader::new(body, config.message_bytes_max, headers.encoding, !streaming, buffered);
     if buffered.is_full() {
         worker.finish(method, respond, Err(EtcdError::RequestTooManyRequests.into()));
         tokio::task::spawn_local(await_request_end(messages));
@@ -295,10 +281,4 @@ async fn await_request_end(mut messages: MessageReader) {
     let end = poll_fn(|context| messages.poll_end(context));
     // A request that does not end in time is reset, as are all that send more than one message.
     drop(tokio::time::timeout(Duration::from_secs(REQUEST_END_SECONDS_MAX), end).await);
-}
-
-fn refuse_content_type(content_type: Option<&http::HeaderValue>, respond: Responder) {
-    let content_type = content_type.map_or("".into(), |value| String::from_utf8_lossy(value.as_bytes()));
-    let text = format!("invalid gRPC request content-type {}", quote(&*content_type));
-    respond.abort(StatusCode::UNSUPPORTED_MEDIA_TYPE, &Status::new(Code::InvalidArgument, text));
 }

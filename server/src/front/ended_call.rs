@@ -5,13 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kvorum_api::kvorumpb::{SlowRequest, Stage};
+use kvorum_api::status::Status;
 use kvorum_base::calendar::utc_text;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
 
 use crate::front::call_record::CallRecord;
-use crate::front::status::Status;
 use crate::limits::{SLOW_REQUEST_LINES_PER_SECOND_MAX, TRACED_REQUEST_BYTES_MAX};
 use crate::member::activity::{CallNames, Load, StageTimes, ThreadActivity};
 use crate::member::core::Core;

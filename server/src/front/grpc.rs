@@ -11,29 +11,23 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_core::Stream;
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::HeaderValue;
 use kvorum_api::Code;
 use kvorum_api::descriptors::Described;
-use kvorum_api::framing::{self, Unframer, head, percent_encoded};
+use kvorum_api::framing::head;
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
+pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
+use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 
 use crate::front::buffered_bytes::{BufferedBytes, IncompleteMessage};
 use crate::front::call_record::{CallRecord, add_wait};
 use crate::front::payload::Payload;
 use crate::front::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
-pub use crate::front::status::{MESSAGE_BYTES_MAX, Status};
 use crate::front::stream_meter::StreamMeter;
 use crate::member::metrics::{GrpcCode, GrpcMethod, Metrics, RequestType};
 use crate::member::task_waits::TaskWaits;
 use crate::member::traces::{CallTrace, StreamTrace};
-use kvorum_base::golang::quote;
 use kvorum_store::Reply;
-
-const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
-const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
-const EMPTY: HeaderValue = HeaderValue::from_static("");
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// Starts a frame: reserves its head. The message is appended by the caller.
 pub fn begin_frame(capacity: usize) -> Vec<u8> {
@@ -52,16 +46,6 @@ pub fn finish_frame(frame: Vec<u8>) -> Bytes {
 pub fn finish_head(mut frame: Vec<u8>, message_bytes: usize) -> Bytes {
     frame[..HEAD_BYTES].copy_from_slice(&head(message_bytes));
     Bytes::from(frame)
-}
-
-/// The response's content type for that of a request; `None` if the request is not gRPC. A subtype is echoed and
-/// otherwise ignored, as grpc-go does with a subtype that names no codec: messages are always protobuf.
-pub fn answer_content_type(request: &HeaderValue) -> Option<HeaderValue> {
-    match request.as_bytes().strip_prefix(CONTENT_TYPE.as_bytes())? {
-        b"" | b"+" | b";" => Some(CONTENT_TYPE),
-        [b'+' | b';', subtype @ ..] => HeaderValue::from_bytes(&[b"application/grpc+", subtype].concat()).ok(),
-        _ => None,
-    }
 }
 
 /// The response half of a unary call.
@@ -250,7 +234,7 @@ impl Responder {
         };
         let Ok(mut stream) = respond.send_response(head_of(content_type), false) else { return };
         if stream.send_data(Payload::new(frame, &self.buffered), false).is_ok() {
-            drop(stream.send_trailers(ok_trailers()));
+            drop(stream.send_trailers(trailers(None)));
         }
     }
 
@@ -262,7 +246,7 @@ impl Responder {
         };
         let Ok(mut stream) = respond.send_response(head_of(content_type), false) else { return };
         if pieces.into_iter().all(|piece| stream.send_data(Payload::new(piece, &self.buffered), false).is_ok()) {
-            drop(stream.send_trailers(ok_trailers()));
+            drop(stream.send_trailers(trailers(None)));
         }
     }
 
@@ -297,12 +281,6 @@ impl Responder {
         };
         Some(StreamResponder { sink, trace, meter: self.meter })
     }
-}
-
-fn head_of(content_type: HeaderValue) -> Response<()> {
-    let mut response = Response::new(());
-    response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
-    response
 }
 
 /// The response half of a streaming call.
@@ -358,15 +336,7 @@ impl StreamResponder {
             StreamSink::Connection { stream, .. } => stream,
             StreamSink::Member(sender) => return sender.finish(result),
         };
-        let trailers = match result {
-            Ok(()) => ok_trailers(),
-            Err(status) => {
-                let mut trailers = HeaderMap::with_capacity(2);
-                append_status(&mut trailers, &status);
-                trailers
-            }
-        };
-        drop(stream.send_trailers(trailers));
+        drop(stream.send_trailers(trailers(result.as_ref().err())));
     }
 
     /// Resets the stream, so that the client does not take what was sent for a complete reply.
@@ -383,28 +353,6 @@ impl StreamResponder {
             StreamSink::Member(sender) => sender.poll_canceled(context),
         }
     }
-}
-
-fn ok_trailers() -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(2);
-    trailers.insert(GRPC_STATUS, STATUS_OK);
-    trailers.insert(GRPC_MESSAGE, EMPTY);
-    trailers
-}
-
-fn append_status(headers: &mut HeaderMap, status: &Status) {
-    headers.insert(GRPC_STATUS, HeaderValue::from(status.code as i32));
-    let message = HeaderValue::from_str(&percent_encoded(&status.message)).unwrap_or(EMPTY);
-    headers.insert(GRPC_MESSAGE, message);
-}
-
-/// Splits a request body into messages, and refuses those that etcd would refuse.
-pub struct MessageFrames {
-    unframer: Unframer,
-    message_bytes_max: usize,
-    /// The request's `grpc-encoding`; `None` for identity.
-    encoding: Option<HeaderValue>,
-    unary: bool,
 }
 
 /// Messages that are not read from an HTTP/2 stream.
@@ -546,82 +494,6 @@ impl FramedBody {
     }
 }
 
-impl MessageFrames {
-    /// `encoding` is the request's `grpc-encoding`.
-    pub fn new(message_bytes_max: usize, encoding: Option<&HeaderValue>, unary: bool) -> Self {
-        let encoding = encoding.filter(|encoding| !matches!(encoding.as_bytes(), b"" | b"identity")).cloned();
-        Self { unframer: Unframer::default(), message_bytes_max, encoding, unary }
-    }
-
-    /// Adds received bytes. Call [`Self::take_message`] until it returns `None` before adding more.
-    pub fn push(&mut self, data: Bytes) {
-        self.unframer.push(data);
-    }
-
-    /// Bytes received of an incomplete message.
-    fn waiting_bytes(&self) -> usize {
-        self.unframer.waiting_bytes()
-    }
-
-    /// Drops the bytes of an incomplete message and frees their memory.
-    fn clear(&mut self) {
-        self.unframer = Unframer::default();
-    }
-
-    /// Handles the end of the body: an error if a message is incomplete.
-    pub fn end(&mut self) -> Option<Result<Bytes, Status>> {
-        let left = self.waiting_bytes();
-        self.clear();
-        // grpc-go distinguishes where a unary request was cut off.
-        let status = match left {
-            0..HEAD_BYTES if self.unary => Status::new(Code::Unknown, "EOF"),
-            0 => return None,
-            _ if self.unary => Status::new(Code::Unknown, "unexpected EOF"),
-            _ => Status::new(Code::Internal, "unexpected EOF"),
-        };
-        Some(Err(status))
-    }
-
-    /// The next complete message.
-    pub fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((flag, length)) = self.unframer.head() else { return Ok(None) };
-        if flag > 1 {
-            return Err(Status::new(Code::Internal, format!("grpc: received unexpected payload format {flag}")));
-        }
-        if let Some(encoding) = &self.encoding
-            && (flag == 1 || encoding != "gzip")
-        {
-            let name = String::from_utf8_lossy(encoding.as_bytes());
-            let text = format!("grpc: Decompressor is not installed for grpc-encoding \"{name}\"");
-            return Err(Status::new(Code::Unimplemented, text));
-        }
-        if flag == 1 {
-            let text = "grpc: compressed flag set with identity or empty encoding";
-            return Err(Status::new(Code::Internal, text));
-        }
-        if length > self.message_bytes_max {
-            return Err(Status::received_too_large(length, self.message_bytes_max));
-        }
-        Ok(self.unframer.take())
-    }
-}
-
-/// Parses `grpc-timeout`. The error text is grpc-go's.
-pub fn parse_timeout(value: &HeaderValue) -> Result<Duration, String> {
-    framing::parse_timeout(value.as_bytes()).ok_or_else(|| {
-        let text = String::from_utf8_lossy(value.as_bytes());
-        let quoted = quote(&*text);
-        match text.as_bytes() {
-            [] | [_] => format!("transport: timeout string is too short: {quoted}"),
-            text if text.len() > 9 => format!("transport: timeout string is too long: {quoted}"),
-            [.., b'H' | b'M' | b'S' | b'm' | b'u' | b'n'] => {
-                format!("strconv.ParseUint: parsing {}: invalid syntax", quote(&text[..text.len() - 1]))
-            }
-            _ => format!("transport: timeout unit is not recognized: {quoted}"),
-        }
-    })
-}
-
 const INVALID_PROTOBUF: &str = "proto: cannot parse invalid wire-format data";
 const INVALID_UTF8: &str = "string field contains invalid UTF-8";
 
@@ -650,24 +522,6 @@ fn malformed_as(what: &str, error: &prost::DecodeError) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn timeouts_have_eight_digits_and_a_unit() {
-        let parse = |text: &'static str| parse_timeout(&HeaderValue::from_static(text));
-        assert_eq!(parse("5S"), Ok(Duration::from_secs(5)));
-        assert_eq!(parse("4999m"), Ok(Duration::from_millis(4999)));
-        assert_eq!(parse("0n"), Ok(Duration::ZERO));
-        assert_eq!(parse("99999999H"), Ok(Duration::from_nanos(9_223_372_036_854_775_807)));
-        for (text, error) in [
-            ("123456789S", "transport: timeout string is too long: \"123456789S\""),
-            ("S", "transport: timeout string is too short: \"S\""),
-            ("", "transport: timeout string is too short: \"\""),
-            ("5x", "transport: timeout unit is not recognized: \"5x\""),
-            ("+5S", "strconv.ParseUint: parsing \"+5\": invalid syntax"),
-        ] {
-            assert_eq!(parse(text), Err(error.to_owned()));
-        }
-    }
 
     /// Work for a client that had canceled its call once continued to its end.
     #[tokio::test]

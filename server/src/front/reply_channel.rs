@@ -9,10 +9,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
+use kvorum_api::status::Status;
 
 use crate::front::buffered_bytes::BufferedBytes;
 use crate::front::payload::Payload;
-use crate::front::status::Status;
 
 #[derive(Default)]
 struct Channel {

@@ -22,13 +22,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::HeaderMap;
 use kvorum_api::{Code, EtcdError};
 use kvorum_store::Caller;
 
 use crate::front::grpc::{MessageReader, Responder, Status};
 use crate::front::worker::{Worker, requester};
-use crate::headers::header;
 use crate::member::audit::Requester;
 use crate::member::authentication::matrix::{self, DeferredCheck, RequiredIdentity};
 use crate::member::authentication::{Credentials, Identity};
@@ -56,11 +54,6 @@ impl Call {
     pub fn caller(&self) -> Caller<'_> {
         self.identity.as_ref().map_or(Caller::NOBODY, Identity::caller)
     }
-}
-
-/// Whether a call with this metadata must fail while there is no leader.
-pub fn requires_leader(metadata: &HeaderMap) -> bool {
-    header(metadata, "hasleader").is_some_and(|value| value == "true")
 }
 
 /// Starts a unary call whose message was received, or could not be; `None` if there was none.
@@ -191,7 +184,7 @@ async fn answer_in_parts(
         GrpcMethod::Proclaim => election::proclaim(&parts, message).await,
         GrpcMethod::Leader => election::leader(&parts, message).await,
         GrpcMethod::Resign => election::resign(&parts, message).await,
-        method => Err(Status::unimplemented(method.path())),
+        method => Err(Status::unimplemented(method.path(), GrpcMethod::has_service)),
     };
     result.map_err(|status| status_of(call.method, status))
 }
@@ -275,7 +268,7 @@ async fn answer(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Byte
         | GrpcMethod::RoleDelete
         | GrpcMethod::RoleGrantPermission
         | GrpcMethod::RoleRevokePermission => auth::propose_request(worker, call, message).await,
-        method => Err(Status::unimplemented(method.path())),
+        method => Err(Status::unimplemented(method.path(), GrpcMethod::has_service)),
     }
 }
 
@@ -325,7 +318,7 @@ pub fn begin_stream(
             GrpcMethod::RangeStream => range_stream::serve(&worker, &call, messages, respond).await,
             GrpcMethod::Snapshot => snapshot::serve(&worker, &call, messages, respond).await,
             GrpcMethod::Observe => election::observe(&worker, &call, messages, respond).await,
-            method => respond.fail(&Status::unimplemented(method.path())),
+            method => respond.fail(&Status::unimplemented(method.path(), GrpcMethod::has_service)),
         }
     });
 }

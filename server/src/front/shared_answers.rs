@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_api::status::Status;
 use parking_lot::Mutex;
 
-use crate::front::status::Status;
 use crate::member::metrics::GrpcMethod;
 
 const AGE_MAX: Duration = Duration::from_secs(1);

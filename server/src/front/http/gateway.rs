@@ -21,6 +21,7 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_gateway::body::{BodyReader, Encoder};
 use kvorum_gateway::reply::{Json, LatestConversions, ReplyWriter};
 use kvorum_gateway::{routes, status};
+use kvorum_net::grpc::{CallHeaders, parse_timeout};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::HttpContext;
@@ -28,11 +29,11 @@ use super::body::{Interrupted, RequestBody, ResponseBody};
 use super::shared_stream::SharedStream;
 use crate::front::buffered_bytes::{BufferedBytes, IncompleteMessage};
 use crate::front::call_record::CallRecord;
-use crate::front::grpc::{MessageReader, Messages, Responder, Status, parse_timeout};
+use crate::front::grpc::{MessageReader, Messages, Responder, Status};
 use crate::front::payload::Payload;
 use crate::front::reply_channel::{ReplyPart, ReplyReceiver};
 use crate::front::services::watch::WatchStreams;
-use crate::front::services::{self, Call, requires_leader};
+use crate::front::services::{self, Call};
 use crate::limits::JSON_SLICE_BYTES;
 use crate::member::authentication::Credentials;
 use crate::member::metrics::GrpcMethod;
@@ -168,7 +169,7 @@ fn call(method: GrpcMethod, headers: &HeaderMap) -> Result<Call, Status> {
         deadline: timeout.transpose()?.map(|timeout| Instant::now() + timeout),
         credentials: Credentials::of_call(&metadata, None),
         identity: None,
-        require_leader: requires_leader(&metadata),
+        require_leader: CallHeaders::of(&metadata).requires_leader(),
         client: None,
     })
 }

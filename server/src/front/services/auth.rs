@@ -52,7 +52,7 @@ fn decode_request(method: GrpcMethod, message: Bytes) -> Result<InternalRaftRequ
         M::RoleDelete => request!(auth_role_delete),
         M::RoleGrantPermission => request!(auth_role_grant_permission),
         M::RoleRevokePermission => request!(auth_role_revoke_permission),
-        other => return Err(Status::unimplemented(other.path())),
+        other => return Err(Status::unimplemented(other.path(), GrpcMethod::has_service)),
     })
 }
 

@@ -1,8 +1,6 @@
 //! The status of a failed call, with the texts of grpc-go.
 
-use kvorum_api::{Code, EtcdError};
-
-use crate::member::metrics::GrpcMethod;
+use crate::{Code, EtcdError};
 
 /// The longest message that is sent, as in etcd: gRPC clients accept no longer ones.
 pub const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -20,9 +18,9 @@ impl Status {
     }
 
     /// The status for a service or method that does not exist or is not implemented; the text is grpc-go's.
-    pub fn unimplemented(path: &str) -> Self {
+    pub fn unimplemented(path: &str, has_service: impl Fn(&str) -> bool) -> Self {
         match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {
-            Some((service, method)) if GrpcMethod::has_service(service) => {
+            Some((service, method)) if has_service(service) => {
                 Self::new(Code::Unimplemented, format!("unknown method {method} for service {service}"))
             }
             Some((service, _)) => Self::new(Code::Unimplemented, format!("unknown service {service}")),
@@ -63,9 +61,9 @@ mod tests {
 
     #[test]
     fn unknown_methods_are_named_as_grpc_go_names_them() {
-        let status = Status::unimplemented("/etcdserverpb.Auth/AuthEnable");
+        let status = Status::unimplemented("/etcdserverpb.Auth/AuthEnable", |_| true);
         assert_eq!(status.message, "unknown method AuthEnable for service etcdserverpb.Auth");
-        assert_eq!(Status::unimplemented("/a/b/c").message, "unknown service a/b");
-        assert_eq!(Status::unimplemented("/a").message, "malformed method name: \"/a\"");
+        assert_eq!(Status::unimplemented("/a/b/c", |_| false).message, "unknown service a/b");
+        assert_eq!(Status::unimplemented("/a", |_| false).message, "malformed method name: \"/a\"");
     }
 }
