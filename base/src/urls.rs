@@ -131,11 +131,7 @@ impl Url {
 
     /// `host:port` for a listener, with brackets around an IPv6 address.
     pub fn host_port(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        join_host_port(&self.host, &self.port)
     }
 
     /// For `unix://` and `unixs://`, the path of the socket, as etcd reads it: `unix:///run/x` is absolute, `unix://x:1`
@@ -250,8 +246,13 @@ fn invalid_port(host_and_port: &str) -> Option<&str> {
     }
 }
 
+/// `host:port`, with brackets around an IPv6 address.
+pub fn join_host_port(host: &str, port: impl std::fmt::Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 /// Splits `host:port` and removes brackets; `None` if the port is missing or there are too many colons.
-fn split_host_port(text: &str) -> Option<(&str, &str)> {
+pub fn split_host_port(text: &str) -> Option<(&str, &str)> {
     if let Some(after) = text.strip_prefix('[') {
         let (host, rest) = after.split_once(']')?;
         return rest.strip_prefix(':').map(|port| (host, port));

@@ -28,6 +28,8 @@ pub mod hpack;
 #[cfg(feature = "member")]
 pub mod listener;
 #[cfg(feature = "member")]
+pub mod pages;
+#[cfg(feature = "member")]
 pub mod pinger;
 #[cfg(feature = "member")]
 pub mod pings;

@@ -6,16 +6,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::header::ALLOW;
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::{Body, Frame, SizeHint};
+use kvorum_net::pages;
+pub(crate) use kvorum_net::pages::TEXT;
 
 use super::Shared;
 use super::identity::CLUSTER_ID;
 use super::outbox::OutgoingStream;
-
-pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 /// A short body, or a stream that stays open.
 pub(crate) enum ResponseBody {
@@ -57,17 +57,11 @@ impl Body for ResponseBody {
 pub(crate) type Reply = Response<ResponseBody>;
 
 pub(crate) fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
-    let mut response = Response::new(ResponseBody::Short(Full::new(body.into())));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
+    pages::answer(status, content_type, body).map(Full::new).map(ResponseBody::Short)
 }
 
-/// An error response like Go's `http.Error`: plain text with a final newline, and no content-type guessing.
 pub(crate) fn failure(status: StatusCode, text: &str) -> Reply {
-    let mut response = answer(status, TEXT, format!("{text}\n"));
-    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
+    pages::failure(status, text).map(Full::new).map(ResponseBody::Short)
 }
 
 pub(crate) fn wrong_method(allowed: Option<&'static str>) -> Reply {

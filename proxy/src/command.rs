@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use kvorum_base::flags::{self, Flag, HELP, Parsed, Word, usage_of_flags};
 use kvorum_base::manual::Page;
+use kvorum_base::urls::split_host_port;
 use tokio::sync::Semaphore;
 
-use crate::discovery::{Server, split_host_port};
+use crate::discovery::Server;
 use crate::flags::{
     ENDPOINTS, GATEWAY_CA_FILE, GATEWAY_FLAGS, GRPC_PROXY_FLAGS, LISTEN_ADDR, RETRY_DELAY, discovered, list,
 };
@@ -173,7 +174,7 @@ fn check_for_loop(address: &str, servers: &[Server]) -> Result<(), String> {
         |host: &str| (host, 0).to_socket_addrs().map(|found| found.map(|found| found.ip()).collect::<Vec<_>>());
     let own = match host.is_empty() {
         true => Vec::new(),
-        false => resolve(&host).map_err(|_| format!("failed to resolve listen host: {host}"))?,
+        false => resolve(host).map_err(|_| format!("failed to resolve listen host: {host}"))?,
     };
     for server in servers {
         let found = resolve(&server.host).map_err(|_| format!("failed to resolve endpoint host: {}", server.host))?;

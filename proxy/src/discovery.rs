@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kvorum_base::golang::quote;
-use kvorum_base::urls::Url;
+use kvorum_base::urls::{Url, join_host_port, split_host_port};
 use kvorum_client::Tls;
 use kvorum_dns::clients::{self, ClientService};
 use kvorum_dns::{NameServers, Service};
@@ -33,14 +33,11 @@ impl Server {
         let (host, port) =
             split_host_port(&address).ok_or_else(|| format!("error parsing endpoint {}", quote(&address)))?;
         let port = port.parse().map_err(|_| format!("error parsing endpoint {}", quote(&address)))?;
-        Ok(Self { host, port, priority: 0, weight: 0 })
+        Ok(Self { host: host.to_owned(), port, priority: 0, weight: 0 })
     }
 
     pub fn address(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
-        }
+        join_host_port(&self.host, self.port)
     }
 }
 
@@ -104,17 +101,6 @@ impl Discovery {
             Err(_) => Err("no answer".to_owned()),
         }
     }
-}
-
-/// Splits `host:port` or `[host]:port`.
-pub fn split_host_port(address: &str) -> Option<(String, String)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = match host.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']')?,
-        None if host.contains(':') => return None,
-        None => host,
-    };
-    Some((host.to_owned(), port.to_owned()))
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use http_body_util::{BodyDataStream, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kvorum_base::golang::json::escape_into;
+use kvorum_base::urls::split_host_port;
 use kvorum_client::{Client, EtcdError, Tls};
+use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body};
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -24,9 +25,6 @@ use crate::limits::{METRICS_PAGE_BYTES_MAX, PAGE_HEAD_TIME};
 use crate::metrics::Metrics;
 use crate::upstream::Upstream;
 use crate::watch::Feeds;
-
-const TEXT: &str = "text/plain; charset=utf-8";
-const METRICS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// The key that health checks read, as in etcd's proxy. It need not exist.
 const CHECKED_KEY: &str = "a";
@@ -64,7 +62,7 @@ pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_prof
                 let page = kvorum_profiles::respond(&head, BodyDataStream::new(body)).await;
                 return Ok::<_, Infallible>(page.map(Full::new));
             }
-            Ok(pages.respond(&head.method, path, is_secure).await)
+            Ok(pages.respond(&head.method, path, is_secure).await.map(Full::new))
         }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
@@ -74,7 +72,7 @@ pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_prof
 }
 
 impl Pages {
-    async fn respond(&self, method: &Method, path: &str, is_secure: bool) -> Response<Full<Bytes>> {
+    async fn respond(&self, method: &Method, path: &str, is_secure: bool) -> Response<Bytes> {
         match path {
             "/metrics" => match self.metrics_of_member(is_secure).await {
                 Ok(page) => answer(StatusCode::OK, "text/plain; version=0.0.4", page),
@@ -131,31 +129,15 @@ async fn check_read(client: &Client) -> Result<(), String> {
     }
 }
 
-fn health(checked: Result<(), String>) -> Response<Full<Bytes>> {
+fn health(checked: Result<(), String>) -> Response<Bytes> {
     match checked {
-        Ok(()) => answer(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#),
+        Ok(()) => answer(StatusCode::OK, TEXT, health_body(None)),
         Err(reason) => {
-            let mut escaped = String::new();
-            escape_into(&mut escaped, &reason);
-            let body = format!(r#"{{"health":"false","reason":"{escaped}"}}"#);
+            let body = health_body(Some(&reason));
             tracing::warn!(output = body.as_str(), "status-code" = 503, "/health error");
             failure(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
     }
-}
-
-fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(content_type));
-    response
-}
-
-/// An error as Go's `http.Error` writes it.
-fn failure(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
-    let mut response = answer(status, TEXT, format!("{text}\n"));
-    response.headers_mut().insert("x-content-type-options", http::HeaderValue::from_static("nosniff"));
-    response
 }
 
 /// Fetches a member's metrics. An endpoint without a scheme has that of the request, as in etcd.
@@ -169,7 +151,7 @@ async fn fetch_metrics(endpoint: &str, is_secure: bool, tls: &Tls) -> Result<Vec
         return get(socket, address).await.map_err(|error| error.to_string());
     }
     let config = tls.rustls_config().map_err(|error| error.to_string())?;
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let host = split_host_port(address).map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
     let stream = TlsConnector::from(config).connect(name, socket).await.map_err(|error| error.to_string())?;
     get(stream, address).await.map_err(|error| error.to_string())

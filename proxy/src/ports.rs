@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use kvorum_base::golang::io_error_text;
+use kvorum_base::urls::split_host_port;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::discovery::split_host_port;
 use crate::limits::RESERVED_DESCRIPTORS;
 
 /// Listens on `host:port`; without a host, on all addresses.

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
-
-use crate::front::pages::failure;
+use kvorum_net::pages::failure;
 
 const PATH: &str = "/console";
 

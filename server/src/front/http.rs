@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, StreamExt};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use kvorum_net::pages::failure;
 
 use crate::front::browser_access::allow_origin;
 use crate::front::buffered_bytes::BufferedBytes;
@@ -70,7 +71,7 @@ async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> Respo
             };
             let page = tokio::select! {
                 page = kvorum_profiles::respond(head, body) => page,
-                () = client_gone => pages::failure(StatusCode::REQUEST_TIMEOUT, "the client has gone"),
+                () = client_gone => failure(StatusCode::REQUEST_TIMEOUT, "the client has gone"),
             };
             page.map(|page| ResponseBody::whole(page, &context.buffered))
         }
@@ -106,7 +107,7 @@ fn refuse(context: &HttpContext, head: &Parts) -> Option<Response<ResponseBody>>
             return None;
         }
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
-        pages::failure(StatusCode::BAD_REQUEST, text)
+        failure(StatusCode::BAD_REQUEST, text)
     };
     Some(refused.map(|text| ResponseBody::whole(text, &context.buffered)))
 }

@@ -12,9 +12,9 @@ use http::{Method, Response, StatusCode};
 
 use crate::member::metrics::{Labels, Metrics};
 use kvorum_api::ETCD_VERSION;
-use kvorum_base::golang::json::escape_into;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::parse_query;
+use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body, set_nosniff};
 
 /// Supplies a member's state to the pages.
 pub trait HealthSource {
@@ -57,9 +57,6 @@ impl AlarmKind {
 /// The checks of `/livez` and `/readyz`, in the order of their verbose output (etcd's order is random).
 const LIVEZ: &[Check] = &[Check::SerializableRead];
 const READYZ: &[Check] = &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
-
-const TEXT: &str = "text/plain; charset=utf-8";
-const METRICS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
@@ -182,11 +179,11 @@ async fn health(source: &impl HealthSource, metrics: &Metrics, query: &[(String,
     match reason {
         None => {
             metrics.health_success.increment();
-            answer(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#)
+            answer(StatusCode::OK, TEXT, health_body(None))
         }
         Some(reason) => {
             metrics.health_failures.increment();
-            let body = format!(r#"{{"health":"false","reason":"{}"}}"#, go_json(&reason));
+            let body = health_body(Some(&reason));
             FAILED_CHECKS.report(&reason, |repeated| {
                 tracing::warn!(output = body.as_str(), "status-code" = 503, repeated, "/health error");
             });
@@ -231,32 +228,6 @@ async fn run_checks(
     let mut response = answer(StatusCode::OK, TEXT, body);
     set_nosniff(&mut response);
     response
-}
-
-fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
-    response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(content_type));
-    response
-}
-
-/// An error response like Go's `http.Error`: plain text with a final newline, and no content-type guessing.
-pub(crate) fn failure(status: StatusCode, text: &str) -> Response<Bytes> {
-    let mut response = answer(status, TEXT, format!("{text}\n"));
-    set_nosniff(&mut response);
-    response
-}
-
-fn set_nosniff(response: &mut Response<Bytes>) {
-    let value = http::HeaderValue::from_static("nosniff");
-    response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, value);
-}
-
-/// Escapes text for a JSON string as Go's encoder does, including HTML's special characters.
-fn go_json(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    escape_into(&mut escaped, text);
-    escaped.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
 }
 
 fn excluded(query: &[(String, String)]) -> impl Iterator<Item = &str> {

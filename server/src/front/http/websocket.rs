@@ -15,6 +15,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::BodyDataStream;
+use kvorum_net::pages::failure;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
@@ -23,7 +24,6 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
 use super::{HttpContext, gateway, refuse};
-use crate::front::pages::failure;
 use crate::front::port::PortContent;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 
