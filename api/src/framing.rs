@@ -23,6 +23,14 @@ pub fn head(message_bytes: usize) -> [u8; HEAD_BYTES] {
     [0, a, b, c, d]
 }
 
+/// The compression flag and the length of the message that begins here; None if its header is incomplete.
+#[must_use]
+#[inline]
+pub fn parse_head(bytes: &[u8]) -> Option<(u8, usize)> {
+    let [flag, length @ ..] = *bytes.first_chunk::<HEAD_BYTES>()?;
+    Some((flag, u32::from_be_bytes(length) as usize))
+}
+
 /// Parses the header `grpc-timeout`: at most eight digits and a unit.
 #[must_use]
 pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
@@ -76,8 +84,7 @@ impl Unframer {
     #[must_use]
     pub fn head(&self) -> Option<(u8, usize)> {
         let waiting: &[u8] = if self.piece.is_empty() { &self.gathered } else { &self.piece };
-        let [flag, length @ ..] = *waiting.first_chunk::<HEAD_BYTES>()?;
-        Some((flag, u32::from_be_bytes(length) as usize))
+        parse_head(waiting)
     }
 
     /// The next message without its header, once it has arrived completely.

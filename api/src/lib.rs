@@ -12,6 +12,7 @@ pub mod fields;
 pub mod framing;
 pub mod nested;
 mod raft_log;
+pub mod ranges;
 mod secrets;
 pub mod status;
 

@@ -43,6 +43,11 @@ fn first_eight_bytes(hasher: Sha1) -> u64 {
     u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 digest has 20 bytes"))
 }
 
+/// Two hexadecimal digits for each byte.
+pub fn bytes_to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,10 +15,7 @@ const ZERO: Bytes = Bytes::from_static(&[0]);
 /// ```
 #[must_use]
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let Some(last) = prefix.iter().rposition(|&byte| byte < 0xff) else { return ZERO };
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    end.into()
+    kvorum_api::ranges::prefix_end(prefix).into()
 }
 
 /// Makes `key` and `end` the range of all keys that begin with `key`; of all keys if it is empty.

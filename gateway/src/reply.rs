@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kvorum_api::descriptors::Fields;
-use kvorum_api::framing::HEAD_BYTES;
+use kvorum_api::framing::{HEAD_BYTES, parse_head};
 
 use crate::response::{Writer, content};
 
@@ -68,8 +68,7 @@ impl ReplyWriter {
             }
             let now = bytes.split_to((HEAD_BYTES - self.head.len()).min(bytes.len()));
             self.head.extend_from_slice(&now);
-            let Ok([_, length @ ..]) = <[u8; HEAD_BYTES]>::try_from(&self.head[..]) else { return };
-            let length = u32::from_be_bytes(length) as usize;
+            let Some((_, length)) = parse_head(&self.head) else { return };
             self.head.clear();
             if self.is_stream {
                 json.last.push_str("{\"result\":");

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb as pb;
+use kvorum_api::ranges::prefix_end;
 use pb::compare::{CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use prost::Message;
@@ -137,7 +138,7 @@ impl Generator {
         match self.random.below(20) {
             0..9 => (key, Bytes::new()),
             9..13 => {
-                let end = prefix_end(&key);
+                let end = Bytes::from(prefix_end(&key));
                 (key, end)
             }
             13..17 => (key, self.key()),
@@ -490,17 +491,6 @@ fn avoid_open_ended_deletes(request: &mut pb::TxnRequest) {
             _ => {}
         }
     }
-}
-
-fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
 }
 
 /// A length-delimited field with this content.

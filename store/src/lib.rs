@@ -46,7 +46,7 @@ pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError};
 pub use event::{Event, EventBatch, EventKind, Previous};
 pub use keyspace::membership_v2::membership_v2_json;
 pub use kv::compaction::{CompactionStep, HashJob};
-pub use kv::folder::{Folder, FolderItem, FolderQuery, prefix_end};
+pub use kv::folder::{Folder, FolderItem, FolderQuery};
 pub use kv::hash::{FinishedHash, HashKv};
 pub use kv::history::History;
 pub use kv::key_entry::KeyRevision;

@@ -4,6 +4,8 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use kvorum_base::ids::bytes_to_hex;
+
 use crate::alarm::Alarms;
 use crate::apply::{Pauses, Position, Writer};
 use crate::auth::AuthState;
@@ -534,6 +536,6 @@ fn scan_bucket(
 }
 
 fn malformed(bucket: Bucket, key: &[u8], reason: &str) -> OpenError {
-    let key = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    let key = bytes_to_hex(key);
     OpenError::Malformed { bucket: bucket.name(), key, reason: reason.to_owned() }
 }

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Instant;
 
+use crate::compare::succeed;
 use crate::{book, circles, codegen, dependencies, layers, map, metrics, packages, pictures, readme, tests};
 
 /// Runs every step and stops at the first that fails.
@@ -36,10 +37,5 @@ fn step(name: &str, work: impl FnOnce() -> Result<(), String>) -> Result<(), Str
 }
 
 fn cargo(arguments: &[&str]) -> Result<(), String> {
-    let status = Command::new(env!("CARGO"))
-        .args(arguments)
-        .current_dir(codegen::workspace_root())
-        .status()
-        .map_err(|error| format!("cargo: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("cargo {} failed", arguments.join(" "))) }
+    succeed(Command::new(env!("CARGO")).args(arguments).current_dir(codegen::workspace_root()))
 }

@@ -7,6 +7,8 @@
 //! In reading order: [`programs`] builds the programs and asks them for their manual pages, [`linked`] lists the libraries in
 //! them, [`files`] writes trees of files as tar archives, and [`archive`], [`image`] and [`debian`] make one package each.
 
+use kvorum_base::ids::bytes_to_hex;
+
 mod archive;
 mod debian;
 mod files;
@@ -102,7 +104,7 @@ fn checksums<'a>(files: impl Iterator<Item = (&'a str, &'a [u8])>) -> String {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes_to_hex(&Sha256::digest(bytes))
 }
 
 /// The short name of the commit, and its time. SOURCE_DATE_EPOCH and KVORUM_GIT_SHA replace them where there is no repository.

@@ -13,6 +13,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::codegen::workspace_root;
+use crate::compare::succeed;
 
 const ROOTS: &[&str] = &["kvorum-client", "kvorum-server"];
 
@@ -52,14 +53,6 @@ pub fn build() -> Result<(), String> {
     // This Cargo can pack crates that depend on each other, the oldest supported one cannot.
     command.env("RUSTC", oldest_rustc(&packages.rust_version)?);
     succeed(&mut command)
-}
-
-fn succeed(command: &mut Command) -> Result<(), String> {
-    match command.status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(_) => Err(format!("{command:?} failed")),
-        Err(error) => Err(format!("cargo: {error}")),
-    }
 }
 
 fn oldest_rustc(version: &str) -> Result<PathBuf, String> {

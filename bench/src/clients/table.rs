@@ -104,9 +104,7 @@ fn median(runs: &[Result<Counted, String>], value: &dyn Fn(&Counted) -> f64) -> 
     for run in runs {
         values.push(value(run.as_ref().map_err(Clone::clone)?));
     }
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    Ok(if values.len().is_multiple_of(2) { (values[middle - 1] + values[middle]) / 2.0 } else { values[middle] })
+    Ok(crate::report::median(values))
 }
 
 #[cfg(test)]

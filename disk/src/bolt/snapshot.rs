@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::path::Path;
 
+use kvorum_base::ids::bytes_to_hex;
+
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -157,7 +159,7 @@ fn canonical_version(text: &str) -> Option<String> {
 }
 
 fn count_key(status: &mut SnapshotStatus, keys: &mut HashSet<Vec<u8>>, key: &[u8], value: &[u8]) -> Result<(), String> {
-    let hex = || key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex = || bytes_to_hex(key);
     let (revision, tombstone) =
         kvorum_store::Revision::from_key(key).ok_or_else(|| format!("{} is not a revision", hex()))?;
     status.revision = revision.main;

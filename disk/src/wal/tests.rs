@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
+use kvorum_base::ids::bytes_to_hex;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -109,7 +110,7 @@ fn records_match_the_documented_bytes() {
         "1000000000000000 0803108ecaaceb011a06080110011801",
     ];
     let documented: String = documented.concat().split_whitespace().collect();
-    let digits: String = written[..wal.tail as usize].iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits: String = bytes_to_hex(&written[..wal.tail as usize]);
     assert_eq!(digits, documented);
 }
 

@@ -1,5 +1,6 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_api::raftpb::{Entry, Message, MessageType};
+use kvorum_base::ids::bytes_to_hex;
 use proptest::prelude::*;
 
 use super::world::{append, entry, heartbeat};
@@ -50,7 +51,7 @@ fn bytes_of(hex: &str) -> Vec<u8> {
 }
 
 fn hex_of(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes_to_hex(bytes)
 }
 
 fn decode_all(decoder: &mut Decoder, bytes: &[u8], piece: usize) -> Result<Vec<Message>, FramingError> {

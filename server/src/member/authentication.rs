@@ -16,6 +16,7 @@ use std::time::Duration;
 use aws_lc_rs::{digest, rand};
 use http::{HeaderMap, HeaderValue};
 use kvorum_api::EtcdError;
+use kvorum_base::ids::bytes_to_hex;
 use kvorum_store::{Caller, Reader, TokenChange};
 
 use crate::limits::REFUSAL_LINES_PER_SECOND_MAX;
@@ -268,7 +269,7 @@ impl Tokens {
 /// Identifies a token in log lines without revealing it, as in etcd.
 pub fn fingerprint(token: &str) -> String {
     let digest = digest::digest(&digest::SHA256, token.as_bytes());
-    digest.as_ref()[..6].iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes_to_hex(&digest.as_ref()[..6])
 }
 
 /// Random bytes for salts.

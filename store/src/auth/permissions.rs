@@ -6,6 +6,7 @@
 
 use kvorum_api::authpb::Permission;
 use kvorum_api::authpb::permission::Type;
+use kvorum_api::ranges::compare_ends;
 
 /// The end of an interval, exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,16 +92,6 @@ impl Intervals {
             (Some(_), End::Never) => false,
             (Some(end), End::Before(wanted)) => wanted <= end,
         }
-    }
-}
-
-/// `None` (no end) is the greatest.
-fn compare_ends(left: Option<&[u8]>, right: Option<&[u8]>) -> std::cmp::Ordering {
-    match (left, right) {
-        (None, None) => std::cmp::Ordering::Equal,
-        (None, _) => std::cmp::Ordering::Greater,
-        (_, None) => std::cmp::Ordering::Less,
-        (Some(left), Some(right)) => left.cmp(right),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Lists keys as a tree, without visiting the content of folders.
 
+use kvorum_api::ranges::prefix_end;
+
 use super::index::{Index, Interval};
 use super::range::STEP_KEYS;
 
@@ -34,15 +36,6 @@ pub enum FolderItem {
     Key(Vec<u8>),
     /// What all its keys begin with.
     Folder(Vec<u8>),
-}
-
-/// The end of the range of all keys with this prefix, in etcd's notation: one zero byte if there is no last one.
-#[must_use]
-pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let Some(last) = prefix.iter().rposition(|byte| *byte < 0xff) else { return vec![0] };
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    end
 }
 
 pub(crate) fn list_folder(index: &Index, query: FolderQuery<'_>, revision: i64) -> Folder {

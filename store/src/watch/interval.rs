@@ -5,6 +5,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use kvorum_api::ranges::compare_ends;
 use kvorum_base::random::Random;
 
 const NIL: u32 = u32::MAX;
@@ -39,15 +40,6 @@ pub(super) struct Intervals {
 impl Default for Intervals {
     fn default() -> Self {
         Self { nodes: Vec::new(), free: Vec::new(), root: NIL, priorities: Random::new(0) }
-    }
-}
-
-fn compare_ends(left: Option<&[u8]>, right: Option<&[u8]>) -> Ordering {
-    match (left, right) {
-        (None, None) => Ordering::Equal,
-        (None, Some(_)) => Ordering::Greater,
-        (Some(_), None) => Ordering::Less,
-        (Some(left), Some(right)) => left.cmp(right),
     }
 }
 

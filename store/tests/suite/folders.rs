@@ -2,7 +2,8 @@
 
 use crate::support::{Commits, Harness, config};
 use kvorum_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest};
-use kvorum_store::{Folder, FolderItem, FolderQuery, prefix_end};
+use kvorum_api::ranges::prefix_end;
+use kvorum_store::{Folder, FolderItem, FolderQuery};
 
 fn store(keys: impl IntoIterator<Item = String>) -> Harness {
     let mut store = Harness::new(config(u64::MAX), Commits::Eager);

@@ -12,6 +12,7 @@ use crate::support::{Commits, Harness, config};
 use crate::text;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::*;
+use kvorum_base::ids::bytes_to_hex;
 use kvorum_store::{
     Access, Bucket, Caller, CompactionStep, EventKind, HistoryError, MemberChange, Previous, ReadError, TokenChange,
     check_delete_range, check_put, check_range, check_txn, is_read_only,
@@ -310,7 +311,7 @@ impl Scenario {
             if plain {
                 return String::from_utf8_lossy(bytes).into_owned();
             }
-            bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+            bytes_to_hex(bytes)
         };
         let mut text = String::new();
         for (key, value) in self.store.backend.records(bucket) {

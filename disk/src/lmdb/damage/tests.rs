@@ -45,11 +45,8 @@ fn use_all(directory: &Path) -> Result<(), BackendError> {
 
 /// A generator of numbers below a bound, the same in every run.
 fn random() -> impl FnMut(u64) -> u64 {
-    let mut state = 1_u64;
-    move |below| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) % below
-    }
+    let mut random = kvorum_base::random::Random::new(1);
+    move |bound| random.below(bound)
 }
 
 #[test]

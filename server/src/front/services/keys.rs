@@ -7,7 +7,8 @@ use kvorum_api::Code;
 use kvorum_api::kvorumpb::{
     FolderEntry, KeyRevision, ListFolderRequest, ListFolderResponse, ListRevisionsRequest, ListRevisionsResponse,
 };
-use kvorum_store::{Access, FolderItem, FolderQuery, prefix_end};
+use kvorum_api::ranges::prefix_end;
+use kvorum_store::{Access, FolderItem, FolderQuery};
 
 use super::{Call, linearize, on_reader_pool};
 use crate::front::grpc::{Status, decode, frame_of};

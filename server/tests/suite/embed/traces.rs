@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use http::HeaderValue;
+use kvorum_base::ids::bytes_to_hex;
 use kvorum_server::config::TracesConfig;
 use kvorum_testkit::traces::{Collector, Span, attribute};
 use prost::Message;
@@ -41,7 +42,7 @@ async fn put_with(member: &Member, key: &str, headers: &[(&'static str, &str)]) 
 }
 
 fn hex(id: &[u8]) -> String {
-    id.iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes_to_hex(id)
 }
 
 #[test]
