@@ -27,10 +27,10 @@ pub fn show_when_ready(running: &Running, config: &Config) {
     let has_own_certificate = config.listen.client_auto_tls;
     let has_pages = config.listen.listen_client_http_urls.is_empty() && url.socket_path().is_none();
     let has_console = has_pages && config.requests.has_console();
-    let core = Arc::clone(running.core());
+    let (lifecycle, reader) = (Arc::clone(&running.core().lifecycle), running.core().reader.clone());
     let wait = move || {
-        if core.lifecycle.wait_until_ready() {
-            let has_users = core.reader.auth().is_enabled();
+        if lifecycle.wait_until_ready() {
+            let has_users = reader.auth().is_enabled();
             log::show(|style| {
                 instructions(style, &url, has_own_certificate, has_console) + &warning(style, &url, has_users)
             });

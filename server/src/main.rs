@@ -7,6 +7,7 @@ mod systemd;
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use kvorum_base::manual;
 use kvorum_server::config::{self, Command, Config, Failure, Notice};
@@ -107,8 +108,8 @@ fn with_hint(error: String, config: Option<&Config>) -> Vec<(&'static str, Value
 
 /// Runs until a signal or a failure, then shuts down cleanly.
 fn run(mut running: Running) -> ExitCode {
-    let core = std::sync::Arc::clone(running.core());
-    systemd::notify_when_ready(&core);
+    let lifecycle = Arc::clone(&running.core().lifecycle);
+    systemd::notify_when_ready(Arc::clone(&lifecycle), Arc::clone(&running.core().records.turns));
     let signals = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let signals = match signals {
         Ok(runtime) => runtime,
@@ -117,7 +118,7 @@ fn run(mut running: Running) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let signal = signals.block_on(wait_for_stop_request(&core.lifecycle));
+    let signal = signals.block_on(wait_for_stop_request(&lifecycle));
     running.stop();
     match running.wait() {
         Ok(()) => {

@@ -131,7 +131,13 @@ pub fn begin(config: &Config) -> Result<Running, StartError> {
     })?;
     running.start_compactions(config)?;
     let open = running.start_workers(&worker_options(config, shares.clients), worker_count(config), metrics)?;
-    let client_port = PendingClientPort { core: Arc::clone(&core), listeners: clients, open, urls: urls.clone() };
+    let client_port = PendingClientPort {
+        lifecycle: Arc::clone(&core.lifecycle),
+        quota_alarm: Arc::clone(&core.quota_alarm),
+        listeners: clients,
+        open,
+        urls: urls.clone(),
+    };
     let housekeeping = Housekeeping {
         core: Arc::clone(&core),
         dialer,

@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_server::log::{self, Level, Value};
-use kvorum_server::member::core::Core;
+use kvorum_server::member::core::lifecycle::Lifecycle;
+use kvorum_server::member::core::turns::Turns;
 use kvorum_server::service_manager;
 
 /// How often the watchdog looks at the member within systemd's timeout.
 const LOOKS_PER_TIMEOUT: u32 = 4;
 
 /// Notifies systemd once the member is ready, if systemd has started it.
-pub fn notify_when_ready(core: &Arc<Core>) {
+pub fn notify_when_ready(lifecycle: Arc<Lifecycle>, turns: Arc<Turns>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    let core = Arc::clone(core);
     let wait = move || {
-        if core.lifecycle.wait_until_ready() {
+        if lifecycle.wait_until_ready() {
             notify();
             if let Some(timeout) = service_manager::watchdog_timeout() {
-                send_signs_of_life(&core, timeout);
+                send_signs_of_life(&lifecycle, &turns, timeout);
             }
         }
     };
@@ -47,20 +47,20 @@ fn report(error: &io::Error) {
 
 /// Sends a sign of life whenever all threads that the member needs have completed a turn since the last one, until the
 /// member stops. A slow disk or a lost majority does not keep them from that: a restart would help against neither.
-fn send_signs_of_life(core: &Core, timeout: Duration) {
-    let mut seen = core.records.turns.seen();
+fn send_signs_of_life(lifecycle: &Lifecycle, turns: &Turns, timeout: Duration) {
+    let mut seen = turns.seen();
     let mut last = Instant::now();
     let mut is_reported = false;
-    while !core.is_stopping() {
+    while !lifecycle.is_stopping() {
         std::thread::sleep(timeout / LOOKS_PER_TIMEOUT);
-        let Some(thread) = core.records.turns.idle_since(&mut seen) else {
+        let Some(thread) = turns.idle_since(&mut seen) else {
             // If this fails, systemd restarts the member, and its log says so.
             drop(service_manager::notify("WATCHDOG=1"));
             last = Instant::now();
             is_reported = false;
             continue;
         };
-        if last.elapsed() > timeout / 2 && !is_reported && !core.is_stopping() {
+        if last.elapsed() > timeout / 2 && !is_reported && !lifecycle.is_stopping() {
             is_reported = true;
             let message = "a thread hangs; systemd will restart this member soon unless the thread continues";
             log::emit(Level::Error, message, &[("thread", Value::Text(thread.to_string()))]);

@@ -134,7 +134,7 @@ pub struct Core {
     pub metrics: Arc<Metrics>,
     pub authenticator: Authenticator,
     pub audit: Option<Audit>,
-    pub quota_alarm: QuotaAlarm,
+    pub quota_alarm: Arc<QuotaAlarm>,
     pub locks: Locks,
     /// Shared between raft and the machine, outside their locks.
     pub shared: Shared<Waiter>,
@@ -147,7 +147,7 @@ pub struct Core {
     pub leases_changed: Notify,
     pub backend: BackendProgress,
     pub records: Records,
-    pub lifecycle: Lifecycle,
+    pub lifecycle: Arc<Lifecycle>,
     #[cfg(test)]
     pub panic_points: crate::member::panic_points::PanicPoints,
 }
@@ -161,7 +161,7 @@ pub struct Records {
     /// For the diagnosis.
     pub readings: Readings,
     /// For systemd's watchdog.
-    pub turns: Turns,
+    pub turns: Arc<Turns>,
 }
 
 /// The member's locks, in the order in which they are taken.
@@ -223,7 +223,7 @@ impl Core {
     pub fn new(config: CoreConfig, replica: ReplicaParts, parts: CoreParts, workers: usize) -> Self {
         let ReplicaParts { raft, machine, shared, reader, wal, ids, .. } = replica;
         let CoreParts { publisher, metrics, authenticator, audit } = parts;
-        let quota_alarm = QuotaAlarm::from_opened(&reader.alarms(), config.member_id);
+        let quota_alarm = Arc::new(QuotaAlarm::from_opened(&reader.alarms(), config.member_id));
         Self {
             config,
             reader,
@@ -257,9 +257,9 @@ impl Core {
                 activity: Activity::new(workers),
                 timeline: Timeline::default(),
                 readings: Readings::begin(),
-                turns: Turns::new(workers),
+                turns: Arc::new(Turns::new(workers)),
             },
-            lifecycle: Lifecycle::default(),
+            lifecycle: Arc::default(),
             #[cfg(test)]
             panic_points: crate::member::panic_points::PanicPoints::default(),
         }

@@ -12,13 +12,15 @@ use crate::front::browser_access::Access;
 use crate::front::port::ConnectionConfig;
 use crate::front::worker_thread::{Listeners, WorkerOptions};
 use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::member::core::Core;
+use crate::member::core::lifecycle::Lifecycle;
+use crate::member::quota_alarm::QuotaAlarm;
 use crate::start::config::Config;
 use crate::start::ports::PortUrls;
 
 /// A bound client port that does not accept connections yet.
 pub struct PendingClientPort {
-    pub core: Arc<Core>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub quota_alarm: Arc<QuotaAlarm>,
     pub listeners: Listeners,
     /// Passes the listeners to the thread that accepts connections.
     pub open: oneshot::Sender<Listeners>,
@@ -28,9 +30,9 @@ pub struct PendingClientPort {
 impl PendingClientPort {
     /// Starts to accept client connections.
     pub fn start_serving(self) {
-        self.core.quota_alarm.set_serving();
+        self.quota_alarm.set_serving();
         // During shutdown no thread accepts connections any more.
-        if self.core.is_stopping() || self.open.send(self.listeners).is_err() {
+        if self.lifecycle.is_stopping() || self.open.send(self.listeners).is_err() {
             return;
         }
         info!("ready to serve client requests");
@@ -49,7 +51,7 @@ impl PendingClientPort {
                 info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
             }
         }
-        self.core.lifecycle.set_ready();
+        self.lifecycle.set_ready();
     }
 }
 
