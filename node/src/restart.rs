@@ -24,7 +24,7 @@ pub enum Restart {
     /// The first start did not finish, so the member must bootstrap again. The bootstrap entries and the hard state
     /// that commits them are written as one batch before anything else, and this batch is incomplete on disk. So
     /// nothing was ever acknowledged, and what is left of the batch is to be overwritten.
-    FoundAgain,
+    BootstrapAgain,
 }
 
 impl RecoveredLog {
@@ -83,7 +83,7 @@ pub fn restart(mut log: RecoveredLog, restored: &Restored) -> Result<Restart, St
     let RecoveredLog { hard_state, snapshot, conf_state, entries } = log;
     let applied = restored.consistent_index;
     if applied == 0 && snapshot.0 == 0 && hard_state.commit == 0 {
-        return Ok(Restart::FoundAgain);
+        return Ok(Restart::BootstrapAgain);
     }
     let entries = entries.into_iter().map(LogEntry::from_message).collect::<Result<_, _>>()?;
     Ok(Restart::From(Start::Restart { hard_state, conf_state, snapshot, entries, applied }))

@@ -333,6 +333,7 @@ fn accept_stream(shared: &Arc<Shared>, headers: &HeaderMap, path: &str) -> Reply
             tracing::warn!(
                 local_member_id = local.as_str(),
                 remote_peer_id_from = remote.as_str(),
+                remote_peer_urls = identity::caller_urls(headers),
                 repeated,
                 "rejected stream from remote peer because it was removed"
             );

@@ -36,14 +36,14 @@ pub const PERMIT_WITHOUT_STREAM: Flag =
 pub const MAX_SEND_BYTES: Flag = Flag::number("max-send-bytes", "largest request to the cluster").or("1572864");
 pub const MAX_RECV_BYTES: Flag = Flag::number("max-recv-bytes", "largest answer from the cluster").or("2147483647");
 pub const CERT: Flag = Flag::text("cert", "client certificate for the cluster; it must have no common name");
-pub const KEY: Flag = Flag::text("key", "key of that certificate");
+pub const KEY: Flag = Flag::text("key", "private key file for --cert");
 pub const CA_CERT: Flag = Flag::text("cacert", "CA file that must have signed the members' certificates");
 pub const INSECURE_SKIP_TLS_VERIFY: Flag =
     Flag::switch("insecure-skip-tls-verify", "accept any certificate of a member; only for tests");
 
 // Connections of clients.
 pub const CERT_FILE: Flag = Flag::text("cert-file", "certificate of the proxy; clients must then use TLS");
-pub const KEY_FILE: Flag = Flag::text("key-file", "key of that certificate");
+pub const KEY_FILE: Flag = Flag::text("key-file", "private key file for --cert-file");
 pub const CA_FILE: Flag =
     Flag::text("trusted-ca-file", "CA file that must have signed the clients' certificates, which are then required");
 pub const CIPHER_SUITES: Flag = strings("listen-cipher-suites", "", "TLS 1.2 cipher suites for clients (empty: all)");
@@ -63,7 +63,7 @@ pub const MAX_CONCURRENT_STREAMS: Flag =
     Flag::count("max-concurrent-streams", "calls that one client may have open, at most 65536").or("4294967295");
 
 // What the proxy does.
-pub const METRICS_ADDR: Flag = Flag::text("metrics-addr", "URL of a further port for health and metrics");
+pub const METRICS_ADDR: Flag = Flag::text("metrics-addr", "URL of an additional port for health and metrics");
 pub const ADVERTISE_CLIENT_URL: Flag =
     Flag::text("advertise-client-url", "address of this proxy for clients, given instead of the members'")
         .or("127.0.0.1:23790");
@@ -74,7 +74,7 @@ pub const RESOLVER_PREFIX: Flag = Flag::text(
 pub const RESOLVER_TTL: Flag =
     Flag::number("resolver-ttl", "seconds after which the registration of a stopped proxy ends");
 pub const NAMESPACE: Flag = Flag::text("namespace", "prefix that is added to the keys of all requests");
-pub const DATA_DIR: Flag = Flag::text("data-dir", "folder for the certificate of --auto-tls").or("default.proxy");
+pub const DATA_DIR: Flag = Flag::text("data-dir", "directory for the certificate of --auto-tls").or("default.proxy");
 pub const ENABLE_PPROF: Flag =
     Flag::switch("enable-pprof", "serve CPU profiles for 'go tool pprof' at /debug/pprof/ to any client");
 pub const ORDERING: Flag = Flag::switch(
@@ -86,7 +86,7 @@ pub const LEASING_PREFIX: Flag = Flag::text(
     "prefix under which etcd's leasing clients record the keys that they cache; writes wait until they have given them up",
 );
 pub const GRPC_LOGGING: Flag = Flag::switch("experimental-enable-grpc-logging", "log every call");
-pub const DEBUG: Flag = Flag::switch("debug", "log more");
+pub const DEBUG: Flag = Flag::switch("debug", "enable debug logging");
 
 pub const GRPC_PROXY_FLAGS: &[Flag] = &[
     LISTEN_ADDR,

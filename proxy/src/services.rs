@@ -103,7 +103,7 @@ impl Services {
         match self.upstream.separate() {
             Ok(upstream) => slot.get_or_init(|| upstream),
             Err(error) => {
-                tracing::warn!(%error, "cannot open further connections to the cluster");
+                tracing::warn!(%error, "cannot open additional connections to the cluster");
                 &self.upstream
             }
         }

@@ -11,7 +11,7 @@ use kvorum_server::member::core::turns::Turns;
 use kvorum_server::service_manager;
 
 /// How often the watchdog looks at the member within systemd's timeout.
-const LOOKS_PER_TIMEOUT: u32 = 4;
+const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// Notifies systemd once the member is ready, if systemd has started it.
 pub fn notify_when_ready(lifecycle: Arc<Lifecycle>, turns: Arc<Turns>) {
@@ -22,7 +22,7 @@ pub fn notify_when_ready(lifecycle: Arc<Lifecycle>, turns: Arc<Turns>) {
         if lifecycle.wait_until_ready() {
             notify();
             if let Some(timeout) = service_manager::watchdog_timeout() {
-                send_signs_of_life(&lifecycle, &turns, timeout);
+                run_watchdog(&lifecycle, &turns, timeout);
             }
         }
     };
@@ -47,12 +47,12 @@ fn report(error: &io::Error) {
 
 /// Sends a sign of life whenever all threads that the member needs have completed a turn since the last one, until the
 /// member stops. A slow disk or a lost majority does not keep them from that: a restart would help against neither.
-fn send_signs_of_life(lifecycle: &Lifecycle, turns: &Turns, timeout: Duration) {
+fn run_watchdog(lifecycle: &Lifecycle, turns: &Turns, timeout: Duration) {
     let mut seen = turns.seen();
     let mut last = Instant::now();
     let mut is_reported = false;
     while !lifecycle.is_stopping() {
-        std::thread::sleep(timeout / LOOKS_PER_TIMEOUT);
+        std::thread::sleep(timeout / CHECKS_PER_TIMEOUT);
         let Some(thread) = turns.idle_since(&mut seen) else {
             // If this fails, systemd restarts the member, and its log says so.
             drop(service_manager::notify("WATCHDOG=1"));

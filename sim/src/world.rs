@@ -158,7 +158,7 @@ pub struct World {
     last_stamp: Time,
     is_calm: bool,
     report: Report,
-    founders: u64,
+    initial_members: u64,
 }
 
 /// Runs a simulation to its end, or to the first violation. A panic inside a member counts as one.
@@ -180,7 +180,7 @@ fn panic_violation(panic: &(dyn std::any::Any + Send)) -> Violation {
 impl World {
     fn new(options: Options) -> Self {
         let mut random = Random::new(mix(options.seed));
-        let founders: Vec<BootstrapMember> = (1..=options.members as u64).map(founder).collect();
+        let initial_members: Vec<BootstrapMember> = (1..=options.members as u64).map(initial_member).collect();
         let report = Report {
             trace_hash: mix(options.seed),
             trace: Vec::new(),
@@ -194,11 +194,14 @@ impl World {
             gone_reports: 0,
             faults: BTreeMap::new(),
         };
-        let machines = founders.iter().map(|member| new_machine(member.id, &founders, &mut random, &options)).collect();
+        let machines = initial_members
+            .iter()
+            .map(|member| new_machine(member.id, &initial_members, &mut random, &options))
+            .collect();
         let clients = (0..options.clients).map(Client::new).collect();
         let watchers = (0..options.watchers).map(Watcher::new).collect();
         Self {
-            founders: founders.len() as u64,
+            initial_members: initial_members.len() as u64,
             options,
             random,
             now: 0,
@@ -590,7 +593,7 @@ impl World {
     }
 }
 
-fn founder(id: u64) -> BootstrapMember {
+fn initial_member(id: u64) -> BootstrapMember {
     BootstrapMember { id, name: format!("m{id}"), peer_urls: vec![peer_url(id)] }
 }
 
@@ -598,7 +601,7 @@ fn peer_url(id: u64) -> String {
     format!("http://m{id}:2380")
 }
 
-fn new_machine(id: u64, founders: &[BootstrapMember], random: &mut Random, options: &Options) -> Machine {
+fn new_machine(id: u64, initial_members: &[BootstrapMember], random: &mut Random, options: &Options) -> Machine {
     let files_kept = random.between(1, 4) as usize;
     Machine {
         id,
@@ -614,7 +617,7 @@ fn new_machine(id: u64, founders: &[BootstrapMember], random: &mut Random, optio
         joins: false,
         is_removed: false,
         paused_until: 0,
-        founders: founders.to_vec(),
+        initial_members: initial_members.to_vec(),
         value_budget_bytes: if random.chance(300) { 0 } else { 1 << 20 },
         window_entries: random.between(5, 60) as usize,
         segment_bytes: 1 << random.between(11, 16),

@@ -12,7 +12,7 @@ use kvorum_server::start::{Running, StartError, begin};
 use crate::Folder;
 use crate::client::{Client, Fingerprint};
 use crate::ports::{self, free_url};
-use crate::wait::{LONG, LOOK_INTERVAL, eventually};
+use crate::wait::{LONG, POLL_INTERVAL, eventually};
 
 /// A member with its folder. Dereferences to [`Running`]. Stops when dropped.
 pub struct Member {
@@ -94,7 +94,7 @@ impl Member {
         let began = Instant::now();
         while let Err(error) = self.begin() {
             assert!(is_taken(&error) && began.elapsed() < LONG, "the member does not start: {error}");
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.wait_until_ready().expect("the member serves");
     }
@@ -220,7 +220,7 @@ impl Cluster {
             if let Some((index, _)) = self.running().find(|(_, member)| member.core().leader() == member.id()) {
                 return index;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -11,7 +11,7 @@ use tonic::Status;
 pub const LONG: Duration = Duration::from_secs(300);
 
 /// Polling interval for things that send no notification: files, other processes.
-pub const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a test while a separate runtime thread serves its connections, so that the test may block while a member stops.
 ///
@@ -38,7 +38,7 @@ pub async fn soon<T>(future: impl Future<Output = T>) -> T {
 
 /// Polls until the condition holds. The only limit is that of the whole test.
 pub async fn eventually(condition: impl Fn() -> bool) {
-    eventually_after(async || tokio::time::sleep(LOOK_INTERVAL).await, condition).await;
+    eventually_after(async || tokio::time::sleep(POLL_INTERVAL).await, condition).await;
 }
 
 /// Like [`eventually`], but runs `step` before each check.
@@ -55,7 +55,7 @@ pub async fn until<T>(mut ask: impl AsyncFnMut() -> Result<T, Status>) -> Result
         match ask().await {
             Ok(answer) => return Ok(answer),
             Err(error) if began.elapsed() > LONG => return Err(error),
-            Err(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The connection pool: one task per endpoint keeps it connected, and each call uses a healthy connection, round-robin.
 //! A member that is down, silent or without a leader is avoided, and tried again later. An endpoint that belongs to
-//! another cluster than the others is not used ([`super::clusters`]). The pool never retries a call.
+//! a different cluster from the other endpoints is not used ([`super::clusters`]). The pool never retries a call.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -104,7 +104,7 @@ impl Slot {
                 endpoint = %self.endpoint.name(),
                 cluster_id = %format_args!("{theirs:x}"),
                 chosen_cluster_id = %format_args!("{ours:x}"),
-                "an endpoint belongs to another cluster than the others and is not used; correct the list of endpoints, or start \
+                "an endpoint belongs to a different cluster from the other endpoints and is not used; correct the list of endpoints, or start \
                  that member with its own data"
             );
         }

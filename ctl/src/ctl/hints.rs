@@ -7,6 +7,9 @@ use kvorum_client::EtcdError;
 pub const NO_ANSWER: &str = "the member took the request and did not answer in time: a majority of the members may be down or \
                              unreachable. `endpoint status` with all --endpoints shows which ones answer";
 
+/// For an operand that is not the id of a member, such as its name.
+pub const MEMBER_ID: &str = "use the member's hexadecimal id: the first column of `member list`";
+
 /// None if etcd's text already says what to do.
 pub fn hint(error: EtcdError) -> Option<&'static str> {
     Some(match error {
@@ -28,7 +31,7 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
              answer; the others' logs say why they do not"
         }
         EtcdError::Unhealthy => {
-            "membership changes only while the members are connected to each other: see `endpoint health --cluster`, and try \
+            "members can be added or removed only while all are connected to each other: see `endpoint health --cluster`, and try \
              again a few seconds after all are healthy"
         }
         EtcdError::MemberNotEnoughStarted => {

@@ -180,7 +180,9 @@ fn id(parsed: &Parsed) -> Result<MemberId, Failure> {
     let [id] = &parsed.operands[..] else {
         return Err(Failure::usage("member ID is not provided"));
     };
-    let bad = |error| Failure::usage(format!("bad member ID arg ({error}), expecting ID in Hex"));
+    let bad = |error| {
+        Failure::usage(format!("bad member ID arg ({error}), expecting ID in Hex")).with_detail(super::hints::MEMBER_ID)
+    };
     golang::parse_uint(id, 16).map(MemberId).map_err(bad)
 }
 

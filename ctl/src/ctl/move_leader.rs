@@ -29,7 +29,8 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let [target] = &parsed.operands[..] else {
         return Err(Failure::usage("move-leader command needs 1 argument"));
     };
-    let target = MemberId(golang::parse_uint(target, 16).map_err(Failure::usage)?);
+    let bad = |error| Failure::usage(error).with_detail(super::hints::MEMBER_ID);
+    let target = MemberId(golang::parse_uint(target, 16).map_err(bad)?);
     let settings = Settings::read(parsed)?;
     session::block_on(async {
         for endpoint in &settings.endpoints {

@@ -29,6 +29,8 @@ pub const COMMAND: Command = Command {
     name: "snapshot",
     operands: "<subcommand>",
     about: "Save a backup of the whole database",
+    long: "Save a backup of the whole database. To restore or inspect one, use `kvorumutl snapshot restore` or\n\
+           `kvorumutl snapshot status`.",
     action: Action::Group(&[Command {
         name: "save",
         operands: "<filename>",

@@ -21,7 +21,7 @@ use screen::{Order, View};
 
 const ONCE: Flag = Flag::switch("once", "print once and exit, as without a terminal");
 const HOUR: Flag = Flag::switch("hour", "show the last hour instead of the last minute");
-const SORT: Flag = Flag::text("sort", "what comes first: time, calls or bytes").or("time");
+const SORT: Flag = Flag::text("sort", "sort by time, calls or bytes").or("time");
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -31,7 +31,7 @@ const LIST_MAX: u32 = 50;
 pub const COMMAND: Command = Command {
     name: "top",
     operands: "[options]",
-    about: "Show live what the members are doing, and who causes it",
+    about: "Show the members' current load and the clients that cause it",
     long: "Show live what the members are doing: requests, and what they spend their time on, then the key prefixes, users,\n\
            clients and methods with the most requests, and watchers that lag behind. With authentication, this needs the\n\
            role root.\n\n\

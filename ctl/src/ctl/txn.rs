@@ -35,7 +35,7 @@ pub const COMMAND: Command = Command {
             "Create a key only if it does not exist",
             "echo 'version(\"/app/owner\") = \"0\"\n\nput /app/owner host-a\n\nget /app/owner\n' | kvorumctl txn",
         ),
-        ("Be asked for each list", "kvorumctl txn --interactive"),
+        ("Prompt for each list", "kvorumctl txn --interactive"),
     ],
     flags: &[INTERACTIVE],
     action: Action::Perform(run),

@@ -30,8 +30,9 @@ fn large_put() -> Bytes {
 
 #[test]
 fn a_leader_refuses_proposals_while_its_backlog_is_full() {
-    let founder = BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
-    let mut member = Member::new(Start::Bootstrap { members: vec![founder] });
+    let initial_member =
+        BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
+    let mut member = Member::new(Start::Bootstrap { members: vec![initial_member] });
     member.step(|_, _| {});
     apply(&mut member);
     member.step(|raft, _| raft.campaign_if_alone());
@@ -53,8 +54,9 @@ fn a_leader_refuses_proposals_while_its_backlog_is_full() {
 /// revoked.
 #[test]
 fn revocations_are_accepted_longer_than_other_requests() {
-    let founder = BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
-    let mut member = Member::new(Start::Bootstrap { members: vec![founder] });
+    let initial_member =
+        BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
+    let mut member = Member::new(Start::Bootstrap { members: vec![initial_member] });
     member.step(|_, _| {});
     apply(&mut member);
     member.step(|raft, _| raft.campaign_if_alone());

@@ -119,7 +119,7 @@ impl Audit {
         });
         let is_own = |last: &Last| last.index <= index || (log.term_of)(last.index) == Some(last.term);
         if found.is_some_and(|last| !is_own(&last)) {
-            tracing::warn!(path = %path, "the audit file was written with other data; its new lines begin after the line \"Start\"");
+            tracing::warn!(path = %path, "the audit file does not match this member's data; its new lines begin after the line \"Start\"");
         }
         // An error is reported when the first line is written.
         let (file, _) = RotatingFile::open(&config.path, config.rotation, SystemTime::now);

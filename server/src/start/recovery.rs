@@ -445,7 +445,7 @@ impl Log {
         }
         match kvorum_node::restart(log, restored).map_err(StartError)? {
             Restart::From(start) => Ok(StartedLog { metadata: self.metadata, wal: self.wal, start }),
-            Restart::FoundAgain => self.bootstrap_again(config),
+            Restart::BootstrapAgain => self.bootstrap_again(config),
         }
     }
 
@@ -472,7 +472,7 @@ impl Log {
         Ok(RecoveredLog { hard_state, snapshot, conf_state, entries })
     }
 
-    /// Repeats the bootstrap after an interrupted first start, see [`Restart::FoundAgain`]. If the flags name other
+    /// Repeats the bootstrap after an interrupted first start, see [`Restart::BootstrapAgain`]. If the flags name other
     /// members than the log does, this member was joining a cluster and has not heard from the others yet.
     fn bootstrap_again(self, config: &Config) -> Result<StartedLog, StartError> {
         let configured = match config.cluster.initial_cluster_state {

@@ -37,7 +37,7 @@ use kvorum_server::config::Config;
 use kvorum_server::start::Running;
 use kvorum_testkit::client::{Fingerprint, Watch, key_range, put, watch_all, whole_range};
 use kvorum_testkit::embed::{Cluster, Member, url};
-use kvorum_testkit::wait::{LOOK_INTERVAL, eventually, eventually_after};
+use kvorum_testkit::wait::{POLL_INTERVAL, eventually, eventually_after};
 use kvorum_testkit::{Client, run};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;

@@ -34,7 +34,8 @@ impl World {
 
     pub(super) fn apply(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.machines[machine].local_time(self.now);
-        let (id, start, founders) = (self.machines[machine].id, self.machines[machine].start, self.founders);
+        let (id, start, initial_members) =
+            (self.machines[machine].id, self.machines[machine].start, self.initial_members);
         let effort = ApplyAmount::Entries(self.random.between(1, ENTRIES_MAX) as usize);
         let running = self.machines[machine].running.as_mut().expect("the caller checked that it runs");
         running.is_applying = false;
@@ -44,8 +45,15 @@ impl World {
             let events = &output.events[events_compared..];
             events_compared = output.events.len();
             if compared.is_ok() {
-                compared =
-                    state::compare(same_state, id, entry.index, reader, store.conf_state(), founders, Some(events));
+                compared = state::compare(
+                    same_state,
+                    id,
+                    entry.index,
+                    reader,
+                    store.conf_state(),
+                    initial_members,
+                    Some(events),
+                );
             }
         });
         compared?;

@@ -54,7 +54,7 @@ pub struct Machine {
     /// Removed from the cluster and stopped for good.
     pub is_removed: bool,
     pub paused_until: u64,
-    pub founders: Vec<BootstrapMember>,
+    pub initial_members: Vec<BootstrapMember>,
     pub value_budget_bytes: u64,
     pub window_entries: usize,
     /// Small, so that segments are cut and purged within a run.
@@ -209,7 +209,7 @@ impl Machine {
         restored: &Restored,
     ) -> Result<(Start, BTreeMap<u64, LogEntry>, (u64, u64)), String> {
         let first_start = || match self.joins {
-            false => Start::Bootstrap { members: self.founders.clone() },
+            false => Start::Bootstrap { members: self.initial_members.clone() },
             true => Start::empty(),
         };
         let Some(recovered) = recovered else { return Ok((first_start(), BTreeMap::new(), (0, 0))) };
@@ -222,7 +222,7 @@ impl Machine {
                 Ok((start, log, begins))
             }
             // A joining member has written no more than a term and a vote.
-            Restart::FoundAgain if self.joins => {
+            Restart::BootstrapAgain if self.joins => {
                 let start = Start::Restart {
                     hard_state: state,
                     conf_state: raftpb::ConfState::default(),
@@ -232,7 +232,7 @@ impl Machine {
                 };
                 Ok((start, BTreeMap::new(), (0, 0)))
             }
-            Restart::FoundAgain => Ok((first_start(), BTreeMap::new(), (0, 0))),
+            Restart::BootstrapAgain => Ok((first_start(), BTreeMap::new(), (0, 0))),
         }
     }
 }

@@ -44,7 +44,7 @@ impl World {
             metadata.conf_state = machine::stored_conf_state(&contents).or(metadata.conf_state.take());
         }
         if self.has(Bug::SnapshotWithoutConfState) {
-            let voters = (1..=self.founders).collect();
+            let voters = (1..=self.initial_members).collect();
             metadata.conf_state = Some(raftpb::ConfState { voters, ..raftpb::ConfState::default() });
         }
         let database = write_database(&self.machines[machine].disk, &contents);

@@ -14,10 +14,10 @@ use crate::invariants::same_state::{HISTORY_ENTRIES, SameState, State};
 impl World {
     /// Compares the state that a member starts from, or has just received, with that of others after the same entry.
     pub(super) fn compare_start_state(&mut self, machine: usize) -> Result<(), Violation> {
-        let (id, founders) = (self.machines[machine].id, self.founders);
+        let (id, initial_members) = (self.machines[machine].id, self.initial_members);
         let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
         let (reader, index) = (&running.reader, running.reader.applied_index());
-        compare(&mut self.invariants.same_state, id, index, reader, running.store.conf_state(), founders, None)
+        compare(&mut self.invariants.same_state, id, index, reader, running.store.conf_state(), initial_members, None)
     }
 }
 
@@ -29,7 +29,7 @@ pub(super) fn compare(
     index: u64,
     reader: &Reader,
     conf_state: &ConfState,
-    founders: u64,
+    initial_members: u64,
     events: Option<&[EventBatch]>,
 ) -> Result<(), Violation> {
     let failed =
@@ -41,7 +41,7 @@ pub(super) fn compare(
         changes: events.map(hash_of_changes),
         keys: hash(&current.kvs),
         history: history.map(|history| history.hash),
-        rest: rest(reader, conf_state, founders),
+        rest: rest(reader, conf_state, initial_members),
     };
     same_state.note(id, index, state, || {
         let changed = events.iter().copied().flatten().flat_map(|batch| &batch.events);
@@ -78,14 +78,14 @@ fn hash(value: &impl Hash) -> u64 {
 }
 
 /// Everything besides the keys that two members must agree on after the same entry.
-fn rest(reader: &Reader, conf_state: &ConfState, founders: u64) -> String {
+fn rest(reader: &Reader, conf_state: &ConfState, initial_members: u64) -> String {
     let leases: Vec<_> =
         reader.lease_ids().into_iter().map(|id| (id, reader.lease(id), reader.lease_keys(id))).collect();
     let members = reader.members();
-    // While the founders' own entries are applied, a bootstrap member already counts them all and a joining one does
+    // While the initial members' entries are applied, a bootstrap member already counts them all and a joining one does
     // not.
-    let is_founded = reader.applied_index() > founders;
-    let conf_state = is_founded.then_some(conf_state);
+    let is_bootstrapped = reader.applied_index() > initial_members;
+    let conf_state = is_bootstrapped.then_some(conf_state);
     format!(
         "revision {}, compacted {}, leases {leases:?}, members {:?}, removed {:?}, conf state {conf_state:?}",
         reader.revision(),

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_testkit::Folder;
 use kvorum_testkit::ports::free_port;
-use kvorum_testkit::wait::LOOK_INTERVAL;
+use kvorum_testkit::wait::POLL_INTERVAL;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::compare::{Names, is_shown, translate};
@@ -156,7 +156,7 @@ impl Shell {
             if has_ended || began.elapsed() > LONGEST {
                 return Err(format!("the page shows\n{shown}but the server's output is\n{found}"));
             }
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ impl Shell {
                 if server.has_ended() || began.elapsed() > LONGEST {
                     return Err(format!("`{}` is not ready:\n{}", server.command, server.log()));
                 }
-                std::thread::sleep(LOOK_INTERVAL);
+                std::thread::sleep(POLL_INTERVAL);
             }
             server.is_awaited = false;
         }
@@ -198,7 +198,7 @@ impl Shell {
             if began.elapsed() > LONGEST {
                 return Err(format!("`{}` does not stop:\n{}", server.command, server.log()));
             }
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }

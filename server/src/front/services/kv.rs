@@ -211,7 +211,7 @@ async fn finish_stream(
         tracing::error!(
             announced = left,
             encoded = rest.len(),
-            "a range reply has another length than announced and was aborted; this is a bug, please report it"
+            "a range reply differs from its announced length and was aborted; this is a bug, please report it"
         );
         return stream.reset();
     }

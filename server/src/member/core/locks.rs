@@ -27,7 +27,7 @@ pub struct Ranked<T> {
 pub struct RankedGuard<'a, T> {
     guard: MutexGuard<'a, T>,
     #[cfg(debug_assertions)]
-    _held: checks::Held<'a>,
+    _held: checks::HoldGuard<'a>,
 }
 
 impl<T> Ranked<T> {
@@ -111,9 +111,9 @@ mod checks {
             assert!(is_last, "lock {:?} is taken while this thread holds one that comes after it: {held:b}", self.rank);
         }
 
-        pub fn hold(&self) -> Held<'_> {
+        pub fn hold(&self) -> HoldGuard<'_> {
             HELD.set(HELD.get() | 1 << self.rank as u8);
-            Held { checks: self, since: processor_time() }
+            HoldGuard { checks: self, since: processor_time() }
         }
 
         #[cfg(test)]
@@ -123,12 +123,12 @@ mod checks {
     }
 
     /// Records that the lock is held, until the guard is dropped.
-    pub struct Held<'a> {
+    pub struct HoldGuard<'a> {
         checks: &'a Checks,
         since: Duration,
     }
 
-    impl Drop for Held<'_> {
+    impl Drop for HoldGuard<'_> {
         fn drop(&mut self) {
             HELD.set(HELD.get() & !(1 << self.checks.rank as u8));
             let held = processor_time().saturating_sub(self.since);

@@ -106,7 +106,7 @@ fn slow_disks(cluster: &Cluster) -> Vec<Suspicion> {
         if condition.is_defragmenting {
             advice = format!("A defragmentation is running on {name}; wait until it ends. {advice}");
         } else if leader == Some(member.member_id) && voters > 2 {
-            advice += " For now, `kvorumctl move-leader` gives the leadership to a member with a faster disk.";
+            advice += " For now, `kvorumctl move-leader` transfers leadership to a member with a faster disk.";
         }
         let explains = &["leader-changes", "failing-requests", "lagging-member"];
         Some(Suspicion { member_id: member.member_id, explains, ..cause("slow-disk", cost, summary, advice) })
@@ -158,7 +158,7 @@ fn slow_network(cluster: &Cluster) -> Option<Suspicion> {
     );
     let advice = if cluster.leader() == Some(slowest.member_id) {
         format!(
-            "{name} leads, so every write waits for its network: `kvorumctl move-leader` gives the leadership to another \
+            "{name} leads, so every write waits for its network: `kvorumctl move-leader` transfers leadership to another \
              member. Then check the network of {name}: `ping` and `mtr` from another member."
         )
     } else {
@@ -215,7 +215,7 @@ fn huge_deletes(cluster: &Cluster) -> Option<Suspicion> {
         delete.content,
         took(delete.microseconds)
     );
-    let advice = "Delete in parts of some thousand keys, or attach a lease to keys that are to vanish together.";
+    let advice = "Delete in batches of a few thousand keys.";
     let cost = cluster.stage_time(&[Stage::Turn, Stage::Apply]).max(delete.microseconds);
     let explains = &["lagging-member", "busy-processor", "hot-prefix"];
     Some(Suspicion { explains, ..cause("huge-delete", cost, summary, advice) })

@@ -195,7 +195,7 @@ fn free_space(cluster: &Cluster) -> Option<Suspicion> {
         cluster.name(most.member_id),
         bytes(free(most)),
         bytes(most.db_size),
-        if members.len() > 1 { format!(", and so have {} other members", members.len() - 1) } else { String::new() }
+        if members.len() > 1 { format!(", as do {} other members", members.len() - 1) } else { String::new() }
     );
     let advice = "The space is used again for new data. To return it to the file system: `kvorumctl defrag --cluster`.";
     Some(state(Severity::Notice, "free-space", summary, advice))
@@ -209,7 +209,7 @@ fn lagging_members(cluster: &Cluster) -> Vec<Suspicion> {
         let summary =
             format!("{name} lags behind: {} log entries are committed that it has not applied.", count(behind));
         let advice = format!(
-            "Reads that `{name}` answers wait or are old until it has caught up. If the number does not shrink, its disk, \
+            "Reads from `{name}` are delayed or stale until it has caught up. If the number does not shrink, its disk, \
              processor or network is too slow for this load."
         );
         Suspicion { member_id: member.member_id, ..state(Severity::Warning, "lagging-member", summary, advice) }
@@ -264,7 +264,7 @@ fn versions(cluster: &Cluster) -> Option<Suspicion> {
         running.iter().map(|m| described(m)).collect::<Vec<_>>().join(", ")
     );
     let advice =
-        "That is right during an upgrade; finish it, since new functions wait until all members have the new version.";
+        "This is expected during an upgrade. Finish it: new features stay off until all members have the new version.";
     differ.then(|| state(Severity::Notice, "different-versions", summary, advice))
 }
 

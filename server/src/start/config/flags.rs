@@ -85,7 +85,7 @@ use Support::{Meaningless, NoEffect, Real};
 
 #[rustfmt::skip]
 pub(super) static FLAGS: &[Flag] = &[
-    flag("name", K::Text, "default", Real, G::Member, "Name of this member, for people. In a cluster, each member needs its own."),
+    flag("name", K::Text, "default", Real, G::Member, "Human-readable name of this member. In a cluster, each member needs its own."),
     flag("data-dir", K::Text, "", Real, G::Member, "Directory for the data of this member. If empty, '${name}.etcd' in the working directory."),
     flag("wal-dir", K::Text, "", Real, G::Member, "Directory for the write-ahead log, for example on a faster disk. If empty, it is in the data directory."),
     flag("snapshot-count", K::Unsigned, "10000", Real, G::Member, "Number of writes after which a snapshot is recorded, so that older log files can be deleted."),
@@ -180,7 +180,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("logger", K::Text, "zap", Real, G::Logging, "Format of log lines; 'zap' is the only one, as in etcd."),
     flag("log-outputs", K::TextSet, "default", Real, G::Logging, "Comma-separated outputs of the log: 'stderr' (also 'default'), 'stdout', file paths, or 'systemd/journal' alone."),
     flag("log-level", K::Text, "info", Real, G::Logging, "Lowest level of log lines to write: debug, info, warn, error, panic or fatal."),
-    flag("log-format", K::Text, "json", Real, G::Logging, "'json' for programs, or 'console'. Without this flag, the log on a terminal is for people."),
+    flag("log-format", K::Text, "json", Real, G::Logging, "'json' for programs, or 'console'. Without this flag, the log on a terminal is human-readable."),
     flag("enable-log-rotation", K::Bool, "false", Real, G::Logging, "Start a new log file when the current one is full, and rename the old one. Needs exactly one file in --log-outputs."),
     flag("log-rotation-config-json", K::Text, r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#, Real, G::Logging, "Settings of --enable-log-rotation, as JSON: maxsize is the size of a full file in megabytes (0: 100), maxage how many days and maxbackups how many old files to keep (0: all); localtime names old files by local time instead of UTC, and compress compresses them with gzip."),
     flag("warning-unary-request-duration", K::Duration, "300ms", Real, G::Logging, "Log a warning about a request that takes longer than this."),
@@ -205,7 +205,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("force-new-cluster", K::Bool, "false", Real, G::Unsafe, "Start a new cluster with this member alone, from its data. For disaster recovery when the majority of the members is lost."),
     flag("unsafe-no-fsync", K::Bool, "false", Real, G::Unsafe, "Do not wait until data is on disk. Loses acknowledged writes when the machine crashes."),
 
-    flag("console", K::Bool, "true", Real, G::Own, "Serve the console, a web page for people, at /console on the client URLs. It needs --enable-grpc-gateway."),
+    flag("console", K::Bool, "true", Real, G::Own, "Serve the web console at /console on the client URLs. It needs --enable-grpc-gateway."),
     flag("value-budget-bytes", K::Unsigned, "2147483648", Real, G::Own, "Memory for current values, in bytes. Other values are read from the database."),
     flag("wal-segment-bytes", K::Unsigned, "64000000", Real, G::Own, "Size of one file of the write-ahead log, in bytes."),
     flag("audit-log", K::Text, "", Real, G::Own, "File in which this member records who changed what: one line of JSON for each entry of the log, without values and secrets. If empty, there is none."),

@@ -16,7 +16,7 @@ Usage:
     Start a gRPC proxy in front of a cluster. With --help it explains its own flags.
 
   kvorum gateway start
-    Start a TCP proxy in front of a cluster, likewise.
+    Start a TCP proxy in front of a cluster. With --help it explains its own flags.
 
   kvorum demo-cluster
     Start a cluster of three members on this machine, to try it out.

@@ -297,7 +297,7 @@ fn a_lagging_follower_hides_lease_keys_that_the_caller_may_not_read() {
         cluster.client(leader).kv().put(secret).await.expect("the other two members are a quorum");
         let mut asking = ask(follower.client());
         // The follower cannot check permissions yet, so it must not answer.
-        let early = tokio::time::timeout(10 * LOOK_INTERVAL, &mut asking).await;
+        let early = tokio::time::timeout(10 * POLL_INTERVAL, &mut asking).await;
         assert!(early.is_err(), "{early:?}");
         drop(log);
         let refused = asking.await.expect("a task").expect_err("the reader may not read this key");

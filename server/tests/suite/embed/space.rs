@@ -62,7 +62,7 @@ fn a_full_store_refuses_writes_until_space_is_freed() {
             if errors.len() > 1 {
                 break errors.remove(1);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
         let order = [largest.find(r#""/registry/pods/""#), largest.find(r#""/registry/leases/""#)];
         assert!(order[0].is_some() && order[0] < order[1], "{largest}");
