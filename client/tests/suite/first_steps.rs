@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use kvorum_client::{Client, Compare, Config, Error, ErrorKind, EtcdError, LeaseEnd, Put, WatchError};
-use kvorum_server::embed::Member;
+use kvorum_testkit::embed::Member;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::auth::enable;
@@ -35,19 +35,13 @@ async fn credentials_are_checked_when_connecting(world: World) {
     assert_eq!(error.to_string(), "etcdserver: user name is empty");
 }
 
-fn member() -> (tempfile::TempDir, Member) {
-    let folder = tempfile::tempdir().unwrap();
-    let member = kvorum_server::embed::start(folder.path()).unwrap();
-    (folder, member)
-}
-
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_endpoint_and_one_compare_need_no_list() {
-    let (_folder, member) = member();
+    let member = Member::start();
     let url = member.client_url();
     let host_and_port = url.strip_prefix("http://").unwrap();
     let client = Client::connect(host_and_port).await.unwrap();
@@ -66,7 +60,7 @@ fn assert_names_runtime(error: &Error) {
 /// As with a client in a static variable that several `#[tokio::test]`s share.
 #[test]
 fn an_ended_runtime_is_reported_at_once() {
-    let (_folder, member) = member();
+    let member = Member::start();
     let config = Config::new(member.client_url()).request_timeout(LONG).dial_timeout(LONG);
     let first = runtime();
     let (client, mut watch, mut kept, guard) = first.block_on(async {
@@ -114,7 +108,7 @@ fn a_missing_runtime_is_an_error() {
     }
     assert_names_runtime(&poll(Client::connect("localhost:2379")).err().unwrap());
     assert_names_runtime(&Client::lazy(Config::default()).err().unwrap());
-    let (_folder, member) = member();
+    let member = Member::start();
     let runtime = runtime();
     let client = runtime.block_on(Client::connect(member.client_url())).unwrap();
     assert_names_runtime(&poll(client.get("a")).unwrap_err());
