@@ -1,5 +1,6 @@
 //! Temporary folders that are kept when a test fails, so that one can look at the data of its members.
 
+use std::cell::RefCell;
 use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,10 @@ use tempfile::{Builder, TempDir};
 
 /// Prefix of the folders' names.
 const PREFIX: &str = "kvorum-test-";
+
+thread_local! {
+    static PARENT: RefCell<PathBuf> = RefCell::new(std::env::temp_dir());
+}
 
 /// A folder for one test. Dropping it removes it, unless the test panics: then the path is printed.
 #[derive(Debug)]
@@ -24,7 +29,12 @@ impl Folder {
     /// If that fails.
     #[allow(clippy::new_without_default)] // `new` creates a folder on disk.
     pub fn new() -> Folder {
-        Folder::below(&std::env::temp_dir()).expect("a temporary folder can be created")
+        PARENT.with_borrow(|parent| Folder::below(parent)).expect("a temporary folder can be created")
+    }
+
+    /// Lets [`Self::new`] use this directory from now on, in the current thread only.
+    pub fn set_parent(parent: &Path) {
+        PARENT.set(parent.to_owned());
     }
 
     /// Creates a folder in `parent`, which is created if it is missing.

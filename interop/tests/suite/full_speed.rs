@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_interop::full_speed::{Report, run};
 use kvorum_testkit::process::Program;
-use kvorum_testkit::tools;
+use kvorum_testkit::{Folder, tools};
 
 /// How long clients run in a round.
 const ROUND: Duration = Duration::from_secs(8);
@@ -25,7 +25,7 @@ const ROOM_BYTES: u64 = 3 << 30;
 fn use_memory() {
     let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|there| there.f_bavail * there.f_frsize >= ROOM_BYTES);
     if has_room {
-        tempfile::env::override_temp_dir(Path::new(MEMORY)).expect("the folder is set only once");
+        Folder::set_parent(Path::new(MEMORY));
     }
 }
 
