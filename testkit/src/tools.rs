@@ -12,6 +12,7 @@
 //! | `KVORUM_TEST_ETCD_36` | path of an etcd 3.6 to form clusters with | its tests are skipped |
 //! | `KVORUM_TEST_ETCD_35` | path of an etcd 3.5 whose data are migrated | its tests are skipped |
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -43,10 +44,16 @@ pub fn or_skip<T>(tool: Result<T, String>) -> Option<T> {
         Ok(tool) => Some(tool),
         Err(reason) => {
             assert!(!is_thorough(), "{reason}, and {REQUIRE}=1 forbids skipping");
-            println!("SKIPPED: {reason}");
+            report_skip(&reason);
             None
         }
     }
+}
+
+/// Says why a test is skipped. Not with `println!`, whose output is hidden when a test passes.
+pub fn report_skip(reason: &str) {
+    let line = format!("SKIPPED: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 }
 
 /// Whether to take the time for everything, as CI does. Without [`REQUIRE`], long tests do less, and a few are skipped.

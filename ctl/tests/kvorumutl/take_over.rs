@@ -125,7 +125,7 @@ async fn etcd_3_4_is_refused_until_upgraded() {
     };
     let version = crate::support::run(&older, &["--version"]);
     if !String::from_utf8_lossy(&version.stdout).contains("etcd Version: 3.4.") {
-        return println!("SKIPPED: the installed etcd is no 3.4");
+        return tools::report_skip("the installed etcd is no 3.4");
     }
     for snapshot_count in [100, 10_000] {
         let count = format!("--snapshot-count={snapshot_count}");

@@ -24,7 +24,7 @@ fn programs() -> Option<[Program; 2]> {
     match tools::previous_etcd() {
         Ok(binary) => Some([kvorum, Program::new("etcd36", &binary)]),
         Err(reason) => {
-            println!("SKIPPED: {reason}");
+            tools::report_skip(&reason);
             None
         }
     }

@@ -88,7 +88,7 @@ async fn overlaps_in_a_transaction() {
 #[tokio::test]
 async fn a_put_that_keeps_the_value_of_a_deleted_key() {
     if std::env::var_os(tools::SERVER).is_some_and(|path| !path.is_empty()) {
-        println!("SKIPPED: another server may crash");
+        tools::report_skip("another server may crash");
         return;
     }
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };

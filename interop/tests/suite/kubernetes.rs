@@ -48,7 +48,7 @@ impl Cost {
 #[tokio::test]
 async fn api_server_keeps_its_guarantees_under_faults() {
     if !tools::is_thorough() {
-        println!("SKIPPED: building Kubernetes' API server takes minutes; {}=1 does it", tools::REQUIRE);
+        tools::report_skip("building Kubernetes' API server takes minutes; KVORUM_REQUIRE_TOOLS=1 does it");
         return;
     }
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };

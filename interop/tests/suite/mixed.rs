@@ -42,7 +42,7 @@ fn previous_etcd() -> Option<Program> {
     match tools::previous_etcd() {
         Ok(binary) => Some(Program::new("etcd36", &binary)),
         Err(reason) => {
-            println!("SKIPPED: {reason}");
+            tools::report_skip(&reason);
             None
         }
     }
@@ -333,7 +333,7 @@ async fn downgrade_and_cancel(cluster: &Cluster, through: usize) {
 #[tokio::test]
 async fn lease_checkpoints_survive_a_leader_change() {
     if tools::number("KVORUM_MIXED_SLOW") != Some(1) {
-        return println!("SKIPPED: takes five minutes, set KVORUM_MIXED_SLOW=1 to run it");
+        return tools::report_skip("takes five minutes, set KVORUM_MIXED_SLOW=1 to run it");
     }
     let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
     tokio::join!(checkpoint_and_change_leader(&etcd, &kvorum), checkpoint_and_change_leader(&kvorum, &etcd));

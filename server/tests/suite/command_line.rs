@@ -65,7 +65,7 @@ fn a_member_starts_with_the_sample_configuration_of_etcd() {
     let sample = tools::etcd_source().map(|source| {
         std::fs::read_to_string(source.join("etcd.conf.yml.sample")).expect("the source contains the sample")
     });
-    let sample = sample.inspect_err(|reason| println!("SKIPPED: {reason}")).ok();
+    let sample = sample.inspect_err(|reason| tools::report_skip(reason)).ok();
     let own = include_str!("../every-setting.yml").to_owned();
     for text in [Some(own), sample].into_iter().flatten() {
         let mut member = Member::prepare(&tools::kvorum(), &[]);
