@@ -15,7 +15,8 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
+use std::time::SystemTime;
 
 /// If this variable is 1, a missing program fails the test instead of skipping it.
 pub const REQUIRE: &str = "KVORUM_REQUIRE_TOOLS";
@@ -187,29 +188,38 @@ pub fn kubernetes_program(name: &str) -> Result<PathBuf, String> {
 }
 
 fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> {
-    // Tests of one executable run in parallel, and a running program's file cannot be overwritten.
-    static BUILDING: Mutex<()> = Mutex::new(());
-    let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
     let go = on_path("go").ok_or_else(|| "go not installed".to_owned())?;
-    // Other test programs may run too. The lock ends with the file. Each module has its own: Kubernetes takes long.
+    // Other tests may want it at the same time. The lock ends with the file. Each module has its own: Kubernetes takes long.
     let folder = target_folder().join(module.replace("tests/", ""));
     let lock = std::fs::create_dir_all(&folder).and_then(|()| std::fs::File::create(folder.join("lock")));
     let lock = lock.expect("the target folder is writable");
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("the file can be locked");
     let source = workspace_root().join(module);
+    let (binary, stamp) = (folder.join(name), folder.join(format!("{name}.built")));
+    // Go needs a second to find out that nothing has changed, and hundreds of tests ask.
+    if binary.exists() && last_change(&stamp) > last_change(&source) {
+        return Ok(binary);
+    }
     let modules = Command::new(&go).current_dir(&source).args(["mod", "download"]).output();
     match modules {
         Ok(output) if output.status.success() => {}
         _ => return Err("Go modules cannot be downloaded".to_owned()),
     }
-    let binary = folder.join(name);
     let mut build = Command::new(&go);
     // Tables for debuggers are of no use here, and linking them takes time.
     build.current_dir(&source).args(["build", "-buildvcs=false", "-ldflags=-w", "-o"]).arg(&binary).arg(package);
     // With fewer garbage collections, the compiler needs less time.
     build.env("GOGC", "400");
     run(&mut build).expect("the Go programs of the tests must build");
+    std::fs::write(stamp, package).expect("the target folder is writable");
     Ok(binary)
+}
+
+/// When a file, or anything in a folder, was last modified; None if it does not exist.
+fn last_change(path: &Path) -> Option<SystemTime> {
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let own = path.metadata().and_then(|metadata| metadata.modified()).ok();
+    entries.map(|entry| last_change(&entry.path())).fold(own, Ord::max)
 }
 
 /// Programs that drive a web page.
