@@ -80,34 +80,44 @@ pub fn server_under_test() -> Result<PathBuf, String> {
 /// The workspace's `kvorum`, built in the profile of this test if it is out of date.
 pub fn kvorum() -> PathBuf {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| build_workspace_program("kvorum-server", "kvorum")).clone()
+    PROGRAM.get_or_init(|| build_workspace_program("kvorum")).clone()
 }
 
 /// The workspace's `kvorumctl`, built in the profile of this test if it is out of date.
 pub fn kvorumctl() -> PathBuf {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| build_workspace_program("kvorum-ctl", "kvorumctl")).clone()
+    PROGRAM.get_or_init(|| build_workspace_program("kvorumctl")).clone()
 }
 
 /// The workspace's `kvorumutl`, built in the profile of this test if it is out of date.
 pub fn kvorumutl() -> PathBuf {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| build_workspace_program("kvorum-ctl", "kvorumutl")).clone()
+    PROGRAM.get_or_init(|| build_workspace_program("kvorumutl")).clone()
 }
 
-fn build_workspace_program(package: &str, program: &str) -> PathBuf {
+/// What a crate is built from.
+const SOURCES: [&str; 4] = ["src", "build.rs", "Cargo.toml", "Cargo.lock"];
+
+fn build_workspace_program(program: &str) -> PathBuf {
     // For the programs of the package under test, cargo has already built them and sets this variable.
     if let Some(built) = path_from_env(&format!("CARGO_BIN_EXE_{program}")) {
         return built;
     }
+    // `cargo test --workspace` has built it too, with more features of libraries: `cargo build` would start anew.
+    let built = profile_folder().join(program);
+    let crates = std::fs::read_dir(workspace_root()).into_iter().flatten().flatten().map(|entry| entry.path());
+    let sources = crates.chain([workspace_root()]).flat_map(|folder| SOURCES.map(|name| folder.join(name)));
+    if last_change(&built) > sources.filter_map(|source| last_change(&source)).max() {
+        return built;
+    }
     let mut build = Command::new(cargo());
-    build.current_dir(workspace_root()).args(["build", "--quiet", "--package", package, "--bin", program]);
+    build.current_dir(workspace_root()).args(["build", "--quiet", "--bin", program]);
     if profile_folder().ends_with("release") {
         build.arg("--release");
     }
     build.env("CARGO_TARGET_DIR", target_folder());
     run(&mut build).expect("the programs of the workspace must build");
-    profile_folder().join(program)
+    built
 }
 
 /// `etcdctl` from `PATH`.
