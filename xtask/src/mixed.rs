@@ -16,11 +16,11 @@ const OPERATIONS: &str = "10000";
 pub fn run(arguments: &[&str]) -> Result<(), String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut tests = Command::new(cargo);
-    tests.args(["test", "--package", "kvorum-interop", "--test", "suite"]);
+    tests.args(["test", "--package", "kvorum-interop", "--test", "load"]);
     if arguments.contains(&"--minutes") {
         tests.args(["--release", "--"]);
     } else {
-        tests.arg("--").args(TESTS);
+        tests.args(["--test", "suite", "--"]).args(TESTS);
     }
     // One test at a time: each runs a cluster of four or more members.
     tests.args([FULL_SPEED, "--nocapture", "--test-threads=1"]);

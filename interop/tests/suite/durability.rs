@@ -2,7 +2,6 @@
 
 mod crash;
 mod disk_faults;
-mod faults;
 mod forgetting;
 mod receive_crash;
 mod shrink_crash;

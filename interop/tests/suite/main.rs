@@ -1,4 +1,4 @@
-//! All tests from outside, except those in `why.rs`, which need a quiet machine. They are one program, so that they
+//! All tests from outside, except those of clusters under load (`../load`). They are one program, so that they
 //! wait for disks and elections together. `cargo test --workspace mixed::` runs one module.
 
 // The same requests to etcd and to the server under test.
@@ -16,9 +16,7 @@ mod refusals;
 mod corruption;
 mod discovery;
 mod downgrade;
-mod full_speed;
 mod hostile;
-mod migration;
 mod mixed;
 mod snapshot;
 mod tls;
@@ -26,7 +24,6 @@ mod tls;
 // Real clients.
 mod console;
 mod etcdctl;
-mod kubernetes;
 mod kvorumctl;
 mod walks;
 
@@ -34,4 +31,3 @@ mod walks;
 mod book;
 mod causes;
 mod durability;
-mod year;

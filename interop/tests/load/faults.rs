@@ -3,7 +3,6 @@
 //!
 //! `KVORUM_FAULT_SECONDS` and `KVORUM_FAULT_SEED` set the duration and the seed of the faults.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvorum_interop::disk::forgetful_disk;
@@ -26,12 +25,9 @@ fn programs() -> Option<Programs> {
     Some(Programs { server, library: tools::or_skip(forgetful_disk())? })
 }
 
-/// Only one cluster at a time, because it keeps a small machine busy.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
 #[test]
 fn clusters_keep_their_guarantees_under_faults() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = crate::ONE_AT_A_TIME.blocking_lock();
     let Some(programs) = programs() else { return };
     let first = tools::number("KVORUM_FAULT_SEED").unwrap_or(1);
     let seconds = tools::number("KVORUM_FAULT_SECONDS").unwrap_or_else(|| tools::repetitions(SECONDS, SECONDS_QUICK));
@@ -80,7 +76,7 @@ fn expected_texts(plant: PlantedBug) -> &'static [&'static str] {
 fn planted_bugs_are_detected() {
     let is_wanted = if tools::is_thorough() { Ok(()) } else { Err("this takes two minutes".to_owned()) };
     let (Some(programs), Some(())) = (programs(), tools::or_skip(is_wanted)) else { return };
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = crate::ONE_AT_A_TIME.blocking_lock();
     for plant in PlantedBug::ALL {
         let found = (1..=PLANTED_ROUNDS).find_map(|seed| {
             let mut round = Round::new(seed, 3, PLANTED_ROUND);

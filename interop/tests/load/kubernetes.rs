@@ -47,6 +47,7 @@ impl Cost {
 
 #[tokio::test]
 async fn api_server_keeps_its_guarantees_under_faults() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
     if !tools::is_thorough() {
         tools::report_skip("building Kubernetes' API server takes minutes; KVORUM_REQUIRE_TOOLS=1 does it");
         return;

@@ -14,14 +14,10 @@ use kvorum_testkit::wait::until;
 use kvorum_testkit::{Client, Folder, tools};
 use pb::request_op::Request;
 use serde_json::Value;
-use tokio::sync::Mutex;
 use tonic::Status;
 
 /// The disk of the machine that runs the tests must not matter.
 const ANY_DISK: &str = "--unsafe-no-fsync";
-
-/// Several causes at once would be several findings.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// What `kvorumctl why` prints.
 async fn why(url: &str) -> Value {
@@ -46,7 +42,7 @@ async fn why_with(url: &str, flags: &[&str]) -> Value {
 
 /// Plants a cause and expects that it is named first, with these words.
 async fn is_named(cause: &str, words: &[&str], plant: impl AsyncFn() -> Value) {
-    let _alone = ONE_AT_A_TIME.lock().await;
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
     let repeats = tools::number("KVORUM_CAUSE_REPEATS").unwrap_or(1);
     let mut right = 0;
     for _ in 0..repeats {
@@ -119,7 +115,7 @@ async fn fill(client: &Client, prefix: &str, keys: usize, value: &[u8]) {
 
 #[tokio::test]
 async fn nothing_is_wrong_with_a_new_member() {
-    let _alone = ONE_AT_A_TIME.lock().await;
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
     let member = start(&[]);
     member.client().put("a", b"1").await;
     let diagnosis = why(member.url()).await;

@@ -13,6 +13,7 @@ const FLAGS: [&str; 4] =
     ["--strict-reconfig-check=false", "--bcrypt-cost=4", "--snapshot-count=50", "--snapshot-catchup-entries=10"];
 
 async fn migrate(steps: &[Step]) -> Option<Reports> {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
     let (Some(kvorum), Some(etcd)) = (tools::or_skip(tools::server_under_test()), tools::or_skip(tools::etcd())) else {
         return None;
     };
