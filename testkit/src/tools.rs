@@ -62,6 +62,11 @@ pub fn is_thorough() -> bool {
     std::env::var(REQUIRE).as_deref() == Ok("1")
 }
 
+/// Skips a test, for this reason, unless [`is_thorough`].
+pub fn only_if_thorough(reason: &str) -> Option<()> {
+    or_skip(is_thorough().then_some(()).ok_or_else(|| format!("{reason}; {REQUIRE}=1 runs it")))
+}
+
 /// How often a test repeats something: `all` times if [`is_thorough`], as in CI, otherwise only `few` times.
 pub fn repetitions(all: u64, few: u64) -> u64 {
     if is_thorough() { all } else { few }
@@ -216,8 +221,9 @@ fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> 
         _ => return Err("Go modules cannot be downloaded".to_owned()),
     }
     let mut build = Command::new(&go);
-    // Tables for debuggers are of no use here, and linking them takes time.
-    build.current_dir(&source).args(["build", "-buildvcs=false", "-ldflags=-w", "-o"]).arg(&binary).arg(package);
+    // Tables for debuggers are of no use here. Inlining in Kubernetes costs the compiler more time than it saves the test.
+    let flags = ["-ldflags=-w", "-gcflags=all=-dwarf=false", "-gcflags=k8s.io/...=-dwarf=false -l"];
+    build.current_dir(&source).args(["build", "-buildvcs=false"]).args(flags).arg("-o").arg(&binary).arg(package);
     // With fewer garbage collections, the compiler needs less time.
     build.env("GOGC", "400");
     run(&mut build).expect("the Go programs of the tests must build");

@@ -74,8 +74,7 @@ fn expected_texts(plant: PlantedBug) -> &'static [&'static str] {
 
 #[test]
 fn planted_bugs_are_detected() {
-    let is_wanted = if tools::is_thorough() { Ok(()) } else { Err("this takes two minutes".to_owned()) };
-    let (Some(programs), Some(())) = (programs(), tools::or_skip(is_wanted)) else { return };
+    let (Some(programs), Some(())) = (programs(), tools::only_if_thorough("it takes a minute")) else { return };
     let _alone = crate::ONE_AT_A_TIME.blocking_lock();
     for plant in PlantedBug::ALL {
         let found = (1..=PLANTED_ROUNDS).find_map(|seed| {

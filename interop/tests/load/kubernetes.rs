@@ -48,10 +48,7 @@ impl Cost {
 #[tokio::test]
 async fn api_server_keeps_its_guarantees_under_faults() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
-    if !tools::is_thorough() {
-        tools::report_skip("building Kubernetes' API server takes minutes; KVORUM_REQUIRE_TOOLS=1 does it");
-        return;
-    }
+    let Some(()) = tools::only_if_thorough("building Kubernetes' API server takes minutes") else { return };
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
     let Some(api_server) = tools::or_skip(tools::kubernetes_program("apiserver")) else { return };
     let server = Program::new("member", &server);

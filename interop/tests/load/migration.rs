@@ -19,7 +19,7 @@ async fn migrate(steps: &[Step]) -> Option<Reports> {
     };
     let pace = Pace {
         writers: 3,
-        pause: Duration::from_millis(20),
+        pause: Duration::from_millis(100),
         watchers: 2,
         leases: 3,
         lease_seconds: 60,

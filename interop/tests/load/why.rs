@@ -168,6 +168,7 @@ async fn a_slow_network_to_one_member() {
 
 #[tokio::test]
 async fn a_hot_key() {
+    let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
     is_named("hot-prefix", &["/config/leader"], async || {
         let Some(member) = start_on_one_processor() else { return Value::Null };
         let load = async || {
@@ -184,6 +185,7 @@ async fn a_hot_key() {
 
 #[tokio::test]
 async fn a_busy_processor() {
+    let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
     is_named("busy-processor", &["processor of default is busy"], async || {
         let Some(member) = start_on_one_processor() else { return Value::Null };
         let load = async || {
@@ -259,6 +261,7 @@ async fn too_many_leases() {
 
 #[tokio::test]
 async fn a_slow_compaction() {
+    let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
     is_named("slow-compaction", &["default"], async || {
         let member = start(&["--compaction-batch-limit=10000000"]);
         for _ in 0..40 {

@@ -10,7 +10,9 @@ use kvorum_interop::differ::{Differ, Side};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
+/// Requests in CI and otherwise.
 const REQUESTS: usize = 20_000;
+const REQUESTS_QUICK: usize = 3_000;
 const SEED: u64 = 20_260_723;
 
 /// With a long election timeout, even the shortest lease outlives the request that revokes it. Nothing here needs
@@ -42,7 +44,8 @@ async fn every_response_matches_etcd() {
     let Some((_right, right_url)) = right else { return };
     let left = start("KVORUM_DIFF_LEFT", tools::etcd);
     let Some((_left, left_url)) = left else { return };
-    let (seed, requests) = (number("KVORUM_DIFF_SEED", SEED), number("KVORUM_DIFF_REQUESTS", REQUESTS));
+    let requests = if tools::is_thorough() { REQUESTS } else { REQUESTS_QUICK };
+    let (seed, requests) = (number("KVORUM_DIFF_SEED", SEED), number("KVORUM_DIFF_REQUESTS", requests));
 
     let left = Side::connect("etcd", &left_url).await.expect("the left side must have an empty store");
     let right = Side::connect("under test", &right_url).await.expect("the right side must have an empty store");
