@@ -158,5 +158,7 @@ fn sector_end(offset: usize) -> usize {
 }
 
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+    // Every start checks the unused megabytes of the last segment; comparing slices is much faster than a loop.
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
