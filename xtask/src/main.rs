@@ -50,7 +50,7 @@ commands:
   pictures         redraw the README's pictures from the measured figures
   simulate [--seconds N] [--seed S] [--trace]
                    run simulated clusters with new seeds for N seconds (60), or repeat one seed
-  test             all tests, like `cargo test --workspace`, but several test programs at a time
+  test             all tests, like `cargo test --workspace`, but those of several crates at a time
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
                    operate a cluster from its first start to the loss of its quorum, and print the effect on clients";
 

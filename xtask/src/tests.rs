@@ -1,36 +1,35 @@
-//! `cargo xtask test`: all tests, like `cargo test --workspace`, but several test programs at a time. Most of them wait for
-//! elections, timeouts and disks, so this takes half the time.
+//! `cargo xtask test`: all tests, like `cargo test --workspace`, but each in its own process, so that tests of different
+//! crates run together: while some wait for elections and disks, others compute.
 
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
+use std::sync::mpsc;
 use std::time::Instant;
 
 use crate::codegen::workspace_root;
+use crate::compare::succeed;
 
-/// Programs that run the longest start first, so that no long one runs alone at the end.
-const LONGEST: &[&str] = &[
-    "kubernetes",
-    "durability",
-    "suite",
-    "migration",
-    "book",
-    "kvorumctl",
-    "walks",
-    "seeds",
-    "differential",
-    "console",
-    "why",
-    "planted",
-    "tls",
-    "mixed",
-    "embed",
-    "embed_without_values",
-];
+/// Tests that need the whole machine, by parts of their names. They run last.
+const ALONE: &[&str] = &["load full_speed::", "why::a_hot_key", "why::a_busy_processor", "why::expensive_logins"];
 
-/// Tests that one program runs at a time.
-const TESTS_PER_PROGRAM: &str = "3";
+/// Tests of clusters under load, and the slots that each takes; any other test takes one.
+const UNDER_LOAD: &str = "interop/load ";
+const SLOTS_UNDER_LOAD: usize = 3;
+
+/// Long tests start first, so that none is left over at the end. Those with one thread go well with a cluster under load.
+const FIRST: &[&str] = &[UNDER_LOAD, "sim/", "differential::", "walks::", "interop/suite "];
+
+/// These tests run a second time, with this variable set to 0: then members keep no values in memory.
+const EMBEDDED: &str = "server/suite embed::";
+const VALUE_BUDGET: &str = "KVORUM_TEST_VALUE_BUDGET";
+
+/// One test function.
+#[derive(Clone)]
+struct Test<'a> {
+    program: &'a Program,
+    function: String,
+    is_without_values: bool,
+}
 
 /// A test program and the folder of its package.
 struct Program {
@@ -42,39 +41,55 @@ struct Program {
 /// it, tests would build the program again.
 type Binary = (String, PathBuf);
 
-/// Runs all tests. The output of each program is printed when it ends. One that fails beside others, where it may have lacked time,
-/// must pass alone: the output shows both.
+/// Runs all tests. One that fails beside others, where it may have lacked time, must pass alone: the output shows both.
 pub fn run() -> Result<(), String> {
-    let (mut programs, binaries) = build()?;
-    programs.sort_by_key(|program| LONGEST.iter().position(|name| program.name() == *name).unwrap_or(usize::MAX));
-    let queue = Mutex::new(VecDeque::from(programs));
-    let failed = Mutex::new(Vec::new());
-    let next = || queue.lock().expect("no thread panics").pop_front();
-    std::thread::scope(|scope| {
-        for _ in 0..=std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while let Some(program) = next() {
-                    if !program.run(&binaries) {
-                        failed.lock().expect("no thread panics").push(program);
-                    }
-                }
-            });
-        }
-    });
-    let mut failed = failed.into_inner().expect("no thread panics");
-    failed.retain(|program| {
-        println!("== {} failed beside other programs; again, alone", program.name());
-        !program.run(&binaries)
+    let (programs, binaries) = build()?;
+    let mut tests = programs.iter().map(Program::tests).collect::<Result<Vec<_>, _>>()?.concat();
+    tests.sort_by_cached_key(|test| test.position_in(FIRST).unwrap_or(usize::MAX));
+    if let Some(part) =
+        [ALONE, FIRST, &[EMBEDDED]].concat().into_iter().find(|part| !tests.iter().any(|test| test.is(part)))
+    {
+        return Err(format!("{} expects tests with {part:?} in their names, but there are none", file!()));
+    }
+    let count = tests.len();
+    println!("running {count} tests");
+    let (mut alone, together): (Vec<_>, _) = tests.into_iter().partition(|test| test.position_in(ALONE).is_some());
+    let mut failed = run_together(together, &binaries);
+    alone.retain(|test| !test.run(&binaries));
+    failed.append(&mut alone);
+    failed.retain(|test| {
+        println!("== {} failed; again, alone", test.name());
+        !test.run(&binaries)
     });
     if !failed.is_empty() {
-        let failed: Vec<&str> = failed.iter().map(Program::name).collect();
-        return Err(format!("tests failed in {}", failed.join(", ")));
+        let failed: Vec<String> = failed.iter().map(Test::name).collect();
+        return Err(format!("these tests failed: {}", failed.join(", ")));
     }
-    let examples = Command::new(env!("CARGO")).args(["test", "--workspace", "--doc", "--quiet"]).status();
-    match examples {
-        Ok(status) if status.success() => Ok(()),
-        _ => Err("examples in the documentation failed".to_owned()),
-    }
+    println!("test result: ok. {count} passed; 0 failed");
+    succeed(Command::new(env!("CARGO")).args(["test", "--workspace", "--doc", "--quiet"]))
+}
+
+/// Whenever slots are free, starts the first test that fits. Returns those that failed.
+fn run_together<'a>(mut waiting: Vec<Test<'a>>, binaries: &[Binary]) -> Vec<Test<'a>> {
+    let slots = 2 * std::thread::available_parallelism().map_or(1, usize::from) + 1;
+    let (mut free, mut failed) = (slots, Vec::new());
+    let (sender, ended) = mpsc::channel();
+    std::thread::scope(|scope| {
+        while free < slots || !waiting.is_empty() {
+            if free > 0
+                && let Some(position) = waiting.iter().position(|test| test.slots() <= free)
+            {
+                let (test, sender) = (waiting.remove(position), sender.clone());
+                free -= test.slots();
+                scope.spawn(move || sender.send((test.run(binaries), test)));
+            } else {
+                let (has_passed, test) = ended.recv().expect("a test is running");
+                free += test.slots();
+                failed.extend((!has_passed).then_some(test));
+            }
+        }
+    });
+    failed
 }
 
 /// Builds all test programs, and the workspace's other programs, which many tests start.
@@ -110,25 +125,60 @@ impl Program {
         name.rsplit_once('-').map_or(name, |(name, _)| name)
     }
 
+    fn tests(&self) -> Result<Vec<Test<'_>>, String> {
+        let listed = Command::new(&self.path).arg("--list").output().ok().filter(|output| output.status.success());
+        let listed = listed.ok_or_else(|| format!("{} does not list its tests", self.path.display()))?;
+        let mut tests = Vec::new();
+        for function in String::from_utf8_lossy(&listed.stdout).lines().filter_map(|line| line.strip_suffix(": test")) {
+            let test = Test { program: self, function: function.to_owned(), is_without_values: false };
+            if test.is(EMBEDDED) {
+                tests.push(Test { is_without_values: true, ..test.clone() });
+            }
+            tests.push(test);
+        }
+        Ok(tests)
+    }
+}
+
+impl Test<'_> {
+    /// Like `interop/suite mixed::etcd_joins_kvorum`.
+    fn name(&self) -> String {
+        let package = self.program.package.strip_prefix(workspace_root()).unwrap_or(&self.program.package);
+        let variant = if self.is_without_values { format!(" with {VALUE_BUDGET}=0") } else { String::new() };
+        format!("{}/{} {}{variant}", package.display(), self.program.name(), self.function)
+    }
+
+    fn is(&self, part: &str) -> bool {
+        self.name().contains(part)
+    }
+
+    fn position_in(&self, parts: &[&str]) -> Option<usize> {
+        parts.iter().position(|part| self.is(part))
+    }
+
+    fn slots(&self) -> usize {
+        if self.is(UNDER_LOAD) { SLOTS_UNDER_LOAD } else { 1 }
+    }
+
+    /// Prints the result, and after a failure the output. Returns whether the test passed.
     fn run(&self, binaries: &[Binary]) -> bool {
         let began = Instant::now();
-        let output = Command::new(&self.path)
-            .current_dir(&self.package)
+        let output = Command::new(&self.program.path)
+            .args(["--exact", &self.function])
             // As cargo does.
-            .env("CARGO_MANIFEST_DIR", &self.package)
+            .current_dir(&self.program.package)
+            .env("CARGO_MANIFEST_DIR", &self.program.package)
             .envs(binaries.iter().cloned())
-            // Fewer than for a program that runs alone.
-            .env("RUST_TEST_THREADS", TESTS_PER_PROGRAM)
+            .envs(self.is_without_values.then_some((VALUE_BUDGET, "0")))
             .output();
-        let (is_good, text) = match output {
-            Ok(output) => (output.status.success(), [output.stdout, output.stderr].concat()),
-            Err(error) => (false, error.to_string().into_bytes()),
+        let (has_passed, text) = match output {
+            // It says what was skipped.
+            Ok(output) if output.status.success() => (true, output.stderr),
+            Ok(output) => (false, [output.stdout, output.stderr].concat()),
+            Err(error) => (false, format!("{error}\n").into_bytes()),
         };
-        let text = String::from_utf8_lossy(&text);
-        let package = self.package.file_name().unwrap_or_default().to_string_lossy();
-        let took = began.elapsed().as_secs();
-        let result = if is_good { "ok" } else { "FAILED" };
-        println!("== {package}/{}{text}== {package}/{}: {result} after {took} s", self.name(), self.name());
-        is_good
+        let (result, seconds) = (if has_passed { "ok" } else { "FAILED" }, began.elapsed().as_secs());
+        println!("{}test {} ({seconds} s) ... {result}", String::from_utf8_lossy(&text), self.name());
+        has_passed
     }
 }
