@@ -26,6 +26,9 @@ const PREFIX: &str = "written/";
 /// Maximum duration of a request. Requests that a killed leader had accepted are never answered.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The final check reads large pages, possibly from a member that is still catching up.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Pause after a failure; while there is no leader, requests may fail at once.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -288,7 +291,7 @@ async fn read_register(url: String, client: Client, shared: Arc<Shared>) {
 /// Describes the acknowledged writes that a member does not have, or has with a different revision.
 pub async fn missing(url: &str, acknowledged: &Acknowledged) -> Result<Vec<String>, Error> {
     let mut held = Acknowledged::new();
-    let mut pages = client(url).get(PREFIX).prefix().pages(PAGE_KEYS);
+    let mut pages = client(url).with_timeout(PAGE_TIMEOUT).get(PREFIX).prefix().pages(PAGE_KEYS);
     while let Some(page) = pages.next().await {
         let whole = page?.kvs.into_iter().filter(|kv| kv.key == kv.value);
         held.extend(whole.map(|kv| (kv.key, kv.mod_revision)));
