@@ -7,7 +7,7 @@
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | `KVORUM_DIFF_SEED` | seed of the requests and of the first hashed history | fixed |
-//! | `KVORUM_DIFF_REQUESTS` | number of requests | 20,000 |
+//! | `KVORUM_DIFF_REQUESTS` | number of requests | 10,000 |
 //! | `KVORUM_DIFF_LEFT`, `KVORUM_DIFF_RIGHT` | path of a program, or URL of a member with an empty store | etcd, server under test |
 //! | `KVORUM_HASH_HISTORIES` | number of hashed histories | 20 |
 //! | `KVORUM_CRASH_ROUNDS`, `KVORUM_CRASH_SEED` | how often the server is killed, and the seed | 50, 1 |

@@ -20,7 +20,6 @@ pub fn run() -> Result<(), String> {
     step("every metric is written", metrics::check)?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;
     step("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
-    step("documentation of the public crates", packages::document)?;
     step("tests", tests::run)?;
     // The workspace builds the client with the feature `tls`, because other crates enable it.
     step("lints of the client without TLS", || {

@@ -35,7 +35,7 @@ pub fn check() -> Result<(), String> {
 }
 
 /// Fails if the documentation of [`ROOTS`] has warnings, such as links that lead nowhere.
-pub fn document() -> Result<(), String> {
+fn document() -> Result<(), String> {
     let mut command = Command::new(env!("CARGO"));
     command.current_dir(workspace_root()).env("RUSTDOCFLAGS", "-D warnings").args(["doc", "--no-deps", "--lib"]);
     succeed(command.args(ROOTS.iter().flat_map(|name| ["-p", name])))
@@ -45,6 +45,7 @@ pub fn document() -> Result<(), String> {
 pub fn build() -> Result<(), String> {
     let packages = Packages::read()?;
     packages.check()?;
+    document()?;
     let mut command = Command::new(env!("CARGO"));
     command.current_dir(workspace_root()).args(["package", "--locked"]);
     for name in packages.published()? {

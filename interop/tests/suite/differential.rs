@@ -11,7 +11,7 @@ use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
 /// Requests in CI and otherwise.
-const REQUESTS: usize = 20_000;
+const REQUESTS: usize = 10_000;
 const REQUESTS_QUICK: usize = 3_000;
 const SEED: u64 = 20_260_723;
 

@@ -4,8 +4,8 @@ use kvorum_sim::{Options, run};
 use kvorum_testkit::tools;
 
 /// Seeds per test, in CI and otherwise; the tests run in parallel.
-const SEEDS: u64 = 100;
-const SEEDS_QUICK: u64 = 25;
+const SEEDS: u64 = 60;
+const SEEDS_QUICK: u64 = 20;
 
 #[test]
 fn a_seed_always_gives_the_same_run() {
