@@ -208,6 +208,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_post_with_the_content_type_of_grpc_is_a_call() {
+        let check = |method, content_type, timeouts: &[&'static str]| {
+            let mut headers = HeaderMap::new();
+            headers.insert("content-type", HeaderValue::from_static(content_type));
+            for timeout in timeouts {
+                headers.append("grpc-timeout", HeaderValue::from_static(timeout));
+            }
+            CallHeaders::of(&headers).check(&method).map_err(|(status, _)| status.as_u16())
+        };
+        assert_eq!(check(Method::POST, "application/grpc+proto", &["1S", "2S"]), Ok(Some(Duration::from_secs(1))));
+        assert_eq!(check(Method::POST, "application/grpc", &["soon"]), Err(400));
+        assert_eq!(check(Method::GET, "application/grpc", &[]), Err(405));
+        assert_eq!(check(Method::POST, "application/grpc-web", &[]), Err(415));
+    }
+
+    #[test]
     fn timeouts_have_eight_digits_and_a_unit() {
         let parse = |text: &'static str| parse_timeout(&HeaderValue::from_static(text));
         assert_eq!(parse("5S"), Ok(Duration::from_secs(5)));

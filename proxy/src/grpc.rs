@@ -229,6 +229,25 @@ impl ReplyStream {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn an_unfinished_request_counts_towards_the_limit() {
+        let (near, far) = tokio::io::duplex(4096);
+        let (mut sender, client) = h2::client::handshake(near).await.expect("a handshake");
+        tokio::spawn(client);
+        let request = http::Request::post("http://proxy/").body(()).expect("a request");
+        let (_response, mut stream) = sender.send_request(request, false).expect("a request");
+        stream.send_data([&head(1_000)[..], &[0; 100]].concat().into(), true).expect("the stream is open");
+        let mut server = h2::server::handshake(far).await.expect("a handshake");
+        let (request, _respond) = server.accept().await.expect("a request").expect("a valid request");
+        tokio::spawn(poll_fn(move |context| server.poll_closed(context)));
+
+        let unread = Unread::new(&Arc::default());
+        let _others = unread.hold(CONNECTION_UNREAD_BYTES_MAX - 50);
+        let message = Requests::new(request.into_body(), None, &unread).next().await;
+        assert_eq!(message, Err(EtcdError::RequestTooManyRequests.into()));
+        assert!(!unread.is_full(), "a request that has ended no longer counts");
+    }
+
     #[test]
     fn a_client_that_reads_nothing_is_full_and_a_modest_one_stays_open() {
         let all = Arc::default();
