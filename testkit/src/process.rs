@@ -356,9 +356,12 @@ pub fn let_children_be_interrupted() {
     ONCE.call_once(|| {
         if is_interrupt_ignored() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            let _inside = runtime.enter();
+            let inside = runtime.enter();
             // tokio keeps the signal caught even when nothing listens for it.
             drop(signal(SignalKind::interrupt()).expect("SIGINT can be caught"));
+            drop(inside);
+            // Dropping a runtime panics in an asynchronous test.
+            runtime.shutdown_background();
         }
     });
 }
