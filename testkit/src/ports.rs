@@ -29,6 +29,10 @@ pub fn free_port() -> u16 {
 /// file cannot be created, only [`PORTS_PER_PROCESS`] keeps the processes apart.
 fn claim(port: u16) -> bool {
     use rustix::fs::{FlockOperation, flock};
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    // The tests of one program may claim more ports than the usual soft limit of 1,024 files allows.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
     let folder = std::env::temp_dir().join("kvorum-test-ports");
     drop(std::fs::create_dir(&folder));
     let Ok(file) = std::fs::File::create(folder.join(port.to_string())) else { return true };

@@ -100,6 +100,9 @@ pub fn kvorumutl() -> PathBuf {
     PROGRAM.get_or_init(|| build_workspace_program("kvorumutl")).clone()
 }
 
+/// Crates for tests and development.
+const NOT_IN_PROGRAMS: [&str; 7] = ["bench", "fuzz", "fuzzing", "interop", "sim", "testkit", "xtask"];
+
 /// What a crate is built from.
 const SOURCES: [&str; 4] = ["src", "build.rs", "Cargo.toml", "Cargo.lock"];
 
@@ -111,15 +114,14 @@ fn build_workspace_program(program: &str) -> PathBuf {
     // `cargo test --workspace` has built it too, with more features of libraries: `cargo build` would start anew.
     let built = profile_folder().join(program);
     let crates = std::fs::read_dir(workspace_root()).into_iter().flatten().flatten().map(|entry| entry.path());
+    let crates = crates.filter(|folder| !NOT_IN_PROGRAMS.iter().any(|name| folder.ends_with(name)));
     let sources = crates.chain([workspace_root()]).flat_map(|folder| SOURCES.map(|name| folder.join(name)));
     if last_change(&built) > sources.filter_map(|source| last_change(&source)).max() {
         return built;
     }
     let mut build = Command::new(cargo());
     build.current_dir(workspace_root()).args(["build", "--quiet", "--bin", program]);
-    if profile_folder().ends_with("release") {
-        build.arg("--release");
-    }
+    build.args(["--profile", if profile_folder().ends_with("release") { "release" } else { "test" }]);
     build.env("CARGO_TARGET_DIR", target_folder());
     run(&mut build).expect("the programs of the workspace must build");
     built

@@ -41,7 +41,7 @@ struct Program {
 /// it, tests would build the program again.
 type Binary = (String, PathBuf);
 
-/// Runs all tests. One that fails beside others, where it may have lacked time, must pass alone: the output shows both.
+/// Runs all tests. One that fails, perhaps for lack of time, must pass when it is repeated alone: the output shows both.
 pub fn run() -> Result<(), String> {
     let (programs, binaries) = build()?;
     let mut tests = programs.iter().map(Program::tests).collect::<Result<Vec<_>, _>>()?.concat();
@@ -57,6 +57,7 @@ pub fn run() -> Result<(), String> {
     let mut failed = run_together(together, &binaries);
     alone.retain(|test| !test.run(&binaries));
     failed.append(&mut alone);
+    let repeated: Vec<String> = failed.iter().map(Test::name).collect();
     failed.retain(|test| {
         println!("== {} failed; again, alone", test.name());
         !test.run(&binaries)
@@ -65,6 +66,7 @@ pub fn run() -> Result<(), String> {
         let failed: Vec<String> = failed.iter().map(Test::name).collect();
         return Err(format!("these tests failed: {}", failed.join(", ")));
     }
+    repeated.iter().for_each(|name| println!("warning: {name} passed only the second time; see its failure above"));
     println!("test result: ok. {count} passed; 0 failed");
     succeed(Command::new(env!("CARGO")).args(["test", "--workspace", "--doc", "--quiet"]))
 }
@@ -81,7 +83,9 @@ fn run_together<'a>(mut waiting: Vec<Test<'a>>, binaries: &[Binary]) -> Vec<Test
             {
                 let (test, sender) = (waiting.remove(position), sender.clone());
                 free -= test.slots();
-                scope.spawn(move || sender.send((test.run(binaries), test)));
+                scope.spawn(move || {
+                    sender.send((std::panic::catch_unwind(|| test.run(binaries)).unwrap_or(false), test))
+                });
             } else {
                 let (has_passed, test) = ended.recv().expect("a test is running");
                 free += test.slots();
@@ -164,7 +168,7 @@ impl Test<'_> {
     fn run(&self, binaries: &[Binary]) -> bool {
         let began = Instant::now();
         let output = Command::new(&self.program.path)
-            .args(["--exact", &self.function])
+            .args(["--include-ignored", "--exact", &self.function])
             // As cargo does.
             .current_dir(&self.program.package)
             .env("CARGO_MANIFEST_DIR", &self.program.package)

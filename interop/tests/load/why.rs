@@ -261,7 +261,7 @@ async fn too_many_leases() {
 
 #[tokio::test]
 async fn a_slow_compaction() {
-    let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
+    let Some(()) = tools::only_if_thorough("it writes 400,000 revisions") else { return };
     is_named("slow-compaction", &["default"], async || {
         let member = start(&["--compaction-batch-limit=10000000"]);
         for _ in 0..40 {
