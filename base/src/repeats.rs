@@ -103,6 +103,10 @@ impl RepeatLimits {
 /// Different lines per minute from one place in the code: more than a cluster has members.
 const LINES_PER_PLACE_MAX: u32 = 10;
 
+/// The field `repeated` of a warning about a change of state. Such a line is never omitted: otherwise the last word of
+/// the log could be that all is well.
+pub const NEVER_OMITTED: Option<u64> = None;
+
 /// Limits all warnings that have no limit of their own, by their place in the code.
 #[derive(Default)]
 pub struct RepeatFilter {

@@ -120,7 +120,7 @@ pub fn set_nodelay(socket: &tokio::net::TcpStream) -> io::Result<()> {
 pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> io::Result<()> {
     /// As on etcd's client port.
     const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
-    /// A connection survives two lost probes in a row.
+    /// With a timeout of four seconds or more, a connection survives two lost probes in a row.
     const INTERVALS_PER_TIMEOUT: u32 = 4;
     if is_local(socket) {
         return Ok(());

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::PeerAnswers;
 use crate::metrics::PeerMetrics;
 use kvorum_base::ids::to_hex;
+use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_cluster::foreign::ProbeResult;
 
 /// How long an answer from another cluster remains valid. The address is tried every 100 ms, so without another such
@@ -97,7 +98,13 @@ impl PeerStatus {
             self.metrics.active.set(0);
             self.metrics.disconnected.increment();
             let member = self.describe();
-            tracing::warn!(peer_id = self.hex(), member, error, "peer became inactive (message send to peer failed)");
+            tracing::warn!(
+                peer_id = self.hex(),
+                member,
+                error,
+                repeated = NEVER_OMITTED,
+                "peer became inactive (message send to peer failed)"
+            );
         } else {
             tracing::debug!(peer_id = self.hex(), error, "peer deactivated again");
         }

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, ResponseHeader};
 use kvorum_api::{EtcdError, raftpb};
+use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::Wal;
 use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{DataLoss, RequestIds};
@@ -544,6 +545,7 @@ impl Core {
                 term,
                 lost_leader = self.reader.members().describe(lost),
                 unreachable_members = unreachable.as_deref(),
+                repeated = NEVER_OMITTED,
                 "no leader: writes wait until a majority of the members is connected and has elected one"
             );
         } else {

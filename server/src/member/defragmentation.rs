@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::LmdbBackend;
 use kvorum_disk::lmdb::{ReclaimStatus, RetiredGeneration, Shrink};
 use kvorum_store::Backend;
@@ -37,7 +38,12 @@ impl Defragmentation {
             scheduling::prefer_others();
             let sends_clients_away = core.config.stop_grpc_service_on_defrag;
             if sends_clients_away {
-                tracing::warn!(status = "NOT_SERVING", reason = "defrag is active", "grpc service status changed");
+                tracing::warn!(
+                    status = "NOT_SERVING",
+                    reason = "defrag is active",
+                    repeated = NEVER_OMITTED,
+                    "grpc service status changed"
+                );
                 core.lifecycle.send_clients_away(true);
             }
             let done = run(&core, &backend);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::AlarmType;
+use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::{DiskError, Wal};
 use kvorum_replica::durable::{Appended, Synced, Write};
 use kvorum_replica::requests::Proposal;
@@ -448,6 +449,7 @@ impl Core {
                     from = %to_hex(alarm.member_id),
                     member = self.reader.members().describe(alarm.member_id),
                     effect,
+                    repeated = NEVER_OMITTED,
                     "alarm {what}"
                 );
             }

@@ -161,6 +161,13 @@ fn files_are_appended_to_and_missing_folders_are_reported() {
 }
 
 #[test]
+fn changes_of_state_are_always_logged() {
+    let warn = |_| tracing::warn!(repeated = kvorum_base::repeats::NEVER_OMITTED, "no leader");
+    let log = logged(Level::Warn, LogFormat::Json, || (0..20).for_each(warn));
+    assert!(log.lines().count() == 20 && !log.contains("repeated"), "{log}");
+}
+
+#[test]
 fn repeated_warnings_are_omitted_and_counted() {
     let warn = |member: u64| tracing::warn!(member, "inactive");
     let log = logged(Level::Info, LogFormat::Json, || {
