@@ -580,11 +580,21 @@ impl Consensus {
         }
     }
 
+    /// The index for linearizable reads, if this member needs no confirmation: it is the only voter, leads, and has
+    /// committed an entry of its term. This is raft's rule, without the cost of a message.
+    pub fn read_index_alone(&self) -> Option<u64> {
+        let is_known = self.is_single_voter() && self.role() == Role::Leader && self.raw.raft.commit_to_current_term();
+        is_known.then_some(self.raw.raft.raft_log.committed)
+    }
+
     /// Requests the index at which linearizable reads may be served. A single voter gets it at once; otherwise it
     /// arrives with `context` in a [`ReadState`].
     pub fn read_index(&mut self, context: u64) -> ReadIndex {
         if self.leader() == 0 {
             return ReadIndex::Unavailable;
+        }
+        if let Some(index) = self.read_index_alone() {
+            return ReadIndex::At(index);
         }
         let entry = Entry { data: Bytes::copy_from_slice(&context.to_be_bytes()), ..Entry::default() };
         let mut message = Message { from: self.raw.raft.id, ..Message::default() };
@@ -596,15 +606,7 @@ impl Consensus {
         if self.raw.step(message).is_err() {
             return ReadIndex::Unavailable;
         }
-        match self.raw.raft.read_states.pop() {
-            Some(state) if self.is_single_voter() => ReadIndex::At(state.index),
-            Some(state) => {
-                self.raw.raft.read_states.push(state);
-                ReadIndex::Pending
-            }
-            None if self.is_single_voter() => ReadIndex::Unavailable,
-            None => ReadIndex::Pending,
-        }
+        if self.is_single_voter() { ReadIndex::Unavailable } else { ReadIndex::Pending }
     }
 
     /// Applies a configuration change to raft and returns the resulting configuration. `None`, for a change that the

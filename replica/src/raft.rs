@@ -284,12 +284,8 @@ impl<W> Raft<W> {
     }
 
     /// Whether a linearizable read may be served right now: only by a single voter that has applied all it committed.
-    pub fn is_linearized(&mut self, applied: u64) -> bool {
-        if !self.consensus.is_single_voter() || self.consensus.role() != Role::Leader {
-            return false;
-        }
-        let context = self.ids.next_id();
-        matches!(self.consensus.read_index(context), ReadIndex::At(index) if applied >= index)
+    pub fn is_linearized(&self, applied: u64) -> bool {
+        self.consensus.read_index_alone().is_some_and(|index| applied >= index)
     }
 
     /// Requests a linearizable read; `waiter` is returned in [`RaftOutput::reads`].
