@@ -33,6 +33,7 @@ pub struct GatheredWrites {
 
 impl GatheredWrites {
     /// Buffers a copy of `bytes`.
+    #[inline]
     pub fn copy(&mut self, bytes: &[u8]) {
         self.copied.extend_from_slice(bytes);
     }

@@ -106,6 +106,8 @@ pub fn parse_timeout(value: &HeaderValue) -> Result<Duration, String> {
 #[inline]
 pub fn head_of(content_type: HeaderValue) -> Response<()> {
     let mut response = Response::new(());
+    // The first insertion would allocate three times as much.
+    *response.headers_mut() = HeaderMap::with_capacity(2);
     response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
     response
 }
