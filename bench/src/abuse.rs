@@ -82,6 +82,7 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
 /// Runs one attack on one server; returns the cells of its row.
 fn run_attack(attack: &Attack, program: &Program, options: &Options) -> Result<String, String> {
     let trial = Trial {
+        start_line: None,
         program: program.clone(),
         folder: options.folder.clone(),
         time: Duration::from_secs_f64(options.seconds),

@@ -69,6 +69,7 @@ impl Cluster {
         start_together(&mut members.iter_mut().map(|server| &mut server.member).collect::<Vec<_>>())?;
         let cluster = Cluster { members, tls: authority.map(Authority::connector).transpose()? };
         cluster.settle()?;
+        trial.wait_for_others();
         Ok(cluster)
     }
 

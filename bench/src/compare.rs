@@ -12,6 +12,7 @@ use crate::extras::Extras;
 use crate::figures::{Figure, Row};
 use crate::report::{self, Report};
 use crate::server::Program;
+use crate::start_line::StartLine;
 use crate::trial::Trial;
 
 const SECONDS_DEFAULT: f64 = 5.0;
@@ -65,12 +66,14 @@ fn run_case(case: &Case, options: &Options) -> Report {
         if number % 2 == 0 {
             turns.reverse();
         }
-        let run = |(program, runs): (&Program, &mut Vec<_>)| {
+        let turns = StartLine::for_runs(turns.len()).zip(turns);
+        let run = |(start_line, (program, runs)): (StartLine, (&Program, &mut Vec<_>))| {
             let trial = Trial {
                 program: program.clone(),
                 folder: options.folder.clone(),
                 time: Duration::from_secs_f64(options.seconds),
                 keys: options.keys,
+                start_line: options.together.then(|| start_line.into()),
             };
             let outcome = run_undisturbed(case, &trial, options.others_share_max);
             let brief = match &outcome {
@@ -85,9 +88,9 @@ fn run_case(case: &Case, options: &Options) -> Report {
             runs.push(outcome);
         };
         if options.together {
-            std::thread::scope(|scope| turns.into_iter().for_each(|turn| drop(scope.spawn(move || run(turn)))));
+            std::thread::scope(|scope| turns.for_each(|turn| drop(scope.spawn(move || run(turn)))));
         } else {
-            turns.into_iter().for_each(run);
+            turns.for_each(run);
         }
     }
     let sides = options.programs.iter().map(|program| program.name.clone()).collect();

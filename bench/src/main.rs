@@ -28,6 +28,7 @@ mod paced;
 mod report;
 mod requests;
 mod server;
+mod start_line;
 mod streams;
 mod tls;
 mod trial;

@@ -17,6 +17,7 @@ use crate::control::Control;
 use crate::figures::{Figure, Row};
 use crate::load::{self, Load, Tally};
 use crate::server::{Processes, Program, Server};
+use crate::start_line::StartLine;
 use crate::streams::Channel;
 
 /// More than etcd needs to store several million keys.
@@ -32,6 +33,8 @@ pub struct Trial {
     pub time: Duration,
     /// The number of keys in the large cases.
     pub keys: u64,
+    /// If other servers are measured at the same time.
+    pub start_line: Option<Arc<StartLine>>,
 }
 
 /// The results of the recorded time.
@@ -122,6 +125,7 @@ impl Trial {
         control: &Control,
         work: impl FnOnce() -> Result<Done, String>,
     ) -> Result<(Duration, Used, Done), String> {
+        self.wait_for_others();
         control.wait(self.warm_up())?;
         let before = Used::now(server)?;
         let started = Instant::now();
@@ -140,6 +144,11 @@ impl Trial {
             written_bytes: after.written_bytes.saturating_sub(before.written_bytes),
         };
         Ok((elapsed, used, done))
+    }
+
+    /// Waits for the servers that are measured at the same time, if there are any.
+    pub fn wait_for_others(&self) {
+        self.start_line.iter().for_each(|line| line.wait());
     }
 
     fn warm_up(&self) -> Duration {

@@ -85,7 +85,13 @@ impl Case {
         if self.disruption.is_none() {
             return Server::start(server, &settings.folder).map(Servers::One);
         }
-        let trial = Trial { program: server.clone(), folder: settings.folder.clone(), time: Duration::ZERO, keys: 0 };
+        let trial = Trial {
+            start_line: None,
+            program: server.clone(),
+            folder: settings.folder.clone(),
+            time: Duration::ZERO,
+            keys: 0,
+        };
         Cluster::start(&trial).map(Servers::Three)
     }
 }
