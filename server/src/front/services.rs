@@ -114,16 +114,23 @@ fn authorize_and_dispatch(
 }
 
 fn dispatch(worker: &Rc<Worker>, call: Call, message: Bytes, respond: Responder) {
-    let requester = || worker.core.audit.as_ref().and_then(|_| requester(&respond));
     match call.method {
         GrpcMethod::Range => kv::range(worker, call, message, respond),
         GrpcMethod::Put => kv::put(worker, call, message, respond),
         GrpcMethod::DeleteRange => kv::delete_range(worker, call, message, respond),
         GrpcMethod::Txn => kv::txn(worker, call, message, respond),
         GrpcMethod::Compact => kv::compact(worker, call, message, respond),
+        _ => dispatch_to_task(worker, call, message, respond),
+    }
+}
+
+/// Not inlined: its futures take 40 KB of stack, and every put and range would touch each of those pages.
+#[inline(never)]
+fn dispatch_to_task(worker: &Rc<Worker>, call: Call, message: Bytes, mut respond: Responder) {
+    let requester = worker.core.audit.as_ref().and_then(|_| requester(&respond));
+    let worker = Rc::clone(worker);
+    match call.method {
         method if has_parts(method) => {
-            let (requester, worker) = (requester(), Rc::clone(worker));
-            let mut respond = respond;
             tokio::task::spawn_local(Requester::work_for(requester, async move {
                 let (result, waits) =
                     task_waits::observe(answer_in_parts(&worker, &call, &message, &mut respond)).await;
@@ -132,8 +139,6 @@ fn dispatch(worker: &Rc<Worker>, call: Call, message: Bytes, respond: Responder)
             }));
         }
         _ => {
-            let (requester, worker) = (requester(), Rc::clone(worker));
-            let mut respond = respond;
             tokio::task::spawn_local(Requester::work_for(requester, async move {
                 let work = async {
                     tokio::select! {

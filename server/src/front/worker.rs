@@ -328,7 +328,9 @@ impl Worker {
             self.gathered_requesters.borrow_mut().extend(requester(&respond).map(|requester| (request_id, requester)));
         }
         respond.measure_as(meta.request_type);
-        let now = Instant::now();
+        // A call that has not waited for its login began a moment ago, which saves reading the clock.
+        let now =
+            respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
         let server_deadline = now + self.core.config.request_timeout;
         let (deadline, began) = match meta.deadline {
             Some(deadline) if deadline < server_deadline => (deadline, None),

@@ -26,14 +26,12 @@ pub struct SlowestRequests {
 impl SlowestRequests {
     /// Whether a request that took so long would be remembered.
     pub fn would_keep(&self, now: u64, method: GrpcMethod, microseconds: u64) -> bool {
-        let group = (now / HOUR_MILLISECONDS, method.path());
+        let Some((largest, requests)) = self.groups.iter().max_by_key(|(_, requests)| requests.len()) else {
+            return true;
+        };
         self.count < SLOW_REQUESTS_REMEMBERED
-            || self.largest_group() != Some(group)
-            || self
-                .groups
-                .get(&group)
-                .and_then(|group| group.keys().next())
-                .is_none_or(|(least, _)| microseconds > *least)
+            || *largest != (now / HOUR_MILLISECONDS, method.path())
+            || requests.first_key_value().is_none_or(|((least, _), _)| microseconds > *least)
     }
 
     /// `now` is in milliseconds since the member started.
