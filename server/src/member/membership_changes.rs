@@ -186,7 +186,8 @@ pub fn transfer_leadership_before_stop(core: &Arc<Core>) {
     tracing::info!(transferee_member_id = %to_hex(target), member, "leadership transfer starting");
     core.with_raft(|raft, _, _| raft.consensus_mut().transfer_leader(target));
     let deadline = std::time::Instant::now() + LEADER_TRANSFER_TIME_MAX.min(core.config.election_timeout);
-    while core.leader() == own && std::time::Instant::now() < deadline {
+    // Requests that were forwarded to this member wait here until the election is over.
+    while [own, 0].contains(&core.leader()) && std::time::Instant::now() < deadline {
         std::thread::sleep(SHUTDOWN_CHECK);
     }
     // Other members keep forwarding requests to this one until they learn about the new leader. It passes them on.
@@ -217,8 +218,8 @@ const REPLIES_TIME_MAX: Duration = Duration::from_secs(5);
 /// The same for a member that knows no leader: without a quorum no replies will come.
 const REPLIES_TIME_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 
-/// Longest time that a shutdown waits for another member to take over leadership.
-const LEADER_TRANSFER_TIME_MAX: Duration = Duration::from_secs(1);
+/// Longest time that a shutdown waits for another member to take over leadership, if the election timeout is longer.
+const LEADER_TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How long a former leader keeps running to forward late requests.
 const FORWARDING_TIME: Duration = Duration::from_millis(50);

@@ -253,6 +253,27 @@ fn no_write_is_lost_while_leadership_moves() {
     });
 }
 
+/// It once left as soon as it was asked for its vote, and took the requests that others had forwarded with it.
+#[test]
+#[allow(clippy::await_holding_lock)] // No other task on this test's runtime takes the lock.
+fn a_leader_that_stops_waits_until_its_successor_is_elected() {
+    use kvorum_server::member::membership_changes::transfer_leadership_before_stop;
+    run(async {
+        let cluster = start_cluster(2, |config| config.cluster.election_timeout = Duration::from_secs(5));
+        cluster.agree().await;
+        let core = cluster.members[cluster.leader().await].core();
+        // Its vote does not become durable, so the election lasts.
+        let slow_disk = core.log();
+        let stopping = std::sync::Arc::clone(core);
+        let mut transfer = tokio::task::spawn_blocking(move || transfer_leadership_before_stop(&stopping));
+        eventually(|| core.leader() == 0).await;
+        assert!(tokio::time::timeout(Duration::from_millis(300), &mut transfer).await.is_err(), "it left too early");
+        drop(slow_disk);
+        transfer.await.expect("no panic");
+        assert_ne!(core.leader(), 0);
+    });
+}
+
 /// Bug seen elsewhere: only the member that received a request knew the new users and tokens.
 #[test]
 fn lessons_users_and_tokens_are_known_to_every_member() {
