@@ -8,6 +8,7 @@ use kvorum_interop::year::{Changes, Programs, Year, run};
 
 #[tokio::test]
 async fn an_operators_year_loses_nothing() {
+    let Some(()) = kvorum_testkit::tools::only_if_thorough("it takes half a minute") else { return };
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let programs = Programs::of_workspace().expect("the programs of the workspace are built");
     let year = Year {
