@@ -12,6 +12,7 @@
 //! | `KVORUM_TEST_ETCD_36` | path of an etcd 3.6 to form clusters with | its tests are skipped |
 //! | `KVORUM_TEST_ETCD_35` | path of an etcd 3.5 whose data are migrated | its tests are skipped |
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -85,37 +86,45 @@ pub fn server_under_test() -> Result<PathBuf, String> {
 /// The workspace's `kvorum`, built in the profile of this test if it is out of date.
 pub fn kvorum() -> PathBuf {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| build_workspace_program("kvorum")).clone()
+    PROGRAM.get_or_init(|| build_workspace_program("server", "kvorum")).clone()
 }
 
 /// The workspace's `kvorumctl`, built in the profile of this test if it is out of date.
 pub fn kvorumctl() -> PathBuf {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| build_workspace_program("kvorumctl")).clone()
+    PROGRAM.get_or_init(|| build_workspace_program("ctl", "kvorumctl")).clone()
 }
 
 /// The workspace's `kvorumutl`, built in the profile of this test if it is out of date.
 pub fn kvorumutl() -> PathBuf {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| build_workspace_program("kvorumutl")).clone()
+    PROGRAM.get_or_init(|| build_workspace_program("ctl", "kvorumutl")).clone()
 }
 
-/// Crates for tests and development.
-const NOT_IN_PROGRAMS: [&str; 7] = ["bench", "fuzz", "fuzzing", "interop", "sim", "testkit", "xtask"];
+/// Adds the folder of a crate, and those of the workspace's crates that it is built from.
+fn add_crate(name: &str, folders: &mut BTreeSet<PathBuf>) {
+    let folder = workspace_root().join(name);
+    let manifest = std::fs::read_to_string(folder.join("Cargo.toml")).expect("a crate's folder has its name");
+    if folders.insert(folder) {
+        let lines = manifest.lines().take_while(|line| *line != "[dev-dependencies]");
+        let dependencies = lines.filter_map(|line| line.strip_prefix("kvorum-")?.split(['.', ' ']).next());
+        dependencies.for_each(|dependency| add_crate(dependency, folders));
+    }
+}
 
 /// What a crate is built from.
 const SOURCES: [&str; 4] = ["src", "build.rs", "Cargo.toml", "Cargo.lock"];
 
-fn build_workspace_program(program: &str) -> PathBuf {
+fn build_workspace_program(of_crate: &str, program: &str) -> PathBuf {
     // For the programs of the package under test, cargo has already built them and sets this variable.
     if let Some(built) = path_from_env(&format!("CARGO_BIN_EXE_{program}")) {
         return built;
     }
     // `cargo test --workspace` has built it too, with more features of libraries: `cargo build` would start anew.
     let built = profile_folder().join(program);
-    let crates = std::fs::read_dir(workspace_root()).into_iter().flatten().flatten().map(|entry| entry.path());
-    let crates = crates.filter(|folder| !NOT_IN_PROGRAMS.iter().any(|name| folder.ends_with(name)));
-    let sources = crates.chain([workspace_root()]).flat_map(|folder| SOURCES.map(|name| folder.join(name)));
+    let mut folders = BTreeSet::from([workspace_root()]);
+    add_crate(of_crate, &mut folders);
+    let sources = folders.iter().flat_map(|folder| SOURCES.map(|name| folder.join(name)));
     if last_change(&built) > sources.filter_map(|source| last_change(&source)).max() {
         return built;
     }
