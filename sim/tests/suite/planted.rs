@@ -8,11 +8,12 @@ const SEEDS_MAX: u64 = 150;
 
 /// The seeds that found the rarest bugs when this was written. The search begins there, which saves a minute. Changes of
 /// the simulated code may change them.
-const FIRST_SEEDS: [(Bug, u64); 4] = [
+const FIRST_SEEDS: [(Bug, u64); 5] = [
     (Bug::ApplyOutrunsLog, 94),
     (Bug::VoteNotPersisted, 41),
     (Bug::GoneMembersVote, 29),
     (Bug::LeaderCountsItself, 23),
+    (Bug::AckBeforeSync, 14),
 ];
 
 fn find(bug: Bug) {
