@@ -228,16 +228,22 @@ fn a_member_that_stops_deletes_the_keys_of_waiting_callers() {
 #[test]
 fn a_caller_whose_key_is_deleted_with_the_owners_does_not_get_the_lock() {
     run(async {
-        let member = start_locked().await;
-        let connection = Http2::connect(&member.client().address).await;
-        let lock = frame_of(&LockRequest { name: "m".into(), lease: 2 });
-        // A task answers each of the three, so their entries follow each other in one batch.
-        let delete = |key: &'static str| {
-            connection.call("/v3lockpb.Lock/Unlock", frame_of(&UnlockRequest { key: key.into() }), |_| {})
-        };
-        let (locked, ..) =
-            tokio::join!(biased; connection.call("/v3lockpb.Lock/Lock", lock, |_| {}), delete("m/2"), delete("m/1"));
-        assert_ne!(locked.expect("an answer").status().0, 0);
+        loop {
+            let member = start_locked().await;
+            let connection = Http2::connect(&member.client().address).await;
+            let lock = frame_of(&LockRequest { name: "m".into(), lease: 2 });
+            // A task answers each of the three, so their entries usually follow each other in one batch.
+            let delete = |key: &'static str| {
+                connection.call("/v3lockpb.Lock/Unlock", frame_of(&UnlockRequest { key: key.into() }), |_| {})
+            };
+            let (locked, ..) = tokio::join!(biased; connection.call("/v3lockpb.Lock/Lock", lock, |_| {}), delete("m/2"), delete("m/1"));
+            let has_lock = locked.expect("an answer").status().0 == 0;
+            // Concurrent calls may overtake each other: the key remains if its deletion came first.
+            assert_eq!(has_lock, member.client().get("m/2").await.is_some());
+            if !has_lock {
+                break;
+            }
+        }
     });
 }
 
