@@ -11,8 +11,8 @@ use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
 /// Requests in CI and otherwise.
-const REQUESTS: usize = 10_000;
-const REQUESTS_QUICK: usize = 3_000;
+const REQUESTS: u64 = 10_000;
+const REQUESTS_QUICK: u64 = 3_000;
 const SEED: u64 = 20_260_723;
 
 /// With a long election timeout, even the shortest lease outlives the request that revokes it. Nothing here needs
@@ -44,7 +44,7 @@ async fn every_response_matches_etcd() {
     let Some((_right, right_url)) = right else { return };
     let left = start("KVORUM_DIFF_LEFT", tools::etcd);
     let Some((_left, left_url)) = left else { return };
-    let requests = if tools::is_thorough() { REQUESTS } else { REQUESTS_QUICK };
+    let requests = tools::repetitions(REQUESTS, REQUESTS_QUICK) as usize;
     let (seed, requests) = (number("KVORUM_DIFF_SEED", SEED), number("KVORUM_DIFF_REQUESTS", requests));
 
     let left = Side::connect("etcd", &left_url).await.expect("the left side must have an empty store");
@@ -69,7 +69,8 @@ async fn a_difference_between_servers_is_detected() {
     let other = Member::start(&etcd, &flags).expect("etcd must start");
     let left = Side::connect("etcd", one.url()).await.expect("the left side must have an empty store");
     let right = Side::connect("two operations", other.url()).await.expect("the right side must have an empty store");
-    let difference = Differ::new(left, right, SEED).run(REQUESTS).await.expect_err("the difference must be found");
+    let difference =
+        Differ::new(left, right, SEED).run(REQUESTS as usize).await.expect_err("the difference must be found");
     assert!(difference.contains("too many operations in txn request"), "{difference}");
     assert!(difference.contains("one side succeeds, the other fails"), "{difference}");
 }

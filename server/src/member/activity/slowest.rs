@@ -42,15 +42,11 @@ impl SlowestRequests {
         group.insert((request.microseconds, self.added), request);
         self.count += 1;
         if self.count > SLOW_REQUESTS_REMEMBERED
-            && let Some(largest) = self.largest_group().and_then(|group| self.groups.get_mut(&group))
+            && let Some(largest) = self.groups.values_mut().max_by_key(|requests| requests.len())
         {
             largest.pop_first();
             self.count -= 1;
         }
-    }
-
-    fn largest_group(&self) -> Option<Group> {
-        self.groups.iter().max_by_key(|(_, requests)| requests.len()).map(|(group, _)| *group)
     }
 
     fn forget_old(&mut self, now: u64) {
