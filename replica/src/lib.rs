@@ -10,6 +10,7 @@
 //! In reading order: [`raft`], [`machine`], [`shared`] between them; [`durable`], the order in which log, store and snapshot
 //! files are written; [`requests`] encodes what goes into the log.
 
+pub mod auto_compaction;
 pub mod durable;
 mod forwarded;
 pub mod limits;

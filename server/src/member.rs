@@ -18,7 +18,6 @@
 pub mod activity;
 pub mod audit;
 pub mod authentication;
-pub mod auto_compaction;
 pub mod background;
 pub mod condition;
 pub mod core;

@@ -12,14 +12,13 @@ use kvorum_api::{ETCD_VERSION, EtcdError};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::{FileSystem, LmdbBackend};
+use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
 use kvorum_replica::durable::{Committed, FileRetention};
 use kvorum_replica::requests::Proposal;
 use kvorum_store::{Backend, BackendError, CompactionStep, Membership, membership_v2_json};
 
-use super::auto_compaction::AutoCompaction;
 use super::folder_lock::FolderLock;
 use super::give_back::{self, Downgrade};
-use crate::member::auto_compaction::AutoCompactor;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::core::{Core, Waiter};
 

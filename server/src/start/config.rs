@@ -31,7 +31,6 @@ use kvorum_disk::directory::MemberPaths;
 use kvorum_node::lease_timers::CHECKPOINT_INTERVAL_MILLISECONDS;
 
 use crate::member::audit::AuditConfig;
-pub use crate::member::auto_compaction::AutoCompaction;
 pub use crate::member::traces::TracesConfig;
 use crate::start::log::{Level, LogConfig, Value as LogValue};
 use arguments::Values;
@@ -41,6 +40,7 @@ pub use kvorum_cluster::bootstrap::ClusterState;
 use kvorum_cluster::bootstrap::InitialCluster;
 use kvorum_net::tls::TlsOptions;
 use kvorum_peer::{READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN};
+pub use kvorum_replica::auto_compaction::AutoCompaction;
 use kvorum_replica::request_timeout_milliseconds;
 
 /// The longest election timeout that etcd accepts.
