@@ -1,8 +1,10 @@
 //! Drives the `raft` crate and keeps its types and panics inside: entries and messages go in and out in etcd's form,
 //! messages that would make it panic are refused first, and election timeouts come from our seed.
 
+mod confirmation;
 mod convert;
 mod fences;
+mod pending_changes;
 mod persistence;
 mod start;
 
@@ -14,15 +16,19 @@ use kvorum_base::random::Random;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
+use self::confirmation::Rounds;
 pub use self::convert::decode_conf_change;
 use self::convert::{
-    from_raft_conf_state, from_raft_message, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message,
-    translate_conf_change,
+    from_raft_conf_state, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message, translate_conf_change,
 };
 pub use self::fences::{DataLoss, Refusal};
+use self::pending_changes::PendingChanges;
+pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
 pub use self::start::Start;
-use crate::limits::{APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX};
+use crate::limits::{
+    APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX, UNPERSISTED_BATCHES_MAX,
+};
 use crate::log_window::LogWindow;
 pub use kvorum_api::{HardState, LogEntry};
 
@@ -53,6 +59,8 @@ pub struct PeerProgress {
     pub matched: u64,
     pub is_learner: bool,
     pub is_recently_active: bool,
+    /// The last round of heartbeats that it has answered.
+    pub answered_round: u64,
     /// The leader is sending it a snapshot.
     pub in_snapshot: bool,
 }
@@ -72,7 +80,7 @@ pub enum ReadIndex {
     /// A quorum must confirm the leader first. The index arrives through [`Consensus::take_read_states`], unless a
     /// message is lost.
     Pending,
-    /// There is no leader, or it has not committed an entry of its term yet.
+    /// There is no leader.
     Unavailable,
 }
 
@@ -96,12 +104,16 @@ pub struct Consensus {
     raw: RawNode<LogWindow>,
     committed: VecDeque<Entry>,
     written: HardState,
-    /// Term and vote that are known to be on disk.
-    durable: (u64, u64),
+    /// What is known to be on disk.
+    durable: HardState,
     /// Bootstrap entries that [`Self::poll_persist`] has not returned yet.
     bootstrap: Option<Persist>,
     /// Output of raft that is not yet confirmed as durable, in order.
     unpersisted: VecDeque<Unpersisted>,
+    /// Bytes of the entries in it.
+    unpersisted_bytes: usize,
+    pending_changes: PendingChanges,
+    rounds: Rounds,
     outbox: Vec<raftpb::Message>,
     withheld: Vec<String>,
     read_states: Vec<ReadState>,
@@ -150,9 +162,12 @@ impl Consensus {
             raw,
             committed: VecDeque::new(),
             written: if parts.bootstrap { HardState::default() } else { parts.hard_state },
-            durable: (parts.hard_state.term, parts.hard_state.vote),
+            durable: parts.hard_state,
             bootstrap,
             unpersisted: VecDeque::new(),
+            unpersisted_bytes: 0,
+            pending_changes: PendingChanges::default(),
+            rounds: Rounds::default(),
             outbox: Vec::new(),
             withheld: Vec::new(),
             read_states: Vec::new(),
@@ -163,6 +178,8 @@ impl Consensus {
             applied: parts.applied,
             sent_commit_index: 0,
         };
+        consensus.pending_changes.note_appended(&parts.entries);
+        consensus.pending_changes.note_applied(parts.applied);
         consensus.raw.raft.skip_bcast_commit(true);
         consensus.raw.mut_store().trim(parts.applied);
         consensus.draw_election_timeout();
@@ -201,6 +218,12 @@ impl Consensus {
         if self.role() != Role::Leader || !message.entries.iter().any(is_change) {
             return self.raw.step(message).is_ok();
         }
+        // Raft drops a change while an earlier one may be pending, which a new leader assumes of all unapplied entries.
+        let is_pending =
+            !self.pending_changes.is_empty() || self.raw.raft.raft_log.unstable.entries.iter().any(is_change);
+        if !is_pending && self.has_committed_in_term() {
+            self.raw.raft.pending_conf_index = 0;
+        }
         let first = self.last_index() + 1;
         let mut changes = BTreeMap::new();
         for (entry, index) in message.mut_entries().iter_mut().zip(first..) {
@@ -234,59 +257,23 @@ impl Consensus {
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
         let kind = fences::check_incoming(&message, &self.raw)?;
         // From a correct peer these are only outdated, and raft tolerates lost messages.
-        if self.must_ignore_now(kind) {
-            return Ok(());
-        }
-        if kind == MessageType::MsgReadIndex && self.is_confirmed_by_asking(message.from.unwrap_or(0)) {
-            self.answer_read_index(message);
+        if self.must_ignore_now(kind) || self.unpersisted.len() > UNPERSISTED_BATCHES_MAX {
             return Ok(());
         }
         let message = to_raft_message(message, kind);
-        if kind == MessageType::MsgReadIndex && self.is_confirming(&message) {
-            return Ok(());
+        if kind == MessageType::MsgHeartbeatResponse {
+            self.handle_heartbeat_response(&message);
         }
         // Raft's own refusals (a stale term, an unknown peer) are normal and not reported.
         match kind {
             MessageType::MsgPropose => drop(self.step_proposal(message)),
+            MessageType::MsgReadIndex if self.role() == Role::Leader => {
+                self.handle_read_request(message.from, message.entries[0].data.clone());
+            }
             _ => drop(self.raw.step(message)),
         }
-        self.reapply_election_timeout();
+        self.follow_term_and_role();
         Ok(())
-    }
-
-    /// Whether a request for a read index confirms this leader by itself, because the leader and the sender form a
-    /// quorum. When the sender asked, it regarded this member as the leader, so neither of them had voted in a later
-    /// term. Hence no later leader existed before the request, nor a write of such a leader that the reads would have
-    /// to see. (The request carries no term; the sender's term is never later than that of the leader it names.) A
-    /// round of heartbeats would prove no more.
-    fn is_confirmed_by_asking(&self, sender: u64) -> bool {
-        let raft = &self.raw.raft;
-        raft.state == StateRole::Leader
-            && sender != raft.id
-            && raft.commit_to_current_term()
-            && raft.prs().has_quorum(&[raft.id, sender].into_iter().collect())
-    }
-
-    /// Whether this leader already waits for the heartbeat responses that confirm it for this request, which members repeat
-    /// until they have an answer. Raft would send heartbeats for every repetition, and a busy leader would never catch up
-    /// with the responses. No heartbeat needs to be repeated: those of each tick confirm the pending requests as well.
-    fn is_confirming(&self, request: &Message) -> bool {
-        let pending = &self.raw.raft.read_only.pending_read_index;
-        request.entries.first().is_some_and(|entry| pending.contains_key(&entry.data[..]))
-    }
-
-    fn answer_read_index(&mut self, request: raftpb::Message) {
-        self.outbox.push(raftpb::Message {
-            to: request.from,
-            entries: request.entries,
-            ..from_raft_message(Message {
-                msg_type: MessageType::MsgReadIndexResp,
-                from: self.raw.raft.id,
-                term: self.term(),
-                index: self.commit_index(),
-                ..Message::default()
-            })
-        });
     }
 
     /// A message to the peer could not be sent.
@@ -322,8 +309,11 @@ impl Consensus {
         if self.must_not_campaign_yet() {
             return;
         }
+        if self.role() == Role::Leader {
+            self.begin_round();
+        }
         self.raw.tick();
-        self.reapply_election_timeout();
+        self.follow_term_and_role();
     }
 
     /// Starts an election now. The only voter does so at startup instead of waiting for the timeout.
@@ -332,7 +322,7 @@ impl Consensus {
         if self.must_not_campaign_yet() || self.raw.campaign().is_err() {
             return;
         }
-        self.reapply_election_timeout();
+        self.follow_term_and_role();
     }
 
     /// Whether the raft crate would panic on a message of this type in its current state. A new leader's log must be on
@@ -353,8 +343,13 @@ impl Consensus {
 
     /// Whether this member must not start an election: it would win before its log is on disk, or a snapshot is being
     /// written. In the latter case raft would look for unapplied entries that the snapshot has replaced.
+    /// A candidate's time runs only once its term is durable: before that it has asked for no vote.
     fn must_not_campaign_yet(&self) -> bool {
-        self.role() != Role::Leader && (self.would_win_before_log_is_persisted() || self.is_restoring())
+        match self.raw.raft.state {
+            StateRole::Leader => false,
+            StateRole::Candidate if !self.is_term_durable() => true,
+            _ => self.would_win_before_log_is_persisted() || self.is_restoring(),
+        }
     }
 
     fn would_win_before_log_is_persisted(&self) -> bool {
@@ -376,17 +371,13 @@ impl Consensus {
         std::mem::take(&mut self.withheld)
     }
 
-    /// Read indexes that a quorum has confirmed.
-    pub fn take_read_states(&mut self) -> Vec<ReadState> {
-        std::mem::take(&mut self.read_states)
-    }
-
     /// Entries up to `index` are applied. Ignored while a snapshot replaces the log: raft then takes the applied index
     /// from the snapshot, once that is durable.
     pub fn handle_applied(&mut self, index: u64) {
         if index > self.applied && !self.is_restoring() {
             self.applied = index;
             self.raw.advance_apply_to(index);
+            self.pending_changes.note_applied(index);
             self.raw.mut_store().trim(index);
         }
     }
@@ -421,35 +412,6 @@ impl Consensus {
         }
     }
 
-    /// The index for linearizable reads, if this member needs no confirmation: it is the only voter, leads, and has
-    /// committed an entry of its term. This is raft's rule, without the cost of a message.
-    pub fn read_index_alone(&self) -> Option<u64> {
-        let is_known = self.is_single_voter() && self.role() == Role::Leader && self.raw.raft.commit_to_current_term();
-        is_known.then_some(self.raw.raft.raft_log.committed)
-    }
-
-    /// Requests the index at which linearizable reads may be served. A single voter gets it at once; otherwise it
-    /// arrives with `context` in a [`ReadState`].
-    pub fn read_index(&mut self, context: u64) -> ReadIndex {
-        if self.leader() == 0 {
-            return ReadIndex::Unavailable;
-        }
-        if let Some(index) = self.read_index_alone() {
-            return ReadIndex::At(index);
-        }
-        let entry = Entry { data: Bytes::copy_from_slice(&context.to_be_bytes()), ..Entry::default() };
-        let mut message = Message { from: self.raw.raft.id, ..Message::default() };
-        message.set_msg_type(MessageType::MsgReadIndex);
-        message.set_entries(vec![entry].into());
-        if self.is_confirming(&message) {
-            return ReadIndex::Pending;
-        }
-        if self.raw.step(message).is_err() {
-            return ReadIndex::Unavailable;
-        }
-        if self.is_single_voter() { ReadIndex::Unavailable } else { ReadIndex::Pending }
-    }
-
     /// Applies a configuration change to raft and returns the resulting configuration. `None`, for a change that the
     /// membership refused, changes nothing; nor does UpdateNode, which raft does not know.
     pub fn apply_conf_change(&mut self, change: Option<&raftpb::ConfChange>) -> Result<raftpb::ConfState, String> {
@@ -459,7 +421,12 @@ impl Consensus {
         }
         let state = self.raw.apply_conf_change(&translated).map_err(|error| format!("raft: {error}"))?;
         self.step_down_if_removed();
-        self.reapply_election_timeout();
+        if translated.node_id == self.leader() && self.raw.raft.prs().get(translated.node_id).is_none() {
+            // Proposals must wait for the successor of a removed leader, who need not wait for an election timeout.
+            self.report_gone(translated.node_id);
+            self.raw.raft.leader_id = raft::INVALID_ID;
+        }
+        self.follow_term_and_role();
         let state = from_raft_conf_state(&state);
         self.raw.mut_store().set_conf_state(to_raft_conf_state(&state));
         Ok(state)
@@ -495,6 +462,7 @@ impl Consensus {
                 matched: progress.matched,
                 is_learner: learners.contains(id),
                 is_recently_active: *id == own || progress.recent_active,
+                answered_round: self.rounds.answered_by(*id),
                 in_snapshot: progress.state == ProgressState::Snapshot,
             })
             .collect();
@@ -529,6 +497,16 @@ impl Consensus {
         self.raw.raft.term
     }
 
+    /// Whether an entry of the current term is committed. Only then does a leader know all earlier commits.
+    pub fn has_committed_in_term(&self) -> bool {
+        self.raw.raft.commit_to_current_term()
+    }
+
+    /// Whether the log holds a removal of this member that is not applied yet.
+    pub fn is_removal_pending(&self) -> bool {
+        self.pending_changes.removes(self.id())
+    }
+
     pub fn commit_index(&self) -> u64 {
         self.raw.raft.raft_log.committed
     }
@@ -557,10 +535,12 @@ impl Consensus {
     }
 
     /// Raft picks a random election timeout whenever its term or role changes. This replaces it with one from our seed.
-    fn reapply_election_timeout(&mut self) {
+    /// Rounds of heartbeats count only for the term in which they were sent.
+    fn follow_term_and_role(&mut self) {
         let reset = (self.raw.raft.term, self.raw.raft.state);
         if reset != self.last_reset {
             self.last_reset = reset;
+            self.rounds = Rounds::default();
             self.draw_election_timeout();
         } else if self.raw.raft.randomized_election_timeout() != self.election_timeout_ticks {
             self.raw.raft.set_randomized_election_timeout(self.election_timeout_ticks);

@@ -3,7 +3,7 @@
 //! the caller chooses.
 //!
 //! The rules are those of etcd's lessor (server/lease/lessor.go). An expired lease is proposed for revocation, and
-//! again after [`REVOKE_RETRY_MILLISECONDS`] if it still exists. A renewal of an expired lease waits for the
+//! again after [`REVOKE_RETRY_MILLISECONDS`] if it still exists. From then on a renewal waits for the
 //! revocation, so an acknowledged renewal always counts. A checkpoint is due one interval after a lease with more time
 //! than that left was granted or checkpointed, or its member became the leader.
 
@@ -34,6 +34,15 @@ struct Timer {
     /// When the lease is checked next; later than the deadline while a revocation is in flight.
     due: Option<u64>,
     checkpoint_due: Option<u64>,
+    /// A checkpoint is in the log and not applied yet.
+    is_checkpoint_proposed: bool,
+}
+
+impl Timer {
+    /// Whether its revocation was proposed.
+    fn is_expired(&self) -> bool {
+        self.due != self.deadline
+    }
 }
 
 /// The outcome of a renewal.
@@ -42,14 +51,13 @@ pub enum Renewal {
     Renewed {
         ttl_seconds: i64,
     },
-    /// A checkpoint has recorded less than the full TTL. It must be cleared through the log before the renewal counts.
+    /// The timer was restarted, but a checkpoint has recorded less than the full TTL. It must be cleared through the log
+    /// before the renewal also counts at the next leader.
     ClearCheckpointFirst,
     /// The lease has expired and will be revoked: retry once that is applied.
     Expired,
     NotFound,
     NotLeader,
-    /// A quorum must first confirm that this member is still the leader.
-    Unconfirmed,
 }
 
 /// The timers of all leases.
@@ -60,7 +68,8 @@ pub struct LeaseTimers {
     expiries: BTreeSet<(u64, i64)>,
     /// (due, id) of leases to be checkpointed.
     checkpoints: BTreeSet<(u64, i64)>,
-    leader: bool,
+    /// The term for whose leader the timers run; `None` while they are stopped.
+    term: Option<u64>,
     /// `None` if checkpoints are off.
     checkpoint_interval_milliseconds: Option<u64>,
     /// How many timers [`Self::demote`] has stopped.
@@ -77,9 +86,16 @@ impl LeaseTimers {
     /// A lease was granted, or read from the backend at start (`remaining_ttl_seconds` as stored).
     pub fn insert(&mut self, now: u64, id: i64, ttl_seconds: i64, remaining_ttl_seconds: i64) {
         self.remove(id);
-        let timer = Timer { ttl_seconds, remaining_ttl_seconds, deadline: None, due: None, checkpoint_due: None };
+        let timer = Timer {
+            ttl_seconds,
+            remaining_ttl_seconds,
+            deadline: None,
+            due: None,
+            checkpoint_due: None,
+            is_checkpoint_proposed: false,
+        };
         self.timers.insert(id, timer);
-        if self.leader {
+        if self.term.is_some() {
             let left = if remaining_ttl_seconds > 0 { remaining_ttl_seconds } else { ttl_seconds };
             self.set_deadline(id, now + seconds_to_milliseconds(left));
             self.schedule_checkpoint(now, id);
@@ -96,22 +112,31 @@ impl LeaseTimers {
 
     /// A checkpoint was applied. It counts at the next election, not for a running timer.
     pub fn checkpoint(&mut self, now: u64, id: i64, remaining_ttl_seconds: i64) {
-        let leader = self.leader;
         let Some(timer) = self.timers.get_mut(&id) else { return };
         timer.remaining_ttl_seconds = remaining_ttl_seconds;
-        if leader {
+        timer.is_checkpoint_proposed &= remaining_ttl_seconds == 0;
+        if self.term.is_some() {
             self.schedule_checkpoint(now, id);
         }
     }
 
-    /// This member became the leader: every lease gets its remaining time again, plus `extend_milliseconds`.
-    pub fn promote(&mut self, now: u64, extend_milliseconds: u64) {
-        self.leader = true;
+    /// Whether the timers run for the leader of this term. Those of an earlier term lack renewals at other leaders.
+    pub fn run_in(&self, term: u64) -> bool {
+        self.term == Some(term)
+    }
+
+    /// This member became the leader of `term`: every lease gets its remaining time again, plus `extend_milliseconds`.
+    /// Further calls in the same term change nothing.
+    pub fn promote(&mut self, term: u64, now: u64, extend_milliseconds: u64) {
+        if self.term.replace(term) == Some(term) {
+            return;
+        }
         let interval = self.checkpoint_interval_milliseconds;
         for timer in self.timers.values_mut() {
             let left = seconds_to_milliseconds(remaining_ttl_seconds(timer));
             timer.deadline = Some(now + left + extend_milliseconds);
             timer.due = timer.deadline;
+            timer.is_checkpoint_proposed = false;
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
         self.rebuild_due_sets();
@@ -133,7 +158,7 @@ impl LeaseTimers {
     /// nothing.
     pub fn demote(&mut self) {
         // Timers run only from a promotion to the next demotion.
-        if !std::mem::take(&mut self.leader) {
+        if self.term.take().is_none() {
             return;
         }
         self.expiries.clear();
@@ -151,19 +176,18 @@ impl LeaseTimers {
 
     /// Renews a lease: its full TTL starts again.
     pub fn renew(&mut self, now: u64, id: i64) -> Renewal {
-        if !self.leader {
+        if self.term.is_none() {
             return Renewal::NotLeader;
         }
         let Some(timer) = self.timers.get(&id) else { return Renewal::NotFound };
-        if timer.deadline.is_some_and(|deadline| deadline <= now) {
+        if timer.is_expired() {
             return Renewal::Expired;
         }
-        if self.checkpoint_interval_milliseconds.is_some() && timer.remaining_ttl_seconds > 0 {
-            return Renewal::ClearCheckpointFirst;
-        }
+        let has_checkpoint = self.checkpoint_interval_milliseconds.is_some()
+            && (timer.remaining_ttl_seconds > 0 || timer.is_checkpoint_proposed);
         let ttl_seconds = timer.ttl_seconds;
         self.set_deadline(id, now + seconds_to_milliseconds(ttl_seconds));
-        Renewal::Renewed { ttl_seconds }
+        if has_checkpoint { Renewal::ClearCheckpointFirst } else { Renewal::Renewed { ttl_seconds } }
     }
 
     /// The granted TTL and the seconds left, rounded as by etcd: towards zero, and negative after expiry.
@@ -171,6 +195,7 @@ impl LeaseTimers {
         let timer = self.timers.get(&id)?;
         let left = match timer.deadline {
             Some(deadline) if deadline >= now => i64::try_from((deadline - now) / SECOND).unwrap_or(i64::MAX),
+            Some(_) if !timer.is_expired() => 0,
             Some(deadline) => -i64::try_from((now - deadline) / SECOND).unwrap_or(i64::MAX),
             None => timer.ttl_seconds,
         };
@@ -206,6 +231,7 @@ impl LeaseTimers {
             let left = timer.deadline.map_or(0, |deadline| deadline.saturating_sub(now));
             let remaining = i64::try_from(left.div_ceil(SECOND)).unwrap_or(i64::MAX);
             if left > 0 && remaining < timer.ttl_seconds {
+                timer.is_checkpoint_proposed = true;
                 checkpoints.push(LeaseCheckpoint { id, remaining_ttl: remaining });
             }
         }
@@ -295,7 +321,7 @@ mod tests {
 
     fn leader_timers() -> LeaseTimers {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS));
-        timers.promote(0, 0);
+        timers.promote(2, 0, 0);
         timers
     }
 
@@ -314,13 +340,13 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_after_the_deadline_waits_for_the_revocation() {
+    fn a_renewal_of_an_expired_lease_waits_for_the_revocation() {
         let mut timers = leader_timers();
         timers.insert(0, 1, 10, 0);
         assert_eq!(timers.renew(9_000, 1), Renewal::Renewed { ttl_seconds: 10 });
         assert!(timers.take_expired(18_999).is_empty());
-        assert_eq!(timers.renew(19_000, 1), Renewal::Expired);
         assert_eq!(timers.take_expired(19_000), [1]);
+        assert_eq!(timers.renew(19_000, 1), Renewal::Expired);
         timers.remove(1);
         assert_eq!(timers.renew(19_001, 1), Renewal::NotFound);
     }
@@ -331,7 +357,7 @@ mod tests {
         timers.insert(0, 1, 10, 4);
         assert!(timers.take_expired(u64::MAX / 2).is_empty());
         assert_eq!(timers.renew(0, 1), Renewal::NotLeader);
-        timers.promote(100_000, 1_000);
+        timers.promote(2, 100_000, 1_000);
         assert_eq!(timers.time_to_live(100_000, 1), Some((10, 5)));
         assert_eq!(timers.renew(100_001, 1), Renewal::ClearCheckpointFirst);
         timers.checkpoint(100_001, 1, 0);
@@ -346,7 +372,7 @@ mod tests {
         (1..=1_000).for_each(|id| timers.insert(0, id, 1_000, 0));
         timers.demote();
         assert_eq!(timers.stopped, 0, "none was running");
-        timers.promote(0, 0);
+        timers.promote(2, 0, 0);
         timers.demote();
         assert_eq!(timers.stopped, 1_000);
         timers.demote();
@@ -371,7 +397,7 @@ mod tests {
         for id in 1..=3_000 {
             timers.insert(0, id, 5, 0);
         }
-        timers.promote(0, 0);
+        timers.promote(2, 0, 0);
         let mut revoked = 0;
         for second in 0..20u64 {
             let mut here = 0;

@@ -26,3 +26,9 @@ pub const LOG_FETCHES_WAITING_MAX: usize = 64;
 
 /// Bytes of entries read from the write-ahead log at a time for a slow peer.
 pub const LOG_FETCH_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Requests for a read index that wait at a leader; more are dropped, and their members ask again.
+pub const READ_REQUESTS_WAITING_MAX: usize = 1_024;
+
+/// Batches of raft's output that wait for a stalled disk. Beyond it messages from peers are dropped, as if they were lost.
+pub const UNPERSISTED_BATCHES_MAX: usize = 250_000;

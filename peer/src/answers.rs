@@ -28,8 +28,17 @@ pub const PROMOTE_PREFIX: &str = "/members/promote/";
 pub const HASH_KV: &str = "/members/hashkv";
 pub const LEASES: &str = "/leases";
 pub const LEASES_INTERNAL: &str = "/leases/internal";
+/// Renews many leases at once. Members of etcd answer 404.
+pub const MANY_LEASES: &str = "/kvorum/leases";
 /// Followed by a method of the gRPC service Diagnostics. Members of etcd answer 404.
 pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
+
+/// The bodies of [`MANY_LEASES`]: ids of leases in the request, their TTLs in the response.
+#[derive(prost::Message)]
+pub struct LeaseNumbers {
+    #[prost(sfixed64, repeated, tag = "1")]
+    pub numbers: Vec<i64>,
+}
 
 /// The request body of `/members/hashkv`.
 #[derive(Serialize, Deserialize)]
@@ -73,7 +82,7 @@ pub(crate) async fn respond(shared: &Arc<Shared>, request: &mut Request<Incoming
     match path {
         MEMBERS_PATH => members_page(shared, request.method()),
         HASH_KV => hash_kv_page(shared, request).await,
-        LEASES | LEASES_INTERNAL => lease_page(shared, request, path).await,
+        LEASES | MANY_LEASES | LEASES_INTERNAL => lease_page(shared, request, path).await,
         DOWNGRADE_ENABLED_PATH => downgrade_page(shared, request.method()).await,
         VERSION_PATH if request.method() != Method::GET => wrong_method(Some("GET")),
         VERSION_PATH => answer(StatusCode::OK, JSON, json(&shared.answers.versions())),
@@ -183,8 +192,12 @@ async fn lease_page(shared: &Shared, request: &mut Request<Incoming>, path: &str
     let unreadable = || failure(StatusCode::BAD_REQUEST, "error unmarshalling request");
     let answered = if path == LEASES {
         let Ok(request) = LeaseKeepAliveRequest::decode(body) else { return unreadable() };
-        let renewed = shared.answers.renew_lease(request.id).await;
+        let renewed = shared.answers.renew_leases(vec![request.id]).await;
+        let renewed = renewed.and_then(|mut ttls| ttls.pop().filter(|ttl| *ttl > 0).ok_or(LeaseRefusal::NotFound));
         renewed.map(|ttl| LeaseKeepAliveResponse { id: request.id, ttl, ..Default::default() }.encode_to_vec())
+    } else if path == MANY_LEASES {
+        let Ok(ids) = LeaseNumbers::decode(body) else { return unreadable() };
+        shared.answers.renew_leases(ids.numbers).await.map(|numbers| LeaseNumbers { numbers }.encode_to_vec())
     } else {
         let Ok(request) = LeaseInternalRequest::decode(body) else { return unreadable() };
         // etcd's handler panics on a request without this field, which ends the connection.

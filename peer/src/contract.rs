@@ -53,9 +53,9 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// The result of sending a snapshot (raft's `ReportSnapshot`).
     fn snapshot_sent(&self, member_id: u64, ok: bool);
 
-    /// A peer reports that this member was removed from the cluster. The member should stop. May be reported more than
-    /// once.
-    fn removed_by_peer(&self);
+    /// A peer refused a stream or a message because `sender` was removed from the cluster. That is this member, or one
+    /// whose message it passed on. May be reported more than once.
+    fn removed_by_peer(&self, sender: u64);
 }
 
 /// An asynchronous answer.
@@ -70,9 +70,9 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// `/version`.
     fn versions(&self) -> Versions;
 
-    /// Renews a lease as the leader, after waiting until all committed entries are applied. Returns its time to live in
-    /// seconds (`/leases`).
-    fn renew_lease(&self, lease_id: i64) -> Answer<Result<i64, LeaseRefusal>>;
+    /// Renews leases as the leader. Returns the time to live of each in seconds, 0 if it does not exist (`/leases`,
+    /// `/kvorum/leases`).
+    fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>>;
 
     /// The remaining time of a lease, and its keys if requested; as the leader (`/leases/internal`).
     fn lease_times(&self, request: LeaseTimeToLiveRequest) -> Answer<Result<LeaseTimeToLiveResponse, LeaseRefusal>>;

@@ -33,6 +33,9 @@ pub const PEER_SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 /// The body of a request about a lease, as in etcd; a longer one is refused.
 pub const PEER_LEASE_REQUEST_BYTES_MAX: usize = 64 * 1024;
 
+/// Renewals of one list that are sent at a time to a leader that takes only one per request.
+pub const PEER_SINGLE_RENEWALS_MAX: usize = 16;
+
 /// The body of any other request to this member; a longer one is refused.
 pub const PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
 

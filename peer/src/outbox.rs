@@ -123,6 +123,8 @@ struct OutboxState {
     /// The number of the connection that reads, if any.
     reader: Option<u64>,
     connections: u64,
+    /// The stream ends once its queue is empty.
+    is_closed: bool,
     waker: Option<Waker>,
 }
 
@@ -140,7 +142,10 @@ impl OutboxState {
 impl Outbox {
     pub fn new(kind: StreamKind) -> Outbox {
         let queue = Queue::new(PEER_QUEUE_MESSAGES_MAX);
-        Outbox { kind, state: Mutex::new(OutboxState { queue, reader: None, connections: 0, waker: None }) }
+        Outbox {
+            kind,
+            state: Mutex::new(OutboxState { queue, reader: None, connections: 0, is_closed: false, waker: None }),
+        }
     }
 
     /// Queues a message. If the stream is idle, its waker is added to `wakers`, for the caller to wake.
@@ -161,9 +166,13 @@ impl Outbox {
         self.state.lock().reader.is_some()
     }
 
-    /// Ends the stream, if it is open.
+    /// Ends the stream after the queued messages: the last one tells a removed member that its removal is committed.
     pub fn close(&self) {
-        self.state.lock().detach();
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
     }
 
     /// Attaches a new connection as the reader. Messages that the previous one did not send are lost, as in etcd.
@@ -242,6 +251,9 @@ impl Body for OutgoingStream {
         let mut bytes = 0;
         {
             let mut state = self.outbox.state.lock();
+            if state.is_closed && state.queue.messages.is_empty() {
+                state.detach();
+            }
             if state.reader != Some(self.connection) {
                 return Poll::Ready(None);
             }
@@ -277,7 +289,7 @@ impl Drop for OutgoingStream {
     fn drop(&mut self) {
         let lost = {
             let mut state = self.outbox.state.lock();
-            if state.reader != Some(self.connection) {
+            if state.reader != Some(self.connection) || state.is_closed {
                 return;
             }
             state.detach().unwrap_or_default()

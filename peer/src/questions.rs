@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -17,13 +18,13 @@ use kvorum_api::etcdserverpb::{
 use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use prost::Message as _;
 
-use super::answers::{self, HashKvJson, HashKvQuestion};
+use super::answers::{self, HashKvJson, HashKvQuestion, LeaseNumbers};
 use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::Dialer;
 use super::http_client::{collect, request};
 use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
-use crate::limits::PEER_ANSWER_BYTES_MAX;
+use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_SINGLE_RENEWALS_MAX};
 use kvorum_base::golang;
 use kvorum_base::urls::Url;
 use kvorum_cluster::reconfiguration::{Promotion, read_promotion_page};
@@ -138,6 +139,35 @@ pub async fn renew_lease(
         return Err(LeaseUnanswered::Unanswered(unclear("lease: renew id mismatch")));
     }
     Ok(response.ttl)
+}
+
+/// Renews leases at the leader, with one request if it can take that. Appends their TTLs to `ttls` in order, 0 for a lease
+/// that does not exist; after a failure, only those of the first leases. URLs and deadline as for [`renew_lease`].
+pub async fn renew_leases(
+    dialer: &Dialer,
+    urls: &[Url],
+    ids: &[i64],
+    ttls: &mut Vec<i64>,
+    deadline: Duration,
+) -> Result<(), LeaseUnanswered> {
+    const NOT_FOUND: LeaseUnanswered = LeaseUnanswered::Refused(LeaseRefusal::NotFound);
+    if ids.len() > 1 {
+        let body = LeaseNumbers { numbers: ids.to_vec() }.encode_to_vec();
+        let answer = post_lease_request(dialer, urls, answers::MANY_LEASES, body.into(), deadline).await;
+        if answer != Err(NOT_FOUND) {
+            let renewed = LeaseNumbers::decode(answer?).ok().filter(|renewed| renewed.numbers.len() == ids.len());
+            ttls.extend(
+                renewed.ok_or_else(|| LeaseUnanswered::Unanswered(unclear("lease: invalid list of TTLs")))?.numbers,
+            );
+            return Ok(());
+        }
+    }
+    let renewals = futures_util::stream::iter(ids).map(|id| renew_lease(dialer, urls, *id, deadline));
+    let mut renewals = renewals.buffered(PEER_SINGLE_RENEWALS_MAX);
+    while let Some(renewed) = renewals.next().await {
+        ttls.push(if renewed == Err(NOT_FOUND) { 0 } else { renewed? });
+    }
+    Ok(())
 }
 
 /// Requests the remaining time of a lease from the leader; URLs and deadline as for [`renew_lease`].

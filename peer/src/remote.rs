@@ -34,6 +34,10 @@ use kvorum_cluster::foreign::ProbeResult;
 /// How long a member may take to answer a posted message. etcd has no timeout, but limits requests to four per member.
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A connection that was idle for longer is not used for messages: the other side closes it after 5 s, which would lose
+/// a message that is on its way.
+const POST_IDLE_TIME_MAX: Duration = Duration::from_secs(3);
+
 /// The text in a member's response to messages from a removed member.
 const REMOVED_TEXT: &str = "removed member";
 
@@ -120,7 +124,7 @@ impl Remote {
         *self.urls.lock() = UrlRotation { urls, current: 0 };
     }
 
-    /// Stops the tasks and the streams. Queued messages are lost.
+    /// Stops the tasks and the streams. Messages that wait to be posted are lost.
     pub fn stop(&self) {
         for task in self.tasks.lock().drain(..) {
             task.abort();
@@ -281,7 +285,7 @@ impl Remote {
         match head.status {
             StatusCode::OK => return Ok((body, connection)),
             StatusCode::GONE => {
-                self.shared.events.removed_by_peer();
+                self.shared.events.removed_by_peer(self.shared.config.member_id);
                 return Err(io::Error::other("the member has been permanently removed from the cluster"));
             }
             StatusCode::NOT_FOUND => {
@@ -371,17 +375,17 @@ impl Remote {
             };
             let is_snapshot = message.r#type() == MessageType::MsgSnap;
             let bytes = Bytes::from(message.encode_to_vec());
+            let sender = message.from();
             drop(message);
             let url = self.pick_url();
             let length = bytes.len() as u64;
-            let posted = tokio::time::timeout(POST_TIMEOUT, self.post(&mut open_connection, &url, bytes)).await;
+            let posted = tokio::time::timeout(POST_TIMEOUT, self.post(&mut open_connection, &url, sender, bytes)).await;
             match posted.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "post: i/o timeout"))) {
                 Ok(()) => {
                     self.status.activate();
                     self.status.metrics.sent_bytes.add(length);
                 }
                 Err(error) => {
-                    open_connection = None;
                     self.url_failed(&url);
                     self.status.deactivate("pipeline", "write", &error.to_string());
                     self.status.metrics.sent_failures.add(1);
@@ -398,37 +402,33 @@ impl Remote {
         }
     }
 
-    /// Posts over the open connection, or over a new one if the other side has closed it, as it may do with an idle
-    /// connection.
-    async fn post(&self, open_connection: &mut Option<PostConnection>, url: &Url, bytes: Bytes) -> io::Result<()> {
-        if let Some(connection) = open_connection.take_if(|open| open.url == *url && open.connection.is_usable()) {
-            let mut connection = connection;
-            match self.post_once(&mut connection, bytes.clone()).await {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
-                posted => {
-                    *open_connection = posted.is_ok().then_some(connection);
-                    return posted;
-                }
-            }
-        }
-        let connection = self.shared.dial(url, self.shared.config.write_timeout).await?;
-        let mut connection = PostConnection { url: url.clone(), connection };
-        self.post_once(&mut connection, bytes).await?;
-        *open_connection = Some(connection);
-        Ok(())
-    }
-
-    async fn post_once(&self, open_connection: &mut PostConnection, bytes: Bytes) -> io::Result<()> {
-        let mut request = request(Method::POST, &open_connection.url, "/raft", Full::new(bytes))?;
+    /// Posts over the open connection, or over a new one. No message is sent again, even if its connection closes without
+    /// a response: it may have arrived, and a proposal would then be applied twice.
+    async fn post(
+        &self,
+        open_connection: &mut Option<PostConnection>,
+        url: &Url,
+        sender: u64,
+        bytes: Bytes,
+    ) -> io::Result<()> {
+        let is_usable = |open: &PostConnection| {
+            open.url == *url && open.connection.is_usable() && open.idle_since.elapsed() < POST_IDLE_TIME_MAX
+        };
+        let mut connection = match open_connection.take().filter(is_usable) {
+            Some(open) => open.connection,
+            None => self.shared.dial(url, self.shared.config.write_timeout).await?,
+        };
+        let mut request = request(Method::POST, url, "/raft", Full::new(bytes))?;
         self.shared.identity.add_identity(request.headers_mut());
         let content_type = http::HeaderValue::from_static("application/protobuf");
         request.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
-        let response = open_connection.connection.send(request).await?;
-        self.check_posted(&open_connection.url, response).await
+        self.check_posted(url, sender, connection.send(request).await?).await?;
+        *open_connection = Some(PostConnection { url: url.clone(), connection, idle_since: Instant::now() });
+        Ok(())
     }
 
     /// Interprets the response to a posted message or database.
-    async fn check_posted(&self, url: &Url, response: http::Response<Incoming>) -> io::Result<()> {
+    async fn check_posted(&self, url: &Url, sender: u64, response: http::Response<Incoming>) -> io::Result<()> {
         let (head, mut body) = response.into_parts();
         let text = collect(&mut body, PEER_REQUEST_BYTES_MAX, self.shared.config.read_timeout).await;
         let text = text.map_err(|error| io::Error::other(error.to_string()))?;
@@ -438,7 +438,11 @@ impl Remote {
             // etcd treats every 403 this way. But one kind of 403 means that the message was for another member: an
             // error in somebody's URLs, which must not stop this member.
             StatusCode::FORBIDDEN if String::from_utf8_lossy(&text).contains(REMOVED_TEXT) => {
-                self.shared.events.removed_by_peer();
+                self.shared.events.removed_by_peer(sender);
+                if sender != self.shared.config.member_id {
+                    // Only that member's message is lost; the connection works.
+                    return Ok(());
+                }
                 Err(io::Error::other("the member has been permanently removed from the cluster"))
             }
             other => {
@@ -459,7 +463,7 @@ impl Remote {
         let started = Instant::now();
         let url = self.pick_url();
         let sent = match snapshot::post(&self.shared, &url, &message, database).await {
-            Ok(response) => self.check_posted(&url, response).await,
+            Ok(response) => self.check_posted(&url, message.from(), response).await,
             Err(error) => Err(error),
         };
         self.status.metrics.snapshots_sending.add(-1);
@@ -502,4 +506,5 @@ impl Remote {
 struct PostConnection {
     url: Url,
     connection: http_client::Connection<Full<Bytes>>,
+    idle_since: Instant,
 }

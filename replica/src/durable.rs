@@ -36,6 +36,20 @@ impl Write {
         if persist.snapshot.is_some() { Self::Install(Install(persist)) } else { Self::Append(Append(persist)) }
     }
 
+    /// Takes over the following write if it continues this one, so that one system call serves both. Otherwise returns it.
+    pub(crate) fn absorb(&mut self, mut next: Persist) -> Option<Persist> {
+        let Self::Append(Append(own)) = self else { return Some(next) };
+        let ends = own.entries.last().zip(next.entries.first());
+        let continues = ends.is_some_and(|(last, first)| (last.index + 1, last.term) == (first.index, first.term));
+        if !continues || next.snapshot.is_some() {
+            return Some(next);
+        }
+        own.number = next.number;
+        own.entries.append(&mut next.entries);
+        own.hard_state = next.hard_state.or(own.hard_state);
+        None
+    }
+
     /// The content of the write, for observers.
     pub fn persist(&self) -> &Persist {
         match self {
@@ -73,7 +87,8 @@ impl Append {
 
     pub fn append(self, log: &mut Wal) -> Result<Appended, DiskError> {
         let Self(Persist { number, snapshot, entries, hard_state }) = self;
-        let must_sync = log.append(&entries, hard_state.as_ref())?.must_sync;
+        // The log would not sync for a commit index alone, but raft writes one only if it must be durable.
+        let must_sync = log.append(&entries, hard_state.as_ref())?.must_sync || entries.is_empty();
         Ok(Appended { number, must_sync, has_installed: snapshot.is_some() })
     }
 }

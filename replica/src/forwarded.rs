@@ -32,6 +32,12 @@ impl ForwardedMessages {
         std::mem::take(self).messages.into_iter().map(|(_, message)| message)
     }
 
+    /// Drops the messages of a member.
+    pub fn drop_from(&mut self, member_id: u64) {
+        self.messages.retain(|(_, message)| message.from() != member_id);
+        self.bytes = self.messages.iter().map(|(_, message)| entry_bytes(message)).sum();
+    }
+
     /// Drops messages whose clients have timed out, and gives new messages their deadline.
     pub fn drop_expired(&mut self, now: u64, timeout_milliseconds: u64) {
         while self.messages.front().is_some_and(|(deadline, _)| deadline.is_some_and(|deadline| deadline <= now)) {

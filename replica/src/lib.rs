@@ -8,22 +8,29 @@
 //! caller may hold raft's lock while it waits for the machine's.
 //!
 //! In reading order: [`raft`], [`machine`], [`shared`] between them; [`durable`], the order in which log, store and snapshot
-//! files are written; [`requests`] encodes what goes into the log.
+//! files are written; [`requests`] encodes what goes into the log, and [`proposals`] owns it until it is answered; `reads`
+//! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`]; [`stalls`] notices what makes
+//! no progress; [`auto_compaction`] decides when history is compacted.
 
 pub mod auto_compaction;
 pub mod durable;
 mod forwarded;
+pub mod leader_call;
+mod leases;
 pub mod limits;
 pub mod machine;
+pub mod proposals;
 pub mod raft;
 mod reads;
 pub mod requests;
 pub mod shared;
+pub mod stalls;
 
 use kvorum_api::EtcdError;
 use kvorum_store::{Applied, ApplyError};
 
 pub use machine::{Answer, ApplyAmount, Machine, MachineFailure, MachineOutput};
+pub use proposals::{InDoubt, NotExecuted};
 pub use raft::{Raft, RaftOutput};
 pub use shared::Shared;
 
@@ -33,7 +40,11 @@ pub type Outcome = Result<Applied, ApplyError>;
 /// The answer to a linearizable read: it may be served now, or why it failed.
 pub type Confirmed = Result<(), EtcdError>;
 
-/// Timeouts of a member.
+/// The answer to renewals: the TTL of each lease in seconds, 0 if it does not exist. "No leader" says that this member
+/// does not lead.
+pub type Renewed = Result<Vec<i64>, EtcdError>;
+
+/// Timeouts and limits of a member.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaConfig {
     pub election_timeout_milliseconds: u64,
@@ -41,12 +52,24 @@ pub struct ReplicaConfig {
     pub request_timeout_milliseconds: u64,
     /// Accept clients' revocations of leases when other requests are already refused.
     pub prioritizes_revocations: bool,
+    /// Whether a renewal need not wait until all committed entries are applied.
+    pub fast_lease_keep_alive: bool,
+    /// Proposals are refused while more entries than this wait for the disk, or more bytes.
+    pub unsynced_entries_max: usize,
+    pub unsynced_bytes_max: usize,
 }
 
 impl ReplicaConfig {
     pub const fn new(election_timeout_milliseconds: u64) -> Self {
         let request_timeout_milliseconds = request_timeout_milliseconds(election_timeout_milliseconds);
-        Self { election_timeout_milliseconds, request_timeout_milliseconds, prioritizes_revocations: false }
+        Self {
+            election_timeout_milliseconds,
+            request_timeout_milliseconds,
+            prioritizes_revocations: false,
+            fast_lease_keep_alive: true,
+            unsynced_entries_max: limits::UNSYNCED_ENTRIES_MAX,
+            unsynced_bytes_max: limits::UNSYNCED_BYTES_MAX,
+        }
     }
 }
 

@@ -24,3 +24,12 @@ pub const ENTRIES_APPLIED_ALONG_MAX: usize = 1_000;
 
 /// Stack of the thread for transactions nested deeper than this member's clients may send. etcd accepts 4,999 levels.
 pub const DEEP_TXN_STACK_BYTES: usize = 64 * 1024 * 1024;
+
+/// Entries that wait for the disk, by default; when there are more, requests are refused with "too many requests".
+pub const UNSYNCED_ENTRIES_MAX: usize = 100_000;
+
+/// The same in bytes. Beyond it entries from peers are dropped too, as if they were lost.
+pub const UNSYNCED_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// Leases that a caller renews in one step of raft, for which heartbeats wait. It splits longer lists.
+pub const RENEWALS_PER_STEP_MAX: usize = 1_000;

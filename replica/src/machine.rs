@@ -2,6 +2,7 @@
 //! and read the backend: the cluster stays together without it.
 
 use std::collections::VecDeque;
+use std::marker::PhantomData;
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
@@ -17,7 +18,6 @@ use kvorum_store::{
 
 use crate::durable::{Append, Commit, Install, SaveFile};
 use crate::limits::{DEEP_TXN_STACK_BYTES, ENTRIES_APPLIED_ALONG_MAX};
-use crate::requests::RequestMap;
 use crate::shared::{Decision, Shared, Work};
 use crate::{Outcome, ReplicaConfig};
 
@@ -36,8 +36,6 @@ pub struct MachineOutput<W> {
     pub events: Vec<EventBatch>,
     /// A compaction was applied and must now be carried out.
     pub compaction_scheduled: bool,
-    /// Leases were granted or revoked: renewals that wait for a revocation must check again.
-    pub leases_changed: bool,
     /// Time to live of each granted lease, in seconds.
     pub granted_ttls: Vec<i64>,
     pub revoked_leases: u64,
@@ -63,7 +61,6 @@ impl<W> Default for MachineOutput<W> {
             replies: Vec::new(),
             events: Vec::new(),
             compaction_scheduled: false,
-            leases_changed: false,
             granted_ttls: Vec::new(),
             revoked_leases: 0,
             space_exceeded: false,
@@ -131,10 +128,9 @@ pub struct Machine<W> {
     writer: Writer,
     /// The configuration after the last applied entry.
     conf_state: raftpb::ConfState,
-    /// Requests that wait for their entries.
-    waiting: RequestMap<W>,
+    waiter: PhantomData<fn(W)>,
     /// Work from raft that is not done yet.
-    queue: VecDeque<Work<W>>,
+    queue: VecDeque<Work>,
     /// The next entry, decoded, if it exceeded the amount that an earlier call was to apply.
     postponed: Option<(LogEntry, Command)>,
     /// The term in which this member is the leader.
@@ -156,7 +152,7 @@ impl<W> Machine<W> {
         Self {
             writer,
             conf_state,
-            waiting: RequestMap::default(),
+            waiter: PhantomData,
             queue: VecDeque::new(),
             postponed: None,
             leading_term: None,
@@ -219,7 +215,6 @@ impl<W> Machine<W> {
         }
         while let Some(work) = self.queue.pop_front() {
             match work {
-                Work::RegisterWaiter { id, waiter } => drop(self.waiting.insert(id, waiter)),
                 Work::BecomeLeader { term } => self.leading_term = Some(term),
                 Work::StepDown => {
                     self.leading_term = None;
@@ -265,7 +260,7 @@ impl<W> Machine<W> {
                 self.writer.apply_empty(position);
                 // The first entry of a term: its leader now knows of all leases that were granted before.
                 if self.leading_term == Some(entry.term) {
-                    shared.leases().promote(now, self.config.election_timeout_milliseconds);
+                    shared.leases().promote(entry.term, now, self.config.election_timeout_milliseconds);
                 }
                 Ok(())
             }
@@ -287,7 +282,7 @@ impl<W> Machine<W> {
         let id = request_id(request);
         // Replies are built only for requests that wait here: not for those of other members, nor for entries that are
         // applied again after a restart.
-        let reply_to = if self.waiting.contains_key(&id) { ReplyTo::Requester } else { ReplyTo::Nobody };
+        let reply_to = if shared.waiters().contains(id) { ReplyTo::Requester } else { ReplyTo::Nobody };
         let outcome =
             self.writer.apply(position, request, reply_to, &mut self.effects).map_err(MachineFailure::Apply)?;
         // As in etcd's metrics, a repeated compaction is no failure.
@@ -317,7 +312,6 @@ impl<W> Machine<W> {
         output.auth_changed |= std::mem::take(&mut effects.auth_changed);
         output.tokens.append(&mut effects.tokens);
         if !effects.leases.is_empty() {
-            output.leases_changed = true;
             let mut leases = shared.leases();
             for change in effects.leases.drain(..) {
                 match change {
@@ -362,29 +356,19 @@ impl<W> Machine<W> {
 
     fn answer(&mut self, shared: &Shared<W>, id: u64, outcome: Outcome, output: &mut MachineOutput<W>) {
         self.last_refusal = outcome.as_ref().err().copied();
-        if let Some(waiter) = self.waiting.remove(&id) {
-            shared.note_answered(1);
+        if let Some(waiter) = shared.waiters().remove(id) {
             output.replies.push(Answer { waiter, outcome, entry_index: self.writer.applied().index });
         }
     }
 
     /// A received database has replaced the store, through [`Self::writer`]. `leases` are those in the database.
-    pub fn note_installed(
-        &mut self,
-        install: Install,
-        shared: &Shared<W>,
-        now: u64,
-        leases: LeaseTimers,
-    ) -> SaveFile<Append> {
+    pub fn note_installed(&mut self, install: Install, shared: &Shared<W>, leases: LeaseTimers) -> SaveFile<Append> {
         self.installed_index = self.writer.applied().index;
         assert_eq!(self.installed_index, install.position().index, "the store holds the database that raft accepted");
         self.conf_state = install.position().conf_state.clone();
         self.postponed.take_if(|(entry, _)| entry.index <= self.installed_index);
-        let mut timers = shared.leases();
-        *timers = leases;
-        if self.leading_term.is_some() {
-            timers.promote(now, self.config.election_timeout_milliseconds);
-        }
+        // Only a follower receives a database, so its timers do not run.
+        *shared.leases() = leases;
         install.installed()
     }
 
@@ -411,19 +395,6 @@ impl<W> Machine<W> {
     /// The configuration after the last applied entry.
     pub fn conf_state(&self) -> &raftpb::ConfState {
         &self.conf_state
-    }
-
-    /// Removes and returns the waiters of all proposed requests without an answer, at shutdown.
-    pub fn take_waiting(&mut self, shared: &Shared<W>) -> Vec<W> {
-        shared.take_work(&mut self.queue);
-        let mut waiting: Vec<(u64, W)> = self.waiting.drain().collect();
-        waiting.extend(self.queue.drain(..).filter_map(|work| match work {
-            Work::RegisterWaiter { id, waiter } => Some((id, waiter)),
-            _ => None,
-        }));
-        waiting.sort_unstable_by_key(|(id, _)| *id);
-        shared.note_answered(waiting.len());
-        waiting.into_iter().map(|(_, waiter)| waiter).collect()
     }
 }
 

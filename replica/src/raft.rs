@@ -1,38 +1,43 @@
-//! The half that never waits for the store: it runs consensus, admits proposals, and confirms linearizable reads.
+//! The half that never waits for the store: it runs consensus, admits proposals, and confirms reads and renewals.
 //! Everything comes in through [`Raft::step`], everything leaves as values.
 
-use std::collections::VecDeque;
+mod proposing;
+
 use std::sync::Arc;
 
-use bytes::Bytes;
-use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::{EtcdError, raftpb};
-use kvorum_node::consensus::decode_conf_change;
-use kvorum_node::lease_timers::Renewal;
-use kvorum_node::{Consensus, DataLoss, ReadIndex, Refusal, RequestIds, Role};
+use kvorum_node::{Consensus, DataLoss, Persist, ReadIndex, Refusal, RequestIds, Role};
 use kvorum_store::{Caller, auth};
-use prost::Message;
 
+use self::proposing::Admission;
 use crate::durable::{Append, Synced, Write};
-use crate::forwarded::ForwardedMessages;
-use crate::limits::{COMMIT_APPLY_GAP_MAX, COMMIT_APPLY_GAP_PRIORITY_MAX, PROPOSALS_DEFERRED_MAX};
+use crate::leases::LeaseKeeper;
+use crate::limits::UNSYNCED_BYTES_MAX;
+use crate::proposals::{InDoubt, NotExecuted};
 use crate::reads::Reads;
-use crate::requests::{self, Proposal};
 use crate::shared::{Decision, Shared, Work};
-use crate::{Confirmed, ReplicaConfig};
+use crate::stalls::{Stalls, Stuck};
+use crate::{Confirmed, Renewed, ReplicaConfig};
 
 /// What the caller must do after a step.
 #[derive(Debug)]
 pub struct RaftOutput<W> {
-    /// Requests that were not proposed, each with the error for its client.
-    pub refused_requests: Vec<(W, EtcdError)>,
+    /// Proposals that were discarded.
+    pub not_executed: Vec<(W, NotExecuted)>,
+    /// Proposals that get no outcome, but may be applied.
+    pub in_doubt: Vec<(W, InDoubt)>,
+    pub renewals: Vec<(W, Renewed)>,
     pub reads: Vec<(W, Confirmed)>,
     /// Messages to peers. They may be sent at once, in this order.
     pub messages: Vec<raftpb::Message>,
     /// Snapshots that peers need. The caller adds the contents and their position.
     pub snapshots: Vec<raftpb::Message>,
+    /// The machine was given work.
+    pub machine_has_work: bool,
     /// The leader changed or was lost.
     pub leader_changed: bool,
+    /// This leader began to hand over: its successor, and the reason.
+    pub handed_over: Option<(u64, Stuck)>,
     /// Expired leases whose revocation was proposed.
     pub expired_leases: usize,
     /// Messages from peers that were refused: sender and reason.
@@ -46,11 +51,15 @@ pub struct RaftOutput<W> {
 impl<W> Default for RaftOutput<W> {
     fn default() -> Self {
         Self {
-            refused_requests: Vec::new(),
+            not_executed: Vec::new(),
+            in_doubt: Vec::new(),
+            renewals: Vec::new(),
             reads: Vec::new(),
             messages: Vec::new(),
             snapshots: Vec::new(),
+            machine_has_work: false,
             leader_changed: false,
+            handed_over: None,
             expired_leases: 0,
             refused_messages: Vec::new(),
             data_loss: None,
@@ -62,16 +71,14 @@ impl<W> Default for RaftOutput<W> {
 pub struct Raft<W> {
     consensus: Consensus,
     ids: Arc<RequestIds>,
-    /// Requests that wait for a leader, each with its deadline.
-    deferred: VecDeque<(u64, Proposal<W>)>,
-    /// Messages that other members forwarded while this member could not propose.
-    forwarded: ForwardedMessages,
-    /// This member's removal is in its log, so it would not learn the outcome of what it proposes now.
-    is_leaving: bool,
+    admission: Admission<W>,
+    /// `None` unless this member leads.
+    leases: Option<LeaseKeeper<W>>,
+    stalls: Stalls,
     reads: Reads<W>,
     writes: Vec<Write>,
     /// Work that was not handed to the machine yet.
-    work: Vec<Work<W>>,
+    work: Vec<Work>,
     leader: u64,
     /// The term in which this member is the leader.
     leading_term: Option<u64>,
@@ -79,24 +86,28 @@ pub struct Raft<W> {
     restored_index: u64,
     /// The machine's backlog is full.
     is_machine_full: bool,
+    is_stopped: bool,
     config: ReplicaConfig,
 }
 
 impl<W> Raft<W> {
     pub fn new(consensus: Consensus, ids: Arc<RequestIds>, config: ReplicaConfig) -> Self {
+        // Request ids follow the clock, which may step back. Scattered like this, contexts of two runs do not meet.
+        let reads = Reads::new(ids.next_id().wrapping_mul(0x9e37_79b9_7f4a_7c15));
         Self {
             consensus,
             ids,
-            deferred: VecDeque::new(),
-            forwarded: ForwardedMessages::default(),
-            is_leaving: false,
-            reads: Reads::default(),
+            admission: Admission::default(),
+            leases: None,
+            stalls: Stalls::default(),
+            reads,
             writes: Vec::new(),
             work: Vec::new(),
             leader: 0,
             leading_term: None,
             restored_index: 0,
             is_machine_full: false,
+            is_stopped: false,
             config,
         }
     }
@@ -110,15 +121,16 @@ impl<W> Raft<W> {
         output: &mut RaftOutput<W>,
         act: impl FnOnce(&mut Self, &mut RaftOutput<W>),
     ) -> Result<(), String> {
-        self.handle_apply_feedback(shared)?;
+        self.handle_apply_feedback(shared, output)?;
         act(self, output);
         loop {
-            while self.run_round(now, output) {}
-            if shared.report_when_applied(self.reads.first_confirmed()) {
+            while self.run_round(now, shared, output) {}
+            let awaited = [self.reads.first_confirmed(), self.leases.as_ref().and_then(LeaseKeeper::awaited_index)];
+            if shared.report_when_applied(awaited.into_iter().flatten().min()) {
                 break;
             }
             let applied = self.consensus.applied_index();
-            self.handle_apply_feedback(shared)?;
+            self.handle_apply_feedback(shared, output)?;
             if self.consensus.applied_index() == applied {
                 // A received database has replaced the store, but the log does not know of it yet. Raft learns the
                 // applied index once that is durable.
@@ -130,38 +142,39 @@ impl<W> Raft<W> {
             if is_snapshot { output.snapshots.push(message) } else { output.messages.push(message) }
         }
         output.withheld_messages.append(&mut self.consensus.take_withheld());
+        if !self.admission.proposed.is_empty() {
+            let mut waiters = shared.waiters();
+            self.admission.proposed.drain(..).for_each(|proposed| waiters.insert(proposed));
+        }
+        output.machine_has_work |= !self.work.is_empty();
         shared.send_work(&mut self.work);
+        if self.is_stopped {
+            self.answer_all(shared, output);
+        }
         Ok(())
     }
 
     /// Runs one round. Returns false if nothing was left to do.
-    fn run_round(&mut self, now: u64, output: &mut RaftOutput<W>) -> bool {
-        self.track_leader(output);
-        if !self.deferred.is_empty() && self.can_propose() {
-            let deferred: Vec<Proposal<W>> = self.deferred.drain(..).map(|(_, proposal)| proposal).collect();
-            self.propose_now(deferred.into_iter(), output);
+    fn run_round(&mut self, now: u64, shared: &Shared<W>, output: &mut RaftOutput<W>) -> bool {
+        self.track_leader(now, output);
+        self.propose_kept(now, output);
+        if self.consensus.leader() != 0 && self.reads.needs_round() {
+            self.reads.begin();
+            self.request_read_index();
         }
-        if !self.forwarded.is_empty() && self.can_propose() {
-            for message in self.forwarded.take() {
-                self.handle_message(message, output);
-            }
+        let mut made_progress = false;
+        while let Some(persist) = self.consensus.poll_persist() {
+            self.queue_write(persist);
+            made_progress = true;
         }
-        self.start_read_round(now);
-        let persist = self.consensus.poll_persist();
-        let mut made_progress = persist.is_some();
-        if let Some(position) = persist.as_ref().and_then(|persist| persist.snapshot.as_ref()) {
-            self.restored_index = position.index;
+        if let Some(leases) = &mut self.leases {
+            made_progress |= leases.advance(now, &mut self.consensus, &self.ids, shared, &mut output.renewals);
         }
-        self.writes.extend(persist.map(Write::new));
         for state in self.consensus.take_read_states() {
             self.reads.confirm(state.context, state.index);
             made_progress = true;
         }
         while let Some(entry) = self.consensus.next_committed() {
-            // The first entry of a term: its leader now knows everything committed before it.
-            if entry.data.is_empty() && self.leading_term == Some(entry.term) {
-                self.retry_read_index();
-            }
             self.work.push(Work::Apply(entry));
             made_progress = true;
         }
@@ -169,16 +182,30 @@ impl<W> Raft<W> {
         made_progress
     }
 
-    fn handle_apply_feedback(&mut self, shared: &Shared<W>) -> Result<(), String> {
+    fn queue_write(&mut self, persist: Persist) {
+        if let Some(position) = &persist.snapshot {
+            self.restored_index = position.index;
+        }
+        let separate = match self.writes.last_mut() {
+            Some(last) => last.absorb(persist),
+            None => Some(persist),
+        };
+        self.writes.extend(separate.map(Write::new));
+    }
+
+    fn handle_apply_feedback(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) -> Result<(), String> {
         let (applied, decisions) = shared.take_report();
         for decision in decisions {
             match decision {
                 // The snapshot's configuration is newer.
                 Decision::Reconfigured { index, .. } if index <= self.restored_index => {}
                 Decision::Reconfigured { index, change, state } => {
-                    // If this was the member's removal and it was refused, the member stays. If it was accepted, the
-                    // member gets no further entries.
-                    self.is_leaving &= change.is_some();
+                    let removal = change
+                        .as_ref()
+                        .filter(|change| change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode);
+                    if removal.is_some_and(|removal| removal.node_id() == self.consensus.id()) {
+                        self.close(output);
+                    }
                     let known = self.consensus.apply_conf_change(change.as_ref())?;
                     assert_eq!(known, state, "raft and the machine agree on the configuration after entry {index}");
                 }
@@ -193,91 +220,21 @@ impl<W> Raft<W> {
         Ok(())
     }
 
-    /// Proposes requests in order: appends them to the log, forwards them to the leader, or defers them until there is
-    /// one. Refuses them if too much is waiting already.
-    pub fn propose(
-        &mut self,
-        now: u64,
-        proposals: impl ExactSizeIterator<Item = Proposal<W>>,
-        output: &mut RaftOutput<W>,
-    ) {
-        let gap = self.consensus.commit_index() - self.consensus.applied_index();
-        let is_full = self.is_machine_full || self.deferred.len() >= PROPOSALS_DEFERRED_MAX;
-        if gap > COMMIT_APPLY_GAP_MAX || is_full {
-            let takes_revocations =
-                self.config.prioritizes_revocations && gap <= COMMIT_APPLY_GAP_PRIORITY_MAX && !is_full;
-            let (accepted, refused): (Vec<_>, Vec<_>) =
-                proposals.partition(|proposal| takes_revocations && requests::is_revocation(&proposal.data));
-            let refused = refused.into_iter().map(|proposal| (proposal.waiter, EtcdError::RequestTooManyRequests));
-            output.refused_requests.extend(refused);
-            if accepted.is_empty() {
-                return;
-            }
-            return self.propose_or_defer(now, accepted.into_iter(), output);
-        }
-        self.propose_or_defer(now, proposals, output);
-    }
-
-    fn propose_or_defer(
-        &mut self,
-        now: u64,
-        proposals: impl ExactSizeIterator<Item = Proposal<W>>,
-        output: &mut RaftOutput<W>,
-    ) {
-        if !self.can_propose() || !self.deferred.is_empty() {
-            let deadline = now + self.config.request_timeout_milliseconds;
-            return self.deferred.extend(proposals.map(|proposal| (deadline, proposal)));
-        }
-        self.propose_now(proposals, output);
-    }
-
-    fn propose_now(&mut self, proposals: impl ExactSizeIterator<Item = Proposal<W>>, output: &mut RaftOutput<W>) {
-        let mut entries = Vec::with_capacity(proposals.len());
-        let first = self.work.len();
-        for proposal in proposals {
-            if proposal.id != 0 {
-                self.work.push(Work::RegisterWaiter { id: proposal.id, waiter: proposal.waiter });
-            }
-            entries.push(proposal.data);
-        }
-        if !self.consensus.propose(entries.into_iter()) {
-            let refused = self.work.drain(first..).filter_map(|work| match work {
-                Work::RegisterWaiter { waiter, .. } => Some((waiter, EtcdError::LeaderChanged)),
-                _ => None,
-            });
-            output.refused_requests.extend(refused);
-        }
-    }
-
-    fn can_propose(&self) -> bool {
-        self.consensus.leader() != 0 && self.consensus.transferee() == 0 && !self.is_leaving
-    }
-
-    /// Proposes a configuration change. Its `id` identifies the waiter. The outcome says whether the membership allowed
-    /// the change when it was applied.
-    pub fn propose_conf_change(&mut self, id: u64, change: raftpb::ConfChange, waiter: W, output: &mut RaftOutput<W>) {
-        let change = raftpb::ConfChange { id: Some(id), ..change };
-        if self.can_propose() && self.consensus.propose_conf_change(Bytes::from(change.encode_to_vec())) {
-            self.work.push(Work::RegisterWaiter { id, waiter });
-        } else {
-            output.refused_requests.push((waiter, EtcdError::NoLeader));
-        }
-    }
-
     /// Handles a message from a peer.
     pub fn handle_message(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
-        let from = message.from.unwrap_or(0);
-        let kind = message.r#type();
-        if kind == raftpb::MessageType::MsgProp && !self.can_propose() {
-            return self.forwarded.push(message);
+        let is_log_full = self.consensus.unpersisted_bytes() > UNSYNCED_BYTES_MAX;
+        match message.r#type() {
+            raftpb::MessageType::MsgProp if is_log_full => {}
+            raftpb::MessageType::MsgProp => self.handle_proposal(message, output),
+            raftpb::MessageType::MsgApp if (is_log_full || self.is_machine_full) && !message.entries.is_empty() => {}
+            _ => self.pass_to_consensus(message, output),
         }
-        if kind == raftpb::MessageType::MsgApp && self.is_machine_full && !message.entries.is_empty() {
-            return;
-        }
-        let removes_us = kind == raftpb::MessageType::MsgApp
-            && message.entries.iter().any(|entry| removes(entry, self.consensus.id()));
+    }
+
+    fn pass_to_consensus(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
+        let from = message.from();
         match self.consensus.handle_message(message) {
-            Ok(()) => self.is_leaving |= removes_us,
+            Ok(()) => {}
             Err(Refusal::DataLoss(loss)) => output.data_loss = Some((from, loss)),
             Err(Refusal::Invalid(reason)) => output.refused_messages.push((from, reason)),
         }
@@ -293,42 +250,38 @@ impl<W> Raft<W> {
         self.reads.push(now + self.config.request_timeout_milliseconds, waiter);
     }
 
-    fn start_read_round(&mut self, now: u64) {
-        if self.consensus.leader() == 0 || !self.reads.needs_round() {
-            return;
-        }
-        let context = self.ids.next_id();
-        self.reads.begin(now, context);
-        self.request_read_index(context);
-    }
-
-    fn request_read_index(&mut self, context: u64) {
-        if let ReadIndex::At(index) = self.consensus.read_index(context) {
+    /// Sends a request for the round of reads in flight, if there is one.
+    fn request_read_index(&mut self) {
+        if let Some(context) = self.reads.take_context()
+            && let ReadIndex::At(index) = self.consensus.read_index(context)
+        {
             self.reads.confirm(context, index);
         }
     }
 
-    fn retry_read_index(&mut self) {
-        if let Some(context) = self.reads.context() {
-            self.request_read_index(context);
+    /// Renews leases, if this member leads; `waiter` is returned in [`RaftOutput::renewals`]. See
+    /// [`RENEWALS_PER_STEP_MAX`](crate::limits::RENEWALS_PER_STEP_MAX).
+    pub fn renew(&mut self, now: u64, ids: &[i64], waiter: W, output: &mut RaftOutput<W>) {
+        match &mut self.leases {
+            Some(leases) => leases.renew(now, &self.consensus, ids, waiter),
+            None => output.renewals.push((waiter, Err(EtcdError::NoLeader))),
         }
     }
 
-    fn track_leader(&mut self, output: &mut RaftOutput<W>) {
+    fn track_leader(&mut self, now: u64, output: &mut RaftOutput<W>) {
         let leading_term = (self.consensus.role() == Role::Leader).then(|| self.consensus.term());
         if self.leading_term != leading_term {
             self.leading_term = leading_term;
+            if let Some(leases) = &mut self.leases {
+                leases.fail(EtcdError::NoLeader, &mut output.renewals);
+            }
+            self.leases = leading_term.map(|_| LeaseKeeper::new(now, self.config));
             self.work.push(leading_term.map_or(Work::StepDown, |term| Work::BecomeLeader { term }));
         }
         if self.leader != self.consensus.leader() {
             self.leader = self.consensus.leader();
             output.leader_changed = true;
-            // The new leader may not have this member's removal in its log. If it has, proposals are still lost.
-            self.is_leaving = false;
-            self.reads.forget_confirmation();
-            if self.leader != 0 {
-                self.retry_read_index();
-            }
+            self.request_read_index();
         }
     }
 
@@ -351,52 +304,33 @@ impl<W> Raft<W> {
     /// and checkpoints of leases if this member is the leader. `root` is the auth revision while authentication is on:
     /// expired leases are revoked as root, because they delete all their keys, whatever the permissions.
     pub fn handle_tick(&mut self, now: u64, shared: &Shared<W>, root: Option<u64>, output: &mut RaftOutput<W>) {
+        let led = self.consensus.role() == Role::Leader;
+        // First, so that the heartbeats of this tick serve it.
+        self.request_read_index();
         self.consensus.tick();
-        self.track_leader(output);
+        self.track_leader(now, output);
         self.reads.take_expired(now, |waiter| output.reads.push((waiter, Err(EtcdError::Timeout))));
-        while self.deferred.front().is_some_and(|(deadline, _)| *deadline <= now) {
-            let (_, proposal) = self.deferred.pop_front().expect("front() returned it");
-            // It was never proposed. etcd distinguishes this from a proposal whose outcome is unknown.
-            output.refused_requests.push((proposal.waiter, EtcdError::DeadlineExceeded));
-        }
-        self.forwarded.drop_expired(now, self.config.request_timeout_milliseconds);
-        self.retry_read_index();
-        // Never forwarded to another leader, which may know of renewals that this member has not seen.
-        if self.leading_term.is_some() && self.can_propose() {
-            output.expired_leases += self.propose_for_leases(now, shared, root);
+        self.discard_expired(now, output);
+        output.in_doubt.extend(shared.waiters().take_expired(now).map(|waiter| (waiter, InDoubt::TimedOut)));
+        let can_propose = self.can_propose();
+        self.stalls.observe(now, &self.consensus, can_propose, &self.config);
+        let Some(leases) = self.leases.as_mut().filter(|_| led) else { return };
+        leases.handle_tick(now, &self.consensus, &mut output.renewals);
+        if can_propose {
+            let root = root.map_or(Caller::NOBODY, |revision| Caller { user: auth::ROOT, revision });
+            output.expired_leases +=
+                leases.propose_due(now, &mut self.consensus, &self.ids, &mut shared.leases(), root);
+            output.handed_over = self.stalls.hand_over(&mut self.consensus, &self.config);
         }
     }
 
-    /// Returns the number of expired leases.
-    fn propose_for_leases(&mut self, now: u64, shared: &Shared<W>, root: Option<u64>) -> usize {
-        let root = root.map_or(Caller::NOBODY, |revision| Caller { user: auth::ROOT, revision });
-        let (expired, checkpoints) = {
-            let mut leases = shared.leases();
-            (leases.take_expired(now), leases.take_checkpoints(now))
-        };
-        let revoke = |id| {
-            let lease_revoke = Some(LeaseRevokeRequest { id });
-            requests::number(&self.ids, root, InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() }).1
-        };
-        let mut due: Vec<Bytes> = expired.into_iter().map(revoke).collect();
-        let expired = due.len();
-        if !checkpoints.is_empty() {
-            due.push(requests::number(&self.ids, Caller::NOBODY, requests::checkpoint(checkpoints)).1);
-        }
-        // Leases that could not be proposed now are due again a little later.
-        self.consensus.propose(due.into_iter());
-        expired
+    /// Why this member has not been able to take writes for a while, as of the last tick.
+    pub fn stuck(&self) -> Option<Stuck> {
+        self.stalls.stuck(&self.config)
     }
 
-    /// Checks whether this member may renew leases now. A leader that was not confirmed within half an election timeout
-    /// may have a successor that does not learn of the renewal. So it must first be confirmed, by a linearizable read.
-    pub fn check_renewal(&self, now: u64) -> Result<(), Renewal> {
-        if self.consensus.role() != Role::Leader {
-            return Err(Renewal::NotLeader);
-        }
-        let fresh = now.saturating_sub(self.config.election_timeout_milliseconds / 2);
-        let is_confirmed = self.reads.confirmed_at().is_some_and(|at| at >= fresh);
-        if is_confirmed || self.consensus.is_single_voter() { Ok(()) } else { Err(Renewal::Unconfirmed) }
+    pub fn config(&self) -> &ReplicaConfig {
+        &self.config
     }
 
     /// Advances raft's clock at startup, so that the first election comes sooner.
@@ -427,26 +361,18 @@ impl<W> Raft<W> {
         self.consensus.take_unwritten_hard_state().map(Append::last)
     }
 
-    /// The number of requests that wait for a leader.
-    pub fn held_requests(&self) -> usize {
-        self.deferred.len()
+    /// Answers every waiter, at shutdown, and all later ones at once. Needs no step, so it also works after a failure.
+    pub fn stop(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) {
+        self.is_stopped = true;
+        self.answer_all(shared, output);
     }
 
-    /// Removes and returns all requests that were never proposed, at shutdown.
-    pub fn take_held(&mut self) -> Vec<W> {
-        self.deferred.drain(..).map(|(_, proposal)| proposal.waiter).collect()
+    fn answer_all(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) {
+        self.close(output);
+        output.in_doubt.extend(shared.waiters().take_expired(u64::MAX).map(|waiter| (waiter, InDoubt::Stopped)));
+        self.reads.take_expired(u64::MAX, |waiter| output.reads.push((waiter, Err(EtcdError::Stopped))));
+        if let Some(leases) = &mut self.leases {
+            leases.fail(EtcdError::Stopped, &mut output.renewals);
+        }
     }
-
-    /// Removes and returns all reads that still wait, at shutdown.
-    pub fn take_reads(&mut self) -> Vec<W> {
-        self.reads.take_all()
-    }
-}
-
-/// Whether the entry removes the member.
-fn removes(entry: &raftpb::Entry, member_id: u64) -> bool {
-    entry.r#type() == raftpb::EntryType::EntryConfChange
-        && decode_conf_change(entry.data.as_ref().unwrap_or(&Bytes::new())).is_ok_and(|change| {
-            change.node_id == Some(member_id) && change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode
-        })
 }

@@ -1,6 +1,7 @@
 //! Linearizable reads that wait until a quorum confirms the leader. Reads that arrive during a round share the next
 //! one. The result of a round is an index; its reads are served once that index is applied. If the answer is lost, the
-//! request is repeated with the same context, also to a new leader, until the reads time out.
+//! request is repeated, also to a new leader, until the reads time out. Each request has a context of its own, and the
+//! answer to any request of a round confirms it: all were sent after its reads began.
 
 use std::collections::VecDeque;
 
@@ -10,8 +11,7 @@ struct Waiting<W> {
 }
 
 struct Round<W> {
-    context: u64,
-    began: u64,
+    first_context: u64,
     reads: Vec<Waiting<W>>,
 }
 
@@ -21,17 +21,15 @@ pub(crate) struct Reads<W> {
     round: Option<Round<W>>,
     /// Confirmed reads that wait for their index to be applied, by rising index.
     confirmed: VecDeque<(u64, Vec<Waiting<W>>)>,
-    /// When the last confirmed round began: no later leader existed then.
-    confirmed_at: Option<u64>,
-}
-
-impl<W> Default for Reads<W> {
-    fn default() -> Self {
-        Self { next: Vec::new(), round: None, confirmed: VecDeque::new(), confirmed_at: None }
-    }
+    next_context: u64,
 }
 
 impl<W> Reads<W> {
+    /// Contexts count up from `first_context`, which must be far from those of other members and of earlier runs.
+    pub(crate) fn new(first_context: u64) -> Self {
+        Self { next: Vec::new(), round: None, confirmed: VecDeque::new(), next_context: first_context }
+    }
+
     pub(crate) fn push(&mut self, deadline: u64, waiter: W) {
         self.next.push(Waiting { deadline, waiter });
     }
@@ -41,36 +39,30 @@ impl<W> Reads<W> {
         self.round.is_none() && !self.next.is_empty()
     }
 
-    /// Starts a round with this context for all waiting reads.
-    pub(crate) fn begin(&mut self, now: u64, context: u64) {
-        let reads = std::mem::take(&mut self.next);
-        self.round = Some(Round { context, began: now, reads });
+    /// Starts a round for all waiting reads.
+    pub(crate) fn begin(&mut self) {
+        self.round = Some(Round { first_context: self.next_context, reads: std::mem::take(&mut self.next) });
     }
 
-    /// The context of the round in flight, if any. Its request must be repeated if the answer may be lost.
-    pub(crate) fn context(&self) -> Option<u64> {
-        self.round.as_ref().map(|round| round.context)
+    /// The context for another request of the round in flight, if there is one.
+    pub(crate) fn take_context(&mut self) -> Option<u64> {
+        self.round.as_ref()?;
+        let context = self.next_context;
+        self.next_context = context.wrapping_add(1);
+        Some(context)
     }
 
-    /// A quorum confirmed the leader. Answers for any context but the current one are ignored.
+    /// A quorum confirmed the leader. Answers to requests of other rounds are ignored.
     pub(crate) fn confirm(&mut self, context: u64, index: u64) {
-        let Some(round) = self.round.take_if(|round| round.context == context) else { return };
-        self.confirmed_at = self.confirmed_at.max(Some(round.began));
+        let is_answered = |round: &mut Round<W>| {
+            context.wrapping_sub(round.first_context) < self.next_context.wrapping_sub(round.first_context)
+        };
+        let Some(round) = self.round.take_if(is_answered) else { return };
         match self.confirmed.back_mut() {
             // A later answer never has a lower index than an earlier one.
             Some((last, reads)) if *last >= index => reads.extend(round.reads),
             _ => self.confirmed.push_back((index, round.reads)),
         }
-    }
-
-    /// When the last confirmed round began.
-    pub(crate) fn confirmed_at(&self) -> Option<u64> {
-        self.confirmed_at
-    }
-
-    /// The leader changed, so the confirmation of the old one no longer counts.
-    pub(crate) fn forget_confirmation(&mut self) {
-        self.confirmed_at = None;
     }
 
     /// The lowest index that confirmed reads wait for.
@@ -96,13 +88,7 @@ impl<W> Reads<W> {
             }
         }
         self.round.take_if(|round| round.reads.is_empty());
-    }
-
-    pub(crate) fn take_all(&mut self) -> Vec<W> {
-        let mut all = std::mem::take(&mut self.next);
-        all.extend(self.round.take().into_iter().flat_map(|round| round.reads));
-        all.extend(self.confirmed.drain(..).flat_map(|(_, reads)| reads));
-        all.into_iter().map(|read| read.waiter).collect()
+        self.confirmed.retain(|(_, reads)| !reads.is_empty());
     }
 }
 
@@ -118,38 +104,43 @@ mod tests {
 
     #[test]
     fn reads_share_rounds_and_wait_for_their_index() {
-        let mut reads = Reads::default();
+        let mut reads = Reads::new(70);
         reads.push(100, 1);
         assert!(reads.needs_round());
-        reads.begin(5, 70);
+        reads.begin();
+        assert_eq!(reads.take_context(), Some(70));
         reads.push(100, 2);
         assert!(!reads.needs_round(), "one round at a time");
         reads.confirm(69, 9);
-        assert_eq!(reads.context(), Some(70), "an old answer changes nothing");
+        assert_eq!(reads.take_context(), Some(71), "an old answer changes nothing");
         reads.confirm(70, 9);
-        assert_eq!(reads.confirmed_at(), Some(5));
         assert!(served(&mut reads, 8).is_empty());
         assert_eq!(served(&mut reads, 9), [1]);
         assert!(reads.needs_round(), "the second read came after the first round began");
-        reads.begin(6, 71);
+        reads.begin();
+        assert_eq!(reads.take_context(), Some(72));
         reads.confirm(71, 9);
+        assert!(served(&mut reads, 9).is_empty(), "that request was sent before the read began");
+        reads.confirm(72, 9);
         assert_eq!(served(&mut reads, 9), [2]);
     }
 
     #[test]
     fn a_read_times_out_at_its_deadline_in_every_state() {
-        let mut reads = Reads::default();
+        let mut reads = Reads::new(70);
         reads.push(10, 1);
-        reads.begin(0, 70);
+        reads.begin();
+        assert_eq!(reads.take_context(), Some(70));
         reads.confirm(70, 5);
         reads.push(20, 2);
-        reads.begin(0, 71);
+        reads.begin();
+        assert_eq!(reads.take_context(), Some(71));
         reads.push(30, 3);
         let mut timed_out = Vec::new();
         for now in [9, 10, 20, 30] {
             reads.take_expired(now, |waiter| timed_out.push((now, waiter)));
         }
         assert_eq!(timed_out, [(10, 1), (20, 2), (30, 3)]);
-        assert!(reads.take_all().is_empty());
+        assert!(reads.next.is_empty() && reads.round.is_none() && reads.confirmed.is_empty());
     }
 }

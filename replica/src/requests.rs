@@ -16,6 +16,8 @@ pub struct Proposal<W> {
     pub id: u64,
     /// An encoded `InternalRaftRequest`.
     pub data: Bytes,
+    /// The waiter is answered by the first tick from this time on, at the latest.
+    pub deadline: u64,
     pub waiter: W,
 }
 
@@ -34,9 +36,9 @@ pub fn checkpoint(checkpoints: Vec<LeaseCheckpoint>) -> InternalRaftRequest {
     }
 }
 
-/// The request that clears a lease's checkpoint before a renewal.
-pub fn clear_checkpoint(id: i64) -> InternalRaftRequest {
-    checkpoint(vec![LeaseCheckpoint { id, remaining_ttl: 0 }])
+/// The request that clears the checkpoints of leases that are renewed.
+pub(crate) fn clear_checkpoints(ids: Vec<i64>) -> InternalRaftRequest {
+    checkpoint(ids.into_iter().map(|id| LeaseCheckpoint { id, remaining_ttl: 0 }).collect())
 }
 
 /// Whether an encoded request revokes a lease.

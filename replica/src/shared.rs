@@ -1,5 +1,5 @@
-//! What passes between the two halves, in order, and the lease timers that both use. Each part has its own lock, which
-//! is held briefly; no other lock is taken meanwhile.
+//! What passes between the two halves, in order, and the waiters and lease timers that both use. Each part has its own
+//! lock, which is held briefly; no other lock is taken meanwhile.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,12 +9,11 @@ use kvorum_node::{LeaseTimers, LogEntry};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::UNAPPLIED_BYTES_MAX;
+use crate::proposals::Waiters;
 
 /// Work that raft hands to the machine, in order.
 #[derive(Debug)]
-pub(crate) enum Work<W> {
-    /// A request was proposed. The entry with this id answers its waiter.
-    RegisterWaiter { id: u64, waiter: W },
+pub(crate) enum Work {
     /// A committed entry.
     Apply(LogEntry),
     /// This member became the leader of `term`. It takes effect with the term's first entry.
@@ -36,18 +35,18 @@ pub(crate) enum Decision {
 struct Feedback {
     applied: u64,
     decisions: Vec<Decision>,
-    /// Raft has reads that wait until this index is applied.
+    /// Raft has reads or renewals that wait until this index is applied.
     awaited_index: Option<u64>,
 }
 
 /// The part of a member that both halves use.
 pub struct Shared<W> {
-    work: Mutex<VecDeque<Work<W>>>,
+    work: Mutex<VecDeque<Work>>,
     feedback: Mutex<Feedback>,
     /// The machine has taken work that it has not done.
     has_work_left: AtomicBool,
-    /// The number of waiters that were handed over and not answered.
-    expected: AtomicUsize,
+    /// The machine answers them, or raft at their deadline: whichever removes them.
+    waiters: Mutex<Waiters<W>>,
     /// Bytes of committed entries that are not applied.
     unapplied_bytes: AtomicUsize,
     leases: Mutex<LeaseTimers>,
@@ -60,7 +59,7 @@ impl<W> Shared<W> {
             work: Mutex::default(),
             feedback: Mutex::new(Feedback { applied, ..Feedback::default() }),
             has_work_left: AtomicBool::new(false),
-            expected: AtomicUsize::new(0),
+            waiters: Mutex::default(),
             unapplied_bytes: AtomicUsize::new(0),
             leases: Mutex::new(leases),
         }
@@ -78,28 +77,20 @@ impl<W> Shared<W> {
 
     /// The number of requests that wait for their entries.
     pub fn expected(&self) -> usize {
-        self.expected.load(Ordering::Relaxed)
+        self.waiters().len()
     }
 
     /// Hands work to the machine. The caller holds raft's lock, which keeps the order.
-    pub(crate) fn send_work(&self, work: &mut Vec<Work<W>>) {
+    pub(crate) fn send_work(&self, work: &mut Vec<Work>) {
         if !work.is_empty() {
-            let (mut waiters, mut bytes) = (0, 0);
-            for work in &*work {
-                match work {
-                    Work::RegisterWaiter { .. } => waiters += 1,
-                    Work::Apply(entry) => bytes += entry.data.len(),
-                    Work::BecomeLeader { .. } | Work::StepDown => {}
-                }
-            }
-            self.expected.fetch_add(waiters, Ordering::Relaxed);
+            let bytes = work.iter().map(|work| if let Work::Apply(entry) = work { entry.data.len() } else { 0 }).sum();
             self.unapplied_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.work.lock().extend(work.drain(..));
         }
     }
 
     /// Appends all new work to `queue`. The caller holds the machine's lock.
-    pub(crate) fn take_work(&self, queue: &mut VecDeque<Work<W>>) {
+    pub(crate) fn take_work(&self, queue: &mut VecDeque<Work>) {
         queue.append(&mut self.work.lock());
     }
 
@@ -116,8 +107,8 @@ impl<W> Shared<W> {
         self.unapplied_bytes.load(Ordering::Relaxed) > UNAPPLIED_BYTES_MAX
     }
 
-    pub(crate) fn note_answered(&self, waiters: usize) {
-        self.expected.fetch_sub(waiters, Ordering::Relaxed);
+    pub(crate) fn waiters(&self) -> MutexGuard<'_, Waiters<W>> {
+        self.waiters.lock()
     }
 
     /// The machine has applied entries up to `applied`. Returns true if raft is waiting and must take a step now.

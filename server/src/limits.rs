@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
-/// Largest batch of proposals that a connection thread commits itself. It leaves larger batches to the log thread, so
-/// that it can keep collecting proposals (measured).
-pub const INLINE_PROPOSALS_MAX: usize = 128;
+use kvorum_replica::limits::{UNSYNCED_BYTES_MAX, UNSYNCED_ENTRIES_MAX};
 
-/// Connection threads commit batches themselves while one fsync takes less than this. On slower disks the log thread
-/// commits all batches, so that reads do not wait for the disk.
-pub const INLINE_SYNC_MICROSECONDS_MAX: u64 = 500;
+/// Renewals that one keep-alive stream reads before it answers them; further ones wait in its flow control window.
+pub const STREAM_RENEWALS_MAX: usize = 32_000;
 
-/// Proposals waiting for the log thread; when there are more, requests are refused with "too many requests".
-pub const PROPOSAL_QUEUE_MAX: usize = 100_000;
+/// Renewals that every keep-alive stream may read at a time. Each further group of this size counts towards
+/// [`RENEWAL_GROUPS_PER_THREAD`].
+pub const RENEWALS_PER_GROUP: usize = 64;
+
+/// Further groups of renewals that the streams of one thread hold; at this number, streams answer before they read more.
+pub const RENEWAL_GROUPS_PER_THREAD: usize = 8_192;
+
+/// Requests with renewals on their way to the leader; further renewals wait, and share the next request.
+pub const RENEWAL_REQUESTS_MAX: usize = 16;
 
 /// Applied operations waiting for the backend; when there are more, requests are refused with "too many requests".
 pub const BACKEND_BACKLOG_OPERATIONS_MAX: usize = 1_000_000;
@@ -232,10 +236,6 @@ pub const FREED_PAUSE: Duration = Duration::from_millis(2);
 /// How long to wait for the last readers of a removed database.
 pub const FREED_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Bytes of proposals waiting for the log thread; when there are more, requests are refused with "too many requests".
-/// The last proposal that fits may have any size.
-pub const PROPOSAL_QUEUE_BYTES_MAX: usize = 256 * 1024 * 1024;
-
 /// Largest number of concurrent calls on one connection, even if `--max-concurrent-streams` is higher. Further calls
 /// are refused by HTTP/2, before our code handles them. etcd has no such limit by default, but each open stream costs
 /// memory.
@@ -256,7 +256,7 @@ pub const ERROR_RESETS_MAX: usize = 1024;
 /// together with their resets.
 pub const PENDING_RESETS_MAX: usize = 256;
 
-/// Limits for proposals waiting for the log thread; when either is exceeded, requests are refused with "too many
+/// Limits for proposals waiting for the disk; when either is exceeded, requests are refused with "too many
 /// requests". A program that embeds a member may change them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProposalLimits {
@@ -266,7 +266,7 @@ pub struct ProposalLimits {
 
 impl Default for ProposalLimits {
     fn default() -> Self {
-        Self { count: PROPOSAL_QUEUE_MAX, bytes: PROPOSAL_QUEUE_BYTES_MAX }
+        Self { count: UNSYNCED_ENTRIES_MAX, bytes: UNSYNCED_BYTES_MAX }
     }
 }
 
@@ -354,7 +354,7 @@ pub const AUDIT_WRITE_BYTES: usize = 1024 * 1024;
 pub const AUDIT_UNWRITTEN_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Requests whose client is remembered for the audit file until they are applied; twice as many while there are more.
-pub const AUDITED_REQUESTERS_MAX: usize = PROPOSAL_QUEUE_MAX;
+pub const AUDITED_REQUESTERS_MAX: usize = UNSYNCED_ENTRIES_MAX;
 
 /// Lines of the audit file per minute about refused calls and logins, for each address, user and error; the next line
 /// tells how many were left out.

@@ -3,12 +3,12 @@
 //!
 //! - [`core`]: proposes, writes the log, applies entries and delivers replies. [`authentication`] identifies callers;
 //!   [`metrics`] has the counters.
-//! - [`background`]: commits of the backend, snapshots, compaction; [`auto_compaction`], [`defragmentation`],
+//! - [`background`]: commits of the backend, snapshots, compaction; [`defragmentation`],
 //!   [`quota_alarm`] and [`quota_recovery`], [`database_copies`] for operators, and [`housekeeping`], most of which
 //!   only the leader does.
 //! - [`audit`]: records who changed what.
 //! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
-//!   [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
+//!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
 //! - [`diagnostics`]: what this member can tell about itself. [`activity`] counts what clients do; [`timeline`] explains
 //!   slow requests; [`diagnosis`] finds what is wrong in the cluster.
 //! - [`traces`]: distributed tracing.
@@ -31,6 +31,7 @@ pub mod folder_lock;
 pub mod give_back;
 pub mod hashes;
 pub mod housekeeping;
+pub mod leader;
 pub mod leases;
 pub mod mailbox;
 pub mod membership_changes;

@@ -31,11 +31,12 @@ use crate::front::worker::Resources;
 use crate::member::audit::{Audit, RecoveredLog};
 use crate::member::authentication::Authenticator;
 use crate::member::background::BackendThread;
-use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts};
+use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
 use crate::member::corruption::{self, CoreView};
 use crate::member::database_copies::Databases;
 use crate::member::defragmentation::Defragmentation;
 use crate::member::housekeeping::Housekeeping;
+use crate::member::leases::Renewer;
 use crate::member::metrics::Metrics;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::outgoing::Peers;
@@ -109,7 +110,7 @@ pub fn begin(config: &Config) -> Result<Running, StartError> {
     // From here on, an error stops what was started.
     let mut running = Running::new(&core, resources, &bridge, urls.clone());
     core.set_peers(Arc::clone(&bridge) as Arc<dyn Peers>);
-    core.run_until_idle(std::iter::empty());
+    core.run_until_idle();
     let peer_config = peer_config(config, &core.config, &dialer, shares.peers);
     bridge.set_transport(start_transport(peer_config, &bridge, peers)?, &opened.initial_peers);
     let is_alone = core.raft().consensus().is_single_voter();
@@ -185,6 +186,7 @@ fn resources(
         databases: Databases::new(Arc::clone(backend), config.snapshot_dir(), config.requests.copy_limits),
         defragmentation: Defragmentation::new(Arc::clone(core), Arc::clone(backend)),
         dialer: dialer.clone(),
+        renewer: Arc::new(Renewer::new(Arc::clone(core), dialer.clone())),
         answers: SharedAnswers::default(),
         traces: start_traces(config, core)?,
     }))
@@ -224,11 +226,9 @@ fn core_config(config: &Config, member_id: u64, cluster_id: u64) -> CoreConfig {
         max_txn_ops: clamp(config.requests.max_txn_ops),
         warning_apply_duration: config.requests.warning_apply_duration,
         warning_unary_request_duration: config.requests.warning_unary_request_duration,
-        proposals: config.requests.proposal_limits,
         quota_bytes: config.store.quota_backend_bytes,
         backend_batch_limit: clamp(config.store.backend_batch_limit).max(1),
         feature_gates: config.feature_gates.listed().collect(),
-        fast_lease_keep_alive: config.feature_gates.fast_lease_keep_alive,
         stop_grpc_service_on_defrag: config.feature_gates.stop_grpc_service_on_defrag,
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),
         compact_hash_check_interval: nonzero(config.cluster.compact_hash_check_time)
@@ -322,7 +322,7 @@ const BECOME_LEADER_TIME_MAX: Duration = Duration::from_secs(10);
 /// Applies the log, makes this member the leader, and publishes its name and URLs through the log.
 fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<(), StartError> {
     let began = Instant::now();
-    core.run_until_idle(std::iter::empty());
+    core.run_until_idle();
     while core.leader() != core.config.member_id {
         if let Some(reason) = core.lifecycle.failure() {
             return Err(StartError(reason.to_owned()));
@@ -333,17 +333,17 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
             )));
         }
         core.raft().campaign_if_alone();
-        core.run_until_idle(std::iter::empty());
+        core.run_until_idle();
     }
-    let mut requests = vec![core.number(attributes(core.config.member_id, config, client_urls)).1];
+    core.propose_own(attributes(core.config.member_id, config, client_urls), Waiter::Nobody);
     if core.reader.cluster_version().is_none() {
         let version = InternalRaftRequest {
             cluster_version_set: Some(ClusterVersionSetRequest { ver: kvorum_api::STORAGE_VERSION.to_owned() }),
             ..InternalRaftRequest::default()
         };
-        requests.push(core.number(version).1);
+        core.propose_own(version, Waiter::Nobody);
     }
-    core.run_until_idle(requests.into_iter());
+    core.run_until_idle();
     core.lifecycle.failure().map_or(Ok(()), |reason| Err(StartError(reason.to_owned())))
 }
 

@@ -168,7 +168,16 @@ impl LmdbBackend {
     /// Makes a prepared environment live, on disk and for new transactions, with one rename and one sync. Must not be
     /// called during a commit. If the rename fails, nothing has changed; if the sync fails, disk and memory may
     /// disagree about which environment is live. In both cases the member should stop.
-    pub fn switch(&self, mut prepared: PreparedGeneration) -> Result<RetiredGeneration, BackendError> {
+    pub fn switch(&self, prepared: PreparedGeneration) -> Result<RetiredGeneration, BackendError> {
+        self.switch_on_disk(prepared).map(|activate| activate())
+    }
+
+    /// The part of [`Self::switch`] that waits for the disk. The result does the rest, and must be called before the next
+    /// commit.
+    pub fn switch_on_disk(
+        &self,
+        mut prepared: PreparedGeneration,
+    ) -> Result<impl FnOnce() -> RetiredGeneration, BackendError> {
         // Two environments may be built at the same time: the one that becomes live last must get the highest number.
         let number = number_of(&self.directory, self.generation().directory()).unwrap_or_default() + 1;
         let target = generation_directory(&self.directory, number);
@@ -178,7 +187,7 @@ impl LmdbBackend {
         let generation = prepared.generation.take().expect("only `switch` takes it");
         generation.moved_to.set(target.clone()).expect("an environment becomes live only once");
         sync_parent(&target, self.options)?;
-        Ok(RetiredGeneration { generation: self.replace_shared(generation), options: self.options })
+        Ok(move || RetiredGeneration { generation: self.replace_shared(generation), options: self.options })
     }
 }
 

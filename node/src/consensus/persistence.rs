@@ -5,15 +5,17 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::convert::{from_raft_conf_state, from_raft_entry, from_raft_message};
-use super::{Consensus, HardState, LogEntry, Persist, ReadState, SnapshotPosition, fences};
+use super::pending_changes::PendingChanges;
+use super::{Consensus, HardState, LogEntry, Persist, SnapshotPosition, fences};
 
 /// One batch of raft's output. Its messages may be sent once everything up to `number` is durable.
 pub(super) struct Unpersisted {
     number: u64,
     /// Nothing to write: the batch is complete as soon as all earlier ones are.
     is_empty: bool,
-    /// The term and vote that become durable with this batch.
-    vote: (u64, u64),
+    /// What becomes durable with this batch, if it has changed.
+    hard_state: Option<HardState>,
+    entry_bytes: usize,
     snapshot: Option<u64>,
     messages: Vec<Message>,
 }
@@ -29,6 +31,8 @@ impl Consensus {
             return Some(persist);
         }
         self.tell_commit();
+        self.begin_requested_round();
+        self.answer_read_requests();
         while self.raw.has_ready() {
             if let Some(persist) = self.next_ready() {
                 return Some(persist);
@@ -41,30 +45,41 @@ impl Consensus {
         let mut ready = self.raw.ready();
         let number = ready.number();
         self.committed.extend(ready.take_committed_entries());
-        self.read_states.extend(ready.take_read_states().into_iter().filter_map(from_raft_read_state));
+        for state in ready.take_read_states() {
+            self.note_read_state(&state.request_ctx, state.index);
+        }
         let entries: Vec<LogEntry> = ready.entries().iter().map(from_raft_entry).collect();
         let snapshot = (!ready.snapshot().is_empty()).then(|| {
             let metadata = ready.snapshot().get_metadata();
             let state = metadata.get_conf_state().clone();
             self.raw.mut_store().restore((metadata.index, metadata.term), state.clone());
+            self.committed.clear();
+            self.pending_changes = PendingChanges::default();
             SnapshotPosition { index: metadata.index, term: metadata.term, conf_state: from_raft_conf_state(&state) }
         });
         self.raw.mut_store().append(ready.entries());
-        // Only a leader has messages here. They may be sent before its own write is durable.
-        self.outbox.extend(ready.take_messages().into_iter().map(from_raft_message));
-        let (immediate, deferred): (Vec<Message>, Vec<Message>) =
-            ready.take_persisted_messages().into_iter().partition(|message| self.may_send_before_persisted(message));
-        self.outbox.extend(immediate.into_iter().map(from_raft_message));
+        self.pending_changes.note_appended(&entries);
+        let mut deferred = Vec::new();
+        // Only a leader has messages here. They need not wait for its entries, but for its term: the only voter wins
+        // without a write, and could otherwise lead the same term again after a crash.
+        for mut message in ready.take_messages() {
+            self.complete_leader_message(&mut message);
+            if self.is_term_durable() { self.outbox.push(from_raft_message(message)) } else { deferred.push(message) }
+        }
+        for message in ready.take_persisted_messages() {
+            let may_send = self.may_send_before_persisted(&message);
+            if may_send { self.outbox.push(from_raft_message(message)) } else { deferred.push(message) }
+        }
         self.raw.advance_append_async(ready);
-        let hard_state = self.hard_state();
-        let vote = (hard_state.term, hard_state.vote);
-        // A new commit index alone is not worth a write: it can be recovered, and is written with the next entries.
-        let vote_changed = vote != (self.written.term, self.written.vote);
-        let is_empty = entries.is_empty() && !vote_changed && snapshot.is_none();
+        let is_empty = entries.is_empty() && snapshot.is_none() && !self.must_write_hard_state();
+        let hard_state = if is_empty { None } else { self.take_unwritten_hard_state() };
+        let entry_bytes = entries.iter().map(|entry| entry.data.len()).sum();
+        self.unpersisted_bytes += entry_bytes;
         self.unpersisted.push_back(Unpersisted {
             number,
             is_empty,
-            vote,
+            hard_state,
+            entry_bytes,
             snapshot: snapshot.as_ref().map(|position| position.index),
             messages: deferred,
         });
@@ -72,23 +87,61 @@ impl Consensus {
             self.release_persisted(None);
             return None;
         }
-        let hard_state = self.take_unwritten_hard_state();
         Some(Persist { number, snapshot, entries, hard_state })
     }
 
+    fn complete_leader_message(&self, message: &mut Message) {
+        message.commit = message.commit.min(self.announced_commit_index());
+        if message.msg_type == MessageType::MsgHeartbeat {
+            message.context = self.rounds.context();
+        }
+    }
+
+    /// A new commit index alone is not worth a write: a quorum can recover it. That does not hold for the commit of a
+    /// configuration change, after which the former quorum may never meet again.
+    fn must_write_hard_state(&self) -> bool {
+        let HardState { term, vote, commit } = self.hard_state();
+        let change = self.pending_changes.first_after(self.written.commit.max(self.durable.commit));
+        (term, vote) != (self.written.term, self.written.vote) || change.is_some_and(|index| index <= commit)
+    }
+
+    /// The commit index that the store and other members may know: it stays before a configuration change until this
+    /// member cannot forget that the change is committed.
+    pub(super) fn announced_commit_index(&self) -> u64 {
+        let change = self.pending_changes.first_after(self.durable.commit);
+        change.map_or(u64::MAX, |index| index - 1).min(self.commit_index())
+    }
+
     /// Whether a follower may send the message before its writes are durable, so that a slow disk does not delay it.
-    /// Most messages promise something that must be on disk. Heartbeat responses and forwarded requests promise only
-    /// the term; pre-votes promise nothing.
+    /// Most messages promise something that must be on disk. Some promise only the term, and a few nothing.
     fn may_send_before_persisted(&self, message: &Message) -> bool {
         match message.get_msg_type() {
-            MessageType::MsgRequestPreVote
-            | MessageType::MsgRequestPreVoteResponse
-            | MessageType::MsgTransferLeader => true,
-            MessageType::MsgHeartbeatResponse | MessageType::MsgPropose | MessageType::MsgReadIndex => {
-                self.durable.0 == self.raw.raft.term
-            }
+            MessageType::MsgRequestPreVote | MessageType::MsgPropose => true,
+            MessageType::MsgRequestPreVoteResponse
+            | MessageType::MsgHeartbeatResponse
+            | MessageType::MsgReadIndex
+            | MessageType::MsgTransferLeader => self.is_term_durable(),
             _ => false,
         }
+    }
+
+    pub(super) fn is_term_durable(&self) -> bool {
+        self.durable.term == self.term()
+    }
+
+    /// The last term that no crash can take back.
+    pub fn durable_term(&self) -> u64 {
+        self.durable.term
+    }
+
+    /// The number of the oldest write that is not durable yet.
+    pub fn oldest_unpersisted(&self) -> Option<u64> {
+        self.unpersisted.front().map(|unpersisted| unpersisted.number)
+    }
+
+    /// Bytes of entries that are not durable yet.
+    pub fn unpersisted_bytes(&self) -> usize {
+        self.unpersisted_bytes
     }
 
     /// Sends the commit index to the followers once every entry is committed. Before that no separate message is
@@ -134,8 +187,13 @@ impl Consensus {
         if number == BOOTSTRAP_NUMBER {
             return;
         }
+        let is_change_withheld = self.announced_commit_index() < self.commit_index();
         self.release_persisted(Some(number));
-        self.reapply_election_timeout();
+        // At once: a member that the change removes gets no message after it is applied.
+        if is_change_withheld && self.raw.raft.state == StateRole::Leader {
+            self.raw.raft.bcast_append();
+        }
+        self.follow_term_and_role();
     }
 
     fn release_persisted(&mut self, number: Option<u64>) {
@@ -147,7 +205,8 @@ impl Consensus {
             }
             let done = self.unpersisted.pop_front().expect("front() returned it");
             self.outbox.extend(done.messages.into_iter().map(from_raft_message));
-            self.durable = done.vote;
+            self.durable = done.hard_state.unwrap_or(self.durable);
+            self.unpersisted_bytes -= done.entry_bytes;
             snapshot_index = done.snapshot.or(snapshot_index);
             last = Some(done.number);
         }
@@ -161,6 +220,9 @@ impl Consensus {
 
     /// The next committed entry to apply. Once it is applied, call [`Self::handle_applied`].
     pub fn next_committed(&mut self) -> Option<LogEntry> {
+        if self.committed.front()?.index > self.announced_commit_index() {
+            return None;
+        }
         self.committed.pop_front().map(|entry| from_raft_entry(&entry))
     }
 
@@ -168,9 +230,4 @@ impl Consensus {
     pub(super) fn is_restoring(&self) -> bool {
         self.unpersisted.iter().any(|unpersisted| unpersisted.snapshot.is_some())
     }
-}
-
-fn from_raft_read_state(state: raft::ReadState) -> Option<ReadState> {
-    let context = u64::from_be_bytes(state.request_ctx.as_slice().try_into().ok()?);
-    Some(ReadState { context, index: state.index })
 }

@@ -300,8 +300,8 @@ fn a_repeated_request_for_a_read_index_sends_no_heartbeats() {
         assert_eq!(leader.read_index(7), ReadIndex::Pending);
         leader.handle_message(request.clone()).expect("a valid request");
         assert!(leader.poll_persist().is_none());
-        // These are lost.
-        assert_eq!(leader.take_messages().len(), if attempt == 0 { 4 } else { 0 });
+        // One round serves both requests. Its heartbeats are lost.
+        assert_eq!(leader.take_messages().len(), if attempt == 0 { 2 } else { 0 });
     }
     leader.tick();
     cluster.isolated = vec![9];
@@ -481,6 +481,25 @@ fn the_only_voter_campaigns_once_its_log_is_on_disk() {
     (0..40).for_each(|_| consensus.tick());
     settle(&mut consensus);
     assert_eq!(consensus.role(), Role::Leader);
+}
+
+/// It wins without a write. After a crash it would lead the same term again, with other entries than the learner has.
+#[test]
+fn the_only_voter_sends_nothing_before_its_term_is_durable() {
+    let mut consensus = single_member(Start::Restart {
+        hard_state: HardState { term: 3, vote: 0, commit: 9 },
+        conf_state: raftpb::ConfState { voters: vec![7], learners: vec![8], ..raftpb::ConfState::default() },
+        snapshot: (9, 3),
+        entries: Vec::new(),
+        applied: 9,
+    });
+    consensus.campaign();
+    let persist = consensus.poll_persist().expect("the new term");
+    consensus.tick();
+    assert!(consensus.poll_persist().is_none());
+    assert_eq!((consensus.role(), consensus.take_messages()), (Role::Leader, vec![]));
+    consensus.handle_persisted(persist.number);
+    assert_eq!(consensus.take_messages().pop().map(|message| (message.to(), message.term())), Some((8, 4)));
 }
 
 /// etcd has the same rule. The crate would look for entries that the snapshot has replaced.

@@ -260,8 +260,17 @@ fn a_removed_member_is_notified() {
     let (one, two) = (Node::start(1), Node::start(2));
     two.recorder.change(|notes| notes.removed.push(1));
     one.transport.add_peer(2, &two.urls()).expect("a URL");
-    one.recorder.wait("a report that this member was removed", |notes| notes.removed_by_peer.then_some(()));
+    assert_eq!(one.recorder.wait("a report that this member was removed", |notes| notes.removed_by_peer), 1);
     assert!(!one.transport.is_active(2));
+}
+
+#[test]
+fn the_refusal_of_a_message_that_was_passed_on_names_its_sender() {
+    let (one, two) = (Node::start(1), Node::start(2));
+    two.recorder.change(|notes| notes.removed.push(3));
+    one.transport.add_peer(2, &two.urls()).expect("a URL");
+    one.transport.send(vec![heartbeat(3, 2, 0)]);
+    assert_eq!(one.recorder.wait("a report of a removal", |notes| notes.removed_by_peer), 3);
 }
 
 #[test]

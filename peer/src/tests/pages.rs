@@ -7,7 +7,7 @@ use super::world::{CLUSTER, Node, ask, dialer, members};
 use crate::LeaseRefusal;
 use crate::questions::{
     HashUnanswered, HttpPeers, LeaseUnanswered, Unanswered, downgrade_enabled, hash_kv, lease_times, members_of,
-    promote, renew_lease, version_of,
+    promote, renew_lease, renew_leases, version_of,
 };
 use kvorum_base::ids::to_hex;
 use kvorum_base::urls::Url;
@@ -57,6 +57,9 @@ async fn lease_requests_try_one_url_after_another() {
     let dead = Url::parse("http://127.0.0.1:1").expect("a URL");
     let urls = [dead.clone(), node.url()];
     assert_eq!(renew_lease(&dialer(), &urls, 7, DEADLINE).await, Ok(60));
+    let mut ttls = Vec::new();
+    assert_eq!(renew_leases(&dialer(), &urls, &[7, -1, 7], &mut ttls, DEADLINE).await, Ok(()));
+    assert_eq!(ttls, [60, 0, 60]);
     let refused = |refusal| Err(LeaseUnanswered::Refused(refusal));
     assert_eq!(renew_lease(&dialer(), &urls, 1, DEADLINE).await, refused(LeaseRefusal::NotFound));
     assert_eq!(renew_lease(&dialer(), &urls, 8, DEADLINE).await, refused(LeaseRefusal::Timeout));

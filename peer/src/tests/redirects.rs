@@ -152,7 +152,7 @@ async fn etcd_3_5_11_the_log_follows_no_redirect() {
         let all_requests = tokio::time::timeout(DEADLINE, lines.wait_for(asked)).await.expect("all requests arrived");
         drop(all_requests.expect("the sender lives"));
     }
-    assert!(!node.recorder.wait("the current notes", |notes| Some(notes.removed_by_peer)));
+    assert!(!node.recorder.wait("the current notes", |notes| Some(notes.removed_by_peer.is_some())));
     for id in 2..7 {
         assert!(!node.transport.is_active(id));
     }

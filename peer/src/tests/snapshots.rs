@@ -68,7 +68,7 @@ fn failed_transfers_are_reported() {
     one.transport.send_snapshot(snapshot(1, 3, 1), SnapshotSource::new(&b"x"[..], 1));
     assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (3, false));
     assert!(two.recorder.wait("the current notes", |notes| Some(notes.snapshots.is_empty())));
-    assert!(!one.recorder.wait("the current notes", |notes| Some(notes.removed_by_peer)));
+    assert!(!one.recorder.wait("the current notes", |notes| Some(notes.removed_by_peer.is_some())));
 }
 
 fn headers() -> Vec<String> {

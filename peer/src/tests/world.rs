@@ -39,7 +39,7 @@ pub struct Notes {
     pub unreachable: Vec<u64>,
     pub snapshots_sent: Vec<(u64, bool)>,
     pub removed: Vec<u64>,
-    pub removed_by_peer: bool,
+    pub removed_by_peer: Option<u64>,
 }
 
 impl Notes {
@@ -109,8 +109,8 @@ impl PeerEvents for Recorder {
         self.change(|notes| notes.snapshots_sent.push((member_id, ok)));
     }
 
-    fn removed_by_peer(&self) {
-        self.change(|notes| notes.removed_by_peer = true);
+    fn removed_by_peer(&self, sender: u64) {
+        self.change(|notes| notes.removed_by_peer = Some(sender));
     }
 }
 
@@ -139,15 +139,14 @@ impl PeerAnswers for Answers {
         Versions { server: "3.7.1".to_owned(), cluster: "3.7.0".to_owned(), storage: "3.7.0".to_owned() }
     }
 
-    fn renew_lease(&self, lease_id: i64) -> Answer<Result<i64, LeaseRefusal>> {
-        Box::pin(async move {
-            match lease_id {
-                7 => Ok(60),
-                8 => Err(LeaseRefusal::Timeout),
-                9 => Err(LeaseRefusal::NotPrimary),
-                _ => Err(LeaseRefusal::NotFound),
-            }
-        })
+    fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>> {
+        let renew = |id| match id {
+            7 => Ok(60),
+            8 => Err(LeaseRefusal::Timeout),
+            9 => Err(LeaseRefusal::NotPrimary),
+            _ => Ok(0),
+        };
+        Box::pin(async move { ids.into_iter().map(renew).collect() })
     }
 
     fn lease_times(&self, request: LeaseTimeToLiveRequest) -> Answer<Result<LeaseTimeToLiveResponse, LeaseRefusal>> {

@@ -3,12 +3,12 @@
 use crate::support::Member;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, PutRequest};
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::raftpb;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, Start};
 use kvorum_replica::limits::{COMMIT_APPLY_GAP_MAX, UNAPPLIED_BYTES_MAX};
 use kvorum_replica::requests::Proposal;
-use kvorum_replica::{ApplyAmount, MachineOutput};
+use kvorum_replica::{ApplyAmount, MachineOutput, NotExecuted};
 use prost::Message;
 
 const ENTRY_BYTES: usize = 32 * 1024 * 1024;
@@ -38,14 +38,14 @@ fn a_leader_refuses_proposals_while_its_backlog_is_full() {
     member.step(|raft, _| raft.campaign_if_alone());
     let data = large_put();
     let propose = |member: &mut Member, waiter| {
-        let proposal = Proposal { id: 0, data: data.clone(), waiter };
-        let output = member.step(|raft, output| raft.propose(0, [proposal].into_iter(), output));
-        output.refused_requests
+        let proposal = Proposal { id: 0, data: data.clone(), deadline: 7_000, waiter };
+        let output = member.step(|raft, output| raft.propose([proposal].into_iter(), output));
+        output.not_executed
     };
     for waiter in 0..ENTRIES {
         assert_eq!(propose(&mut member, waiter), [], "there is room for {waiter}");
     }
-    assert_eq!(propose(&mut member, ENTRIES), [(ENTRIES, EtcdError::RequestTooManyRequests)]);
+    assert_eq!(propose(&mut member, ENTRIES), [(ENTRIES, NotExecuted::Overloaded)]);
     assert_eq!(apply(&mut member), ENTRIES);
     assert_eq!(propose(&mut member, ENTRIES), []);
 }
@@ -68,9 +68,10 @@ fn revocations_are_accepted_longer_than_other_requests() {
     let revoke = encoded(InternalRaftRequest { lease_revoke: Some(revoke), ..InternalRaftRequest::default() });
     let mut refused = |data: &[&Bytes], times: u64| {
         let data: Vec<Bytes> = (0..times).flat_map(|_| data.iter().map(|data| (*data).clone())).collect();
-        let proposals = data.into_iter().enumerate().map(|(waiter, data)| Proposal { id: 0, data, waiter });
-        let output = member.step(|raft, output| raft.propose(0, proposals, output));
-        output.refused_requests.into_iter().map(|(waiter, _)| waiter).collect::<Vec<usize>>()
+        let proposals =
+            data.into_iter().enumerate().map(|(waiter, data)| Proposal { id: 0, data, deadline: 7_000, waiter });
+        let output = member.step(|raft, output| raft.propose(proposals, output));
+        output.not_executed.into_iter().map(|(waiter, _)| waiter).collect::<Vec<usize>>()
     };
     const NONE: [usize; 0] = [];
     assert_eq!(refused(&[&put], COMMIT_APPLY_GAP_MAX), NONE);

@@ -3,39 +3,47 @@
 use std::sync::Arc;
 
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RequestIds, Start};
+use kvorum_replica::durable::Write;
 use kvorum_replica::{Machine, Raft, RaftOutput, ReplicaConfig, Shared};
-use kvorum_store::StoreConfig;
 use kvorum_store::memory::MemoryBackend;
+use kvorum_store::{Reader, StoreConfig};
+
+pub const CHECKPOINT_INTERVAL_MILLISECONDS: u64 = 30_000;
 
 /// One member without a host: the test drives it.
 pub struct Member {
     pub raft: Raft<usize>,
     pub machine: Machine<usize>,
     pub shared: Shared<usize>,
+    pub reader: Reader,
+    /// Writes that wait for a stalled disk.
+    pub writes: Vec<Write>,
 }
 
 impl Member {
     pub fn new(start: Start) -> Self {
+        Self::with_id(1, start)
+    }
+
+    pub fn with_id(member_id: u64, start: Start) -> Self {
         let store = StoreConfig {
-            member_id: 1,
+            member_id,
             value_budget_bytes: 0,
             quota_bytes: None,
             lease_ttl_seconds_min: 1,
             lease_checkpoint_persist: false,
             learners_max: 1,
         };
-        let (writer, _, _) = kvorum_store::open(store, Arc::new(MemoryBackend::new())).expect("an empty backend");
-        let config = ConsensusConfig { member_id: 1, election_ticks: 10, pre_vote: true, seed: 1 };
+        let (writer, reader, _) = kvorum_store::open(store, Arc::new(MemoryBackend::new())).expect("an empty backend");
+        let config = ConsensusConfig { member_id, election_ticks: 10, pre_vote: true, seed: member_id };
         let consensus = Consensus::new(&config, start).expect("a valid start");
-        let config = ReplicaConfig {
-            election_timeout_milliseconds: 1_000,
-            request_timeout_milliseconds: 5_000,
-            prioritizes_revocations: true,
-        };
+        let config = ReplicaConfig { prioritizes_revocations: true, ..ReplicaConfig::new(1_000) };
         Self {
             machine: Machine::new(writer, consensus.conf_state(), config),
-            raft: Raft::new(consensus, Arc::new(RequestIds::new(1, 1)), config),
-            shared: Shared::new(LeaseTimers::new(None), 0),
+            raft: Raft::new(consensus, Arc::new(RequestIds::new(member_id, 1)), config),
+            shared: Shared::new(LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS)), 0),
+            reader,
+            writes: Vec::new(),
         }
     }
 

@@ -39,6 +39,10 @@ impl HealthSource for MemberHealth<'_> {
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {
+        // Reads need no disk, so by themselves they say nothing about writes.
+        if let Some(reason) = self.worker.core.stuck() {
+            return Err(format!("this member cannot take writes: {reason}"));
+        }
         services::linearize(&self.worker.core).await.map_err(|status| status.message.into_owned())
     }
 

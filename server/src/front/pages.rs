@@ -23,7 +23,8 @@ pub trait HealthSource {
     fn is_learner(&self) -> bool;
     /// The kinds of the active alarms.
     fn alarms(&self) -> Vec<AlarmKind>;
-    /// Does a linearizable read of one key, within the request timeout. The error is etcd's text.
+    /// Does a linearizable read of one key, within the request timeout; its error is etcd's text. Also fails while the
+    /// member is stuck and cannot take writes.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>>;
     /// Does a serializable read, from this member alone.
     fn serializable_read(&self) -> impl Future<Output = Result<(), String>>;

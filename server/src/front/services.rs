@@ -143,7 +143,7 @@ fn dispatch_to_task(worker: &Rc<Worker>, call: Call, message: Bytes, mut respond
                 let work = async {
                     tokio::select! {
                         result = answer(&worker, &call, message) => result,
-                        () = deadline_reached(call.deadline) => Err(Status::deadline_exceeded()),
+                        () = deadline_reached(call.deadline) => Err(late_status()),
                     }
                 };
                 let result = if matches!(call.method, GrpcMethod::Hash | GrpcMethod::HashKv) {
@@ -158,6 +158,11 @@ fn dispatch_to_task(worker: &Rc<Worker>, call: Call, message: Bytes, mut respond
             }));
         }
     }
+}
+
+/// The status of the current task at its caller's deadline. DEADLINE_EXCEEDED would say that nothing was written.
+fn late_status() -> Status {
+    if task_waits::has_proposed() { EtcdError::Timeout.into() } else { Status::deadline_exceeded() }
 }
 
 /// Whether the call consists of calls of other services.

@@ -2,7 +2,7 @@
 //! All of it stays on this thread; other threads reach it through its mailbox and the watch publisher.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -25,7 +25,7 @@ use crate::front::services::Call;
 use crate::front::services::pending_reply::{self, ReplyOwner};
 use crate::front::shared_answers::SharedAnswers;
 use crate::front::stream_meter::StreamMeter;
-use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, PROVEN_TOKENS_MAX};
+use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, PROVEN_TOKENS_MAX, RENEWAL_GROUPS_PER_THREAD};
 use crate::member::activity::{CallNames, Load, StageTimes, ThreadActivity};
 use crate::member::audit::{Audit, Requester};
 use crate::member::authentication::{self, Credentials, Identity, VerifiedToken, matrix};
@@ -34,19 +34,17 @@ use crate::member::core::{Core, Waiter};
 use crate::member::database_copies::Databases;
 use crate::member::defragmentation::Defragmentation;
 use crate::member::hashes::HashTurns;
-use crate::member::mailbox::{Reply, SlotKey};
+use crate::member::leases::Renewer;
+use crate::member::mailbox::Reply;
 use crate::member::metrics::{GrpcCode, GrpcMethod, RequestDurations, RequestType};
 use crate::member::traces::{CallTrace, Traces};
 use kvorum_peer::Dialer;
 use kvorum_watch::WatchHub;
 
-/// A unary call that waits for its log entry to be applied.
+/// A unary call that waits for its log entry to be applied. Only the replica's reply ends it, also at its deadline.
 struct PendingCall {
-    request_id: u64,
     respond: Responder,
     deadline: Instant,
-    /// When the call began, if `deadline` is the server's; `None` if it is the caller's own.
-    began: Option<u64>,
     method: GrpcMethod,
     /// A physical compaction is answered only when its revisions are gone.
     physical_compaction: bool,
@@ -87,6 +85,8 @@ pub struct Worker {
     pub buffered_bytes: Rc<Cell<usize>>,
     /// Limits how many replies of several slices are built at the same time.
     pub long_ranges: Arc<Semaphore>,
+    /// Limits the renewals that keep-alive streams hold.
+    pub renewal_groups: Semaphore,
     pub hashes: HashTurns,
     durations: Arc<RequestDurations>,
     activity: RefCell<ThreadActivity>,
@@ -101,6 +101,7 @@ pub struct Resources {
     pub traces: Option<Traces>,
     /// Sends questions to other members.
     pub dialer: Dialer,
+    pub renewer: Arc<Renewer>,
     pub answers: SharedAnswers,
 }
 
@@ -192,6 +193,7 @@ impl Worker {
             auth: RefCell::default(),
             buffered_bytes: Rc::default(),
             long_ranges: Arc::new(Semaphore::new(LONG_RANGES_PER_THREAD)),
+            renewal_groups: Semaphore::new(RENEWAL_GROUPS_PER_THREAD),
             hashes: HashTurns::default(),
             durations,
             activity: RefCell::new(ThreadActivity::new(index as u64)),
@@ -332,20 +334,16 @@ impl Worker {
         let now =
             respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
         let server_deadline = now + self.core.config.request_timeout;
-        let (deadline, began) = match meta.deadline {
-            Some(deadline) if deadline < server_deadline => (deadline, None),
-            _ => (server_deadline, Some(self.core.microseconds_at(now) / 1_000)),
-        };
+        let deadline = meta.deadline.map_or(server_deadline, |deadline| deadline.min(server_deadline));
         let slot = self.pending.borrow_mut().insert(PendingCall {
-            request_id,
             respond,
             deadline,
-            began,
             method: meta.method,
             physical_compaction: physical,
         });
-        let waiter = Waiter::Slot { worker: self.index, key: SlotKey { slot, request_id } };
-        self.gathered_proposals.borrow_mut().push(Proposal { id: request_id, data, waiter });
+        let waiter = Waiter::Slot { worker: self.index, slot };
+        let deadline = self.core.deadline_at(deadline);
+        self.gathered_proposals.borrow_mut().push(Proposal { id: request_id, data, deadline, waiter });
         self.wake_flusher();
     }
 
@@ -410,27 +408,12 @@ impl Worker {
         if let Some(audit) = &self.core.audit {
             audit.requesters.note(self.gathered_requesters.borrow_mut().drain(..));
         }
-        let mut batch = std::mem::take(&mut *self.gathered_proposals.borrow_mut());
-        let mut own = Vec::new();
-        if self.core.drive_inline(&mut batch, self.index, &mut own) {
-            // Keep the emptied vector, to avoid an allocation.
-            *self.gathered_proposals.borrow_mut() = batch;
-            self.complete(own);
-        } else {
-            self.core.enqueue(batch.into_iter());
-        }
+        self.core.propose_all(&mut self.gathered_proposals.borrow_mut());
     }
 
     fn complete(self: &Rc<Self>, replies: Vec<Reply>) {
-        for Reply { key, outcome, entry_index } in replies {
-            let mut call = {
-                let mut pending = self.pending.borrow_mut();
-                match pending.get(key.slot) {
-                    Some(call) if call.request_id == key.request_id => pending.remove(key.slot),
-                    // The call's deadline passed meanwhile.
-                    _ => continue,
-                }
-            };
+        for Reply { slot, outcome, entry_index } in replies {
+            let mut call = self.pending.borrow_mut().remove(slot);
             call.respond.note_entry(entry_index);
             self.answer(call, outcome);
         }
@@ -442,8 +425,7 @@ impl Worker {
             Err(error) => return self.finish(call.method, call.respond, Err(error.into())),
         };
         if let Some(pending) = applied.pending {
-            let timeout_error = if call.began.is_some() { EtcdError::Timeout } else { EtcdError::DeadlineExceeded };
-            let owner = ReplyOwner::AppliedEntry { method: call.method, deadline: call.deadline, timeout_error };
+            let owner = ReplyOwner::AppliedEntry { method: call.method, deadline: call.deadline };
             return pending_reply::answer(self, owner, *pending, call.respond);
         }
         call.respond.note_reply(&applied.reply);
@@ -456,8 +438,10 @@ impl Worker {
         }
         let worker = Rc::clone(self);
         tokio::task::spawn_local(async move {
-            worker.core.backend.wait_for_compaction(|| worker.core.is_stopping()).await;
-            worker.finish(call.method, call.respond, Ok(frame));
+            let finished = worker.core.backend.wait_for_compaction(|| worker.core.is_stopping());
+            // It may take minutes, so only the caller sets a limit.
+            let finished = call.respond.unless_canceled(finished).await.unwrap_or(Err(EtcdError::Timeout));
+            worker.finish(call.method, call.respond, finished.map(|()| frame).map_err(Status::from));
         });
     }
 
@@ -559,7 +543,7 @@ impl Worker {
         respond.reply_pieces(pieces);
     }
 
-    /// Fails calls whose deadline has passed. Their entries may still be applied: the outcome is unknown, as in etcd.
+    /// Fails reads whose deadline has passed, and withdraws canceled writes that still wait for a leader.
     fn sweep(self: &Rc<Self>) {
         let now = Instant::now();
         let mut late_reads = Vec::new();
@@ -570,13 +554,12 @@ impl Worker {
         for (began, read) in late_reads {
             (read.action)(self, now.duration_since(began), Err(Status::deadline_exceeded()));
         }
-        let overdue: Vec<usize> =
-            self.pending.borrow().iter().filter(|(_, call)| call.deadline <= now).map(|(slot, _)| slot).collect();
-        for slot in overdue {
-            let call = self.pending.borrow_mut().remove(slot);
-            self.core.metrics.proposals_failed_total.increment();
-            let error = call.began.map(|began| self.core.timeout_error(began).into());
-            self.finish(call.method, call.respond, Err(error.unwrap_or_else(Status::deadline_exceeded)));
+        if self.core.raft().held_requests() > 0 {
+            let mut pending = self.pending.borrow_mut();
+            let canceled: HashSet<usize> =
+                pending.iter_mut().filter_map(|(slot, call)| call.respond.is_abandoned().then_some(slot)).collect();
+            let has_left = |waiter: &Waiter| matches!(waiter, Waiter::Slot { worker, slot } if *worker == self.index && canceled.contains(slot));
+            self.core.with_raft(|raft, _, output| raft.withdraw(has_left, output));
         }
     }
 }

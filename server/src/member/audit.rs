@@ -59,14 +59,20 @@ pub struct Audit {
     /// The last entry that was in the log when the member started.
     replayed_until: u64,
     pub requesters: Requesters,
+    /// Held during disk calls, and locked before `file`. Connection threads never take it.
+    output: Mutex<AuditOutput>,
     file: Mutex<AuditFile>,
     is_failing: AtomicBool,
     denials: RepeatLimits,
 }
 
-/// The file, and the lines that it does not have yet.
-struct AuditFile {
+struct AuditOutput {
     file: RotatingFile,
+    unsynced: Unsynced,
+}
+
+/// The end of the file: the lines that are not written yet.
+struct AuditFile {
     lines: Vec<u8>,
     /// The last entry that has a line. After a restart it may be later than `applied`.
     recorded: Last,
@@ -75,7 +81,6 @@ struct AuditFile {
     revision: i64,
     /// Why there are no lines for the entries between `recorded` and `applied`.
     gap_reason: &'static str,
-    unsynced: Unsynced,
     recent: Recent,
 }
 
@@ -123,14 +128,13 @@ impl Audit {
         }
         // An error is reported when the first line is written.
         let (file, _) = RotatingFile::open(&config.path, config.rotation, SystemTime::now);
+        let output = Mutex::new(AuditOutput { file, unsynced: Unsynced::default() });
         let file = AuditFile {
-            file,
             lines: Vec::new(),
             recorded: found.filter(is_own).unwrap_or(applied),
             applied,
             revision: reader.revision(),
             gap_reason: BEFORE_START,
-            unsynced: Unsynced::default(),
             recent: Recent::look_up(&reader),
         };
         Self {
@@ -139,6 +143,7 @@ impl Audit {
             metrics,
             replayed_until: log.last_index,
             requesters: Requesters::default(),
+            output,
             file: Mutex::new(file),
             is_failing: AtomicBool::new(false),
             denials: RepeatLimits::per_minute(AUDITED_DENIALS_PER_MINUTE_MAX),
@@ -196,8 +201,8 @@ impl Audit {
         file.applied = Last { index: entry.index, term: entry.term };
         file.revision = changes.map_or(file.revision, |changes| changes.revision);
         if file.lines.len() >= AUDIT_WRITE_BYTES && !self.is_failing.load(Ordering::Relaxed) {
-            let written = file.write_out();
             drop(file);
+            let written = self.write_out(&mut self.output.lock());
             self.report(written);
         }
     }
@@ -267,16 +272,31 @@ impl Audit {
 
     /// Makes all lines durable. Called before the backend commits the entries that they are about.
     pub fn save(&self) {
-        let mut file = self.file.lock();
-        let mut written = file.write_out();
-        if written.is_ok() && file.announce_gap() {
-            written = file.write_out();
+        let mut output = self.output.lock();
+        let mut written = self.write_out(&mut output);
+        if written.is_ok() && self.file.lock().announce_gap() {
+            written = self.write_out(&mut output);
         }
-        let files = std::mem::take(&mut file.unsynced.files);
-        let has_new_name = std::mem::take(&mut file.unsynced.has_new_name);
-        drop(file);
+        let files = std::mem::take(&mut output.unsynced.files);
+        let has_new_name = std::mem::take(&mut output.unsynced.has_new_name);
+        drop(output);
         let synced = if self.config.unsafe_no_fsync { Ok(()) } else { sync(&self.config.path, &files, has_new_name) };
         self.report(written.and(synced));
+    }
+
+    /// Writes the lines to the file: all of them, or none if there is an error. More can be added meanwhile.
+    fn write_out(&self, output: &mut AuditOutput) -> io::Result<()> {
+        let lines = self.file.lock().lines.clone();
+        if lines.is_empty() {
+            return Ok(());
+        }
+        output.file.reopen_if_gone();
+        output.file.write_all(&lines)?;
+        output.unsynced.note(output.file.current());
+        let unwritten = &mut self.file.lock().lines;
+        unwritten.drain(..lines.len());
+        unwritten.shrink_to(2 * AUDIT_WRITE_BYTES);
+        Ok(())
     }
 
     /// Logs when the file cannot be written, and when it can be written again.
@@ -333,19 +353,6 @@ impl AuditFile {
         });
         self.recorded = self.applied;
         true
-    }
-
-    /// Writes the lines to the file: all of them, or none if there is an error.
-    fn write_out(&mut self) -> io::Result<()> {
-        if self.lines.is_empty() {
-            return Ok(());
-        }
-        self.file.reopen_if_gone();
-        self.file.write_all(&self.lines)?;
-        self.lines.clear();
-        self.lines.shrink_to(2 * AUDIT_WRITE_BYTES);
-        self.unsynced.note(self.file.current());
-        Ok(())
     }
 }
 

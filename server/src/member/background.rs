@@ -14,7 +14,6 @@ use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::{FileSystem, LmdbBackend};
 use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
 use kvorum_replica::durable::{Committed, FileRetention};
-use kvorum_replica::requests::Proposal;
 use kvorum_store::{Backend, BackendError, CompactionStep, Membership, membership_v2_json};
 
 use super::folder_lock::FolderLock;
@@ -226,7 +225,9 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             }
         }
         // After two more commits, everything that was removed is durable.
-        core.backend.wait_for_commit_blocking(|| core.is_stopping());
+        if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
+            return;
+        }
         if scheduled > core.backend.compactions_finished() {
             core.backend.finish_compactions(scheduled);
             let milliseconds = began.elapsed().as_secs_f64() * 1_000.0;
@@ -281,8 +282,7 @@ fn compact(core: &Core, revision: i64) -> bool {
         ..InternalRaftRequest::default()
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    let (id, data) = core.number(request);
-    core.enqueue(std::iter::once(Proposal { id, data, waiter: Waiter::Channel(sender) }));
+    core.propose_own(request, Waiter::Channel(sender));
     match receiver.blocking_recv() {
         Ok((Ok(_) | Err(EtcdError::Compacted), _)) => {
             tracing::info!(revision, "completed auto compaction");

@@ -1,21 +1,21 @@
 //! The member behind its locks: takes proposals, writes the log, applies entries and delivers replies.
 //!
 //! The main locks are always taken in this order (see [`locks`]):
-//! - `log` is held by the thread that drives raft: it passes proposals to raft, and writes and syncs the log.
+//! - `log` is held by the thread that writes and syncs the log.
 //! - `machine` guards the store's writer, for as long as an entry takes to apply. Heartbeats and elections never wait
 //!   for it.
 //! - `raft` guards consensus. It is held only briefly: never during a disk call, and its holder takes no other of these
 //!   locks.
 //!
-//! A connection thread commits its own small batches while fsyncs are fast; the log thread commits all others. The raft
-//! thread advances raft's clock, and messages from peers are handled on the thread that reads them. The steps are in
-//! `driving`.
+//! Connection threads take only raft's lock, so no disk delays them. The log thread writes, the raft thread advances raft's
+//! clock, and messages from peers are handled on the thread that reads them. The steps are in `driving`; `delivery` passes
+//! their results on. What becomes of a request is decided in `kvorum_replica`, not here.
 
 pub mod backend_progress;
+mod delivery;
 mod driving;
 pub mod lifecycle;
 mod locks;
-mod proposal_queue;
 pub mod raft_status;
 #[cfg(test)]
 mod tests;
@@ -26,26 +26,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, ResponseHeader};
-use kvorum_api::{EtcdError, raftpb};
 use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::Wal;
-use kvorum_node::lease_timers::Renewal;
-use kvorum_node::{DataLoss, RequestIds};
+use kvorum_node::RequestIds;
 use kvorum_replica::requests::{self, Proposal};
-use kvorum_replica::{Machine, Outcome, Raft, Shared};
+use kvorum_replica::{Machine, Outcome, Raft, Renewed, Shared};
 use kvorum_store::{Caller, Header, Reader, RequestKind};
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
-use crate::limits::ProposalLimits;
 use crate::member::activity::Activity;
 use crate::member::audit::{Audit, Requester};
 use crate::member::authentication::{Authenticator, Identity};
 use crate::member::condition::Readings;
 use crate::member::core::locks::{Rank, Ranked, RankedGuard};
-use crate::member::mailbox::{Mailbox, SlotKey};
+use crate::member::mailbox::Mailbox;
 use crate::member::metrics::{Metrics, RequestType, is_proposal_failure};
 use crate::member::outgoing::{Outgoing, Peers};
 use crate::member::quota_alarm::{self, QuotaAlarm};
@@ -58,21 +56,27 @@ use kvorum_watch::WatchPublisher;
 
 use backend_progress::BackendProgress;
 use lifecycle::Lifecycle;
-use proposal_queue::ProposalQueue;
 use raft_status::RaftStatus;
 use turns::Turns;
 
-/// Where the result of a proposal or a linearizable read is sent.
+/// Where the result of a proposal, a linearizable read or a renewal is sent.
 #[derive(Debug)]
 pub enum Waiter {
     /// A unary call of a connection thread.
-    Slot { worker: usize, key: SlotKey },
+    Slot {
+        worker: usize,
+        slot: usize,
+    },
     /// Any other task that waits for a proposal. It also receives the index of the entry; 0 if there is none.
     Channel(oneshot::Sender<(Outcome, u64)>),
     /// A linearizable read.
     Read(oneshot::Sender<Result<(), EtcdError>>),
     /// Linearizable reads of a connection thread.
-    Reads { worker: usize, batch: usize },
+    Reads {
+        worker: usize,
+        batch: usize,
+    },
+    Renewals(oneshot::Sender<Renewed>),
     /// Nobody waits: the member itself made the proposal.
     Nobody,
 }
@@ -91,13 +95,10 @@ pub struct CoreConfig {
     /// Requests that take longer to apply, or as a whole, are logged.
     pub warning_apply_duration: Duration,
     pub warning_unary_request_duration: Duration,
-    pub proposals: ProposalLimits,
     pub quota_bytes: Option<u64>,
     pub backend_batch_limit: usize,
     /// Name, stage and state of each feature gate.
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,
-    /// Whether a renewal of a lease need not wait until all committed entries are applied.
-    pub fast_lease_keep_alive: bool,
     /// Whether the gRPC health service reports NOT_SERVING during a defragmentation.
     pub stop_grpc_service_on_defrag: bool,
     /// Interval of the corruption checks over all data, and over compaction hashes; `None`: never.
@@ -139,13 +140,10 @@ pub struct Core {
     pub locks: Locks,
     /// Shared between raft and the machine, outside their locks.
     pub shared: Shared<Waiter>,
-    queue: ProposalQueue,
     outgoing: Outgoing,
     mailboxes: Vec<Arc<Mailbox>>,
     clock: Clock,
     pub status: RaftStatus,
-    /// Notifies lease renewals that wait for a revocation.
-    pub leases_changed: Notify,
     pub backend: BackendProgress,
     pub records: Records,
     pub lifecycle: Arc<Lifecycle>,
@@ -176,12 +174,13 @@ pub struct Locks {
     raft: Ranked<Raft<Waiter>>,
 }
 
-/// The start time, the average fsync time, and the signals that the raft and apply threads sleep on.
+/// The start time, the average fsync time, and the signals that the raft, log and apply threads sleep on.
 struct Clock {
     started: Instant,
     sync_microseconds: AtomicU64,
     /// The raft thread sleeps on this until the next tick or a stop.
     tick: Signal,
+    write_wanted: Signal,
     apply_wanted: Signal,
 }
 
@@ -242,17 +241,16 @@ impl Core {
                 raft: Ranked::new(Rank::Raft, raft),
             },
             shared,
-            queue: ProposalQueue::default(),
             outgoing: Outgoing::default(),
             mailboxes: (0..workers).map(|_| Arc::default()).collect(),
             clock: Clock {
                 started: Instant::now(),
                 sync_microseconds: AtomicU64::new(0),
                 tick: Signal::default(),
+                write_wanted: Signal::default(),
                 apply_wanted: Signal::default(),
             },
             status: RaftStatus::default(),
-            leases_changed: Notify::new(),
             backend: BackendProgress::default(),
             records: Records {
                 activity: Activity::new(workers),
@@ -280,6 +278,11 @@ impl Core {
     pub fn microseconds_at(&self, moment: Instant) -> u64 {
         let since_start = moment.saturating_duration_since(self.clock.started);
         u64::try_from(since_start.as_micros()).expect("an uptime fits into 64 bits")
+    }
+
+    /// The first millisecond on the clock of [`Self::now`] that is not before this moment.
+    pub fn deadline_at(&self, moment: Instant) -> u64 {
+        self.microseconds_at(moment).div_ceil(1_000)
     }
 
     pub fn header(&self, revision: i64) -> Header {
@@ -337,12 +340,7 @@ impl Core {
         if self.is_stopping() {
             return Some(EtcdError::Stopped);
         }
-        if self.lifecycle.refuses_proposals() {
-            // Of the errors that a client may get during shutdown, this one says that nothing was proposed.
-            return Some(EtcdError::NoLeader);
-        }
-        let full = self.queue.is_full(&self.config.proposals) || self.backend.is_overloaded();
-        full.then_some(EtcdError::RequestTooManyRequests)
+        self.backend.is_overloaded().then_some(EtcdError::RequestTooManyRequests)
     }
 
     /// Like [`Self::refusal`], for a client's request to change keys, leases or users.
@@ -350,11 +348,11 @@ impl Core {
         self.audit.as_ref().and_then(Audit::refusal).or_else(|| self.refusal())
     }
 
-    /// Refuses proposals from now on. Raft's lock makes this exact: afterwards every proposal that raft has taken is
-    /// counted in [`Self::unanswered_proposals`], and raft takes no more.
-    pub fn refuse_proposals(&self) {
-        let _raft = self.locks.raft.lock();
-        self.lifecycle.refuse_proposals();
+    /// Why this member cannot take writes, although it may have a leader and serve reads.
+    pub fn stuck(&self) -> Option<String> {
+        let overloaded = || "commits of the database are too far behind; check its disk".to_owned();
+        let stuck = self.raft().stuck();
+        stuck.map(|stuck| stuck.to_string()).or_else(|| self.backend.is_overloaded().then(overloaded))
     }
 
     /// Whether `cost` more bytes fit below the quota, judging by the bytes in use. A request without cost always fits,
@@ -391,13 +389,10 @@ impl Core {
         self.outgoing.peers().map(|peers| peers.metrics()).unwrap_or_default()
     }
 
-    /// The error for a request that began at `began` (see [`Self::now`]) and timed out. As in etcd, it tells whether
-    /// the leader was lost meanwhile, or the connection to it, or neither. A request that never found a leader was
-    /// never proposed and gets `DeadlineExceeded`.
-    pub fn timeout_error(&self, began: u64) -> EtcdError {
-        if self.leader() == 0 && self.status.leader_lost_milliseconds() <= began {
-            return EtcdError::DeadlineExceeded;
-        }
+    /// The error for a proposal that has timed out and may still be applied. As in etcd, it tells whether the leader was
+    /// lost meanwhile, or the connection to it, or neither.
+    fn timeout_error(&self) -> EtcdError {
+        let began = self.now().saturating_sub(self.raft().config().request_timeout_milliseconds);
         let elected = self.status.leader_elected_milliseconds();
         let two_timeouts = 2 * u64::try_from(self.config.election_timeout.as_millis()).unwrap_or(u64::MAX / 2);
         if began > elected.saturating_sub(two_timeouts) && began < elected {
@@ -432,7 +427,7 @@ impl Core {
         }
         // A failed member does not start the read.
         if let Some(waiter) = waiter {
-            self.refuse_reads(vec![waiter]);
+            self.refuse_read(waiter);
         }
     }
 
@@ -492,20 +487,17 @@ impl Core {
         outcome
     }
 
-    /// Proposes an encoded request, even if the member is overloaded, and waits for the result.
-    pub async fn submit(&self, id: u64, data: Bytes) -> Result<kvorum_store::Applied, EtcdError> {
+    /// Proposes an encoded request and waits for the result.
+    async fn submit(&self, id: u64, data: Bytes) -> Outcome {
         self.note_requester(id);
         let (sender, receiver) = oneshot::channel();
-        self.enqueue(std::iter::once(Proposal { id, data, waiter: Waiter::Channel(sender) }));
-        let began = self.now();
-        match tokio::time::timeout(self.config.request_timeout, task_waits::outcome(receiver)).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(EtcdError::Stopped),
-            Err(_) => {
-                self.metrics.proposals_failed_total.increment();
-                Err(self.timeout_error(began))
-            }
-        }
+        self.propose_all(&mut vec![self.proposal((id, data), Waiter::Channel(sender))]);
+        task_waits::outcome(receiver).await.unwrap_or(Err(EtcdError::Stopped))
+    }
+
+    /// A numbered request with the usual deadline.
+    pub fn proposal(&self, (id, data): (u64, Bytes), waiter: Waiter) -> Proposal<Waiter> {
+        Proposal { id, data, deadline: self.deadline_at(Instant::now() + self.config.request_timeout), waiter }
     }
 
     /// Remembers for the audit file for which client the current task makes a request.
@@ -517,11 +509,9 @@ impl Core {
         }
     }
 
-    /// Hands proposals to the log thread. After that thread has finished, they are refused instead.
-    pub fn enqueue(&self, proposals: impl Iterator<Item = Proposal<Waiter>>) {
-        if let Err(late) = self.queue.add(proposals) {
-            self.refuse(late.map(|proposal| proposal.waiter), EtcdError::NoLeader);
-        }
+    /// Proposes a request of this member itself.
+    pub fn propose_own(&self, request: InternalRaftRequest, waiter: Waiter) {
+        self.propose_all(&mut vec![self.proposal(self.number(request), waiter)]);
     }
 
     /// Average duration of recent log fsyncs.
@@ -537,7 +527,7 @@ impl Core {
 
     /// Reports the new leader, or its loss, to the log and to tasks that wait for it.
     fn note_leader_change(&self) {
-        let (leader, term) = (self.leader(), self.term());
+        let (leader, term) = (self.leader(), self.raft().consensus().term());
         let lost = self.status.note_leader_change(self.now());
         if leader == 0 {
             let unreachable = self.unreachable_members();
@@ -552,30 +542,6 @@ impl Core {
             self.metrics.leader_changes_seen_total.increment();
             let member = self.reader.members().describe(leader);
             tracing::info!(leader = %to_hex(leader), member, term, "elected leader");
-        }
-    }
-
-    /// Passes messages from a peer to raft, in order; never waits for the disk. If a leader's message shows that data
-    /// was lost, returns the leader and the loss.
-    pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(u64, DataLoss)> {
-        if self.is_stopping() {
-            return None;
-        }
-        let mut loss = None;
-        self.with_raft(|raft, _, output| {
-            for message in messages {
-                raft.handle_message(message, output);
-            }
-            loss = output.data_loss.take();
-        });
-        loss
-    }
-
-    pub fn renew_lease(&self, id: i64) -> Renewal {
-        let now = self.now();
-        match self.locks.raft.lock().check_renewal(now) {
-            Ok(()) => self.shared.leases().renew(now, id),
-            Err(reason) => reason,
         }
     }
 
@@ -596,12 +562,9 @@ impl Core {
 
     /// Requests that wait for their entries to be applied, or for a leader.
     pub fn pending_proposals(&self) -> usize {
-        self.shared.expected() + self.locks.raft.lock().held_requests()
-    }
-
-    /// Proposals without a reply.
-    pub fn unanswered_proposals(&self) -> usize {
-        self.queue.len() + self.pending_proposals()
+        // Under raft's lock no request moves from one to the other.
+        let raft = self.raft();
+        self.shared.expected() + raft.held_requests()
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -610,7 +573,7 @@ impl Core {
 
     pub fn stop(&self) {
         self.lifecycle.begin_stop();
-        self.queue.wake();
+        self.clock.write_wanted.set();
         self.clock.tick.set();
         self.clock.apply_wanted.set();
         self.backend.wake();

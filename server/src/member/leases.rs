@@ -1,79 +1,120 @@
 //! Lease renewals and remaining times. Only the leader knows them, from its timers; every other member asks it over the
 //! peer port.
 
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_node::Role;
-use kvorum_node::lease_timers::Renewal;
-use kvorum_replica::requests;
-use tokio::time::Instant;
-
-use crate::member::core::Core;
-use crate::member::core::lifecycle::Lifecycle;
-use kvorum_base::urls::Url;
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
+use kvorum_replica::Renewed;
+use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
 
-/// How often a renewal that waits for a revocation checks by itself.
-const REVOCATION_CHECK: Duration = Duration::from_millis(100);
+use crate::limits::RENEWAL_REQUESTS_MAX;
+use crate::member::core::{Core, Waiter};
+use crate::member::leader::{Leader, ask_leader};
 
-/// Pause before the leader is asked again, as in etcd.
-const FORWARD_PAUSE: Duration = Duration::from_millis(50);
+/// Renews leases on any member. The renewals of all clients share a few requests to the leader, so neither the round trip
+/// nor the number of connections limits how many leases stay alive.
+pub struct Renewer {
+    core: Arc<Core>,
+    dialer: Dialer,
+    waiting: Mutex<VecDeque<WaitingRenewals>>,
+    requests: Semaphore,
+}
 
-/// Renews a lease and returns its TTL, or `None` if the lease does not exist. Works on any member.
-pub async fn renew(core: &Core, dialer: &Dialer, id: i64) -> Result<Option<i64>, EtcdError> {
-    let deadline = Instant::now() + core.config.request_timeout;
-    loop {
-        match renew_as_leader(core, id).await {
-            Err(EtcdError::NoLeader) => {}
-            answered => return answered,
+struct WaitingRenewals {
+    began: u64,
+    ids: Vec<i64>,
+    answer: oneshot::Sender<Renewed>,
+}
+
+impl Renewer {
+    pub fn new(core: Arc<Core>, dialer: Dialer) -> Self {
+        Self { core, dialer, waiting: Mutex::default(), requests: Semaphore::new(RENEWAL_REQUESTS_MAX) }
+    }
+
+    /// Must be called on a connection thread.
+    pub async fn renew(self: &Arc<Self>, ids: &[i64]) -> Renewed {
+        if is_leader(&self.core) {
+            match renew_as_leader(&self.core, ids).await {
+                Err(EtcdError::NoLeader) => {}
+                answered => return answered,
+            }
         }
-        let urls = wait_for_leader(core, deadline).await?;
-        if urls.is_empty() {
-            continue;
+        in_parts(ids, |ids, answer| {
+            self.waiting.lock().push_back(WaitingRenewals { began: self.core.now(), ids: ids.to_vec(), answer });
+            // It may serve other callers too, so it must not end with this one.
+            tokio::task::spawn_local(Arc::clone(self).forward());
+        })
+        .await
+    }
+
+    /// Sends one request with the renewals that have waited longest.
+    async fn forward(self: Arc<Self>) {
+        let _request = self.requests.acquire().await.expect("the semaphore is never closed");
+        let calls = self.take_waiting();
+        let Some(first) = calls.first() else { return };
+        let ids: Vec<i64> = calls.iter().flat_map(|call| &call.ids).copied().collect();
+        // An attempt continues where the previous one ended.
+        let mut ttls = Vec::new();
+        let renewed = ask_leader(&self.core, first.began, async |leader| {
+            let (ids, timeout) = (&ids[ttls.len()..], self.core.config.request_timeout);
+            match leader {
+                Leader::Here => renew_as_leader(&self.core, ids).await.map(|more| ttls.extend(more)).ok(),
+                Leader::At(urls) => questions::renew_leases(&self.dialer, &urls, ids, &mut ttls, timeout).await.ok(),
+            }
+        })
+        .await;
+        let mut ttls = ttls.into_iter();
+        for WaitingRenewals { ids, answer, .. } in calls {
+            // Sending fails if the client has left.
+            drop(answer.send(renewed.map(|()| ttls.by_ref().take(ids.len()).collect())));
         }
-        match questions::renew_lease(dialer, &urls, id, left(deadline)).await {
-            Ok(ttl_seconds) => return Ok(Some(ttl_seconds)),
-            Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => return Ok(None),
-            Err(_) => pause(&core.lifecycle, deadline).await?,
-        }
+    }
+
+    fn take_waiting(&self) -> Vec<WaitingRenewals> {
+        let (mut waiting, mut leases) = (self.waiting.lock(), 0);
+        let fits = |call: &&WaitingRenewals| {
+            leases += call.ids.len();
+            leases <= RENEWALS_PER_STEP_MAX
+        };
+        let calls = waiting.iter().take_while(fits).count();
+        waiting.drain(..calls).collect()
     }
 }
 
-/// Renews a lease with this member's own timers; fails with "no leader" on a follower.
-pub async fn renew_as_leader(core: &Core, id: i64) -> Result<Option<i64>, EtcdError> {
-    let mut waited_for_applied = !core.config.fast_lease_keep_alive && is_leader(core);
-    if waited_for_applied {
-        core.linearize().await?;
-    }
-    loop {
-        let changed = core.leases_changed.notified();
-        match core.renew_lease(id) {
-            Renewal::Renewed { ttl_seconds } => {
-                core.metrics.lease_renewed_total.increment();
-                return Ok(Some(ttl_seconds));
-            }
-            // The lease may have been granted in an entry that is not applied yet.
-            Renewal::NotFound if !waited_for_applied => {
-                core.linearize().await?;
-                waited_for_applied = true;
-            }
-            Renewal::NotFound => return Ok(None),
-            Renewal::ClearCheckpointFirst => clear_checkpoint(core, id).await?,
-            Renewal::Expired if core.is_stopping() => return Err(EtcdError::Stopped),
-            Renewal::Expired => drop(tokio::time::timeout(REVOCATION_CHECK, changed).await),
-            Renewal::Unconfirmed => core.linearize().await?,
-            Renewal::NotLeader => return Err(EtcdError::NoLeader),
-        }
-    }
+/// Renews leases with this member's own timers; fails with "no leader" on a follower.
+pub async fn renew_as_leader(core: &Core, ids: &[i64]) -> Renewed {
+    let ttls = in_parts(ids, |ids, answer| {
+        core.with_raft(|raft, now, output| raft.renew(now, ids, Waiter::Renewals(answer), output));
+    })
+    .await?;
+    core.metrics.lease_renewed_total.add(ttls.iter().filter(|ttl| **ttl > 0).count() as u64);
+    Ok(ttls)
 }
 
-async fn clear_checkpoint(core: &Core, id: i64) -> Result<(), EtcdError> {
-    let (request_id, data) = core.number(requests::clear_checkpoint(id));
-    core.submit(request_id, data).await.map(drop)
+/// Begins all renewals, in parts of limited size, and then waits for their answers.
+async fn in_parts(ids: &[i64], begin: impl Fn(&[i64], oneshot::Sender<Renewed>)) -> Renewed {
+    let mut answers = Vec::new();
+    for part in ids.chunks(RENEWALS_PER_STEP_MAX) {
+        if !answers.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        let (sender, receiver) = oneshot::channel();
+        begin(part, sender);
+        answers.push(receiver);
+    }
+    let mut ttls = Vec::with_capacity(ids.len());
+    for answer in answers {
+        ttls.extend(answer.await.unwrap_or(Err(EtcdError::Stopped))?);
+    }
+    Ok(ttls)
 }
 
 /// Returns the granted and remaining time of a lease, and its keys if requested; `None` if the lease does not exist.
@@ -83,22 +124,15 @@ pub async fn times(
     dialer: &Dialer,
     request: &LeaseTimeToLiveRequest,
 ) -> Result<Option<LeaseTimeToLiveResponse>, EtcdError> {
-    let deadline = Instant::now() + core.config.request_timeout;
-    loop {
-        match times_as_leader(core, request).await {
-            Err(EtcdError::NoLeader) => {}
-            answered => return answered,
-        }
-        let urls = wait_for_leader(core, deadline).await?;
-        if urls.is_empty() {
-            continue;
-        }
-        match questions::lease_times(dialer, &urls, *request, left(deadline)).await {
-            Ok(response) => return Ok(Some(response)),
-            Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => return Ok(None),
-            Err(_) => pause(&core.lifecycle, deadline).await?,
-        }
-    }
+    ask_leader(core, core.now(), async |leader| match leader {
+        Leader::Here => times_as_leader(core, request).await.ok(),
+        Leader::At(urls) => match questions::lease_times(dialer, &urls, *request, core.config.request_timeout).await {
+            Ok(response) => Some(Some(response)),
+            Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => Some(None),
+            Err(_) => None,
+        },
+    })
+    .await
 }
 
 /// Like [`times`], with this member's own timers; fails with "no leader" on a follower.
@@ -127,44 +161,4 @@ pub async fn times_as_leader(
 
 fn is_leader(core: &Core) -> bool {
     core.leader() == core.config.member_id
-}
-
-/// Waits for a leader until the deadline and returns its peer URLs; empty if this member leads.
-pub async fn wait_for_leader(core: &Core, deadline: Instant) -> Result<Vec<Url>, EtcdError> {
-    let mut seen = core.status.watch_leader();
-    loop {
-        let leader = core.leader();
-        if leader == core.config.member_id {
-            return Ok(Vec::new());
-        }
-        let membership = core.reader.members();
-        if let Some(member) = membership.members.get(&leader) {
-            let urls: Vec<Url> = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-            if !urls.is_empty() {
-                return Ok(urls);
-            }
-        }
-        if core.is_stopping() {
-            return Err(EtcdError::Stopped);
-        }
-        if tokio::time::timeout_at(deadline, seen.changed()).await.is_err() {
-            return Err(EtcdError::NoLeader);
-        }
-    }
-}
-
-/// Pauses before the leader is asked again; fails if the deadline has passed.
-pub async fn pause(lifecycle: &Lifecycle, deadline: Instant) -> Result<(), EtcdError> {
-    if lifecycle.is_stopping() {
-        return Err(EtcdError::Stopped);
-    }
-    if Instant::now() >= deadline {
-        return Err(EtcdError::Timeout);
-    }
-    tokio::time::sleep(FORWARD_PAUSE).await;
-    Ok(())
-}
-
-fn left(deadline: Instant) -> Duration {
-    deadline.saturating_duration_since(Instant::now())
 }

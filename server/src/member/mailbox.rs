@@ -8,16 +8,10 @@ use kvorum_api::EtcdError;
 use kvorum_replica::Outcome;
 use parking_lot::Mutex;
 
-/// Identifies a waiting call: its slot, and its request id, which must still be in the slot when the reply arrives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlotKey {
-    pub slot: usize,
-    pub request_id: u64,
-}
-
 /// The outcome of a waiting call.
 pub struct Reply {
-    pub key: SlotKey,
+    /// The call keeps its slot until this reply arrives.
+    pub slot: usize,
     pub outcome: Outcome,
     /// The log entry that was applied for it; 0 if there is none.
     pub entry_index: u64,

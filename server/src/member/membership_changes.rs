@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::member::core::{Core, Waiter};
-use crate::member::leases::{pause, wait_for_leader};
+use crate::member::leader::{Leader, ask_leader};
 use crate::member::task_waits;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::reconfiguration::{self, Connections, Promotion};
@@ -50,22 +50,33 @@ pub async fn update(core: &Core, id: u64, peer_urls: &[String]) -> Result<Vec<Me
 /// Makes a learner a voting member. Only the leader knows whether the learner is ready, so every other member asks the
 /// leader and forwards the caller's token.
 pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>) -> Result<Vec<Member>, EtcdError> {
-    let deadline = Instant::now() + core.config.request_timeout;
-    loop {
-        match promote_here(core, id).await {
-            Err(EtcdError::NotLeader) => {}
-            answered => return answered,
-        }
-        let urls = wait_for_leader(core, deadline).await?;
-        for url in &urls {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match questions::promote(dialer, url, id, token, left).await {
-                Ok(Promotion::Done(members)) => return Ok(members),
-                Ok(Promotion::Refused(error)) => return Err(error),
-                Ok(Promotion::Unknown(_)) | Err(_) => {}
+    let was_learner = core.reader.members().members.get(&id).is_some_and(|member| member.is_learner);
+    let mut attempts = 0;
+    let promoted = ask_leader(core, core.now(), async |leader| {
+        attempts += 1;
+        match leader {
+            Leader::Here => {
+                Some(promote_here(core, id).await).filter(|done| !matches!(done, Err(EtcdError::NotLeader)))
+            }
+            Leader::At(urls) => {
+                match questions::promote(dialer, urls.first()?, id, token, core.config.request_timeout).await {
+                    Ok(Promotion::Done(members)) => Some(Ok(members)),
+                    Ok(Promotion::Refused(error)) => Some(Err(error)),
+                    Ok(Promotion::Unknown(_)) | Err(_) => None,
+                }
             }
         }
-        pause(&core.lifecycle, deadline).await?;
+    })
+    .await;
+    // A member can be promoted only once, so attempts do no harm. But one without an answer may have succeeded.
+    let is_in_doubt = attempts > usize::from(promoted.is_ok());
+    match promoted.and_then(|answer| answer) {
+        Err(EtcdError::NoLeader) if is_in_doubt => Err(EtcdError::Timeout),
+        Err(EtcdError::MemberNotLearner) if is_in_doubt && was_learner => {
+            core.linearize().await?;
+            Ok(core.reader.members().members.values().cloned().collect())
+        }
+        answer => answer,
     }
 }
 
@@ -91,17 +102,12 @@ fn connections(core: &Core) -> Connections<impl Fn(u64) -> Option<u64>> {
 /// Proposes a configuration change and waits until it is applied. Returns the members afterwards.
 async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member>, EtcdError> {
     let (sender, receiver) = oneshot::channel();
-    let began = core.now();
     let kind = change.r#type().as_str_name();
     let subject = change.node_id.unwrap_or(0);
     let id = core.ids.next_id();
     core.note_requester(id);
-    core.with_raft(|raft, _, output| raft.propose_conf_change(id, change, Waiter::Channel(sender), output));
-    match tokio::time::timeout(core.config.request_timeout, task_waits::outcome(receiver)).await {
-        Ok(Ok(outcome)) => outcome?,
-        Ok(Err(_)) => return Err(EtcdError::Stopped),
-        Err(_) => return Err(core.timeout_error(began)),
-    };
+    core.with_raft(|raft, now, output| raft.propose_conf_change(now, id, change, Waiter::Channel(sender), output));
+    task_waits::outcome(receiver).await.unwrap_or(Err(EtcdError::Stopped))?;
     let members = core.reader.members();
     tracing::info!(
         raft_conf_change = kind,
@@ -200,14 +206,14 @@ pub fn wait_for_replies(core: &Arc<Core>) {
     let began = std::time::Instant::now();
     let wait = || {
         while core.lifecycle.failure().is_none()
-            && core.unanswered_proposals() > 0
+            && core.pending_proposals() > 0
             && began.elapsed() < if core.leader() == 0 { REPLIES_TIME_WITHOUT_LEADER } else { REPLIES_TIME_MAX }
         {
             std::thread::sleep(SHUTDOWN_CHECK);
         }
     };
     wait();
-    core.refuse_proposals();
+    core.raft().refuse_proposals();
     // Raft may have taken more proposals in between.
     wait();
 }

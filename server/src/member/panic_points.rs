@@ -44,7 +44,6 @@ mod tests {
     use kvorum_api::etcdserverpb::watch_client::WatchClient;
     use kvorum_api::etcdserverpb::watch_request::RequestUnion;
     use kvorum_api::etcdserverpb::{InternalRaftRequest, PutRequest, WatchCreateRequest, WatchRequest};
-    use kvorum_replica::requests::Proposal;
     use tokio_stream::StreamExt;
 
     use super::PanicPoint;
@@ -79,8 +78,7 @@ mod tests {
     }
 
     fn propose_nothing(core: &Core) {
-        let (id, data) = core.number(InternalRaftRequest::default());
-        core.enqueue(std::iter::once(Proposal { id, data, waiter: Waiter::Nobody }));
+        core.propose_own(InternalRaftRequest::default(), Waiter::Nobody);
     }
 
     /// How the member ends after a panic of `thread`.

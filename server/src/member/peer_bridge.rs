@@ -332,8 +332,8 @@ impl PeerEvents for PeerBridge {
         }
     }
 
-    fn removed_by_peer(&self) {
-        if let Some(core) = self.core.upgrade() {
+    fn removed_by_peer(&self, sender: u64) {
+        if let Some(core) = self.core.upgrade().filter(|core| core.raft().handle_removal_notice(sender)) {
             self.stop_removed(&core);
         }
     }
@@ -353,11 +353,11 @@ impl PeerAnswers for PeerBridge {
         }
     }
 
-    fn renew_lease(&self, lease_id: i64) -> Answer<Result<i64, LeaseRefusal>> {
+    fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>> {
         let core = self.core.upgrade();
         Box::pin(async move {
             let core = core.ok_or(LeaseRefusal::Timeout)?;
-            leases::renew_as_leader(&core, lease_id).await.map_err(lease_refusal)?.ok_or(LeaseRefusal::NotFound)
+            leases::renew_as_leader(&core, &ids).await.map_err(lease_refusal)
         })
     }
 

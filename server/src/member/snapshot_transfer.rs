@@ -16,6 +16,7 @@ use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::lmdb::{Exported, PreparedGeneration};
 use kvorum_disk::{File, FileSystem, LmdbBackend, SnapDirectory, Wal};
 use kvorum_node::{LeaseTimers, conf_state};
+use kvorum_replica::ApplyAmount;
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Backend, Received, TokenChange, membership_v2_json};
 use parking_lot::Mutex;
@@ -109,7 +110,7 @@ impl Snapshots {
         *self.prepared.lock() = Some(Prepared { index, generation: prepared, received });
         core.with_raft(|raft, _, output| raft.handle_message(message, output));
         // If raft accepts it, it is installed right here, or by the thread that is writing the log.
-        core.run_until_idle(std::iter::empty());
+        core.write_round(ApplyAmount::All);
         match self.prepared.lock().take() {
             Some(_) => Err(format!("snapshot at entry {index} is obsolete")),
             None => Ok(()),
@@ -133,16 +134,22 @@ impl Snapshots {
         }
         // A commit of the old store must not reach the new one.
         let no_commit = core.locks.commits.lock();
+        assert!(core.reader.applied_index() <= index, "raft accepts no database that is older than the store");
+        // Before the store is locked: its readers must not wait for the disk.
+        let activate = self.backend.switch_on_disk(generation).map_err(|error| error.to_string())?;
         let mut retired = None;
         let file = {
             let mut machine = core.machine();
-            let switch = || self.backend.switch(generation).map(|old| retired = Some(old));
+            let switch = || {
+                retired = Some(activate());
+                Ok(())
+            };
             let restored = machine.writer().install(received, switch).map_err(|error| error.to_string())?;
             let mut leases = LeaseTimers::new(self.lease_checkpoint_interval_milliseconds);
             for lease in &restored.leases {
                 leases.insert(core.now(), lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
             }
-            let file = machine.note_installed(install, &core.shared, core.now(), leases);
+            let file = machine.note_installed(install, &core.shared, leases);
             core.update_learner_status(&machine);
             core.publisher.skip_to(core.reader.revision());
             if core.reader.auth_generation() == 0 {

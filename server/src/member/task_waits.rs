@@ -35,6 +35,11 @@ pub async fn outcome<T>(receiver: Receiver<(T, u64)>) -> Result<T, RecvError> {
     Ok(outcome)
 }
 
+/// Whether the current task has proposed an entry.
+pub fn has_proposed() -> bool {
+    WAITS.try_with(|waits| waits.get().entry.is_some()).unwrap_or(false)
+}
+
 /// Counts the time until it is dropped as a wait for the leader's confirmation, even if the call gives up.
 pub struct Confirming(pub Instant);
 

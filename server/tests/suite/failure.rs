@@ -4,7 +4,6 @@
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
-use kvorum_replica::requests::Proposal;
 use kvorum_server::member::core::Waiter;
 use kvorum_testkit::embed::Member;
 use tokio::sync::oneshot;
@@ -12,17 +11,13 @@ use tokio::sync::oneshot;
 /// Proposals that a failed member does not answer once returned to the connection thread, which retried them forever.
 #[test]
 fn a_failed_member_answers_proposals() {
-    // With fsync switched off, every thread may write the log.
-    let mut member = Member::start_with(|config| config.files.unsafe_no_fsync = true);
+    let mut member = Member::start();
     let core = std::sync::Arc::clone(member.core());
     core.fail("the disk has failed".to_owned());
     let (sender, mut receiver) = oneshot::channel();
     let (id, data) = core.number(InternalRaftRequest::default());
-    let mut batch = vec![Proposal { id, data, waiter: Waiter::Channel(sender) }];
-    while !core.drive_inline(&mut batch, 0, &mut Vec::new()) {
-        // The raft thread may hold the log for a moment.
-        std::thread::yield_now();
-    }
+    let mut batch = vec![core.proposal((id, data), Waiter::Channel(sender))];
+    core.propose_all(&mut batch);
     assert!(batch.is_empty());
     assert!(matches!(receiver.try_recv(), Ok((Err(EtcdError::Stopped), _))));
     assert_eq!(member.wait(), Err("the disk has failed".to_owned()));

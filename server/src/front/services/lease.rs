@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
@@ -12,14 +13,15 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
 use kvorum_store::{Access, Reply, quota_cost};
+use tokio::sync::SemaphorePermit;
 
 use super::{Call, linearize};
-use crate::front::grpc::{MessageReader, Responder, Status, decode, decode_streamed, frame_of};
+use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode, decode_streamed, frame_of};
 use crate::front::worker::Worker;
-use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX};
+use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
 use crate::member::activity::Load;
 use crate::member::authentication::Identity;
-use crate::member::leases::{renew, times};
+use crate::member::leases::times;
 
 pub async fn grant(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let core = &worker.core;
@@ -118,7 +120,8 @@ fn readable(worker: &Rc<Worker>, call: &Call, ids: Vec<i64>) -> Result<Vec<Lease
     Ok(ids.into_iter().map(|id| LeaseStatus { id }).collect())
 }
 
-/// Answers renewals in order until the client closes the stream.
+/// Answers renewals in order until the client closes the stream. All that have arrived are renewed together: Go's client
+/// sends those of all its leases on one stream, and cannot wait a round trip to the leader for each.
 pub async fn keep_alive(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
     let Some(mut stream) = respond.stream() else { return };
     let mut stop = worker.core.lifecycle.watch_stop();
@@ -129,37 +132,93 @@ pub async fn keep_alive(worker: &Rc<Worker>, call: &Call, mut messages: MessageR
             () = super::leader_lost(&worker.core, call) => return stream.finish(Err(EtcdError::NoLeader.into())),
             _ = stop.wait_for(|stopping| *stopping) => return stream.finish(Err(EtcdError::Stopped.into())),
         };
-        let renewed = match message {
-            None => return stream.finish(Ok(())),
-            Some(Err(status)) => return stream.finish(Err(status)),
-            Some(Ok(message)) => renew_for(worker, call, message).await,
-        };
-        match renewed {
-            Ok(frame) => {
-                if !stream.send(frame).await {
-                    return;
-                }
-            }
-            Err(status) => return stream.finish(Err(status)),
+        let mut batch = RenewalBatch::default();
+        let end = batch.read(worker, call, message, &mut messages).await;
+        match batch.answer(worker, call, &mut stream).await {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(error) => return stream.finish(Err(error.into())),
+        }
+        if let Some(end) = end {
+            return stream.finish(end);
         }
     }
 }
 
-async fn renew_for(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Bytes, Status> {
-    let received_bytes = message.len() as u64;
-    let (request, identity) = if worker.reader.auth_generation() == 0 {
-        (decode_streamed::<LeaseKeepAliveRequest>(message)?, None)
-    } else {
-        decode_permitted(worker, call, message).await?
-    };
-    // The header has the revision from before the renewal. A watch that starts there misses no delete that the lease's
-    // expiry would have caused.
-    let header = worker.core.response_header(worker.reader.revision());
-    // For a missing lease, the TTL is 0.
-    let ttl = renew(&worker.core, &worker.resources.dialer, request.id).await?.unwrap_or(0);
-    let frame = frame_of(&LeaseKeepAliveResponse { header, id: request.id, ttl });
-    worker.count_stream(call, identity.as_ref(), &Load { received_bytes, calls: 1, ..Load::sent(frame.len()) });
-    Ok(frame)
+/// Renewals of one stream that are answered together.
+#[derive(Default)]
+struct RenewalBatch<'a> {
+    ids: Vec<i64>,
+    received_bytes: u64,
+    identity: Option<Identity>,
+    groups: Vec<SemaphorePermit<'a>>,
+}
+
+impl<'a> RenewalBatch<'a> {
+    /// Adds `next` and the messages that have arrived after it. Returns how the stream ends after them, if it does.
+    async fn read(
+        &mut self,
+        worker: &'a Rc<Worker>,
+        call: &Call,
+        mut next: Option<Result<Bytes, Status>>,
+        messages: &mut MessageReader,
+    ) -> Option<Result<(), Status>> {
+        loop {
+            let Some(message) = next else { return Some(Ok(())) };
+            if let Err(status) = self.add(worker, call, message).await {
+                return Some(Err(status));
+            }
+            if self.ids.len() == STREAM_RENEWALS_MAX {
+                return None;
+            }
+            if self.ids.len().is_multiple_of(RENEWALS_PER_GROUP) {
+                self.groups.push(worker.renewal_groups.try_acquire().ok()?);
+                tokio::task::yield_now().await;
+            }
+            match poll_fn(|context| Poll::Ready(messages.poll_message(context))).await {
+                Poll::Ready(message) => next = message,
+                Poll::Pending => return None,
+            }
+        }
+    }
+
+    async fn add(&mut self, worker: &Rc<Worker>, call: &Call, message: Result<Bytes, Status>) -> Result<(), Status> {
+        let message = message?;
+        self.received_bytes += message.len() as u64;
+        let (request, identity) = if worker.reader.auth_generation() == 0 {
+            (decode_streamed::<LeaseKeepAliveRequest>(message)?, None)
+        } else {
+            decode_permitted(worker, call, message).await?
+        };
+        self.ids.push(request.id);
+        self.identity = identity;
+        Ok(())
+    }
+
+    /// Returns false if the client has disconnected.
+    async fn answer(self, worker: &Worker, call: &Call, stream: &mut StreamResponder) -> Result<bool, EtcdError> {
+        // The header has the revision from before the renewal. A watch that starts there misses no delete that the lease's
+        // expiry would have caused.
+        let header = worker.core.response_header(worker.reader.revision());
+        let ttls = worker.resources.renewer.renew(&self.ids).await?;
+        let received_bytes = self.received_bytes / self.ids.len().max(1) as u64;
+        for (ids, ttls) in self.ids.chunks(RENEWALS_PER_GROUP).zip(ttls.chunks(RENEWALS_PER_GROUP)) {
+            let mut frames = Vec::new();
+            for (&id, &ttl) in ids.iter().zip(ttls) {
+                let frame = frame_of(&LeaseKeepAliveResponse { header, id, ttl });
+                worker.count_stream(
+                    call,
+                    self.identity.as_ref(),
+                    &Load { received_bytes, calls: 1, ..Load::sent(frame.len()) },
+                );
+                frames.extend_from_slice(&frame);
+            }
+            if !stream.send_messages(frames.into(), ids.len()).await {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// Decodes a renewal and checks that the caller may write all keys of the lease. Checked at every renewal, because a

@@ -18,10 +18,9 @@ use crate::member::metrics::GrpcMethod;
 
 /// The call that a pending reply belongs to.
 pub enum ReplyOwner {
-    /// A write whose entry is applied, even if its reply fails. `timeout_error` is the answer at the deadline: Go's
-    /// client retries even a transaction if a server reports the deadline as exceeded before the client's own has
-    /// passed.
-    AppliedEntry { method: GrpcMethod, deadline: Instant, timeout_error: EtcdError },
+    /// A write whose entry is applied, even if its reply fails. It never gets DEADLINE_EXCEEDED, after which Go's
+    /// client repeats even a transaction.
+    AppliedEntry { method: GrpcMethod, deadline: Instant },
     /// A read-only call. Its permissions are checked again at the end.
     ReadOnly(Call),
 }
@@ -43,7 +42,7 @@ impl ReplyOwner {
 
     fn timeout_error(&self) -> Status {
         match self {
-            Self::AppliedEntry { timeout_error, .. } => (*timeout_error).into(),
+            Self::AppliedEntry { .. } => EtcdError::Timeout.into(),
             Self::ReadOnly(_) => Status::deadline_exceeded(),
         }
     }

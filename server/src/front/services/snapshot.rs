@@ -66,10 +66,10 @@ async fn send(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) ->
     let began = Instant::now();
     let prepare = async {
         let permit = databases.turn().await;
-        core.backend.wait_for_commit(|| core.is_stopping()).await;
-        permit
+        core.backend.wait_for_commit(|| core.is_stopping()).await.map(|()| permit)
     };
-    let _permit = unless_aborted(worker, call, stream, prepare).await?;
+    let _permit =
+        unless_aborted(worker, call, stream, prepare).await?.map_err(|error| StreamAborted::Failed(error.into()))?;
     databases.check_space().map_err(no_space)?;
     let mut copy = databases.copy();
     let mut sending = None;

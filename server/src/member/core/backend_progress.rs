@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kvorum_api::EtcdError;
 use tokio::sync::Notify;
 
 use super::Signal;
@@ -93,18 +94,23 @@ impl BackendProgress {
         self.commits.load(Ordering::Acquire) >= commit
     }
 
-    /// Waits until the backend has committed everything applied so far, or `is_stopping`.
-    pub async fn wait_for_commit(&self, is_stopping: impl Fn() -> bool) {
+    /// Waits until the backend has committed everything applied so far. Fails at a stop.
+    pub async fn wait_for_commit(&self, is_stopping: impl Fn() -> bool) -> Result<(), EtcdError> {
         let wanted = self.awaited_commit();
-        while !is_stopping() && !self.is_committed(wanted) {
+        while !self.is_committed(wanted) {
+            if is_stopping() {
+                return Err(EtcdError::Stopped);
+            }
             let mut committed = std::pin::pin!(self.committed.notified());
             committed.as_mut().enable();
             self.request_commit();
             drop(tokio::time::timeout(CHECK_INTERVAL, committed).await);
         }
+        Ok(())
     }
 
     /// Like [`Self::wait_for_commit`], for threads that may sleep. Returns false if the member stops first.
+    #[must_use]
     pub fn wait_for_commit_blocking(&self, is_stopping: impl Fn() -> bool) -> bool {
         let wanted = self.awaited_commit();
         while !self.is_committed(wanted) {
@@ -167,13 +173,17 @@ impl BackendProgress {
         self.compaction_progress.notify_waiters();
     }
 
-    /// Waits until all compactions scheduled so far are finished and their deletions durable, or `is_stopping`.
-    pub async fn wait_for_compaction(&self, is_stopping: impl Fn() -> bool) {
+    /// Waits until all compactions scheduled so far are finished and their deletions durable. Fails at a stop.
+    pub async fn wait_for_compaction(&self, is_stopping: impl Fn() -> bool) -> Result<(), EtcdError> {
         let scheduled = self.compactions_scheduled();
-        while !is_stopping() && self.compactions_finished() < scheduled {
+        while self.compactions_finished() < scheduled {
+            if is_stopping() {
+                return Err(EtcdError::Stopped);
+            }
             let progress = self.compaction_progress.notified();
             drop(tokio::time::timeout(CHECK_INTERVAL, progress).await);
         }
+        Ok(())
     }
 
     /// Wakes the threads that sleep here, so that they notice a stop.

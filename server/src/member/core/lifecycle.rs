@@ -19,8 +19,6 @@ pub struct Lifecycle {
     draining: watch::Sender<bool>,
     /// Counts the calls that must write something when draining begins.
     cleanups: Arc<()>,
-    /// Set when a stop waits for the last replies: no further proposals are accepted.
-    refuses_proposals: AtomicBool,
     /// True while clients should use other members, although this one answers.
     sends_clients_away: watch::Sender<bool>,
     stopping: AtomicBool,
@@ -66,15 +64,6 @@ impl Lifecycle {
         while Arc::strong_count(&self.cleanups) > 1 && !self.is_stopping() && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(1));
         }
-    }
-
-    /// See [`super::Core::refuse_proposals`].
-    pub(super) fn refuse_proposals(&self) {
-        self.refuses_proposals.store(true, Ordering::Release);
-    }
-
-    pub fn refuses_proposals(&self) -> bool {
-        self.refuses_proposals.load(Ordering::Acquire)
     }
 
     /// While this is set, the gRPC health service reports NOT_SERVING.

@@ -51,6 +51,11 @@ impl<T> Ranked<T> {
         self.mutex.try_lock().map(|guard| self.guard(guard))
     }
 
+    /// Locks if the lock is free, or if the caller may wait.
+    pub fn lock_if(&self, may_wait: bool) -> Option<RankedGuard<'_, T>> {
+        if may_wait { Some(self.lock()) } else { self.try_lock() }
+    }
+
     fn guard<'a>(&'a self, guard: MutexGuard<'a, T>) -> RankedGuard<'a, T> {
         RankedGuard {
             guard,

@@ -6,6 +6,7 @@ use kvorum_node::Consensus;
 use tokio::sync::watch;
 
 pub struct RaftStatus {
+    /// The durable term: clients must not see one that a crash takes back.
     term: AtomicU64,
     leader: AtomicU64,
     commit_index: AtomicU64,
@@ -17,8 +18,6 @@ pub struct RaftStatus {
     leader_seen: watch::Sender<u64>,
     /// When the current leader was first seen.
     leader_elected_milliseconds: AtomicU64,
-    /// When the last leader was lost.
-    leader_lost_milliseconds: AtomicU64,
 }
 
 impl Default for RaftStatus {
@@ -31,7 +30,6 @@ impl Default for RaftStatus {
             is_learner: AtomicBool::new(false),
             leader_seen: watch::Sender::new(0),
             leader_elected_milliseconds: AtomicU64::new(0),
-            leader_lost_milliseconds: AtomicU64::new(0),
         }
     }
 }
@@ -39,7 +37,7 @@ impl Default for RaftStatus {
 impl RaftStatus {
     /// Updates the status. The caller holds raft's lock.
     pub fn update(&self, consensus: &Consensus) {
-        self.term.store(consensus.term(), Ordering::Relaxed);
+        self.term.store(consensus.durable_term(), Ordering::Relaxed);
         self.leader.store(consensus.leader(), Ordering::Relaxed);
         self.commit_index.store(consensus.commit_index(), Ordering::Relaxed);
         self.is_alone.store(consensus.is_single_voter(), Ordering::Relaxed);
@@ -73,8 +71,9 @@ impl RaftStatus {
     /// Records when the leader changed, and notifies tasks that wait for a change. Returns the previous leader, or 0.
     pub fn note_leader_change(&self, now: u64) -> u64 {
         let leader = self.leader();
-        let changed = if leader == 0 { &self.leader_lost_milliseconds } else { &self.leader_elected_milliseconds };
-        changed.store(now, Ordering::Relaxed);
+        if leader != 0 {
+            self.leader_elected_milliseconds.store(now, Ordering::Relaxed);
+        }
         self.leader_seen.send_replace(leader)
     }
 
@@ -84,9 +83,5 @@ impl RaftStatus {
 
     pub fn leader_elected_milliseconds(&self) -> u64 {
         self.leader_elected_milliseconds.load(Ordering::Relaxed)
-    }
-
-    pub fn leader_lost_milliseconds(&self) -> u64 {
-        self.leader_lost_milliseconds.load(Ordering::Relaxed)
     }
 }

@@ -5,7 +5,6 @@ use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
 };
-use kvorum_replica::requests::Proposal;
 use tokio::sync::oneshot;
 
 use super::Waiter;
@@ -34,10 +33,8 @@ fn raft_is_held_for_a_moment_while_entries_of_any_size_are_applied() {
     let success = (0..KEYS).map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) }).collect();
     propose(InternalRaftRequest { txn: Some(TxnRequest { success, ..TxnRequest::default() }), ..Default::default() });
     // Raft takes many proposals in one step.
-    core.enqueue((0..1_000).map(|key| {
-        let (id, data) = core.number(InternalRaftRequest { put: Some(put(key)), ..Default::default() });
-        Proposal { id, data, waiter: Waiter::Nobody }
-    }));
+    let requests = (0..1_000).map(|key| core.number(InternalRaftRequest { put: Some(put(key)), ..Default::default() }));
+    core.propose_all(&mut requests.map(|request| core.proposal(request, Waiter::Nobody)).collect());
     let everything = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..DeleteRangeRequest::default() };
     propose(InternalRaftRequest { delete_range: Some(everything), ..Default::default() });
 
@@ -56,8 +53,8 @@ fn after_proposals_are_refused_raft_takes_none_that_was_gathered_before() {
     let revision = core.reader.revision();
     let (sender, answer) = oneshot::channel();
     let (id, data) = core.number(InternalRaftRequest { put: Some(put(1)), ..Default::default() });
-    core.refuse_proposals();
-    core.enqueue(std::iter::once(Proposal { id, data, waiter: Waiter::Channel(sender) }));
+    core.raft().refuse_proposals();
+    core.propose_all(&mut vec![core.proposal((id, data), Waiter::Channel(sender))]);
     assert_eq!(answer.blocking_recv().expect("an answer").0.err(), Some(EtcdError::NoLeader));
     assert_eq!(core.reader.revision(), revision);
 }
@@ -80,20 +77,21 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
         let applying = core.locks.applying.lock();
         let applied = core.reader.applied_index();
         let (id, data) = core.number(InternalRaftRequest { put: Some(put(1)), ..Default::default() });
-        core.enqueue(std::iter::once(Proposal { id, data, waiter: Waiter::Nobody }));
+        core.propose_all(&mut vec![core.proposal((id, data), Waiter::Nobody)]);
         while core.raft().consensus().commit_index() == applied {
             std::thread::yield_now();
         }
         let (renewed, result) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
-            scope.spawn(|| renewed.send(runtime.block_on(leases::renew_as_leader(core, 7))));
+            scope.spawn(|| renewed.send(runtime.block_on(leases::renew_as_leader(core, &[7]))));
             if is_fast {
-                assert_eq!(result.recv(), Ok(Ok(Some(100))));
+                assert_eq!(result.recv(), Ok(Ok(vec![100])));
                 drop(applying);
             } else {
                 assert!(result.recv_timeout(Duration::from_millis(50)).is_err(), "the put is not applied yet");
                 drop(applying);
-                assert_eq!(result.recv(), Ok(Ok(Some(100))));
+                core.clock.apply_wanted.set();
+                assert_eq!(result.recv(), Ok(Ok(vec![100])));
             }
         });
     }

@@ -23,14 +23,14 @@ fn waiting_proposals_are_bounded_in_bytes() {
         for number in 0..4 {
             let (client, request) = (client.clone(), put(&format!("key-{number}"), &value));
             waiting.push(tokio::spawn(async move { client.try_put(request).await }));
-            eventually(|| member.core().unanswered_proposals() == number + 1).await;
+            eventually(|| member.core().pending_proposals() == number + 1).await;
         }
         for key in ["key-4", "small"] {
             let refused = client.try_put(put(key, "1")).await.expect_err("the limit is reached");
             // etcd's code; its clients expect another code with this text.
             assert_eq!((refused.code(), refused.message()), (tonic::Code::Unknown, "etcdserver: too many requests"));
         }
-        assert_eq!(member.core().unanswered_proposals(), 4);
+        assert_eq!(member.core().pending_proposals(), 4);
         assert_eq!(client.get("before").await.as_deref(), Some("1"));
         drop(log);
         let mut revisions = Vec::new();

@@ -130,9 +130,7 @@ fn a_proposal_after_the_stop_is_answered() {
         running.stop();
         let (sender, answer) = tokio::sync::oneshot::channel();
         let waiter = kvorum_server::member::core::Waiter::Channel(sender);
-        let (id, data) = member.core().number(pb::InternalRaftRequest::default());
-        let proposal = kvorum_replica::requests::Proposal { id, data, waiter };
-        member.core().enqueue(std::iter::once(proposal));
+        member.core().propose_own(pb::InternalRaftRequest::default(), waiter);
         let outcome = answer.await.expect("an answer");
         assert_eq!(outcome.0.expect_err("it is refused").to_string(), "etcdserver: no leader");
     });

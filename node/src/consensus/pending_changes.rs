@@ -1,0 +1,49 @@
+//! The configuration changes that are in the log and not applied yet. They follow the log alone: a message that raft
+//! ignores adds none, and an entry that is overwritten takes its change with it.
+
+use bytes::Bytes;
+use kvorum_api::{LogEntry, raftpb};
+
+use super::decode_conf_change;
+
+#[derive(Default)]
+pub(super) struct PendingChanges(Vec<PendingChange>);
+
+struct PendingChange {
+    index: u64,
+    removed_member: Option<u64>,
+}
+
+impl PendingChanges {
+    /// The entries replace the log from the first of them on.
+    pub(super) fn note_appended(&mut self, entries: &[LogEntry]) {
+        let Some(first) = entries.first() else { return };
+        self.0.retain(|change| change.index < first.index);
+        for entry in entries.iter().filter(|entry| entry.kind == raftpb::EntryType::EntryConfChange) {
+            self.0.push(PendingChange { index: entry.index, removed_member: removed_member(&entry.data) });
+        }
+    }
+
+    pub(super) fn note_applied(&mut self, index: u64) {
+        self.0.retain(|change| change.index > index);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The index of the first change after `index`.
+    pub(super) fn first_after(&self, index: u64) -> Option<u64> {
+        self.0.iter().map(|change| change.index).find(|change| *change > index)
+    }
+
+    pub(super) fn removes(&self, member_id: u64) -> bool {
+        self.0.iter().any(|change| change.removed_member == Some(member_id))
+    }
+}
+
+/// The member that an encoded `ConfChange` removes, if any.
+pub fn removed_member(change: &Bytes) -> Option<u64> {
+    let change = decode_conf_change(change).ok()?;
+    change.node_id.filter(|_| change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode)
+}

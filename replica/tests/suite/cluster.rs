@@ -1,0 +1,213 @@
+//! A cluster whose network, disks and clocks a test moves by hand.
+
+use std::collections::BTreeMap;
+
+use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
+use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
+use kvorum_node::bootstrap::BootstrapMember;
+use kvorum_node::{HardState, Persist, RequestIds, Start};
+use kvorum_replica::requests::{self, Proposal};
+use kvorum_replica::{ApplyAmount, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed};
+use kvorum_store::Caller;
+
+use crate::support::Member;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer {
+    Applied,
+    NotExecuted(NotExecuted),
+    InDoubt(InDoubt),
+    Read(Confirmed),
+    Renewed(Renewed),
+}
+
+pub struct Cluster {
+    pub members: BTreeMap<u64, Member>,
+    pub now: u64,
+    /// Messages wait in `network` while this is true of the member that sent them, and of the message.
+    pub holds: fn(u64, &Message) -> bool,
+    pub network: Vec<(u64, Message)>,
+    /// A member's writes wait while this is true of it, and of the first of them.
+    pub stalls: fn(u64, &Persist) -> bool,
+    pub stalled_stores: Vec<u64>,
+    /// Members whose clock does not tick.
+    pub paused: Vec<u64>,
+    pub durable: BTreeMap<u64, HardState>,
+    answers: Vec<Option<Answer>>,
+    ids: RequestIds,
+}
+
+impl Cluster {
+    /// Members 1 to `size`, of which 1 leads.
+    pub fn new(size: u64) -> Self {
+        let initial =
+            |id| BootstrapMember { id, name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:2380")] };
+        let start = || Start::Bootstrap { members: (1..=size).map(initial).collect() };
+        let mut cluster = Self {
+            members: (1..=size).map(|id| (id, Member::with_id(id, start()))).collect(),
+            now: 0,
+            holds: |_, _| false,
+            network: Vec::new(),
+            stalls: |_, _| false,
+            stalled_stores: Vec::new(),
+            paused: Vec::new(),
+            durable: BTreeMap::new(),
+            answers: Vec::new(),
+            ids: RequestIds::new(99, 1),
+        };
+        cluster.pass(100);
+        cluster.act(1, |raft, _| raft.consensus_mut().campaign());
+        cluster.pass(1_000);
+        assert_eq!(cluster.leader(size), 1);
+        cluster
+    }
+
+    pub fn leader(&self, known_to: u64) -> u64 {
+        self.members[&known_to].raft.consensus().leader()
+    }
+
+    pub fn has_lease(&self, member: u64, lease: i64) -> bool {
+        self.members[&member].reader.lease(lease).is_some()
+    }
+
+    pub fn answer(&self, waiter: usize) -> Option<Answer> {
+        self.answers[waiter].clone()
+    }
+
+    pub fn put(&mut self, member: u64) -> usize {
+        let put = Some(PutRequest { key: "k".into(), ..PutRequest::default() });
+        self.propose(member, InternalRaftRequest { put, ..InternalRaftRequest::default() })
+    }
+
+    pub fn grant(&mut self, member: u64, id: i64, ttl: i64) -> usize {
+        let lease_grant = Some(LeaseGrantRequest { id, ttl });
+        self.propose(member, InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() })
+    }
+
+    fn propose(&mut self, member: u64, request: InternalRaftRequest) -> usize {
+        let (id, data) = requests::number(&self.ids, Caller::NOBODY, request);
+        self.call(member, |raft, now, waiter, output| {
+            raft.propose(std::iter::once(Proposal { id, data, deadline: now + 7_000, waiter }), output);
+        })
+    }
+
+    pub fn remove(&mut self, member: u64, removed: u64) -> usize {
+        let (id, kind) = (self.ids.next_id(), ConfChangeType::ConfChangeRemoveNode);
+        let change = ConfChange { r#type: Some(kind.into()), node_id: Some(removed), ..ConfChange::default() };
+        self.call(member, |raft, now, waiter, output| raft.propose_conf_change(now, id, change, waiter, output))
+    }
+
+    pub fn read(&mut self, member: u64) -> usize {
+        self.call(member, |raft, now, waiter, _| raft.read(now, waiter))
+    }
+
+    pub fn renew(&mut self, member: u64, ids: &[i64]) -> usize {
+        self.call(member, |raft, now, waiter, output| raft.renew(now, ids, waiter, output))
+    }
+
+    pub fn move_leader(&mut self, from: u64, to: u64) {
+        self.act(from, |raft, _| raft.consensus_mut().transfer_leader(to));
+        assert_eq!(self.leader(to), to);
+    }
+
+    fn call(&mut self, member: u64, act: impl FnOnce(&mut Raft<usize>, u64, usize, &mut RaftOutput<usize>)) -> usize {
+        let (now, waiter) = (self.now, self.answers.len());
+        self.answers.push(None);
+        self.act(member, |raft, output| act(raft, now, waiter, output));
+        waiter
+    }
+
+    pub fn act(&mut self, member: u64, act: impl FnOnce(&mut Raft<usize>, &mut RaftOutput<usize>)) {
+        self.step(member, false, act);
+        self.settle();
+    }
+
+    /// Lets time pass, in ticks of 100 ms.
+    pub fn pass(&mut self, milliseconds: u64) {
+        for _ in 0..milliseconds / 100 {
+            self.now += 100;
+            for id in 1..=self.members.len() as u64 {
+                self.step(id, !self.paused.contains(&id), |_, _| {});
+                self.settle();
+            }
+        }
+    }
+
+    /// Ends all faults.
+    pub fn heal(&mut self) {
+        self.holds = |_, _| false;
+        self.stalls = |_, _| false;
+        self.stalled_stores.clear();
+        self.paused.clear();
+        self.settle();
+    }
+
+    /// Runs everything that is not held back.
+    pub fn settle(&mut self) {
+        loop {
+            for id in 1..=self.members.len() as u64 {
+                while self.write(id) | self.apply(id) {}
+            }
+            let Some(next) = self.network.iter().position(|(from, message)| !(self.holds)(*from, message)) else {
+                return;
+            };
+            let (_, message) = self.network.remove(next);
+            self.step(message.to(), false, |raft, output| raft.handle_message(message, output));
+        }
+    }
+
+    fn write(&mut self, id: u64) -> bool {
+        let member = self.members.get_mut(&id).expect("a member");
+        member.writes.extend(member.raft.take_writes());
+        if member.writes.first().is_none_or(|write| (self.stalls)(id, write.persist())) {
+            return false;
+        }
+        let write = member.writes.remove(0);
+        self.durable.extend(write.persist().hard_state.map(|state| (id, state)));
+        self.step(id, false, |raft, _| raft.consensus_mut().handle_persisted(write.persist().number));
+        true
+    }
+
+    fn apply(&mut self, id: u64) -> bool {
+        let member = self.members.get_mut(&id).expect("a member");
+        if !member.shared.has_work() || self.stalled_stores.contains(&id) {
+            return false;
+        }
+        let mut output = MachineOutput::default();
+        let progress = member.machine.apply(self.now, &member.shared, ApplyAmount::All, &mut output);
+        assert!(output.replies.iter().all(|reply| reply.outcome.is_ok()), "{:?}", output.replies);
+        self.note(output.replies.iter().map(|reply| (reply.waiter, ())).collect(), |()| Answer::Applied);
+        if progress.expect("valid entries").raft_waits {
+            self.step(id, false, |_, _| {});
+        }
+        true
+    }
+
+    fn step(&mut self, id: u64, ticks: bool, act: impl FnOnce(&mut Raft<usize>, &mut RaftOutput<usize>)) {
+        let Member { raft, shared, .. } = self.members.get_mut(&id).expect("a member");
+        let mut output = RaftOutput::default();
+        let stepped = raft.step(self.now, shared, &mut output, |raft, output| {
+            if ticks {
+                raft.handle_tick(self.now, shared, None, output);
+            }
+            act(raft, output);
+        });
+        assert_eq!((stepped, output.refused_messages, output.withheld_messages), (Ok(()), vec![], vec![]));
+        self.network.extend(output.messages.into_iter().map(|message| (id, message)));
+        self.note(output.not_executed, Answer::NotExecuted);
+        self.note(output.in_doubt, Answer::InDoubt);
+        self.note(output.reads, Answer::Read);
+        self.note(output.renewals, Answer::Renewed);
+    }
+
+    fn note<T>(&mut self, answers: Vec<(usize, T)>, wrap: fn(T) -> Answer) {
+        for (waiter, answer) in answers {
+            assert_eq!(self.answers[waiter].replace(wrap(answer)), None, "a waiter is answered once");
+        }
+    }
+}
+
+/// For [`Cluster::holds`].
+pub fn isolates<const MEMBER: u64>(from: u64, message: &Message) -> bool {
+    from == MEMBER || message.to() == MEMBER
+}

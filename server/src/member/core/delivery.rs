@@ -1,0 +1,166 @@
+//! Passes the results of raft and the machine on: to waiters, peers, metrics and the log. It never waits for any of them.
+
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::AlarmType;
+use kvorum_base::ids::to_hex;
+use kvorum_base::repeats::{NEVER_OMITTED, RepeatLimit};
+use kvorum_replica::{Answer, InDoubt, MachineOutput, NotExecuted, RaftOutput};
+
+use super::{Core, Waiter};
+use crate::member::mailbox::{Mail, Reply};
+
+/// Results to be handled once no lock is held.
+#[derive(Default)]
+pub(super) struct Outputs {
+    pub raft: RaftOutput<Waiter>,
+    pub machine: MachineOutput<Waiter>,
+}
+
+impl Core {
+    /// Delivers replies; to connection threads through their mailboxes, once per batch. The caller holds no lock.
+    pub(super) fn deliver(&self, Outputs { mut raft, machine }: Outputs) {
+        // Schedule this before sending replies: a client that requested a physical compaction waits for it after the
+        // reply.
+        if machine.compaction_scheduled {
+            self.backend.schedule_compaction();
+        }
+        let mut mail: Vec<Mail> = Vec::new();
+        let refused = self.take_failed_proposals(&mut raft).into_iter();
+        let refused = refused.map(|(waiter, error)| Answer { waiter, outcome: Err(error), entry_index: 0 });
+        for Answer { waiter, outcome, entry_index } in machine.replies.into_iter().chain(refused) {
+            match waiter {
+                Waiter::Slot { worker, slot } => {
+                    mail.resize_with(self.mailboxes.len(), Mail::default);
+                    mail[worker].replies.push(Reply { slot, outcome, entry_index });
+                }
+                // Sending fails if the receiver has given up waiting.
+                Waiter::Channel(sender) => drop(sender.send((outcome, entry_index))),
+                Waiter::Read(_) | Waiter::Reads { .. } | Waiter::Renewals(_) => {
+                    unreachable!("reads and renewals are no proposals")
+                }
+                Waiter::Nobody => {}
+            }
+        }
+        self.metrics.lease_expired_total.add(raft.expired_leases as u64);
+        for (waiter, confirmed) in raft.reads {
+            if confirmed.is_err() {
+                self.metrics.read_indexes_failed_total.increment();
+            }
+            match waiter {
+                // Sending fails if the receiver has given up waiting.
+                Waiter::Read(sender) => drop(sender.send(confirmed)),
+                Waiter::Reads { worker, batch } => {
+                    mail.resize_with(self.mailboxes.len(), Mail::default);
+                    mail[worker].reads.push((batch, confirmed));
+                }
+                _ => unreachable!("`raft.reads` only contains linearizable reads"),
+            }
+        }
+        for (waiter, renewed) in raft.renewals {
+            let Waiter::Renewals(sender) = waiter else { unreachable!("`raft.renewals` only contains renewals") };
+            drop(sender.send(renewed));
+        }
+        for (worker, mail) in mail.into_iter().enumerate() {
+            if !mail.is_empty() {
+                self.mailboxes[worker].put(mail);
+            }
+        }
+        self.note_messages(&raft.refused_messages, &raft.withheld_messages);
+        if let Some((successor, reason)) = raft.handed_over {
+            let member = self.reader.members().describe(successor);
+            tracing::warn!(%reason, member, "transferring leadership to another member, because this one is stalled");
+        }
+        if raft.leader_changed {
+            self.note_leader_change();
+        }
+        self.handle_machine_output(&MachineOutput { replies: Vec::new(), ..machine });
+    }
+
+    /// Gives each failed proposal the error for its client, and counts those that timed out.
+    fn take_failed_proposals(&self, raft: &mut RaftOutput<Waiter>) -> Vec<(Waiter, EtcdError)> {
+        let (mut failed, mut timeout_error) = (Vec::new(), None);
+        for (waiter, reason) in raft.not_executed.drain(..) {
+            self.metrics.proposals_failed_total.add(u64::from(reason == NotExecuted::Expired));
+            failed.push((waiter, reason.into()));
+        }
+        for (waiter, reason) in raft.in_doubt.drain(..) {
+            self.metrics.proposals_failed_total.add(u64::from(reason == InDoubt::TimedOut));
+            let error = match reason {
+                InDoubt::TimedOut => *timeout_error.get_or_insert_with(|| self.timeout_error()),
+                InDoubt::Stopped => EtcdError::Stopped,
+            };
+            failed.push((waiter, error));
+        }
+        failed
+    }
+
+    fn note_messages(&self, refused: &[(u64, String)], withheld: &[String]) {
+        static REFUSED: RepeatLimit = RepeatLimit::per_minute(10);
+        for (from, reason) in refused {
+            REFUSED.report(|repeated| {
+                tracing::warn!(
+                    member_id = %to_hex(*from),
+                    member = self.reader.members().describe(*from),
+                    reason = %reason,
+                    repeated,
+                    "ignored an invalid raft message; if it happens again, check the log of the member that sent it"
+                );
+            });
+        }
+        for reason in withheld {
+            tracing::error!(reason = %reason, "did not send an invalid raft message; this is a bug, please report it");
+        }
+    }
+
+    /// Passes the effects of applied entries on to other parts of the member.
+    fn handle_machine_output(&self, output: &MachineOutput<Waiter>) {
+        if output.snapshot_forced {
+            self.backend.force_snapshot();
+        }
+        if !output.granted_ttls.is_empty() || output.revoked_leases > 0 {
+            self.metrics.lease_granted_total.add(output.granted_ttls.len() as u64);
+            output.granted_ttls.iter().for_each(|ttl| self.metrics.lease_ttl_total.observe(*ttl as f64));
+            self.metrics.lease_revoked_total.add(output.revoked_leases);
+        }
+        if let (true, Some(peers)) = (output.membership_changed, self.outgoing.peers()) {
+            peers.membership_changed();
+        }
+        for alarm in &output.alarms_raised {
+            self.quota_alarm.note_raised(alarm, self.config.member_id, self.now());
+        }
+        for (alarms, what) in [(&output.alarms_raised, "raised"), (&output.alarms_lifted, "disarmed")] {
+            for alarm in alarms {
+                let kind = AlarmType::try_from(alarm.alarm).ok();
+                let effect = match kind.filter(|_| what == "raised") {
+                    Some(AlarmType::Nospace) => {
+                        Some("the cluster refuses puts until space is freed: delete keys and compact")
+                    }
+                    Some(AlarmType::Corrupt) => {
+                        Some("the cluster refuses writes until the alarm is disarmed: members hold different data")
+                    }
+                    _ => None,
+                };
+                tracing::warn!(
+                    alarm = kind.map_or("UNKNOWN", |kind| kind.as_str_name()),
+                    from = %to_hex(alarm.member_id),
+                    member = self.reader.members().describe(alarm.member_id),
+                    effect,
+                    repeated = NEVER_OMITTED,
+                    "alarm {what}"
+                );
+            }
+        }
+        if output.space_exceeded {
+            self.propose_own(self.no_space_request(), Waiter::Nobody);
+        }
+    }
+
+    /// Sends messages to peers, as soon as they may leave.
+    pub(super) fn send(&self, output: &mut RaftOutput<Waiter>) {
+        let Some(peers) = self.outgoing.peers() else { return };
+        self.outgoing.flush(|messages| peers.send(messages));
+        for message in output.snapshots.drain(..) {
+            peers.send_snapshot(message);
+        }
+    }
+}

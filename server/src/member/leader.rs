@@ -1,0 +1,62 @@
+//! Takes a question to whichever member leads. [`LeaderCall`] decides whom to ask and for how long; this module waits.
+
+use std::time::Duration;
+
+use kvorum_api::EtcdError;
+use kvorum_base::urls::Url;
+use kvorum_replica::leader_call::{Attempt, LeaderCall};
+
+use crate::member::core::Core;
+
+pub enum Leader {
+    Here,
+    /// The peer URLs of another member; none if this member does not know it yet.
+    At(Vec<Url>),
+}
+
+/// Calls `ask` until it has an answer, for at most the request timeout from `began` on. An attempt is dropped when it takes
+/// too long, or when another member leads.
+pub async fn ask_leader<T>(
+    core: &Core,
+    began: u64,
+    mut ask: impl AsyncFnMut(Leader) -> Option<T>,
+) -> Result<T, EtcdError> {
+    let mut call = LeaderCall::new(began, core.raft().config());
+    let (mut seen, mut stop) = (core.status.watch_leader(), core.lifecycle.watch_stop());
+    let mut attempts = 0;
+    loop {
+        let (now, leader) = (core.now(), core.leader());
+        let (asked, until) = match call.next(now, leader) {
+            Attempt::Ask { leader, until } => (Some(locate(core, leader, attempts)), until),
+            Attempt::Wait { until } => (None, until),
+            Attempt::GiveUp(error) => return Err(error),
+        };
+        attempts += usize::from(asked.is_some());
+        let answer = async {
+            match asked {
+                Some(leader) => ask(leader).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = answer => if let Some(answer) = answer { return Ok(answer) },
+            _ = stop.wait_for(|stopping| *stopping) => return Err(EtcdError::Stopped),
+            _ = seen.wait_for(|_| ![0, leader].contains(&core.leader())) => {}
+            () = tokio::time::sleep(Duration::from_millis(until - now)) => {}
+        }
+    }
+}
+
+/// Each attempt begins with another URL, because one that is silent uses up all its time.
+fn locate(core: &Core, leader: u64, attempts: usize) -> Leader {
+    if leader == core.config.member_id {
+        return Leader::Here;
+    }
+    let membership = core.reader.members();
+    let urls = membership.members.get(&leader).into_iter().flat_map(|member| &member.peer_urls);
+    let mut urls: Vec<Url> = urls.filter_map(|url| Url::parse(url).ok()).collect();
+    let first = attempts % urls.len().max(1);
+    urls.rotate_left(first);
+    Leader::At(urls)
+}
