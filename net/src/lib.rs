@@ -5,7 +5,7 @@
 //! certificate fields (`certificate`, over `der`), certificate verification (`trust`), and a byte stream with or
 //! without TLS (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others
 //! connect to: the ports themselves (`listener`), which protocol a client speaks (`protocol`), where h2
-//! differs from Go's server (`authority`, `pings`, `pinger`), a client's socket with all of that (`client_socket`),
+//! differs from Go's server (`authority`, `bursts`, `pings`, `pinger`), a client's socket with all of that (`client_socket`),
 //! TLS for them and for connections to other members (`tls`), and what all their answers have in common (`grpc`, `pages`).
 //!
 //! This crate opens no connections except to sockets in the file system, and no files except those that the TLS options
@@ -15,6 +15,8 @@
 pub mod alerts;
 #[cfg(feature = "member")]
 pub mod authority;
+#[cfg(feature = "member")]
+pub mod bursts;
 #[cfg(feature = "tls")]
 pub mod certificate;
 #[cfg(feature = "member")]

@@ -14,8 +14,10 @@ const HEAD_LENGTH: usize = 9;
 
 const KIND_DATA: u8 = 0;
 const KIND_HEADERS: u8 = 1;
+const KIND_RESET: u8 = 3;
 const KIND_PING: u8 = 6;
 const KIND_GO_AWAY: u8 = 7;
+const FLAG_END_STREAM: u8 = 1;
 const FLAG_ACK: u8 = 1;
 const ENHANCE_YOUR_CALM: u32 = 11;
 const TOO_MANY_PINGS: &[u8] = b"too_many_pings";
@@ -147,9 +149,10 @@ impl PingLimiter {
         }
     }
 
-    /// Inspects bytes received from the client.
+    /// Inspects bytes received from the client. Returns how many frames count towards a [burst](crate::bursts).
     #[inline]
-    pub fn read(&mut self, bytes: &[u8], now: Instant) {
+    pub fn read(&mut self, bytes: &[u8], now: Instant) -> usize {
+        let mut burst_frames = 0;
         let Self { incoming, clears_strikes, unchecked_pings, last_ping, strikes, last_stream, has_frames, .. } = self;
         *has_frames |= incoming.is_in_frames(bytes);
         incoming.scan(bytes, |head| match head.kind {
@@ -161,9 +164,12 @@ impl PingLimiter {
                 }
             }
             KIND_HEADERS => *last_stream = head.stream.max(*last_stream),
+            KIND_DATA if head.flags & FLAG_END_STREAM == 0 => burst_frames += 1,
+            KIND_RESET => burst_frames += 1,
             _ => {}
         });
         self.last_read = now;
+        burst_frames
     }
 
     /// Inspects bytes sent to the client.

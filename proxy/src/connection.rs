@@ -12,7 +12,7 @@ use h2::server::SendResponse;
 use http::{Request, StatusCode};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_net::ACCEPT_PAUSE;
-use kvorum_net::authority::HEADER_LIST_BYTES_MAX;
+use kvorum_net::bursts::{self, Bodies};
 use kvorum_net::grpc::CallHeaders;
 use kvorum_net::listener::set_client_options;
 use kvorum_net::pinger::Pinger;
@@ -24,10 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::grpc::{Reply, Requests, Unread};
-use crate::limits::{
-    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, ERROR_RESETS_MAX, PENDING_RESETS_MAX, PREFACE_TIME,
-    STREAM_WINDOW_BYTES,
-};
+use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, PREFACE_TIME, STREAM_WINDOW_BYTES};
 use crate::pages::{self, Pages};
 use crate::services::{Call, Services};
 use crate::socket::Socket;
@@ -106,19 +103,17 @@ enum End {
 
 async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>) {
     let socket = Socket::new(stream, port.keepalive.gap_min);
-    let handshake = h2::server::Builder::new()
+    let handshake = bursts::server_builder()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(port.concurrent_streams_max.min(CONNECTION_STREAMS_MAX))
-        .max_header_list_size(HEADER_LIST_BYTES_MAX)
-        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .handshake::<_, Bytes>(socket.clone());
     let Ok(Ok(mut connection)) = tokio::time::timeout(PREFACE_TIME, handshake).await else { return };
     let mut pinger = Pinger::new(connection.ping_pong(), &port.keepalive);
     let client = Arc::new(Client {
         number: port.clients.fetch_add(1, Ordering::Relaxed),
         unread: Unread::new(&port.unread),
+        bodies: Bodies::default(),
         calls: AtomicUsize::new(0),
     });
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
@@ -139,6 +134,7 @@ async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>)
                 Poll::Pending => break,
             }
         }
+        socket.resume(&client.bodies, context);
         match socket.check_pings(client.calls.load(Ordering::Relaxed) > 0) {
             true => Poll::Pending,
             false => Poll::Ready(End::TooManyPings),
@@ -154,6 +150,7 @@ async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>)
 struct Client {
     number: usize,
     unread: Arc<Unread>,
+    bodies: Bodies,
     /// Calls that are running.
     calls: AtomicUsize,
 }
@@ -168,7 +165,15 @@ impl Drop for Running {
 }
 
 /// Checks the headers of a request and starts its call.
-fn begin(services: &Arc<Services>, client: &Arc<Client>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
+fn begin(
+    services: &Arc<Services>,
+    client: &Arc<Client>,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+) {
+    if bursts::is_canceled(&mut respond) {
+        return;
+    }
     let (head, body) = request.into_parts();
     let reply = Reply::new(respond, &client.unread);
     let headers = CallHeaders::of(&head.headers);
@@ -186,7 +191,7 @@ fn begin(services: &Arc<Services>, client: &Arc<Client>, request: Request<RecvSt
         path: head.uri.path().to_owned(),
         caller: Caller { token: token.map(Arc::from), require_leader },
         timeout,
-        requests: Requests::new(body, headers.encoding, &client.unread),
+        requests: Requests::new(client.bodies.add(body), headers.encoding, &client.unread),
         reply,
     };
     client.calls.fetch_add(1, Ordering::Relaxed);

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Reason, SendStream};
 use http::{HeaderValue, StatusCode};
 use kvorum_api::framing::{HEAD_BYTES, head};
 pub use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError};
+use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -46,7 +47,7 @@ impl Unread {
             || (own > CONNECTION_UNREAD_BYTES_FLOOR && self.all.load(Ordering::Relaxed) > UNREAD_BYTES_MAX)
     }
 
-    fn hold(self: &Arc<Self>, bytes: usize) -> UnreadGuard {
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> UnreadGuard {
         self.connection.fetch_add(bytes, Ordering::Relaxed);
         self.all.fetch_add(bytes, Ordering::Relaxed);
         UnreadGuard { unread: Arc::clone(self), bytes }
@@ -54,7 +55,7 @@ impl Unread {
 }
 
 /// Bytes that count until this is dropped.
-struct UnreadGuard {
+pub struct UnreadGuard {
     unread: Arc<Unread>,
     bytes: usize,
 }
@@ -68,14 +69,14 @@ impl Drop for UnreadGuard {
 
 /// The messages of a request.
 pub struct Requests {
-    body: RecvStream,
+    body: Body,
     frames: MessageFrames,
     /// Counts what `frames` holds, and the last message.
     unfinished: UnreadGuard,
 }
 
 impl Requests {
-    pub fn new(body: RecvStream, encoding: Option<&HeaderValue>, unread: &Arc<Unread>) -> Self {
+    pub fn new(body: Body, encoding: Option<&HeaderValue>, unread: &Arc<Unread>) -> Self {
         Self { body, frames: MessageFrames::new(REQUEST_BYTES_MAX, encoding, false), unfinished: unread.hold(0) }
     }
 
@@ -92,15 +93,17 @@ impl Requests {
                 return Err(EtcdError::RequestTooManyRequests.into());
             }
             match poll_fn(|context| self.body.poll_data(context)).await {
-                Some(Ok(piece)) => {
-                    // A stream that was reset meanwhile has no window to give back.
-                    drop(self.body.flow_control().release_capacity(piece.len()));
-                    self.frames.push(piece);
-                }
+                Some(Ok(piece)) => self.frames.push(piece),
                 Some(Err(_)) => return Err(EtcdError::Canceled.into()),
                 None => return self.frames.end().transpose(),
             }
         }
+    }
+
+    /// Counts memory that a message takes until it is answered. Fails if the client has reached its limit.
+    pub fn hold(&self, bytes: usize) -> Result<UnreadGuard, Status> {
+        let unread = &self.unfinished.unread;
+        if unread.is_full() { Err(EtcdError::RequestTooManyRequests.into()) } else { Ok(unread.hold(bytes)) }
     }
 
     /// Waits until this client may ask for one more reply that can be large.
@@ -243,7 +246,7 @@ mod tests {
 
         let unread = Unread::new(&Arc::default());
         let _others = unread.hold(CONNECTION_UNREAD_BYTES_MAX - 50);
-        let message = Requests::new(request.into_body(), None, &unread).next().await;
+        let message = Requests::new(Body::read_without_pause(request.into_body()), None, &unread).next().await;
         assert_eq!(message, Err(EtcdError::RequestTooManyRequests.into()));
         assert!(!unread.is_full(), "a request that has ended no longer counts");
     }

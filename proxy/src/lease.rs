@@ -16,15 +16,17 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedSender, WeakSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::grpc::{Reply, Requests, Status};
+use crate::grpc::{Reply, Requests, Status, UnreadGuard};
 use crate::kv::{decode, encode};
-use crate::limits::{KEEP_ALIVE_PAUSE, KEEP_ALIVE_QUEUE_MAX, STREAM_KEEP_ALIVES_MAX};
+use crate::limits::{KEEP_ALIVE_BYTES, KEEP_ALIVE_PAUSE, KEEP_ALIVE_QUEUE_MAX, STREAM_KEEP_ALIVES_MAX};
 use crate::upstream::{Caller, Upstream};
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// An answer, with the permit that bounds how many of them a client may have pending.
-type Answer = (Result<Bytes, Status>, OwnedSemaphorePermit);
+/// Counts a pending keep-alive towards the limits of its stream and of its connection.
+type Permit = (OwnedSemaphorePermit, UnreadGuard);
+
+type Answer = (Result<Bytes, Status>, Permit);
 
 /// The keep-alive streams of all clients.
 pub struct KeepAlives {
@@ -36,7 +38,7 @@ pub struct KeepAlives {
 struct Request {
     lease_id: i64,
     answers: UnboundedSender<Answer>,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
 }
 
 impl KeepAlives {
@@ -55,6 +57,7 @@ impl KeepAlives {
             while let Some(message) = requests.next().await? {
                 let LeaseKeepAliveRequest { id: lease_id } = decode(message)?;
                 let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { break };
+                let permit = (permit, requests.hold(KEEP_ALIVE_BYTES)?);
                 let request = Request { lease_id, answers: answers.clone(), permit };
                 if task.send(request).await.is_err() {
                     return Err(Status::new(Code::Unavailable, "the proxy is stopping"));
@@ -112,7 +115,7 @@ impl Waiting {
                 !requests.is_empty()
             });
             self.count = self.leases.values().map(Vec::len).sum();
-            self.cleaned_at = (2 * self.count).max(STREAM_KEEP_ALIVES_MAX);
+            self.cleaned_at = (2 * self.count).max(KEEP_ALIVE_QUEUE_MAX);
         }
         self.count += 1;
         let requests = self.leases.entry(request.lease_id).or_default();
@@ -199,21 +202,22 @@ mod tests {
 
     #[test]
     fn a_lease_is_renewed_once_for_all_who_wait_and_the_others_are_forgotten() {
-        let permits = Arc::new(Semaphore::new(10 * STREAM_KEEP_ALIVES_MAX));
+        let permits = Arc::new(Semaphore::new(10 * KEEP_ALIVE_QUEUE_MAX));
         let mut waiting = Waiting::default();
         let (answers, mut answered) = mpsc::unbounded_channel();
         let request = |lease_id, answers: &UnboundedSender<Answer>| {
             let permit = Arc::clone(&permits).try_acquire_owned().expect("there are enough permits");
+            let permit = (permit, crate::grpc::Unread::new(&Arc::default()).hold(0));
             Request { lease_id, answers: answers.clone(), permit }
         };
         assert!(waiting.add(request(1, &answers)) && !waiting.add(request(1, &answers)));
         waiting.answer(1, &Ok("renewed".into()));
         assert!(answered.try_recv().is_ok() && answered.try_recv().is_ok() && waiting.count == 0);
         let (gone, _) = mpsc::unbounded_channel();
-        for lease_id in 0..5 * STREAM_KEEP_ALIVES_MAX as i64 {
+        for lease_id in 0..5 * KEEP_ALIVE_QUEUE_MAX as i64 {
             waiting.add(request(lease_id, &gone));
         }
-        assert!(waiting.count <= STREAM_KEEP_ALIVES_MAX, "{}", waiting.count);
+        assert!(waiting.count <= KEEP_ALIVE_QUEUE_MAX, "{}", waiting.count);
     }
 
     #[test]

@@ -24,11 +24,6 @@ pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// HTTP/2 flow-control window of one connection, for requests.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Streams that are reset because of a client's errors, and streams that a client resets before they are accepted; when
-/// there are more, the connection is closed.
-pub const ERROR_RESETS_MAX: usize = 1024;
-pub const PENDING_RESETS_MAX: usize = 256;
-
 /// Largest request, as in etcd's proxy.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -84,7 +79,11 @@ pub const FEEDS_PER_STREAM_MAX: usize = 10_000;
 pub const SLOW_CALL_GROUPS: usize = 8;
 
 /// Keep-alives of one stream that wait for the cluster, or whose answers wait for the client. Then no more are read.
-pub const STREAM_KEEP_ALIVES_MAX: usize = 1024;
+/// A client renews at most this many leases in one round trip to the cluster.
+pub const STREAM_KEEP_ALIVES_MAX: usize = 65_536;
+
+/// What each of them counts towards [`CONNECTION_UNREAD_BYTES_MAX`].
+pub const KEEP_ALIVE_BYTES: usize = 256;
 
 /// Keep-alive requests of all clients that wait to be sent. Then streams wait.
 pub const KEEP_ALIVE_QUEUE_MAX: usize = 1024;

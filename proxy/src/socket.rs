@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use kvorum_net::bursts::Bodies;
 use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::stream::Stream;
 use parking_lot::Mutex;
@@ -23,6 +24,11 @@ impl Socket {
     /// `ping_gap_min` is the shortest time between two pings of the client.
     pub fn new(stream: Stream, ping_gap_min: Duration) -> Self {
         Self(Arc::new(Mutex::new(ClientSocket::new(stream, ping_gap_min))))
+    }
+
+    /// See [`ClientSocket::resume`].
+    pub fn resume(&self, bodies: &Bodies, context: &Context<'_>) {
+        self.0.lock().resume(bodies, context);
     }
 
     /// When data was last received.

@@ -512,3 +512,59 @@ fn tls_is_used_on_both_sides() {
         assert!(error.contains("cert has non empty Common Name (root)"), "{error}");
     });
 }
+
+/// A proxy in front of a stand-in for a member, which passes each call of `method` to `serve`.
+async fn proxy_to_mock<F: Future<Output = ()> + Send + 'static>(
+    method: &'static str,
+    serve: impl Fn(h2::RecvStream, h2::server::SendResponse<bytes::Bytes>) -> F + Clone + Send + 'static,
+) -> Proxy {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let serve = serve.clone();
+            tokio::spawn(async move {
+                let Ok(mut connection) = kvorum_net::bursts::server_builder().handshake(socket).await else { return };
+                while let Some(Ok((request, respond))) = connection.accept().await {
+                    if request.uri().path().ends_with(method) {
+                        tokio::spawn(serve(request.into_body(), respond));
+                    }
+                }
+            });
+        }
+    });
+    tokio::task::spawn_blocking(move || grpc_proxy(&[&url], &[])).await.unwrap()
+}
+
+/// However slow a round trip is, our client and the proxy need only one: the member answers when it has all requests.
+#[test]
+fn many_leases_are_renewed_in_one_round_trip() {
+    const LEASES: i64 = 15_000;
+    run(async {
+        let proxy = proxy_to_mock(
+            "/LeaseKeepAlive",
+            async |mut body: h2::RecvStream, mut respond: h2::server::SendResponse<_>| {
+                let (mut requests, mut count) = (kvorum_api::framing::Unframer::default(), 0);
+                while count < LEASES {
+                    let data = body.data().await.unwrap().unwrap();
+                    body.flow_control().release_capacity(data.len()).unwrap();
+                    requests.push(data);
+                    count += std::iter::from_fn(|| requests.take()).count() as i64;
+                }
+                let mut answers = respond.send_response(http::Response::new(()), false).unwrap();
+                for id in 1..=LEASES {
+                    let answer = pb::LeaseKeepAliveResponse { header: None, id, ttl: 600 };
+                    answers.send_data(kvorum_api::framing::frame_of(&answer), false).unwrap();
+                }
+                std::future::pending().await
+            },
+        )
+        .await;
+        let config = kvorum_client::Config::new([proxy.address()]).request_timeout(kvorum_testkit::wait::LONG);
+        let lease = kvorum_client::Lease::new(&kvorum_client::Connection::lazy(config).unwrap());
+        let mut all: Vec<_> = (1..=LEASES).map(|id| lease.keep_alive(id)).collect();
+        for keep_alive in &mut all {
+            assert_eq!(keep_alive.next().await.unwrap().unwrap().ttl, 600);
+        }
+    });
+}

@@ -97,9 +97,6 @@ pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// HTTP/2 flow-control window of one connection, for request bodies.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Largest header list of one request, and what is inspected of it.
-pub use kvorum_net::authority::HEADER_LIST_BYTES_MAX;
-
 /// Threads per connection thread that read values from the backend for requests whose values are not in memory.
 pub const READER_THREADS_PER_WORKER: usize = 2;
 
@@ -247,14 +244,6 @@ pub const RESERVED_DESCRIPTORS: usize = 150;
 
 /// One in this many of the other descriptors is for connections on the peer ports, up to `PEER_CONNECTIONS_MAX`.
 pub const PEER_DESCRIPTORS_DIVISOR: usize = 4;
-
-/// Streams that h2 resets because of client errors (CVE-2025-8671); when there are more, the connection gets a GOAWAY.
-pub const ERROR_RESETS_MAX: usize = 1024;
-
-/// Streams that a client resets before we accept them (CVE-2023-44487); when there are more, the connection gets a
-/// GOAWAY. Honest clients come near this limit after a machine was paused: all calls that timed out meanwhile arrive
-/// together with their resets.
-pub const PENDING_RESETS_MAX: usize = 256;
 
 /// Limits for proposals waiting for the disk; when either is exceeded, requests are refused with "too many
 /// requests". A program that embeds a member may change them.

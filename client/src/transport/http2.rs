@@ -88,6 +88,11 @@ impl HttpConnection {
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            // Flow control bounds what waits here. h2's own limit closes the connection when a slow reader has many small
+            // answers, and never refunds those for dropped calls.
+            .data_frame_budget(usize::MAX)
+            // h2 counts each late answer to a dropped call as an error, for as long as the connection lives.
+            .max_local_error_reset_streams(None)
             .handshake::<_, Frame>(socket)
             .await
             .map_err(|error| error.to_string())?;
@@ -556,5 +561,64 @@ mod tests {
         assert_eq!(call(Some(now)).await.code, Code::DeadlineExceeded);
         assert_eq!(call(Some(now + Duration::from_secs(3600))).await.code, Code::Canceled);
         assert_eq!(call(None).await.code, Code::Canceled);
+    }
+
+    /// Checks that a call is answered after the server has sent `late` for each of 2,000 earlier ones.
+    async fn outlives(drops_calls: bool, late: fn(u32) -> Vec<u8>) {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        const LAST_STREAM: u32 = 4_001;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut input, mut output) = listener.accept().await.unwrap().0.into_split();
+            output.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
+            input.read_exact(&mut [0; 24]).await.unwrap();
+            let mut head = [0; 9];
+            while head[5..] != LAST_STREAM.to_be_bytes() {
+                input.read_exact(&mut head).await.unwrap();
+                input.read_exact(&mut vec![0; head[2].into()]).await.unwrap();
+            }
+            let mut answers: Vec<u8> = (1..LAST_STREAM).step_by(2).flat_map(late).collect();
+            answers.extend(answer(LAST_STREAM, 1));
+            let mut ignored = tokio::io::sink();
+            drop(tokio::join!(output.write_all(&answers), tokio::io::copy(&mut input, &mut ignored)));
+        });
+        let endpoint = Arc::new(Endpoint::parse(&url, false).unwrap());
+        let connection = HttpConnection::open(&endpoint, &Config::new([url])).await.unwrap();
+        let path = "/etcdserverpb.Watch/Watch";
+        let head =
+            CallHead { path, token: None, require_leader: false, deadline: None, endpoint: None, may_move: false };
+        let mut calls = Vec::new();
+        for _ in 0..LAST_STREAM / 2 {
+            calls.push(connection.stream(&head).await.unwrap());
+            tokio::task::yield_now().await;
+        }
+        calls.retain(|_| !drops_calls);
+        let (_send, mut receive) = connection.stream(&head).await.unwrap();
+        assert_eq!(poll_fn(|context| receive.poll_receive(context)).await.unwrap(), Some(Bytes::new()));
+    }
+
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const SETTINGS: u8 = 4;
+    const END_HEADERS: u8 = 4;
+
+    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+        [&[0, 0, payload.len() as u8, kind, flags][..], &stream.to_be_bytes(), payload].concat()
+    }
+
+    /// Status 200, and empty messages in a frame each.
+    fn answer(stream: u32, messages: usize) -> Vec<u8> {
+        [frame(HEADERS, END_HEADERS, stream, &[0x88]), frame(DATA, 0, stream, &[0; 5]).repeat(messages)].concat()
+    }
+
+    #[tokio::test]
+    async fn unread_small_answers_do_not_close_the_connection() {
+        outlives(false, |stream| answer(stream, 25)).await;
+    }
+
+    #[tokio::test]
+    async fn late_answers_to_dropped_calls_do_not_close_the_connection() {
+        outlives(true, |stream| answer(stream, 1)).await;
     }
 }

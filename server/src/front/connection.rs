@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
 use http::Request;
+use kvorum_net::bursts::{self, Bodies, Body};
 use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::grpc::CallHeaders;
 use kvorum_net::listener;
@@ -26,12 +27,9 @@ use crate::front::payload::Payload;
 use crate::front::port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
 use crate::front::services::watch::WatchStreams;
 use crate::front::services::{self, Call};
-use crate::front::socket::{GatheringSocket, gather};
+use crate::front::socket::{Flusher, GatheringSocket, gather};
 use crate::front::worker::Worker;
-use crate::limits::{
-    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, ERROR_RESETS_MAX, HEADER_LIST_BYTES_MAX, PENDING_RESETS_MAX,
-    REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES,
-};
+use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES};
 use crate::member::authentication::Credentials;
 use crate::member::metrics::GrpcMethod;
 use kvorum_api::EtcdError;
@@ -48,6 +46,7 @@ struct ConnectionContext {
     config: Rc<ConnectionConfig>,
     info: Rc<ConnectionInfo>,
     buffered: Rc<BufferedBytes>,
+    bodies: Bodies,
     watches: WatchStreams,
 }
 
@@ -106,13 +105,10 @@ async fn serve_tls(
 
 async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionConfig>, info: Rc<ConnectionInfo>) {
     let (socket, flusher) = gather(ClientSocket::new(stream, config.keepalive.gap_min));
-    let handshake = h2::server::Builder::new()
+    let handshake = bursts::server_builder()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(config.concurrent_streams_max.min(CONNECTION_STREAMS_MAX))
-        .max_header_list_size(HEADER_LIST_BYTES_MAX)
-        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .handshake::<_, Payload>(socket);
     let mut handshake = pin!(tokio::time::timeout(config.limits.preface_time, handshake));
     let connection = poll_fn(|context| {
@@ -135,7 +131,14 @@ async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionCo
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));
     let buffered = BufferedBytes::new(&worker.buffered_bytes, config.limits.held);
-    let mut connection_context = ConnectionContext { worker, config, info, buffered, watches: WatchStreams::default() };
+    let mut connection_context = ConnectionContext {
+        worker,
+        config,
+        info,
+        buffered,
+        bodies: Bodies::default(),
+        watches: WatchStreams::default(),
+    };
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -150,7 +153,7 @@ async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionCo
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
             return Poll::Ready(CloseReason::Closed);
         }
-        let ended = accept(&connection_context, &mut connection, context);
+        let ended = accept(&connection_context, &mut connection, &flusher, context);
         connection_context.watches.poll(context);
         if !flusher.check_pings(|| connection.has_streams()) {
             return Poll::Ready(CloseReason::TooManyPings);
@@ -180,11 +183,15 @@ enum CloseReason {
 fn accept(
     connection_context: &ConnectionContext,
     connection: &mut Connection<GatheringSocket, Payload>,
+    flusher: &Flusher,
     context: &mut Context<'_>,
 ) -> bool {
     for _ in 0..ACCEPTS_PER_TURN_MAX {
         match connection.poll_accept(context) {
-            Poll::Pending => return false,
+            Poll::Pending => {
+                flusher.resume(&connection_context.bodies, context);
+                return false;
+            }
             Poll::Ready(Some(Ok((request, respond)))) => begin_call(connection_context, request, respond, context),
             Poll::Ready(Some(Err(_)) | None) => return true,
         }
@@ -197,10 +204,13 @@ fn accept(
 fn begin_call(
     connection_context: &ConnectionContext,
     request: Request<RecvStream>,
-    respond: SendResponse<Payload>,
+    mut respond: SendResponse<Payload>,
     context: &mut Context<'_>,
 ) {
-    let ConnectionContext { worker, config, info, buffered, watches } = connection_context;
+    if bursts::is_canceled(&mut respond) {
+        return;
+    }
+    let ConnectionContext { worker, config, info, buffered, bodies, watches } = connection_context;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
     let answer_type = headers.answer_type();
@@ -217,7 +227,7 @@ fn begin_call(
             buffered: Rc::clone(buffered),
             client: None,
         };
-        return http2::begin(context, Request::from_parts(head, body), respond);
+        return http2::begin(context, Request::from_parts(head, bodies.add(body)), respond);
     }
     let mut respond = Responder::new(respond, answer_type, buffered, CallRecord::new(Some(Rc::clone(info))));
     let timeout = match headers.check(&head.method) {
@@ -236,6 +246,7 @@ fn begin_call(
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let require_leader = headers.requires_leader();
     let streaming = method.is_streaming();
+    let body = if streaming { bodies.add(body) } else { Body::read_without_pause(body) };
     let mut messages = MessageReader::new(body, config.message_bytes_max, headers.encoding, !streaming, buffered);
     if buffered.is_full() {
         worker.finish(method, respond, Err(EtcdError::RequestTooManyRequests.into()));

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_core::Stream;
-use h2::{RecvStream, SendStream};
+use h2::SendStream;
 use http::HeaderValue;
 use kvorum_api::Code;
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
 pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
+use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 
 use crate::front::buffered_bytes::{BufferedBytes, IncompleteMessage};
@@ -373,7 +374,7 @@ enum MessageSource {
 impl MessageReader {
     /// `encoding` is the request's `grpc-encoding`. Bytes of an incomplete message count towards `buffered`.
     pub fn new(
-        body: RecvStream,
+        body: Body,
         message_bytes_max: usize,
         encoding: Option<&HeaderValue>,
         unary: bool,
@@ -426,7 +427,7 @@ impl MessageReader {
 
 /// A request body with length-prefixed messages.
 struct FramedBody {
-    body: RecvStream,
+    body: Body,
     frames: MessageFrames,
     ended: bool,
     incomplete: IncompleteMessage,
@@ -462,12 +463,7 @@ impl FramedBody {
             }
             match self.body.poll_data(context) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Some(Ok(data))) => {
-                    // Returning the flow-control window immediately keeps one big message from stalling itself. What
-                    // can accumulate is bounded by the message limit above and the stream's window.
-                    drop(self.body.flow_control().release_capacity(data.len()));
-                    self.frames.push(data);
-                }
+                Poll::Ready(Some(Ok(data))) => self.frames.push(data),
                 Poll::Ready(Some(Err(error))) => {
                     self.ended = true;
                     self.frames.clear();

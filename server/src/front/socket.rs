@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use kvorum_net::bursts::Bodies;
 use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::gathering::GatheredWrites;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -37,6 +38,11 @@ impl Flusher {
     /// Sends the gathered writes. Pending while the socket accepts no more; wakes the task when it does.
     pub fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.borrow_mut().poll_send(context)
+    }
+
+    /// See [`ClientSocket::resume`].
+    pub fn resume(&self, bodies: &Bodies, context: &Context<'_>) {
+        self.0.borrow_mut().socket.resume(bodies, context);
     }
 
     /// When data was last received.

@@ -65,29 +65,26 @@ fn requests(count: u32, mut then: impl FnMut(&mut Vec<u8>, u32)) -> Vec<u8> {
     bytes
 }
 
-/// Requests that are canceled immediately.
-fn canceled_requests(count: u32) -> Vec<u8> {
-    requests(count, |bytes, stream| bytes.extend(frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes())))
-}
-
-/// Canceling requests immediately costs the server work, but the client nothing.
+/// Canceling requests immediately must not buy work beyond the limit of concurrent calls. A paused member finds the same
+/// frames of an honest client, so the connection stays, and the calls are dropped.
 #[test]
 fn cve_2023_44487_rapid_reset() {
+    const CALLS: u32 = 20_000;
     let member = Member::start();
     let mut client = Client::connect(&member);
-    client.send_bytes(&canceled_requests(2_000));
-    assert_eq!(go_away(&mut client), Some(ENHANCE_YOUR_CALM));
-    expect_served(&member, "after rapid resets");
-}
-
-/// A client that cancels many calls at once, for example after its machine was suspended, keeps its connection.
-#[test]
-fn calls_canceled_together_are_no_attack() {
-    let member = Member::start();
-    let mut client = Client::connect(&member);
-    client.send_bytes(&canceled_requests(250));
-    request(&mut client, 501, &first_request("localhost"));
-    expect_status(&mut client, 501, "after canceled calls");
+    client.acknowledge();
+    let put = framed(&kvorum_testkit::client::put("a", "1"));
+    let call = |stream| {
+        [frame(HEADERS, END_HEADERS, stream, &kv_request("Put")), frame(DATA, END_STREAM, stream, &put)].concat()
+    };
+    let canceled = |stream| [call(stream), frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes())].concat();
+    client.send_bytes(&(1..2 * CALLS).step_by(2).flat_map(canceled).collect::<Vec<u8>>());
+    expect_served(&member, "beside rapid resets");
+    client.send_bytes(&call(2 * CALLS + 1));
+    client.expect_end_of(2 * CALLS + 1);
+    // A call begins only if a read from the socket ends between its message and its reset.
+    let revision = member.core().reader.revision();
+    assert!((2..i64::from(CALLS / 20)).contains(&revision), "{revision}");
 }
 
 /// The same one at a time, so that each request has begun before it is canceled: this costs work, but nothing

@@ -45,7 +45,10 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 impl Client {
     pub fn connect(member: &Running) -> Self {
         let url = member.client_url();
-        let address = url.strip_prefix("http://").expect("no TLS here");
+        Self::connect_to(url.strip_prefix("http://").expect("no TLS here"))
+    }
+
+    pub fn connect_to(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("the member listens");
         stream.set_nodelay(true).expect("the option can be set");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("the option can be set");
@@ -100,6 +103,17 @@ impl Client {
                 HEADERS if frame.flags & END_STREAM != 0 => return (frame, data),
                 RST_STREAM | GOAWAY => return (frame, data),
                 _ => {}
+            }
+        }
+    }
+
+    /// Reads until this stream ends with headers. The connection must stay open.
+    pub fn expect_end_of(&mut self, stream: u32) {
+        loop {
+            let (end, _) = self.end();
+            assert_ne!(end.kind, GOAWAY, "{}", String::from_utf8_lossy(&end.payload));
+            if end.stream == stream {
+                return assert_eq!(end.kind, HEADERS);
             }
         }
     }

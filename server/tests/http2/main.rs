@@ -1,9 +1,10 @@
-//! HTTP/2 from clients that do not use our library: raw frames sent to a member inside the test's process.
+//! HTTP/2 from clients that do not use our library: raw frames sent to a member or a proxy.
 
 use kvorum_api::etcdserverpb::StatusResponse;
 use prost::Message;
 
 mod authority;
+mod bursts;
 mod ends;
 mod floods;
 mod frames;

@@ -3,15 +3,15 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::{Poll, ready};
 
 use bytes::{Buf, Bytes};
+use h2::SendStream;
 use h2::server::SendResponse;
-use h2::{RecvStream, SendStream};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
-use hyper::body::Body;
+use hyper::body::Body as _;
+use kvorum_net::bursts::Body;
 
 use super::body::{Interrupted, RequestBody, ResponseBody};
 use super::{HttpContext, answer};
@@ -19,7 +19,7 @@ use crate::front::buffered_bytes::BufferedBytes;
 use crate::front::payload::Payload;
 
 /// Answers a request that is not a gRPC call, in its own task.
-pub fn begin(context: HttpContext, request: Request<RecvStream>, mut respond: SendResponse<Payload>) {
+pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {
     tokio::task::spawn_local(async move {
         let (head, body) = request.into_parts();
         let response = tokio::select! {
@@ -39,14 +39,8 @@ pub fn begin(context: HttpContext, request: Request<RecvStream>, mut respond: Se
     });
 }
 
-fn received(mut body: RecvStream) -> RequestBody {
-    Box::pin(futures_util::stream::poll_fn(move |context| {
-        let data = ready!(body.poll_data(context));
-        if let Some(Ok(data)) = &data {
-            drop(body.flow_control().release_capacity(data.len()));
-        }
-        Poll::Ready(data.map(|data| data.map_err(|_| Interrupted)))
-    }))
+fn received(mut body: Body) -> RequestBody {
+    Box::pin(futures_util::stream::poll_fn(move |context| body.poll_data(context).map_err(|_| Interrupted)))
 }
 
 /// Sends the body at the client's pace. If the client disconnects, the rest is dropped.

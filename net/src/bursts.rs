@@ -1,0 +1,210 @@
+//! Lets a connection survive bursts of small frames and of canceled calls, with bounded memory.
+//!
+//! h2 reads a socket until it is empty, and closes the connection if too many DATA frames or canceled calls then wait
+//! for its user. Ordinary clients reach both limits: they send one frame for each keep-alive, and all calls that timed
+//! out during a pause arrive together. Higher limits would not do, because h2 never refunds the frames that it discards.
+//!
+//! So both limits are off, and nothing accumulates instead. The [socket](crate::client_socket) pauses after
+//! [`BURST_FRAMES_MAX`] frames. The connection's task then accepts all calls, [compacts](Bodies::compact) unread frames,
+//! and lets other tasks run before it reads on. Flow control bounds the compacted bytes.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use h2::RecvStream;
+use h2::server::{Builder, SendResponse};
+use parking_lot::Mutex;
+
+use crate::authority::HEADER_LIST_BYTES_MAX;
+
+/// RST_STREAM frames, and DATA frames that do not end their stream, after which a socket pauses. The read that reaches
+/// this number is delivered as a whole.
+pub const BURST_FRAMES_MAX: usize = 1024;
+
+/// Streams that h2 resets because of client errors (CVE-2025-8671); when there are more, the connection gets a GOAWAY.
+const ERROR_RESETS_MAX: usize = 1024;
+
+/// Calls that were answered before their request ended, and how long h2 remembers them. The rest of such a request may
+/// be on its way; for a forgotten call it counts towards [`ERROR_RESETS_MAX`].
+const ENDED_CALLS_REMEMBERED: usize = 16_384;
+const ENDED_CALL_MEMORY: Duration = Duration::from_secs(30);
+
+/// A piece of compacted frames is complete at this size, that of a full frame.
+const PIECE_BYTES: usize = 16 * 1024;
+
+/// h2's limits for a connection over a [`crate::client_socket::ClientSocket`].
+#[must_use]
+pub fn server_builder() -> Builder {
+    let mut builder = Builder::new();
+    builder
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
+        .max_concurrent_reset_streams(ENDED_CALLS_REMEMBERED)
+        .reset_stream_duration(ENDED_CALL_MEMORY)
+        .max_pending_accept_reset_streams(usize::MAX)
+        .data_frame_budget(usize::MAX);
+    builder
+}
+
+/// Whether a call that was just accepted is canceled already. It must not be started: it no longer counts towards the
+/// limit of concurrent calls (CVE-2023-44487), and its client may have sent a newer write elsewhere.
+pub fn is_canceled<B: Buf>(respond: &mut SendResponse<B>) -> bool {
+    respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
+}
+
+/// The request bodies of one connection whose readers may pause.
+#[derive(Default)]
+pub struct Bodies(Mutex<Vec<Weak<Mutex<Backlog>>>>);
+
+impl Bodies {
+    pub fn add(&self, stream: RecvStream) -> Body {
+        let backlog = Arc::new(Mutex::new(Backlog { stream, pieces: VecDeque::new(), bytes: 0 }));
+        let mut bodies = self.0.lock();
+        if bodies.len() == bodies.capacity() {
+            bodies.retain(|body| body.strong_count() > 0);
+            // As many additions as there are bodies pay for the next search.
+            let open = bodies.len();
+            bodies.reserve(open);
+        }
+        bodies.push(Arc::downgrade(&backlog));
+        Body(Source::Compacted(backlog))
+    }
+
+    /// Copies unread frames out of h2, where each takes some hundred bytes and keeps its whole read buffer alive.
+    pub fn compact(&self) {
+        self.0.lock().retain(|body| body.upgrade().inspect(|backlog| backlog.lock().compact()).is_some());
+    }
+}
+
+/// The body of a request. Its client may send more as the data are read.
+pub struct Body(Source);
+
+enum Source {
+    Direct(RecvStream),
+    Compacted(Arc<Mutex<Backlog>>),
+}
+
+impl Body {
+    /// For a reader on the connection's thread that waits for nothing else until it drops the body. Allocates nothing.
+    #[must_use]
+    pub fn read_without_pause(stream: RecvStream) -> Self {
+        Self(Source::Direct(stream))
+    }
+
+    /// The next data; `None` at the end.
+    #[inline]
+    pub fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
+        match &mut self.0 {
+            Source::Direct(stream) => poll_stream(stream, context),
+            Source::Compacted(backlog) => backlog.lock().poll_data(context),
+        }
+    }
+
+    /// Whether the request has ended and all its data are read.
+    #[must_use]
+    pub fn is_end_stream(&self) -> bool {
+        match &self.0 {
+            Source::Direct(stream) => stream.is_end_stream(),
+            Source::Compacted(backlog) => {
+                let backlog = backlog.lock();
+                backlog.pieces.is_empty() && backlog.stream.is_end_stream()
+            }
+        }
+    }
+}
+
+/// A stream, and the data that were taken from it but still occupy its flow-control window.
+struct Backlog {
+    stream: RecvStream,
+    pieces: VecDeque<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Backlog {
+    fn compact(&mut self) {
+        // Polling a stream without data would replace the waker of its reader.
+        while self.stream.flow_control().used_capacity() > self.bytes
+            && let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut Context::from_waker(Waker::noop()))
+        {
+            self.bytes += data.len();
+            match self.pieces.back_mut() {
+                Some(piece) if piece.len() + data.len() <= PIECE_BYTES => piece.extend_from_slice(&data),
+                _ => self.pieces.push_back(data.to_vec()),
+            }
+        }
+    }
+
+    fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
+        let Some(piece) = self.pieces.pop_front() else { return poll_stream(&mut self.stream, context) };
+        self.bytes -= piece.len();
+        release(&mut self.stream, piece.len());
+        Poll::Ready(Some(Ok(piece.into())))
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            release(&mut self.stream, self.bytes);
+        }
+    }
+}
+
+fn poll_stream(stream: &mut RecvStream, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
+    let data = ready!(stream.poll_data(context));
+    if let Some(Ok(data)) = &data {
+        release(stream, data.len());
+    }
+    Poll::Ready(data)
+}
+
+fn release(stream: &mut RecvStream, bytes: usize) {
+    // A stream that was reset meanwhile has no window to give back.
+    drop(stream.flow_control().release_capacity(bytes));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn unread_frames_become_few_pieces_and_keep_their_window() {
+        let (near, far) = tokio::io::duplex(4096);
+        let (mut sender, client) = h2::client::handshake(near).await.expect("a handshake");
+        tokio::spawn(client);
+        let request = http::Request::post("http://member/").body(()).expect("a request");
+        let (_response, mut stream) = sender.send_request(request, false).expect("a request");
+        let sent: Vec<u8> = (0..10_000_u32).flat_map(u32::to_be_bytes).collect();
+        for frame in sent.chunks(4) {
+            stream.send_data(Bytes::copy_from_slice(frame), false).expect("the stream is open");
+        }
+        stream.send_data(Bytes::new(), true).expect("the stream is open");
+        let mut server = server_builder().handshake::<_, Bytes>(far).await.expect("a handshake");
+        let (mut request, _respond) = server.accept().await.expect("a request").expect("a valid request");
+        let serving = tokio::spawn(poll_fn(move |context| server.poll_closed(context)));
+        let window = request.body_mut().flow_control().clone();
+        let bodies = Bodies::default();
+        let mut body = bodies.add(request.into_body());
+        while window.used_capacity() < sent.len() {
+            assert!(!serving.is_finished());
+            tokio::task::yield_now().await;
+        }
+
+        bodies.compact();
+        assert_eq!((window.used_capacity(), body.is_end_stream()), (sent.len(), false));
+        let mut pieces = Vec::new();
+        while let Some(piece) = poll_fn(|context| body.poll_data(context)).await {
+            pieces.extend(Some(piece.expect("data")).filter(|piece| !piece.is_empty()));
+        }
+        assert_eq!((pieces.len(), window.used_capacity()), (3, 0));
+        assert!(pieces.concat() == sent);
+        drop(body);
+        bodies.compact();
+        assert!(bodies.0.lock().is_empty());
+    }
+}
