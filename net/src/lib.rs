@@ -1,14 +1,15 @@
 //! The connection layer, shared by client, server and load generator, so that all of them check certificates
 //! and parse input alike.
 //!
-//! In reading order: write batching ([`gathering`]) and header compression ([`hpack`]). With the feature `tls`:
+//! In reading order: name lookups ([`lookup`]), write batching ([`gathering`]) and
+//! header compression ([`hpack`]). With the feature `tls`:
 //! certificate fields (`certificate`, over `der`), certificate verification (`trust`), and a byte stream with or
 //! without TLS (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others
 //! connect to: the ports themselves (`listener`), which protocol a client speaks (`protocol`), where h2
 //! differs from Go's server (`authority`, `bursts`, `pings`, `pinger`), a client's socket with all of that (`client_socket`),
 //! TLS for them and for connections to other members (`tls`), and what all their answers have in common (`grpc`, `pages`).
 //!
-//! This crate opens no connections except to sockets in the file system, and no files except those that the TLS options
+//! This crate connects only to addresses that its callers name, and opens no files except those that the TLS options
 //! name. It knows no service or method. All its input comes from the network, so it must never panic.
 
 #[cfg(feature = "tls")]
@@ -29,6 +30,7 @@ pub mod grpc;
 pub mod hpack;
 #[cfg(feature = "member")]
 pub mod listener;
+pub mod lookup;
 #[cfg(feature = "member")]
 pub mod pages;
 #[cfg(feature = "member")]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::body::Body;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::listener::connect_local;
+use kvorum_net::lookup;
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::{OutgoingTls, TlsOptions};
 use tokio::net::{TcpSocket, TcpStream};
@@ -75,12 +76,12 @@ async fn open_socket(url: &Url, local_address: Option<IpAddr>) -> io::Result<Tcp
 }
 
 async fn connect_from(local_address: Option<IpAddr>, host: &str, port: u16) -> io::Result<TcpStream> {
-    let Some(local_address) = local_address else { return TcpStream::connect((host, port)).await };
+    let Some(local_address) = local_address else { return lookup::connect(host, port).await };
     let mut failure = io::Error::new(
         io::ErrorKind::AddrNotAvailable,
         format!("{host} has no address that can be reached from {local_address}"),
     );
-    for address in tokio::net::lookup_host((host, port)).await? {
+    for address in lookup::addresses(host, port).await? {
         let socket = match (address, local_address) {
             (SocketAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
             (SocketAddr::V6(_), IpAddr::V6(_)) => TcpSocket::new_v6()?,
@@ -121,5 +122,22 @@ mod tests {
         // An address of another kind cannot be used.
         let failure = connect_from(Some(local_address), "::1", port).await.expect_err("no such connection");
         assert!(failure.to_string().contains("can be reached from 127.0.0.9"), "{failure}");
+    }
+
+    /// Snapshots need that pool too, and a runtime waits for it when it ends.
+    #[test]
+    fn names_are_not_looked_up_on_the_blocking_pool() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+        runtime.expect("a runtime").block_on(async {
+            let (_blocker, blocked) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || blocked.recv());
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let port = listener.local_addr().expect("bound").port();
+            let url = Url::parse(&format!("http://localhost:{port}")).expect("a URL");
+            let timeout = Duration::from_secs(60);
+            for address in [None, Some(Ipv4Addr::LOCALHOST.into())] {
+                Dialer::default().from_address(address).connect(&url, timeout, timeout).await.expect("connected");
+            }
+        });
     }
 }

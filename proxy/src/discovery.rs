@@ -8,7 +8,6 @@ use kvorum_base::urls::{Url, join_host_port, split_host_port};
 use kvorum_client::Tls;
 use kvorum_dns::clients::{self, ClientService};
 use kvorum_dns::{NameServers, Service};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -93,7 +92,7 @@ impl Discovery {
         let config = tls.rustls_config().map_err(|error| error.to_string())?;
         let name = ServerName::try_from(self.domain.clone()).map_err(|error| error.to_string())?;
         let handshake = async {
-            let socket = TcpStream::connect((found.service.target.as_str(), found.service.port)).await?;
+            let socket = kvorum_net::lookup::connect(&found.service.target, found.service.port).await?;
             TlsConnector::from(config).connect(name, socket).await
         };
         match tokio::time::timeout(VALIDATION_TIME, handshake).await {

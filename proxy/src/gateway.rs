@@ -9,6 +9,7 @@ use kvorum_base::golang::{duration_text, io_error_text};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_net::ACCEPT_PAUSE;
 use kvorum_net::listener::set_client_options;
+use kvorum_net::lookup;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -32,7 +33,7 @@ impl Remote {
     }
 
     async fn connect(&self) -> Result<TcpStream, String> {
-        match tokio::time::timeout(GATEWAY_DIAL_TIME, TcpStream::connect(&self.address)).await {
+        match tokio::time::timeout(GATEWAY_DIAL_TIME, lookup::connect(&self.server.host, self.server.port)).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(format!("dial tcp {}: connect: {}", self.address, io_error_text(&error))),
             Err(_) => Err(format!("dial tcp {}: i/o timeout", self.address)),

@@ -17,7 +17,6 @@ use kvorum_client::{Client, EtcdError, Tls};
 use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body};
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -146,12 +145,13 @@ async fn fetch_metrics(endpoint: &str, is_secure: bool, tls: &Tls) -> Result<Vec
         Some((scheme, address)) => (scheme == "https", address.trim_end_matches('/')),
         None => (is_secure, endpoint),
     };
-    let socket = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
+    let host_port = split_host_port(address).and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = host_port.ok_or("invalid socket address")?;
+    let socket = kvorum_net::lookup::connect(host, port).await.map_err(|error| error.to_string())?;
     if !is_secure {
         return get(socket, address).await.map_err(|error| error.to_string());
     }
     let config = tls.rustls_config().map_err(|error| error.to_string())?;
-    let host = split_host_port(address).map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
     let stream = TlsConnector::from(config).connect(name, socket).await.map_err(|error| error.to_string())?;
     get(stream, address).await.map_err(|error| error.to_string())

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 
 use super::endpoint::{Address, Endpoint};
 use super::io::Duplex;
@@ -12,7 +12,7 @@ use crate::config::Config;
 pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Duplex>> {
     let stream: Box<dyn Duplex> = match endpoint.address() {
         Address::Tcp(host, port) => {
-            let stream = TcpStream::connect((host.as_str(), *port)).await?;
+            let stream = kvorum_net::lookup::connect(host, *port).await?;
             stream.set_nodelay(true)?;
             Box::new(stream)
         }

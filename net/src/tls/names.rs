@@ -2,11 +2,12 @@
 //! `AllowedCN`, `AllowedHostname` and `checkCertSAN`.
 
 use std::ffi::CStr;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 
 use crate::certificate::CertificateFields;
+use crate::lookup::{Lookups, resolve};
 use crate::trust::is_for_host;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use kvorum_base::golang::quote;
@@ -31,11 +32,20 @@ impl AllowedNames {
     }
 }
 
-/// Limits concurrent DNS lookups; further ones wait, and count towards the timeout of their handshakes.
-static CONCURRENT_LOOKUPS: Semaphore = Semaphore::const_new(8);
+/// The lookups for certificates. Others choose these names, so they share no limit with those that we connect to.
+struct Resolver {
+    hosts: Lookups<IpAddr, Option<String>>,
+    addresses: Lookups<String, Vec<SocketAddr>>,
+}
+
+static SYSTEM: Resolver =
+    Resolver { hosts: Lookups::new(|address| Ok(reverse_lookup(address))), addresses: Lookups::new(resolve) };
+
+/// Concurrent lookups for one certificate; its further names wait.
+const CERTIFICATE_LOOKUPS_MAX: usize = 32;
 
 /// Checks whether a certificate matches the address its owner connects from. A certificate without IP addresses and DNS
-/// names matches every address. DNS names are checked with a reverse lookup of the address, then with lookups of the
+/// names matches every address. DNS names are checked with a reverse lookup of the address, and with lookups of the
 /// names. The error text is etcd's.
 pub async fn check_address(fields: &CertificateFields, address: IpAddr) -> Result<(), String> {
     let address = address.to_canonical();
@@ -46,42 +56,36 @@ pub async fn check_address(fields: &CertificateFields, address: IpAddr) -> Resul
         let valid = fields.ip_addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
         return Err(format!("x509: certificate is valid for {valid}, not {address}"));
     }
-    let names = fields.dns_names.clone();
-    let found = match CONCURRENT_LOOKUPS.acquire().await {
-        Ok(permit) => {
-            let (sender, receiver) = oneshot::channel();
-            // Lookups block, so each runs on its own thread: a slow name server must not hold up the runtime's threads.
-            let thread = std::thread::Builder::new().name("name-lookup".to_owned()).spawn(move || {
-                // Sending fails only if the handshake has already been abandoned.
-                sender.send(do_names_match_address(address, &names)).ok();
-                drop(permit);
-            });
-            match thread {
-                Ok(_) => receiver.await.unwrap_or(false),
-                Err(_) => false,
-            }
-        }
-        Err(_) => false,
-    };
-    if found {
+    if do_names_match_address(&SYSTEM, address, &fields.dns_names).await {
         return Ok(());
     }
     let names = fields.dns_names.iter().map(quote).collect::<Vec<_>>().join(" ");
     Err(format!("tls: {} does not match any of DNSNames [{names}]", quote(address.to_string())))
 }
 
-fn do_names_match_address(address: IpAddr, names: &[String]) -> bool {
-    let (wildcards, names): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.starts_with("*."));
-    if let Some(host) = reverse_lookup(address) {
+/// The first match decides: members often share a certificate, which then also names those that are gone.
+async fn do_names_match_address(resolver: &'static Resolver, address: IpAddr, names: &[String]) -> bool {
+    let mut checks = JoinSet::new();
+    let patterns = names.to_vec();
+    checks.spawn(async move {
+        let Ok(Some(host)) = resolver.hosts.find(address).await else { return false };
         let host = host.strip_suffix('.').unwrap_or(&host);
-        if wildcards.iter().any(|wildcard| host.ends_with(&wildcard[1..])) || names.iter().any(|name| *name == host) {
-            return true;
+        patterns.iter().any(|name| if name.starts_with("*.") { host.ends_with(&name[1..]) } else { name == host })
+    });
+    let mut names = names.iter().filter(|name| !name.starts_with("*.")).cloned();
+    loop {
+        for name in names.by_ref().take(CERTIFICATE_LOOKUPS_MAX - checks.len()) {
+            checks.spawn(async move {
+                let found = resolver.addresses.find(name).await;
+                found.is_ok_and(|found| found.iter().any(|found| found.ip().to_canonical() == address))
+            });
+        }
+        match checks.join_next().await {
+            Some(Ok(true)) => return true,
+            Some(_) => {}
+            None => return false,
         }
     }
-    names.iter().any(|name| {
-        let found = (name.as_str(), 0).to_socket_addrs();
-        found.is_ok_and(|mut addresses| addresses.any(|found| found.ip().to_canonical() == address))
-    })
 }
 
 /// Finds the host name of an address (reverse lookup).
@@ -152,5 +156,22 @@ mod tests {
         }
         let mapped = IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0x7f00, 1]);
         assert_eq!(check_address(&fields(&[], &[[127, 0, 0, 1]]), mapped).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_matching_name_does_not_wait_for_lookups_without_an_answer() {
+        fn block() -> ! {
+            loop {
+                std::thread::park();
+            }
+        }
+        static RESOLVER: Resolver = Resolver {
+            hosts: Lookups::new(|_| block()),
+            addresses: Lookups::new(
+                |name| if name == "alive" { Ok(vec![([127, 0, 0, 1], 0).into()]) } else { block() },
+            ),
+        };
+        let names = ["dead", "alive"].map(str::to_owned);
+        assert!(kvorum_testkit::wait::soon(do_names_match_address(&RESOLVER, [127, 0, 0, 1].into(), &names)).await);
     }
 }

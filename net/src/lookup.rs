@@ -1,0 +1,162 @@
+//! Looks up host names so that a name without an answer delays only those who need it.
+//!
+//! The system's resolver blocks and cannot be canceled. On a runtime's blocking pool, abandoned lookups would take all
+//! threads and delay the runtime's end. Here each name has at most one lookup at a time, on a thread of its own that is
+//! never joined.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+/// Different names that one [`Lookups`] asks for at a time, and slow answers that it keeps. Further names wait.
+const NAMES_MAX: usize = 128;
+
+/// How often such a name checks whether it has its turn.
+const TURN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An answer that took this long may come too late for its callers. For [`SLOW_ANSWER_LIFE`], the next ones get it at
+/// once, while the name is looked up again. Faster answers are never reused.
+const SLOW_LOOKUP_MIN: Duration = Duration::from_millis(250);
+const SLOW_ANSWER_LIFE: Duration = Duration::from_secs(120);
+
+/// The addresses of a host, which may be an IP address itself. Callers must set a timeout.
+pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    static HOSTS: Lookups<String, Vec<SocketAddr>> = Lookups::new(resolve);
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![SocketAddr::new(address, port)]);
+    }
+    let mut found = HOSTS.find(host.to_owned()).await?;
+    found.iter_mut().for_each(|address| address.set_port(port));
+    Ok(found)
+}
+
+/// Connects to the first address of a host that accepts. Callers must set a timeout.
+pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    TcpStream::connect(&addresses(host, port).await?[..]).await
+}
+
+/// Asks the system's resolver, and blocks.
+pub(crate) fn resolve(host: String) -> io::Result<Vec<SocketAddr>> {
+    (host, 0).to_socket_addrs().map(Iterator::collect)
+}
+
+/// Lookups of one kind, from names `N` to answers `A`.
+pub(crate) struct Lookups<N, A> {
+    resolve: fn(N) -> io::Result<A>,
+    names: Mutex<Names<N, A>>,
+}
+
+struct Names<N, A> {
+    running: BTreeMap<N, watch::Receiver<Option<Outcome<A>>>>,
+    slow_answers: BTreeMap<N, (A, Instant)>,
+}
+
+type Outcome<A> = Result<A, Arc<io::Error>>;
+
+impl<N: Clone + Ord + Send, A: Clone + Send + Sync> Lookups<N, A> {
+    pub const fn new(resolve: fn(N) -> io::Result<A>) -> Self {
+        Self { resolve, names: Mutex::new(Names { running: BTreeMap::new(), slow_answers: BTreeMap::new() }) }
+    }
+
+    /// Starts a lookup or joins the one that runs. It continues if this future is dropped.
+    pub async fn find(&'static self, name: N) -> io::Result<A> {
+        let mut running = loop {
+            {
+                let mut names = self.names();
+                if !names.running.contains_key(&name) && names.running.len() < NAMES_MAX {
+                    names.running.insert(name.clone(), self.start(name.clone())?);
+                }
+                names.slow_answers.retain(|_, (_, arrived)| arrived.elapsed() < SLOW_ANSWER_LIFE);
+                if let Some((answer, _)) = names.slow_answers.get(&name) {
+                    return Ok(answer.clone());
+                }
+                if let Some(running) = names.running.get(&name) {
+                    break running.clone();
+                }
+            }
+            tokio::time::sleep(TURN_INTERVAL).await;
+        };
+        let outcome = running.wait_for(Option::is_some).await.map_err(io::Error::other)?.clone();
+        outcome.expect("it was awaited").map_err(|error| io::Error::new(error.kind(), error))
+    }
+
+    fn start(&'static self, name: N) -> io::Result<watch::Receiver<Option<Outcome<A>>>> {
+        let (sender, receiver) = watch::channel(None);
+        let began = Instant::now();
+        std::thread::Builder::new().name("name-lookup".to_owned()).spawn(move || {
+            let outcome = (self.resolve)(name.clone()).map_err(Arc::new);
+            let mut names = self.names();
+            names.running.remove(&name);
+            names.slow_answers.remove(&name);
+            if let Ok(answer) = &outcome
+                && began.elapsed() >= SLOW_LOOKUP_MIN
+                && names.slow_answers.len() < NAMES_MAX
+            {
+                names.slow_answers.insert(name, (answer.clone(), Instant::now()));
+            }
+            sender.send_replace(Some(outcome));
+        })?;
+        Ok(receiver)
+    }
+
+    fn names(&self) -> MutexGuard<'_, Names<N, A>> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use kvorum_testkit::wait::{eventually, soon};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// The test's runtime also ends while the lookup is still blocked.
+    #[tokio::test]
+    async fn a_name_without_an_answer_takes_one_thread_and_delays_no_other() {
+        static BLOCKED: AtomicUsize = AtomicUsize::new(0);
+        static LOOKUPS: Lookups<&str, u8> = Lookups::new(|name| {
+            if name == "dead" {
+                BLOCKED.fetch_add(1, Ordering::SeqCst);
+                Barrier::new(2).wait();
+            }
+            Ok(1)
+        });
+        for _ in 0..2 * NAMES_MAX {
+            timeout(Duration::ZERO, LOOKUPS.find("dead")).await.expect_err("no answer");
+        }
+        assert_eq!(soon(LOOKUPS.find("alive")).await.expect("an answer"), 1);
+        eventually(|| BLOCKED.load(Ordering::SeqCst) == 1).await;
+    }
+
+    #[tokio::test]
+    async fn a_late_answer_serves_the_next_attempt_until_there_is_a_newer_one() {
+        static ANSWER: Barrier = Barrier::new(2);
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        static LOOKUPS: Lookups<&str, u8> = Lookups::new(|_| {
+            let number = COUNT.fetch_add(1, Ordering::SeqCst);
+            if number < 2 {
+                ANSWER.wait();
+            }
+            if number == 0 { Ok(1) } else { Err(io::Error::other("no such host")) }
+        });
+        let answer = async || {
+            ANSWER.wait();
+            eventually(|| LOOKUPS.names().running.is_empty()).await;
+        };
+        timeout(Duration::ZERO, LOOKUPS.find("slow")).await.expect_err("no answer yet");
+        timeout(SLOW_LOOKUP_MIN, LOOKUPS.find("slow")).await.expect_err("no answer yet");
+        answer().await;
+        assert_eq!(soon(LOOKUPS.find("slow")).await.expect("the late answer"), 1);
+        answer().await;
+        assert_eq!(LOOKUPS.find("slow").await.expect_err("the name is gone").to_string(), "no such host");
+    }
+}
