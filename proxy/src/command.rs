@@ -21,6 +21,8 @@ use crate::start;
 pub struct Program {
     /// Sets up logging; the argument says whether to include the level debug.
     pub start_log: fn(bool),
+    /// Writes a line to standard error, after those of the log.
+    pub print_error: fn(&str),
     /// Called once clients are served.
     pub announce: fn(),
 }
@@ -98,7 +100,7 @@ pub fn run(arguments: &[String], program: &Program) -> ExitCode {
     });
     match error {
         Some(error) => {
-            eprintln!("{error}");
+            (program.print_error)(&error);
             ExitCode::FAILURE
         }
         // The exit code of a Go program that is process 1.

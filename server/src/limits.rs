@@ -194,6 +194,12 @@ pub const SIGNATURE_QUEUE_MAX: usize = 1024;
 /// There is one password thread for this many cores, and at least one.
 pub const PASSWORD_THREADS_PER_CORE_DIVISOR: usize = 2;
 
+/// Log lines that wait for one output; when there are more, the oldest are dropped and counted.
+pub const LOG_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// How long a process that ends or panics waits for its log to be written.
+pub const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// Log lines per second about refused logins and tokens; the next line shows how many were suppressed.
 pub const REFUSAL_LINES_PER_SECOND_MAX: u32 = 10;
 

@@ -20,6 +20,13 @@ use rustix::process::{Signal, getpid, kill_process};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    log::report_panics();
+    let code = run_command();
+    log::flush();
+    code
+}
+
+fn run_command() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
     let environment: Vec<(String, String)> = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
@@ -77,7 +84,9 @@ fn run_proxy(arguments: &[String]) -> ExitCode {
         let arguments: Vec<String> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
         log::emit(Level::Info, "Running: ", &[("args", Value::List(arguments))]);
     };
-    kvorum_proxy::command::run(arguments, &kvorum_proxy::command::Program { start_log, announce: systemd::notify })
+    let program =
+        kvorum_proxy::command::Program { start_log, print_error: log::print_error, announce: systemd::notify };
+    kvorum_proxy::command::run(arguments, &program)
 }
 
 fn serve(config: &Config, notices: &[Notice]) -> ExitCode {
@@ -124,6 +133,7 @@ fn run(mut running: Running) -> ExitCode {
         Ok(()) => {
             log::emit(Level::Info, "closed etcd server", &[]);
             if let Some(signal) = signal {
+                log::flush();
                 end_by(signal);
             }
             ExitCode::SUCCESS

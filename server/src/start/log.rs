@@ -6,20 +6,22 @@
 //!
 //! On a terminal, lines are for people instead (`terminal`), unless `--log-format` is given.
 //!
-//! Each line is written immediately and as a whole, under a lock of its output only. Nothing is buffered, so nothing is
-//! lost if the process crashes. Errors of an output are ignored, because there is nowhere to report them.
+//! Logging never waits for an output: each has a queue and a thread (`output`). A program calls [`flush`] before it ends.
+//! Errors of an output are ignored, because there is nowhere to report them.
 
 mod journal;
 mod line;
+mod output;
 mod terminal;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::{File, OpenOptions};
 use std::hash::{DefaultHasher, Hasher};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::panic::Location;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 
 use kvorum_base::calendar::utc_text;
@@ -28,9 +30,11 @@ use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber, span};
 
+use crate::limits::LOG_FLUSH_TIME_MAX;
 use crate::rotating_file::{Clock, RotatingFile, Rotation};
 use journal::Journal;
 pub use line::Value;
+use output::Output;
 pub use terminal::Style;
 use terminal::Terminal;
 
@@ -122,27 +126,49 @@ pub struct Logger {
     level: Level,
     format: LogFormat,
     sinks: Vec<Sink>,
+    /// Also takes panics, and the lines that the journal refuses.
+    stderr: Arc<Output>,
     clock: Clock,
 }
 
 enum Sink {
-    Stderr,
-    Stdout,
-    Terminal(Terminal),
+    Lines(Arc<Output>),
+    Terminal(Terminal, Arc<Output>),
     Journal(Journal),
-    Writer(Mutex<Box<dyn Write + Send>>),
 }
 
 impl Sink {
     /// Standard output or standard error.
-    fn standard(format: LogFormat, is_stdout: bool) -> Sink {
-        let terminal = Some(is_stdout).filter(|_| format == LogFormat::Automatic).and_then(Terminal::find);
-        match (terminal, is_stdout) {
-            (Some(terminal), _) => Sink::Terminal(terminal),
-            (None, true) => Sink::Stdout,
-            (None, false) => Sink::Stderr,
+    fn standard(format: LogFormat, is_stdout: bool, output: Arc<Output>) -> Sink {
+        match Some(is_stdout).filter(|_| format == LogFormat::Automatic).and_then(Terminal::find) {
+            Some(terminal) => Sink::Terminal(terminal, output),
+            None => Sink::Lines(output),
         }
     }
+}
+
+impl LogFormat {
+    fn line<N: AsRef<str>>(
+        self,
+        level: Level,
+        time: SystemTime,
+        caller: &str,
+        message: &str,
+        fields: &[(N, Value)],
+    ) -> String {
+        match self {
+            LogFormat::Json | LogFormat::Automatic => line::json(level, &utc_text(time), caller, message, fields),
+            LogFormat::Console => line::console(level, &utc_text(time), caller, message, fields),
+        }
+    }
+}
+
+fn start_output(format: LogFormat, writer: impl Write + Send + 'static) -> Arc<Output> {
+    Arc::new(Output::start(Box::new(writer), move |count| {
+        let message = "dropped log lines because this output was blocked; check its reader or its disk";
+        let caller = line::short_caller(file!(), line!());
+        format.line(Level::Warn, SystemTime::now(), &caller, message, &[("dropped-lines", Value::Unsigned(count))])
+    }))
 }
 
 static GLOBAL: OnceLock<Arc<Logger>> = OnceLock::new();
@@ -172,9 +198,44 @@ pub fn emit(level: Level, message: &str, fields: &[(&str, Value)]) {
     }
 }
 
+/// Waits until all lines are written, but not longer than two seconds.
+pub fn flush() {
+    let Some(logger) = GLOBAL.get() else { return };
+    let deadline = Instant::now() + LOG_FLUSH_TIME_MAX;
+    for sink in &logger.sinks {
+        if let Sink::Lines(output) | Sink::Terminal(_, output) = sink {
+            output.flush(deadline);
+        }
+    }
+    logger.stderr.flush(deadline);
+}
+
+/// Like `eprintln!`, but after the lines that were logged before, and with the time limit of [`flush`].
+pub fn print_error(text: &str) {
+    let line = format!("{text}\n");
+    match GLOBAL.get() {
+        Some(logger) => logger.stderr.push(&line),
+        None => Logger::to_stderr().stderr.push(&line),
+    }
+    flush();
+}
+
+/// Reports panics with [`print_error`]. Rust's own report waits for standard error before the thread unwinds, so a
+/// blocked reader would keep a failed member from stopping.
+pub fn report_panics() {
+    std::panic::set_hook(Box::new(|panic| {
+        let backtrace = Backtrace::capture();
+        let stack = match backtrace.status() {
+            BacktraceStatus::Captured => format!("stack backtrace:\n{backtrace}"),
+            _ => "note: set RUST_BACKTRACE=1 for a backtrace".to_owned(),
+        };
+        print_error(&format!("thread '{}' {panic}\n{stack}", std::thread::current().name().unwrap_or("<unnamed>")));
+    }));
+}
+
 /// Shows text to the person who started the program. Does nothing if the log is not on a terminal, or is for programs.
 pub fn show(text: impl Fn(Style) -> String) {
-    terminals().for_each(|terminal| terminal.show(&text));
+    terminals().for_each(|(terminal, output)| output.push(&text(terminal.style)));
 }
 
 /// Whether [`show`] has an effect.
@@ -182,9 +243,9 @@ pub fn is_shown() -> bool {
     terminals().next().is_some()
 }
 
-fn terminals() -> impl Iterator<Item = &'static Terminal> {
+fn terminals() -> impl Iterator<Item = (&'static Terminal, &'static Arc<Output>)> {
     GLOBAL.get().into_iter().flat_map(|logger| &logger.sinks).filter_map(|sink| match sink {
-        Sink::Terminal(terminal) => Some(terminal),
+        Sink::Terminal(terminal, output) => Some((terminal, output)),
         _ => None,
     })
 }
@@ -192,18 +253,20 @@ fn terminals() -> impl Iterator<Item = &'static Terminal> {
 impl Logger {
     /// Opens all outputs. The error is zap's text.
     pub fn open(config: &LogConfig) -> Result<Logger, String> {
+        let format = config.format;
+        let stderr = start_output(format, io::stderr());
         let mut sinks = Vec::with_capacity(config.outputs.len());
         for output in &config.outputs {
             sinks.push(match (output, config.rotation) {
-                (LogOutput::Stderr, _) => Sink::standard(config.format, false),
-                (LogOutput::Stdout, _) => Sink::standard(config.format, true),
+                (LogOutput::Stderr, _) => Sink::standard(format, false, Arc::clone(&stderr)),
+                (LogOutput::Stdout, _) => Sink::standard(format, true, start_output(format, io::stdout())),
                 (LogOutput::Journal, _) => Sink::Journal(Journal::connect()?),
                 (LogOutput::File(path), Some(rotation)) => {
                     let (file, opened) = RotatingFile::open(path, rotation, SystemTime::now);
                     if let Err(error) = opened {
                         report_unwritable(path, &error);
                     }
-                    Sink::Writer(Mutex::new(Box::new(file)))
+                    Sink::Lines(start_output(format, file))
                 }
                 (LogOutput::File(path), None) => {
                     let opened: io::Result<File> =
@@ -212,21 +275,24 @@ impl Logger {
                         let path = path.display().to_string();
                         format!("open sink {}: open {path}: {}", kvorum_base::golang::quote(&path), go_text(&error))
                     })?;
-                    Sink::Writer(Mutex::new(Box::new(file)))
+                    Sink::Lines(start_output(format, file))
                 }
             });
         }
-        Ok(Logger { level: config.level, format: config.format, sinks, clock: SystemTime::now })
+        Ok(Logger { level: config.level, format, sinks, stderr, clock: SystemTime::now })
     }
 
     /// A logger that writes to any writer, with any clock.
     pub fn to_writer(level: Level, format: LogFormat, writer: Box<dyn Write + Send>, clock: Clock) -> Logger {
-        Logger { level, format, sinks: vec![Sink::Writer(Mutex::new(writer))], clock }
+        let output = start_output(format, writer);
+        Logger { level, format, sinks: vec![Sink::Lines(Arc::clone(&output))], stderr: output, clock }
     }
 
     fn to_stderr() -> Logger {
         let format = LogFormat::Automatic;
-        Logger { level: Level::Info, format, sinks: vec![Sink::standard(format, false)], clock: SystemTime::now }
+        let stderr = start_output(format, io::stderr());
+        let sinks = vec![Sink::standard(format, false, Arc::clone(&stderr))];
+        Logger { level: Level::Info, format, sinks, stderr, clock: SystemTime::now }
     }
 
     /// Writes one line, unless its level is too low.
@@ -236,31 +302,19 @@ impl Logger {
         }
         let caller = line::short_caller(file, line);
         let now = (self.clock)();
-        let time = utc_text(now);
-        let text = match self.format {
-            LogFormat::Json | LogFormat::Automatic => line::json(level, &time, &caller, message, fields),
-            LogFormat::Console => line::console(level, &time, &caller, message, fields),
-        };
+        let text = self.format.line(level, now, &caller, message, fields);
         for sink in &self.sinks {
-            // There is nowhere to report that the log cannot be written.
-            let _unreportable = match sink {
-                Sink::Stderr => io::stderr().lock().write_all(text.as_bytes()),
-                Sink::Stdout => {
-                    let mut stdout = io::stdout().lock();
-                    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
-                }
-                Sink::Terminal(terminal) => {
-                    terminal.write(self.level, level, now, message, fields);
-                    Ok(())
+            match sink {
+                Sink::Lines(output) => output.push(&text),
+                Sink::Terminal(terminal, output) => {
+                    if let Some(text) = terminal.line(self.level, level, now, message, fields) {
+                        output.push(&text);
+                    }
                 }
                 Sink::Journal(journal) => {
-                    journal.send(level, &caller, &text).or_else(|_| io::stderr().lock().write_all(text.as_bytes()))
+                    journal.send(level, &caller, &text).unwrap_or_else(|_| self.stderr.push(&text))
                 }
-                Sink::Writer(writer) => {
-                    let mut writer = writer.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-                    writer.write_all(text.as_bytes())
-                }
-            };
+            }
         }
     }
 

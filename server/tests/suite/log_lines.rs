@@ -340,3 +340,28 @@ fn a_person_at_a_terminal_sees_what_is_wrong() {
         "flag provided but not defined: -data-dri\nDid you mean --data-dir?\n`kvorum --help` explains all flags.\n";
     assert_eq!(shown, expected);
 }
+
+/// A full named pipe stands for a container runtime that has stopped reading, and for a file on a stalled disk.
+#[test]
+fn a_blocked_output_stops_neither_requests_nor_the_shutdown() {
+    let Some(program) = tools::or_skip(tools::server_under_test()) else { return };
+    let folder = Folder::new();
+    let path = folder.file("pipe");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &path, rustix::fs::Mode::RWXU).expect("a named pipe");
+    let mut pipe = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&path).expect("open");
+    while pipe.write(&[0; 4096]).is_ok() {}
+    for (outputs, redirection) in [
+        ("stderr,stdout".to_owned(), format!("2>'{path}'")),
+        ("stderr,stdout".to_owned(), format!(">'{path}'")),
+        (format!("{path},stderr"), String::new()),
+    ] {
+        let mut member =
+            Member::prepare(&program, &[&format!("--log-outputs={outputs}"), "--warning-apply-duration=1ns"]);
+        let script = format!("exec \"$0\" \"$@\" {redirection}");
+        member.set_program(Path::new("/bin/sh"), &["-c", &script, program.to_str().expect("text")]);
+        member.restart().expect("the member starts");
+        kvorum_testkit::run(send_requests(member.url()));
+        assert_eq!(member.stop(), None, "ended by the signal");
+        assert!(member.log().contains("closed etcd server"), "the other output is complete");
+    }
+}

@@ -3,7 +3,7 @@
 //! words, so people can search for them.
 
 use std::fmt::Write as _;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::SystemTime;
 
 use super::{Level, Value};
@@ -31,40 +31,26 @@ const INDENT: &str = "\n         ";
 
 /// A terminal that shows the log.
 pub(super) struct Terminal {
-    is_stdout: bool,
-    style: Style,
+    pub style: Style,
 }
 
 impl Terminal {
     pub fn find(is_stdout: bool) -> Option<Terminal> {
         let is_terminal = if is_stdout { io::stdout().is_terminal() } else { io::stderr().is_terminal() };
-        is_terminal.then(|| Terminal { is_stdout, style: Style::of_environment() })
+        is_terminal.then(|| Terminal { style: Style::of_environment() })
     }
 
-    pub fn write<N: AsRef<str>>(
+    /// `None` for a line that is not shown.
+    pub fn line<N: AsRef<str>>(
         &self,
         lowest: Level,
         level: Level,
         time: SystemTime,
         message: &str,
         fields: &[(N, Value)],
-    ) {
-        if lowest > Level::Debug && REPLACED.contains(&message) {
-            return;
-        }
-        self.print(&line(self.style, level, &utc_text(local_time(time))[11..19], message, fields));
-    }
-
-    pub fn show(&self, text: impl FnOnce(Style) -> String) {
-        self.print(&text(self.style));
-    }
-
-    fn print(&self, text: &str) {
-        // There is nowhere to report that the terminal is gone.
-        let _unreportable = match self.is_stdout {
-            true => io::stdout().lock().write_all(text.as_bytes()),
-            false => io::stderr().lock().write_all(text.as_bytes()),
-        };
+    ) -> Option<String> {
+        let is_shown = lowest == Level::Debug || !REPLACED.contains(&message);
+        is_shown.then(|| line(self.style, level, &utc_text(local_time(time))[11..19], message, fields))
     }
 }
 

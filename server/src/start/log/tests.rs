@@ -1,4 +1,5 @@
 use super::*;
+use std::sync::Mutex;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// 2026-11-22T07:35:52.299812Z, a time from a log of etcd.
@@ -23,7 +24,9 @@ impl Write for Captured {
 fn logged(level: Level, format: LogFormat, write_events: impl FnOnce()) -> String {
     let captured = Captured::default();
     let logger = Logger::to_writer(level, format, Box::new(captured.clone()), fixed_clock);
+    let output = Arc::clone(&logger.stderr);
     tracing::subscriber::with_default(logger.into_subscriber(), write_events);
+    output.flush(Instant::now() + kvorum_testkit::wait::LONG);
     let bytes = captured.0.lock().expect("no panic while locked").clone();
     String::from_utf8(bytes).expect("log lines are UTF-8")
 }
@@ -32,6 +35,7 @@ fn written(format: LogFormat, level: Level, message: &str, fields: &[(&str, Valu
     let captured = Captured::default();
     let logger = Logger::to_writer(Level::Debug, format, Box::new(captured.clone()), fixed_clock);
     logger.write(level, "server/src/main.rs", 41, message, fields);
+    drop(logger);
     let bytes = captured.0.lock().expect("no panic while locked").clone();
     String::from_utf8(bytes).expect("log lines are UTF-8")
 }
@@ -179,4 +183,23 @@ fn repeated_warnings_are_omitted_and_counted() {
     let lines: Vec<&str> = log.lines().collect();
     assert_eq!(lines.len(), 12, "{log}");
     assert!(lines[2].ends_with(r#""member":0,"repeated":99}"#) && lines[11].contains("another problem"), "{log}");
+}
+
+/// The logger and the hook are global, so the test runs itself as a process.
+#[test]
+fn a_panic_is_reported_after_the_last_line_and_does_not_wait_for_a_blocked_reader() {
+    const LINES: &str = "KVORUM_TEST_LINES_BEFORE_PANIC";
+    if let Ok(lines) = std::env::var(LINES) {
+        init(&LogConfig::default()).expect("standard error is open");
+        report_panics();
+        (0..lines.parse().expect("a number")).for_each(|_: u32| emit(Level::Info, "last words", &[]));
+        std::panic::catch_unwind(|| panic!("on purpose")).expect_err("a panic");
+        std::process::exit(7);
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().expect("this program"));
+    command.arg("a_panic_is_reported_after_the_last_line").env("RUST_BACKTRACE", "0");
+    let errors = String::from_utf8(command.env(LINES, "1").output().expect("it runs").stderr).expect("text");
+    assert!(errors.split_once("last words").is_some_and(|(_, rest)| rest.contains("on purpose")), "{errors}");
+    let (_unread, pipe) = io::pipe().expect("a pipe");
+    assert_eq!(command.env(LINES, "10000").stderr(pipe).output().expect("it runs").status.code(), Some(7));
 }
