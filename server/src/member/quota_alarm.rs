@@ -1,14 +1,18 @@
 //! Tracks this member's own NOSPACE alarm. A request over quota raises it, either on arrival or when applied;
-//! [`super::quota_recovery`] disarms it.
+//! [`super::quota_recovery`] disarms it, and the alarms of members that are gone.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
+use kvorum_store::Membership;
 use parking_lot::Mutex;
 
 /// If a requested alarm is not raised within this time, it never will be.
 const RAISING_MILLISECONDS_MAX: u64 = 30_000;
+
+/// Member ids are hashes of 64 bits. An alarm for a lower id, such as 0 or 123, was activated by hand.
+const HASHED_ID_MIN: u64 = 1 << 32;
 
 /// The state of this member's own alarm.
 #[derive(Default)]
@@ -22,12 +26,14 @@ pub struct QuotaAlarm {
     /// Size of the largest refused request: the alarm stays until there is room for it.
     refused_bytes: AtomicU64,
     largest: Mutex<Option<String>>,
+    /// The alarms from before this member served clients.
+    inherited: Mutex<Vec<AlarmMember>>,
 }
 
 impl QuotaAlarm {
     /// The state of a member that found these alarms in its database.
     pub fn from_opened(opened: &[AlarmMember], member_id: u64) -> Self {
-        let space = Self::default();
+        let space = Self { inherited: Mutex::new(opened.to_vec()), ..Self::default() };
         if opened.contains(&own_alarm(member_id)) {
             space.note_requested(0);
         }
@@ -39,11 +45,25 @@ impl QuotaAlarm {
         self.is_serving.store(true, Ordering::Release);
     }
 
-    /// Called for each raised alarm; other members' alarms are ignored.
+    /// Called for each raised alarm.
     pub fn note_raised(&self, alarm: &AlarmMember, member_id: u64, now: u64) {
-        if !self.is_serving.load(Ordering::Acquire) && *alarm == own_alarm(member_id) {
+        if self.is_serving.load(Ordering::Acquire) {
+            return;
+        }
+        self.inherited.lock().push(*alarm);
+        if *alarm == own_alarm(member_id) {
             self.note_requested(now);
         }
+    }
+
+    /// Whether this is the NOSPACE alarm of a member that was removed, or belonged to the cluster whose snapshot was
+    /// restored. A restore forgets those members, so only the alarm's age and id tell it from an operator's.
+    pub fn is_orphaned(&self, alarm: &AlarmMember, membership: &Membership) -> bool {
+        let id = alarm.member_id;
+        let is_restored = || id >= HASHED_ID_MIN && self.inherited.lock().contains(alarm);
+        *alarm == own_alarm(id)
+            && !membership.members.contains_key(&id)
+            && (membership.removed.contains(&id) || is_restored())
     }
 
     pub fn note_requested(&self, now: u64) {
@@ -87,7 +107,7 @@ impl QuotaAlarm {
     }
 }
 
-/// A request that changes this member's NOSPACE alarm.
+/// A request that changes a member's NOSPACE alarm.
 pub fn alarm_request(member_id: u64, action: AlarmAction) -> InternalRaftRequest {
     let AlarmMember { member_id, alarm } = own_alarm(member_id);
     let alarm = AlarmRequest { action: action as i32, member_id, alarm };
@@ -119,5 +139,19 @@ mod tests {
         space.set_serving();
         space.note_raised(&own, 1, 5);
         assert!(!is_requested(&space), "an operator activated it");
+    }
+
+    #[test]
+    fn only_nospace_alarms_of_former_members_are_orphaned() {
+        let [present, removed, restored, later] = [1, 2, 3, 4].map(|number| HASHED_ID_MIN + number);
+        let mut membership = Membership { removed: [removed].into(), ..Membership::default() };
+        membership.members.insert(present, kvorum_store::Member::default());
+        let space = QuotaAlarm::from_opened(&[present, restored, 0, 123].map(own_alarm), 1);
+        space.set_serving();
+        space.note_raised(&own_alarm(later), 1, 5);
+        let mut ids = vec![present, removed, restored, later, 0, 123];
+        ids.retain(|id| space.is_orphaned(&own_alarm(*id), &membership));
+        assert_eq!(ids, [removed, restored]);
+        assert!(!space.is_orphaned(&AlarmMember { member_id: removed, alarm: AlarmType::Corrupt as i32 }, &membership));
     }
 }

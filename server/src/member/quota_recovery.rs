@@ -1,5 +1,6 @@
 //! Disarms this member's NOSPACE alarm once there is enough space again, and finds out which keys use the most space.
-//! It never disarms another member's alarm, one that an operator activated, or CORRUPT.
+//! It also disarms that of a member that is gone, but never that of another present member, or CORRUPT. All of this goes
+//! through the log, like `alarm disarm`, so etcd members apply it too.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub async fn run(core: &Arc<Core>) {
     let mut checks = 0;
     loop {
         check(core, checks).await;
+        disarm_orphaned(core).await;
         checks = checks.wrapping_add(1);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -62,6 +64,26 @@ async fn check(core: &Arc<Core>, checks: u32) {
     let is_first = alarm.largest_prefixes().is_none();
     if is_first || checks.is_multiple_of(CHECKS_PER_SAMPLE) {
         find_largest_prefixes(core, is_first).await;
+    }
+}
+
+/// Any member with room does this, since the leader may be etcd. A member without room raises its own alarm with the
+/// next write.
+async fn disarm_orphaned(core: &Core) {
+    for alarm in core.reader.alarms() {
+        let membership = core.reader.members();
+        // A proposal to a leader that was just removed would be lost, and delay the next attempt until it times out.
+        if !membership.members.contains_key(&core.leader())
+            || !core.quota_alarm.is_orphaned(&alarm, &membership)
+            || !has_room(core.backend.in_use_bytes(), 0, core.config.quota_bytes)
+        {
+            continue;
+        }
+        let from = kvorum_base::ids::to_hex(alarm.member_id);
+        match core.propose(alarm_request(alarm.member_id, AlarmAction::Deactivate)).await {
+            Ok(_) => tracing::info!(from, "disarmed the NOSPACE alarm of a member that is no longer in the cluster"),
+            Err(error) => return tracing::warn!(from, error = %error, "failed to disarm the NOSPACE alarm"),
+        }
     }
 }
 

@@ -218,3 +218,43 @@ fn every_member_of_a_full_cluster_clears_its_own_alarm() {
         cluster.agree().await;
     });
 }
+
+#[test]
+fn the_alarm_of_a_member_that_is_gone_is_disarmed() {
+    run(async {
+        for is_forced in [false, true] {
+            let mut cluster = Cluster::prepare(2, |config| config.cluster.strict_reconfig_check = false);
+            with_small_quota(&mut cluster.members[1].config);
+            cluster.start_all();
+            let large = put("a", "v".repeat(QUOTA_BYTES as usize));
+            check_no_space(&cluster.client(1).try_put(large).await.expect_err("no space"));
+            eventually(|| !cluster.members[0].core().reader.alarms().is_empty()).await;
+            if is_forced {
+                cluster.members.iter_mut().for_each(Member::stop);
+                cluster.members[0].config.cluster.force_new_cluster = true;
+                cluster.members[0].restart();
+            } else {
+                let removal = pb::MemberRemoveRequest { id: cluster.members[1].id() };
+                cluster.client(0).cluster().member_remove(removal).await.expect("a removal");
+            }
+            eventually(|| cluster.members[0].core().reader.alarms().is_empty()).await;
+            cluster.client(0).put("a", "1").await;
+        }
+    });
+}
+
+/// What a member finds after `snapshot restore`: an alarm of a member that it has never known.
+#[test]
+fn an_alarm_from_an_earlier_cluster_is_disarmed() {
+    run(async {
+        let mut member = start();
+        let (action, alarm) = (AlarmAction::Activate as i32, pb::AlarmType::Nospace as i32);
+        let request = pb::AlarmRequest { action, member_id: !member.id(), alarm };
+        member.client().maintenance().alarm(request).await.expect("an alarm");
+        check_no_space(&member.client().try_put(put("a", "1")).await.expect_err("no space"));
+        member.stop();
+        member.restart();
+        eventually(|| member.core().reader.alarms().is_empty()).await;
+        member.client().put("a", "1").await;
+    });
+}
