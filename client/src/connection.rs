@@ -447,9 +447,11 @@ fn classify(failure: Failure) -> Error {
         return error;
     }
     let refused = match error.kind() {
-        // For writes, only the interceptor for `hasleader` returns this, before any service sees the request
-        // (`v3rpc/interceptor.go`). A leader that is lost while a request waits gives "leader changed".
+        // A write gets this only before it is proposed (in etcd, from `v3rpc/interceptor.go`). If the leader is lost
+        // afterwards, it times out.
         ErrorKind::Etcd(EtcdError::NoLeader) => true,
+        // The write that exceeds the quota is applied before it gets this error, and a transfer may still succeed.
+        ErrorKind::Etcd(EtcdError::NoSpace | EtcdError::TimeoutLeaderTransfer) => false,
         ErrorKind::Etcd(other) => {
             !matches!(other.code(), Code::Unavailable | Code::Canceled | Code::DeadlineExceeded | Code::DataLoss)
         }

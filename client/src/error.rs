@@ -99,10 +99,14 @@ pub struct Failure {
     pub endpoint: Option<Arc<str>>,
 }
 
-/// For the proxy, which passes the cluster's status on unchanged: clients match on its text.
+/// For the proxy, which passes the cluster's status on: clients match on its text.
 #[doc(hidden)]
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
+        // A load balancer may cancel a call that was executed. clientv3 would repeat it, since its own context is alive.
+        if error.code() == Code::Canceled && error.maybe_applied() {
+            return EtcdError::TimeoutDueToConnectionLost.into();
+        }
         Self::new(error.code(), error.text().to_owned())
     }
 }

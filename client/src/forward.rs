@@ -1,5 +1,5 @@
-//! For proxies: calls whose messages are already encoded, and are neither read nor changed here. They follow the same
-//! retry rules as all other calls.
+//! For proxies: calls whose messages are already encoded, and are neither read nor changed here. A call that changes
+//! state is retried only if it was certainly not executed.
 
 use bytes::Bytes;
 

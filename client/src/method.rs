@@ -145,7 +145,12 @@ const ALL: &[Method] = &[
     ROLE_REVOKE_PERMISSION,
 ];
 
-/// The method with this path. One that is not in the list, such as those of locks and elections, counts as a write.
+/// The method with this path, for a proxy. One that is not in the list, such as those of locks and elections, counts as a
+/// write.
 pub fn of_path(path: &'static str) -> Method {
-    ALL.iter().copied().find(|method| method.path == path).unwrap_or(write(path))
+    let method = ALL.iter().copied().find(|method| method.path == path).unwrap_or(write(path));
+    // Only the caller may repeat these. It would take the refusal of a second attempt, such as "lease already exists",
+    // as proof that nothing was executed.
+    let changes_state = [LEASE_GRANT.path, LEASE_REVOKE.path, ALARM_SET.path, MOVE_LEADER.path].contains(&path);
+    if changes_state { method.repeated(Repeat::WhenNotExecuted) } else { method }
 }

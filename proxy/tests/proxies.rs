@@ -568,3 +568,14 @@ fn many_leases_are_renewed_in_one_round_trip() {
         }
     });
 }
+
+/// clientv3 repeats a write that is answered with CANCELED.
+#[test]
+fn a_write_that_is_canceled_behind_the_proxy_stays_in_doubt() {
+    run(async {
+        let proxy = proxy_to_mock("/Put", |_, mut respond| async move { respond.send_reset(h2::Reason::CANCEL) }).await;
+        let error = proxy.client().try_put(put("a", "1")).await.unwrap_err();
+        let expected = kvorum_api::EtcdError::TimeoutDueToConnectionLost.text();
+        assert_eq!((error.code(), error.message()), (Code::Unavailable, expected));
+    });
+}

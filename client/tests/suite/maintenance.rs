@@ -32,7 +32,7 @@ async fn alarms(world: World) {
     let member = client.maintenance().status().await.unwrap().header().member_id;
     client.maintenance().raise_alarm(member, AlarmType::Nospace).await.unwrap();
     let error = client.put("a", "1").await.unwrap_err();
-    assert!(error.is(EtcdError::NoSpace) && !error.maybe_applied(), "{error:?}");
+    assert!(error.is(EtcdError::NoSpace) && error.maybe_applied(), "{error:?}");
     let raised = client.maintenance().alarms().await.unwrap().alarms;
     assert_eq!(raised, [AlarmMember { member_id: member, alarm: AlarmType::Nospace.into() }]);
     client.maintenance().disarm(AlarmMember::default()).await.unwrap();

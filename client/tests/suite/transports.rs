@@ -318,3 +318,37 @@ fn calls_have_spans() {
     assert!(text.contains("call path=\"/etcdserverpb.KV/Put\"") && text.contains("trying again"), "{text}");
     assert!(!text.contains("the key") && !text.contains("the value"), "{text}");
 }
+
+/// All other errors of etcd say that nothing was executed. A new one must be checked against both servers.
+#[tokio::test]
+async fn errors_that_leave_a_write_in_doubt() {
+    use EtcdError::*;
+    let (client, calls) = scripted(|call, _| fail(EtcdError::ALL[call].code(), EtcdError::ALL[call], Sent::Maybe));
+    // There is no time for a second attempt, except after an outdated auth revision.
+    let client = client.with_timeout(Duration::ZERO);
+    let mut in_doubt = Vec::new();
+    for (index, &error) in EtcdError::ALL.iter().enumerate() {
+        calls.store(index, Ordering::SeqCst);
+        if client.put("a", "1").await.unwrap_err().maybe_applied() {
+            in_doubt.push(error);
+        }
+    }
+    let timeouts = [Timeout, TimeoutDueToLeaderFail, TimeoutDueToConnectionLost, TimeoutWaitAppliedIndex];
+    let others = [Unhealthy, Corrupt, TimeoutLeaderTransfer, Canceled, DeadlineExceeded];
+    assert_eq!(in_doubt, [&[NoSpace, WatchCanceled, LeaderChanged, Stopped][..], &timeouts, &others].concat());
+}
+
+#[tokio::test]
+async fn a_proxy_repeats_no_change_that_is_in_doubt() {
+    for path in [
+        "/etcdserverpb.Lease/LeaseGrant",
+        "/etcdserverpb.Lease/LeaseRevoke",
+        "/etcdserverpb.Maintenance/Alarm",
+        "/v3lockpb.Lock/Lock",
+    ] {
+        let (client, _) = scripted(|call, _| {
+            if call == 0 { fail(Code::Unavailable, EtcdError::Timeout, Sent::Maybe) } else { Ok(Bytes::new()) }
+        });
+        assert!(client.connection().forward(path, Bytes::new()).await.expect_err(path).is(EtcdError::Timeout));
+    }
+}

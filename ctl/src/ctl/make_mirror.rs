@@ -1,7 +1,8 @@
 //! `make-mirror`: copies keys to another cluster, and then every later change, until an error occurs.
 //!
-//! Changes are written without conditions and in the order of the source, so a write whose response was lost can be retried.
-//! A permanent error ends the command, which then prints the revision to continue from.
+//! Changes are written without conditions and in the order of the source, so only a write that was certainly not executed is
+//! retried: the first copy of any other could still arrive, and undo later changes.
+//! Any other error ends the command, which then prints the revision to continue from.
 
 use std::time::{Duration, Instant};
 
@@ -205,7 +206,7 @@ impl Copier {
         loop {
             match self.destination.txn().then(operations.clone()).await {
                 Ok(_) => break,
-                Err(error) if error.is_transient() && began.elapsed() < RETRY_TIME_MAX => {
+                Err(error) if error.is_safe_to_retry() && began.elapsed() < RETRY_TIME_MAX => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
