@@ -121,9 +121,12 @@ struct PartFile {
 
 impl PartFile {
     fn create(target: &Path) -> Result<Self, String> {
-        let mut path = target.as_os_str().to_owned();
-        path.push(".part");
-        let path = PathBuf::from(path);
+        let mut path = target.to_owned();
+        path.as_mut_os_string().push(".part");
+        if path.symlink_metadata().is_ok() {
+            // Nothing says whose file that is.
+            path.as_mut_os_string().push(kvorum_disk::directory::INCOMPLETE_SUFFIX);
+        }
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(&path);
         let file = file.map_err(|error| {
             let (path, error) = (path.display(), golang::io_error_text(&error));

@@ -1,7 +1,8 @@
 //! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd.
 //!
 //! It verifies the snapshot, builds the new directory under a temporary name, and renames it at the end, followed by the log
-//! directory if that is separate. So a member cannot start on an incomplete restore. It never overwrites an existing directory.
+//! directory if that is separate. So a member cannot start on an incomplete restore. It never removes or overwrites the
+//! operator's files.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,12 @@ use kvorum_base::urls;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
 use kvorum_disk::bolt::{BoltFile, snapshot};
-use kvorum_disk::directory::MemberPaths;
+use kvorum_disk::directory::{MemberPaths, Staging, is_vacant};
 use kvorum_disk::lmdb::{LmdbOptions, import_bolt};
 use kvorum_disk::wal::WalSnapshot;
 use kvorum_disk::{
-    DiskError, FileSystem, Generation, HardState, RealFileSystem, SnapDirectory, SnapshotFile, Wal, WalMetadata,
-    WalOptions, create_durable_directories,
+    FileSystem, Generation, HardState, RealFileSystem, SnapDirectory, SnapshotFile, Wal, WalMetadata, WalOptions,
+    create_durable_directories,
 };
 use kvorum_node::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
 use kvorum_node::conf_state;
@@ -136,7 +137,7 @@ struct Restore<'a> {
 
 impl Restore<'_> {
     fn check_targets(&self) -> Result<(), Failure> {
-        if std::fs::read_dir(self.data).is_ok_and(|mut names| names.next().is_some()) || self.data.is_file() {
+        if !is_vacant(self.data).unwrap_or(false) {
             let text = format!("data-dir {:?} not empty or could not be read", self.data.display().to_string());
             return Err(Failure::new(EXIT_ERROR, text));
         }
@@ -164,19 +165,13 @@ impl Restore<'_> {
 
     fn run(&self) -> Result<(), Failure> {
         let database = self.open_snapshot()?;
-        let temporary = temporary_path(self.data);
-        let temporary_wal = self.wal.map(temporary_path);
-        let built = self.build(&database, &temporary, temporary_wal.as_deref());
-        let result = built.and_then(|()| {
-            self.rename_to_targets(&temporary, temporary_wal.as_deref()).map_err(|error| to_failure(&error))
-        });
-        if result.is_err() {
-            // Errors are ignored here: the first one is reported, and the next restore removes the leftovers.
-            for folder in [Some(&temporary), temporary_wal.as_ref()].into_iter().flatten() {
-                drop(RealFileSystem.remove_directory(folder));
-            }
-        }
-        result
+        let begin = |target| Staging::begin(target).map_err(|error| to_failure(&error));
+        let data = begin(self.data)?;
+        let inner_wal = self.wal.and_then(|wal| path_within(self.data, wal)).map(|wal| data.path().join(wal));
+        let separate_wal = self.wal.filter(|_| inner_wal.is_none()).map(begin).transpose()?;
+        self.build(&database, data.path(), inner_wal.as_deref().or(separate_wal.as_ref().map(Staging::path)))?;
+        // The log comes last: a member refuses to start without it.
+        [data].into_iter().chain(separate_wal).try_for_each(Staging::finish).map_err(|error| to_failure(&error))
     }
 
     fn open_snapshot(&self) -> Result<BoltFile, Failure> {
@@ -205,12 +200,6 @@ impl Restore<'_> {
     }
 
     fn build(&self, database: &BoltFile, data: &Path, wal: Option<&Path>) -> Result<(), Failure> {
-        for folder in [Some(data), wal].into_iter().flatten() {
-            match RealFileSystem.remove_directory(folder) {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-                result => result.map_err(DiskError::at("remove", folder)).map_err(|error| to_failure(&error))?,
-            }
-        }
         let paths = MemberPaths::new(data, wal);
         create_durable_directories(&RealFileSystem, &paths.snapshots()).map_err(|error| to_failure(&error))?;
         let generation = import_bolt(database, &paths.backend(), LmdbOptions::default()).map_err(|error| {
@@ -306,24 +295,13 @@ impl Restore<'_> {
             .map_err(|error| to_failure(&error))?;
         Ok(())
     }
-
-    /// Renames the data directory before the log directory: a member refuses to start without a log.
-    fn rename_to_targets(&self, data: &Path, wal: Option<&Path>) -> Result<(), DiskError> {
-        for (source, target) in [(Some(data), Some(self.data)), (wal, self.wal)] {
-            let (Some(source), Some(target)) = (source, target) else { continue };
-            RealFileSystem.rename(source, target).map_err(DiskError::at("rename", source))?;
-            let parent = target.parent().unwrap_or(Path::new(""));
-            RealFileSystem.sync_directory(parent).map_err(DiskError::at("sync", parent))?;
-        }
-        Ok(())
-    }
 }
 
-fn temporary_path(path: &Path) -> PathBuf {
-    // `components` drops a trailing slash, which would put `.tmp` inside the directory.
-    let mut name = path.components().as_path().as_os_str().to_owned();
-    name.push(".tmp");
-    PathBuf::from(name)
+/// The way from a folder to `path`, if that is inside of it. Neither needs to exist.
+fn path_within(folder: &Path, path: &Path) -> Option<PathBuf> {
+    let (folder, path) = (std::path::absolute(folder).ok()?, std::path::absolute(path).ok()?);
+    let within = path.strip_prefix(folder).ok()?;
+    within.iter().all(|name| name != "..").then(|| within.to_owned())
 }
 
 /// The latest main revision; 0 if there is none.

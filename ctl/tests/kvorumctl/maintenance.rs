@@ -224,3 +224,12 @@ fn missing_user_error_is_explained() {
     let expected = "Error: etcdserver: user name is empty\nauthentication is on: log in with --user name[:password]\n";
     assert_eq!((outcome.code, outcome.errors.as_str()), (1, expected));
 }
+
+#[test]
+fn snapshot_save_keeps_a_file_with_its_temporary_name() {
+    let server = TestServer::start();
+    let other = server.folder().join("backup.db.part");
+    std::fs::write(&other, "mine").expect("a file");
+    server.output(&format!("snapshot save {}", server.folder().join("backup.db").display()));
+    assert_eq!(std::fs::read(other).expect("the file must still exist"), b"mine");
+}

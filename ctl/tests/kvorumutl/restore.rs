@@ -132,7 +132,7 @@ async fn restore_into_a_separate_log_directory() {
         &peer_url,
     ];
     // Leftovers of an interrupted restore.
-    let leftovers = [member.folder().join("data.tmp"), folder.path().join("wal.tmp")];
+    let leftovers = [member.folder().join("data.kvorum-incomplete"), folder.path().join("wal.kvorum-incomplete")];
     for leftover in &leftovers {
         std::fs::create_dir(leftover).expect("a folder");
         std::fs::write(leftover.join("half"), b"half").expect("a file");
@@ -249,4 +249,28 @@ async fn defrag_and_migrate_keep_the_data() {
     assert!(up.status.success() && stderr(&up).contains("3.7.0"), "{up:?}");
     member.restart().expect("the server must start");
     assert_eq!(state(&member).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn restore_keeps_all_that_the_operator_has_prepared() {
+    use std::os::unix::fs::MetadataExt;
+    let member = Member::start(&tools::kvorum(), &[]).expect("the server must start");
+    let folder = Folder::new();
+    let file = folder.join("saved.db");
+    save(&member, &file).await;
+    let kept = ["new.tmp/member", "log.tmp/old", "volume/lost+found", "volume", "disk"].map(|name| folder.join(name));
+    kept.iter().for_each(|path| std::fs::create_dir_all(path).expect("a folder"));
+    std::os::unix::fs::symlink("disk", folder.join("link")).expect("a link");
+    // A mount point cannot be replaced, so each folder must stay the same one.
+    let inodes = || kept.each_ref().map(|path| path.metadata().expect("the folder must still exist").ino());
+    let before = inodes();
+    for (data, wal, names) in
+        [("new/", "log", 1), ("volume", "volume/log", 3), ("link", "link/member/wal", 1), ("both", "both/log", 2)]
+    {
+        let (data, wal) = (folder.join(data), folder.join(wal));
+        succeed(kvorumutl(), &["snapshot", "restore", text(&file), "--data-dir", text(&data), "--wal-dir", text(&wal)]);
+        assert!(data.join("member/snap").exists() && wal.join("0000000000000000-0000000000000000.wal").exists());
+        assert_eq!(std::fs::read_dir(&data).expect("a folder").count(), names, "{data:?}");
+        assert_eq!(inodes(), before);
+    }
 }

@@ -1,10 +1,10 @@
 //! Exports a directory of Kvorum as one that etcd can start from: the backend as a bbolt database, log and `.snap`
 //! files unchanged. The source is only read, except for remains that any start would remove.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use super::staging::{Staging, is_vacant};
 use super::{DirectoryError, MemberPaths, lock};
 use crate::file::{RealFileSystem, create_durable_directories};
 use crate::lmdb::{Exported, LmdbBackend, LmdbOptions};
@@ -16,7 +16,7 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// Exports the member in `data_directory`, which must not be running, to `target`, which must be absent or empty.
 pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Result<Exported, DirectoryError> {
-    if !is_absent_or_empty(target)? {
+    if !is_vacant(target)? {
         return Err(DirectoryError::refused(target, "it is not empty: name a directory that does not exist yet"));
     }
     if !LmdbBackend::exists(&places.backend())? {
@@ -34,25 +34,10 @@ pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Res
         let reason = "its database came from another member just before the stop. Start Kvorum on it once, stop it, and try again";
         return Err(DirectoryError::refused(data_directory, reason));
     }
-    let mut temporary = target.as_os_str().to_owned();
-    temporary.push(".tmp");
-    let temporary = PathBuf::from(temporary);
-    match RealFileSystem.remove_directory(&temporary) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        result => result.map_err(DiskError::at("remove", &temporary))?,
-    }
-    let exported = write(&backend, places, &MemberPaths::new(&temporary, None));
-    let exported = exported.and_then(|exported| {
-        RealFileSystem.rename(&temporary, target).map_err(DiskError::at("rename", &temporary))?;
-        let parent = target.parent().unwrap_or(Path::new(""));
-        RealFileSystem.sync_directory(parent).map_err(DiskError::at("sync", parent))?;
-        Ok(exported)
-    });
-    if exported.is_err() {
-        // If this fails too, the next attempt removes the folder; the first error is more useful.
-        drop(RealFileSystem.remove_directory(&temporary));
-    }
-    exported
+    let staging = Staging::begin(target)?;
+    let exported = write(&backend, places, &MemberPaths::new(staging.path(), None))?;
+    staging.finish()?;
+    Ok(exported)
 }
 
 fn write(backend: &LmdbBackend, source: &MemberPaths, target: &MemberPaths) -> Result<Exported, DirectoryError> {
@@ -111,12 +96,4 @@ fn copy(source: &Path, target: &Path) -> Result<(), DiskError> {
     }
     to.sync_all().map_err(DiskError::at("sync", target))?;
     Ok(())
-}
-
-fn is_absent_or_empty(path: &Path) -> Result<bool, DiskError> {
-    match RealFileSystem.list(path) {
-        Ok(names) => Ok(names.is_empty()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(DiskError::new("list", path, error)),
-    }
 }

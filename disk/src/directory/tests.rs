@@ -329,10 +329,12 @@ fn export_requires_an_empty_target() {
     let error = export(&data, &places, &target).unwrap_err().to_string();
     assert!(error.contains("there: it is not empty"), "{error}");
     fs::remove_file(target.join("file")).unwrap();
-    // Remains of an earlier attempt that crashed.
+    // Remains of an earlier attempt that crashed, and a folder of the operator.
+    fs::create_dir_all(target.join(INCOMPLETE_SUFFIX).join("half")).unwrap();
     fs::create_dir(folder.path().join("there.tmp")).unwrap();
     export(&data, &places, &target).unwrap();
-    assert!(!folder.path().join("there.tmp").exists());
+    assert!(folder.path().join("there.tmp").exists());
+    assert_eq!(fs::read_dir(&target).unwrap().count(), 1);
     let held = fs::File::open(&data).unwrap();
     flock(&held, FlockOperation::LockExclusive).unwrap();
     let error = export(&data, &places, &folder.path().join("other")).unwrap_err().to_string();

@@ -757,3 +757,14 @@ fn read(disk: &SimulatedFileSystem, path: &Path) -> Vec<u8> {
     let file: Box<dyn File> = disk.open(path, OpenMode::Read).unwrap();
     crate::file::read_whole(&*file).unwrap()
 }
+
+#[test]
+fn a_new_log_removes_nothing_in_or_beside_its_folder() {
+    let disk = tempfile::tempdir().unwrap();
+    let kept = ["wal/lost+found", "wal/notes", "wal.tmp/old"].map(|name| disk.path().join(name));
+    kept.iter().for_each(|path| std::fs::create_dir_all(path).unwrap());
+    let directory = disk.path().join("wal");
+    drop(Wal::create(Arc::new(RealFileSystem), &directory, METADATA, WalOptions::default()).unwrap());
+    assert!(kept.iter().all(|path| path.exists()));
+    assert_eq!(valid_snapshot_entries(&RealFileSystem, &directory).unwrap(), [WalSnapshot::default()]);
+}

@@ -102,8 +102,7 @@ pub struct Wal {
 
 impl Wal {
     /// Creates a log: a folder with its first segment, which contains checksum, metadata and the empty snapshot. The
-    /// folder gets its name only when it is complete and durable. Remains of an interrupted attempt in
-    /// `<directory>.tmp` are removed.
+    /// segment gets its name only when it is complete and durable. A folder that exists is kept, with all that is in it.
     pub fn create(
         file_system: Arc<dyn FileSystem>,
         directory: &Path,
@@ -113,18 +112,8 @@ impl Wal {
         if Self::exists(&*file_system, directory)? {
             return Err(WalOpenError::Exists { directory: directory.to_owned() });
         }
-        let mut temporary = directory.as_os_str().to_owned();
-        temporary.push(".tmp");
-        let temporary = PathBuf::from(temporary);
-        if file_system.exists(&temporary).map_err(DiskError::at("look for", &temporary))? {
-            file_system.remove_directory(&temporary).map_err(DiskError::at("remove", &temporary))?;
-        }
-        if let Some(parent) = directory.parent() {
-            create_durable_directories(&*file_system, parent)?;
-        }
-        file_system.create_directories(&temporary).map_err(DiskError::at("create", &temporary))?;
-
-        let path = temporary.join(segment_name(0, 0));
+        create_durable_directories(&*file_system, directory)?;
+        let path = directory.join(TEMPORARY_NAME);
         let file = create_locked(&*file_system, &path)?;
         let mut wal = Self {
             file_system,
@@ -150,8 +139,11 @@ impl Wal {
         record::push_snapshot(&mut wal.buffer, &mut wal.chain, &WalSnapshot::default());
         wal.write_buffer()?;
         wal.sync()?;
-        wal.sync_directory(&temporary)?;
-        wal.replace_directory(&temporary)?;
+        wal.name_segment(0, 0)?;
+        // The folder may be from an attempt that was killed before it could do this.
+        if let Some(parent) = directory.parent() {
+            wal.sync_directory(parent)?;
+        }
         Ok(wal)
     }
 
@@ -383,7 +375,7 @@ impl Wal {
 
         let temporary = self.directory.join(TEMPORARY_NAME);
         let file = create_locked(&*self.file_system, &temporary)?;
-        self.segments.push_back(Segment { file, path: temporary.clone(), sequence, first_index });
+        self.segments.push_back(Segment { file, path: temporary, sequence, first_index });
         self.tail = 0;
         self.synced_tail = 0;
         self.zeroed_until = 0;
@@ -396,28 +388,19 @@ impl Wal {
         self.write_buffer()?;
         self.sync_tail()?;
 
+        self.name_segment(sequence, first_index)?;
+        self.statistics.cuts += 1;
+        Ok(())
+    }
+
+    /// Gives the new, durable segment its final name.
+    fn name_segment(&mut self, sequence: u64, first_index: u64) -> Result<(), DiskError> {
+        let temporary = self.directory.join(TEMPORARY_NAME);
         let path = self.directory.join(segment_name(sequence, first_index));
         self.file_system.rename(&temporary, &path).map_err(DiskError::at("rename", &temporary))?;
         self.sync_directory(&self.directory)?;
         if let Some(segment) = self.segments.back_mut() {
             segment.path = path;
-        }
-        self.statistics.cuts += 1;
-        Ok(())
-    }
-
-    /// Renames the finished folder to its final name, replacing an empty folder that an operator may have created.
-    fn replace_directory(&mut self, temporary: &Path) -> Result<(), DiskError> {
-        let directory = self.directory.clone();
-        if self.file_system.exists(&directory).map_err(DiskError::at("look for", &directory))? {
-            self.file_system.remove_directory(&directory).map_err(DiskError::at("remove", &directory))?;
-        }
-        self.file_system.rename(temporary, &directory).map_err(DiskError::at("rename", temporary))?;
-        if let Some(parent) = directory.parent() {
-            self.sync_directory(parent)?;
-        }
-        if let Some(segment) = self.segments.back_mut() {
-            segment.path = directory.join(segment_name(0, 0));
         }
         Ok(())
     }
