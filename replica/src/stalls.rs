@@ -2,7 +2,7 @@
 //! keep a leader that can use neither.
 
 use bytes::Bytes;
-use kvorum_node::{Consensus, Role};
+use kvorum_node::{Consensus, PeerProgress, Role};
 
 use crate::ReplicaConfig;
 
@@ -45,10 +45,12 @@ impl Stall {
 pub(crate) struct Stalls {
     last_tick: u64,
     log: Stall,
+    /// The last round of heartbeats that began while the log made progress.
+    round_before_stall: u64,
     commit: Stall,
     apply: Stall,
     proposals: Stall,
-    /// This member leads, and a majority without it has stored entries that its own disk has not.
+    /// This member leads, and a majority without it could store entries that its own disk has not.
     overtaken: Stall,
     /// Like `apply`, while this member leads.
     leader_apply: Stall,
@@ -63,11 +65,14 @@ impl Stalls {
         let (commit, applied) = (consensus.commit_index(), consensus.applied_index());
         let (writing, applying) = (consensus.oldest_unpersisted(), (applied < commit).then_some(applied));
         self.log.observe(writing, passed);
+        if self.log.milliseconds == 0 {
+            self.round_before_stall = consensus.current_round();
+        }
         self.commit.observe((commit < consensus.last_index()).then_some(commit), passed);
         self.apply.observe(applying, passed);
         self.proposals.observe(Some(consensus.leader()).filter(|leader| *leader != 0 && !can_propose), passed);
         let leads = consensus.role() == Role::Leader && can_propose;
-        self.overtaken.observe(writing.filter(|_| leads && consensus.persisted_index() < commit), passed);
+        self.overtaken.observe(writing.filter(|_| leads && is_overtaken(consensus, self.round_before_stall)), passed);
         self.leader_apply.observe(applying.filter(|_| leads), passed);
     }
 
@@ -102,6 +107,25 @@ impl Stalls {
         consensus.transfer_leader(successor);
         Some((successor, reason))
     }
+}
+
+/// Whether a majority has stored entries that this leader has not, or would have if the leader's disk worked: a voter
+/// that lags gets old entries or a database from that disk, and another leader could send them instead. Such a
+/// voter counts if it has answered a heartbeat after `round`.
+fn is_overtaken(consensus: &Consensus, round: u64) -> bool {
+    let persisted = consensus.persisted_index();
+    if persisted < consensus.commit_index() {
+        return true;
+    }
+    let mut voters = consensus.progress();
+    voters.retain(|peer| !peer.is_learner);
+    let (ahead, behind): (Vec<&PeerProgress>, Vec<_>) =
+        voters.iter().filter(|peer| peer.member_id != consensus.id()).partition(|peer| peer.matched > persisted);
+    let waits_for_disk = |peer: &&PeerProgress| {
+        let needs_old_entries = consensus.wanted_entries().is_some_and(|(_, end)| peer.matched < end);
+        (peer.in_snapshot || needs_old_entries) && peer.answered_round > round
+    };
+    !ahead.is_empty() && ahead.len() + behind.into_iter().filter(waits_for_disk).count() > voters.len() / 2
 }
 
 /// The other voter with the longest log; of several, the one that answered last.
