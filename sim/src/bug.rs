@@ -45,10 +45,44 @@ pub enum Bug {
     ReadBeforeApply,
     /// Raft learns late that the members changed.
     ConfChangeDelayed,
+    /// Replies are delivered only when the log has nothing more to write.
+    RepliesWaitForIdleLog,
+    /// A renewal repeats linearizable reads until one takes less than half an election timeout.
+    RenewalNeedsRecentRead,
+    /// A leader whose disk stalls does not hand over.
+    StalledLeaderStays,
+    /// A posted message is posted again if its connection closed before the response.
+    PostRepeated,
+    /// A member stops proposing when a deposed leader's append holds its removal, although raft ignores that append.
+    LeavesOnIgnoredRemoval,
+    /// A read-index request is repeated with the same context.
+    ReadContextRepeated,
+    /// Rounds of heartbeats share a context, so a response to an earlier round counts for the current one.
+    HeartbeatContextReused,
+    /// The host answers "not executed" at the deadline, while the proposal still waits for a leader.
+    HostAnswersDeferred,
+    /// A proposal that times out is called "not executed" if there is no leader at that moment.
+    InDoubtCalledNotExecuted,
+    /// The waiter of a lost proposal is never answered.
+    WaitersNeverExpire,
+    /// Automatic compaction keeps waiting for a proposal that was lost.
+    CompactorWaitsForEver,
+    /// A member takes the refusal of a request that it forwarded for a removed member as news of its own removal.
+    AnyRemovalNoticeBelieved,
+    /// The commit index reaches the disk only with entries, even if it commits a membership change.
+    CommitIndexWrittenLazily,
+    /// A sole voter sends as the leader before its term is durable.
+    LeadsBeforeTermIsDurable,
+    /// A re-elected leader whose apply lags revokes leases by the timers of its earlier term.
+    OldTimersRevoke,
+    /// A renewal is repeated without a pause while a new leader has not started its timers.
+    RenewalSpins,
+    /// Revocations of expired leases are not proposed.
+    RevocationsLost,
 }
 
 impl Bug {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 37] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -69,5 +103,22 @@ impl Bug {
         Self::ApplyOutrunsLog,
         Self::ReadBeforeApply,
         Self::ConfChangeDelayed,
+        Self::RepliesWaitForIdleLog,
+        Self::RenewalNeedsRecentRead,
+        Self::StalledLeaderStays,
+        Self::PostRepeated,
+        Self::LeavesOnIgnoredRemoval,
+        Self::ReadContextRepeated,
+        Self::HeartbeatContextReused,
+        Self::HostAnswersDeferred,
+        Self::InDoubtCalledNotExecuted,
+        Self::WaitersNeverExpire,
+        Self::CompactorWaitsForEver,
+        Self::AnyRemovalNoticeBelieved,
+        Self::CommitIndexWrittenLazily,
+        Self::LeadsBeforeTermIsDurable,
+        Self::OldTimersRevoke,
+        Self::RenewalSpins,
+        Self::RevocationsLost,
     ];
 }

@@ -1,6 +1,9 @@
-//! What must hold at every moment of a run, one file for each invariant, and what is checked at its end.
+//! What must hold at every moment of a run, one file for each invariant. Progress is checked in `world`.
 
+pub mod applied_once;
 pub mod committed_kept;
+pub mod durable_first;
+pub mod fresh_reads;
 pub mod logs_match;
 pub mod one_leader;
 pub mod revisions_rise;
@@ -16,6 +19,9 @@ pub struct Invariants {
     pub committed_kept: committed_kept::CommittedKept,
     pub same_state: same_state::SameState,
     pub revisions_rise: revisions_rise::RevisionsRise,
+    pub applied_once: applied_once::AppliedOnce,
+    pub durable_first: durable_first::DurableFirst,
+    pub fresh_reads: fresh_reads::FreshReads,
 }
 
 type Checked = Result<(), Violation>;

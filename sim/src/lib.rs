@@ -9,7 +9,8 @@
 //!
 //! Nothing here reads a clock, starts a thread or touches a file, and all randomness comes from the seed.
 //!
-//! In reading order: [`history`] is what clients record and how it is checked; [`world`] runs a cluster, with
+//! In reading order: [`history`] is what clients record and how it is checked; [`options`] is what a seed decides;
+//! [`world`] runs a cluster, with
 //! [`kvorum_base::random`] for all randomness and [`convert`] between clients and store; [`invariants`] hold at every
 //! moment; [`bug`] lists the bugs that tests plant to see that they are found.
 
@@ -17,7 +18,9 @@ pub mod bug;
 pub mod convert;
 pub mod history;
 pub mod invariants;
+pub mod options;
 pub mod world;
 
 pub use bug::Bug;
-pub use world::{Options, Report, run};
+pub use options::Options;
+pub use world::{Report, run};

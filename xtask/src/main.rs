@@ -48,7 +48,7 @@ commands:
                    run such clusters at full speed for N minutes, while leaders are moved and killed
   package          build the published crates from their packages, with the oldest supported Rust; takes minutes
   pictures         redraw the README's pictures from the measured figures
-  simulate [--seconds N] [--seed S] [--trace]
+  simulate [--seconds N | --operations N | --seeds N] [--jobs N] [--keep-going] [--bug NAME] [--seed S] [--trace]
                    run simulated clusters with new seeds for N seconds (60), or repeat one seed
   test             all tests, like `cargo test --workspace`, but those of several crates at a time
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]

@@ -1,4 +1,4 @@
-//! `cargo xtask simulate`: builds the simulator like its tests and runs it. It decides nothing itself.
+//! `cargo xtask simulate`: builds the simulator with optimizations and runs it. It decides nothing itself.
 
 use std::process::Command;
 
@@ -6,8 +6,7 @@ use std::process::Command;
 pub fn run(arguments: &[&str]) -> Result<(), String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut simulate = Command::new(cargo);
-    // Not optimized: a long run needs all overflow checks and assertions that the tests have.
-    simulate.args(["run", "--quiet", "--package", "kvorum-sim", "--"]).args(arguments);
+    simulate.args(["run", "--quiet", "--profile", "simulate", "--package", "kvorum-sim", "--"]).args(arguments);
     match simulate.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("kvorum-sim: {status}")),

@@ -1,28 +1,39 @@
-//! At most one member leads in a term.
+//! At most one process leads in a term: neither two members, nor one member before and after a restart.
 
 use std::collections::BTreeMap;
 
-use super::Checked;
 use crate::history::Violation;
 
 #[derive(Default)]
 pub struct OneLeader {
-    leaders: BTreeMap<u64, u64>,
+    leaders: BTreeMap<u64, (u64, u64)>,
 }
 
 impl OneLeader {
-    /// Records that `member` leads in `term`. Returns true if that is new.
-    pub fn note(&mut self, term: u64, member: u64) -> Result<bool, Violation> {
-        match self.leaders.insert(term, member) {
-            None => Ok(true),
-            Some(other) if other == member => Ok(false),
-            Some(other) => {
-                Err(Violation::new("one leader", format!("members {other:x} and {member:x} both lead in term {term}")))
-            }
-        }
+    /// Records that `member` leads in `term`, in its process number `start`. Returns true if that is new.
+    pub fn note(&mut self, term: u64, member: u64, start: u64) -> Result<bool, Violation> {
+        let text = match self.leaders.insert(term, (member, start)) {
+            None => return Ok(true),
+            Some(known) if known == (member, start) => return Ok(false),
+            Some((other, _)) if other == member => format!("member {member:x} leads term {term} again after a restart"),
+            Some((other, _)) => format!("members {other:x} and {member:x} both lead in term {term}"),
+        };
+        Err(Violation::new("one leader", text))
     }
+}
 
-    pub fn check_some(&self) -> Checked {
-        if self.leaders.is_empty() { Err(Violation::new("progress", "no member ever became leader")) } else { Ok(()) }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_term_belongs_to_one_process() {
+        for (member, start) in [(1, 2), (2, 1)] {
+            let mut leaders = OneLeader::default();
+            assert_eq!(leaders.note(5, 1, 1), Ok(true));
+            assert_eq!(leaders.note(5, 1, 1), Ok(false));
+            assert_eq!(leaders.note(6, member, start), Ok(true));
+            leaders.note(5, member, start).expect_err("another process led this term");
+        }
     }
 }

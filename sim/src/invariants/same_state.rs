@@ -30,8 +30,8 @@ pub struct State {
     pub keys: u64,
     /// A hash of the history, after every [`HISTORY_ENTRIES`]th entry.
     pub history: Option<u32>,
-    /// Everything else, as text.
-    pub rest: String,
+    /// A hash of everything else.
+    pub rest: u64,
 }
 
 impl State {
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     fn state(changes: Option<u64>, keys: u64) -> State {
-        State { changes, keys, history: None, rest: String::new() }
+        State { changes, keys, history: None, rest: 0 }
     }
 
     #[test]

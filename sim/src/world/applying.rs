@@ -1,113 +1,136 @@
 //! Applying takes time, as in the server, and raft does not wait for it: a member may lag far behind its commit index,
 //! be the leader meanwhile, or crash between two entries.
 
-use std::collections::BTreeSet;
+use kvorum_api::raftpb::{ConfState, EntryType};
+use kvorum_node::LogEntry;
+use kvorum_node::consensus::decode_conf_change;
+use kvorum_replica::{Answer, ApplyAmount, MachineOutput};
 
-use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState};
-use kvorum_replica::{ApplyAmount, MachineOutput};
-
-use super::{Event, World, state};
+use super::faults::Moment;
+use super::waiters::{Fate, Waiter};
+use super::{Step, World, state};
 use crate::bug::Bug;
 use crate::history::Violation;
+use crate::options::Theme;
 
 /// The most entries applied in one event.
 const ENTRIES_MAX: u64 = 40;
 
-/// How often, in thousandths, the store is slow, and how long it takes then at most.
-const SLOW_CHANCE: u64 = 20;
+/// How often, in thousandths, the store is slow in a run with all faults, and how long it takes then at most.
+const SLOW_CHANCE: u64 = 10;
 const SLOW_MILLISECONDS_MAX: u64 = 1_500;
 
 impl World {
     /// Schedules the apply of committed entries, unless it is scheduled already.
     pub(super) fn begin_apply(&mut self, machine: usize) {
-        let start = self.machines[machine].start;
-        let is_calm = self.is_calm;
         let Some(running) = self.machines[machine].running.as_mut() else { return };
         if running.is_applying || !running.shared.has_work() {
             return;
         }
         running.is_applying = true;
-        let is_slow = !is_calm && self.random.chance(SLOW_CHANCE);
+        let is_slow = !self.is_calm && self.options.theme == Theme::Everything && self.random.chance(SLOW_CHANCE);
         let delay = self.random.below(if is_slow { SLOW_MILLISECONDS_MAX } else { 3 });
-        self.after(delay, Event::Apply { machine, start });
+        if is_slow {
+            self.impair(machine, self.now + delay);
+        }
+        self.step_after(delay, machine, Step::Apply);
     }
 
     pub(super) fn apply(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.machines[machine].local_time(self.now);
-        let (id, start, initial_members) =
-            (self.machines[machine].id, self.machines[machine].start, self.initial_members);
+        let (id, initial_members) = (self.machines[machine].id, self.options.voters as u64);
         let effort = ApplyAmount::Entries(self.random.between(1, ENTRIES_MAX) as usize);
         let running = self.machines[machine].running.as_mut().expect("the caller checked that it runs");
         running.is_applying = false;
         let (same_state, reader) = (&mut self.invariants.same_state, &running.reader);
         let (mut output, mut compared, mut events_compared) = (MachineOutput::default(), Ok(()), 0);
+        let mut entries = Vec::new();
         let applied = running.store.apply_each(now, &running.shared, effort, &mut output, |store, entry, output| {
-            let events = &output.events[events_compared..];
+            let (events, members) = (Some(&output.events[events_compared..]), store.conf_state());
             events_compared = output.events.len();
             if compared.is_ok() {
-                compared = state::compare(
-                    same_state,
-                    id,
-                    entry.index,
-                    reader,
-                    store.conf_state(),
-                    initial_members,
-                    Some(events),
-                );
+                compared = state::compare(same_state, id, entry.index, reader, members, initial_members, events);
+            }
+            // The initial members' entries count as committed before anybody has written them.
+            if entry.index > initial_members {
+                entries.push((entry.clone(), (entry.kind == EntryType::EntryConfChange).then(|| members.clone())));
             }
         });
         compared?;
         let failed = |failure| Violation::new("members keep running", format!("member {id:x}: {failure}"));
         let progress = applied.map_err(failed)?;
         self.check_invariants(machine)?;
+        for (entry, members) in &mut entries {
+            self.note_applied(machine, entry, members.take())?;
+        }
         self.watch_events(machine, &output.events);
         if output.compaction_scheduled {
             let delay = self.random.below(50);
-            self.after(delay, Event::CompactionStep { machine, start });
-        }
-        for answer in output.replies {
-            self.complete_request(machine, answer.waiter, answer.outcome)?;
-        }
-        if progress.raft_waits {
-            let known = self.running(machine).raft.consensus().conf_state();
-            self.step_raft(machine, |_, _, _| {})?;
-            self.delay_conf_change(machine, start, known);
+            self.step_after(delay, machine, Step::Compact);
         }
         if output.membership_changed {
-            self.leave_if_removed(machine);
+            self.follow_membership(machine)?;
+        }
+        self.deliver_replies(machine, output.replies)?;
+        entries.iter().try_for_each(|(entry, _)| self.check_replied(machine, entry.index))?;
+        if progress.raft_waits && self.machines[machine].running.is_some() {
+            let known = self.has(Bug::ConfChangeDelayed).then(|| self.running(machine).raft.consensus().conf_state());
+            self.step_raft(machine, |_, _, _| {})?;
+            if let Some(known) = known {
+                self.delay_conf_change(machine, known);
+            }
         }
         self.begin_apply(machine);
         Ok(())
     }
 
-    /// For [`Bug::ConfChangeDelayed`]: raft keeps the members that it knew before for a while.
-    fn delay_conf_change(&mut self, machine: usize, start: u64, known: ConfState) {
-        let Some(running) = self.machines[machine].running.as_ref() else { return };
-        let state = running.raft.consensus().conf_state();
-        if self.has(Bug::ConfChangeDelayed) && state != known {
-            self.reconfigure(machine, &known);
-            let delay = self.random.between(200, 5_000);
-            self.after(delay, Event::ConfChangeReachesRaft { machine, start, state });
+    /// Records that a member applied an entry. `members` is the configuration after it, if it is a change.
+    fn note_applied(&mut self, machine: usize, entry: &LogEntry, members: Option<ConfState>) -> Result<(), Violation> {
+        self.invariants.durable_first.note_applied(self.machines[machine].id, entry.index, members.is_some())?;
+        if members.is_some() {
+            self.running(machine).voters_term = 0;
+            self.aim_at(Moment::ChangeApplied, machine);
         }
+        if entry.index <= self.applied_index || entry.data.is_empty() {
+            return Ok(());
+        }
+        self.applied_index = entry.index;
+        let id = if let Some(members) = members {
+            self.note_membership(members);
+            decode_conf_change(&entry.data).expect("the member decoded it").id()
+        } else {
+            let request = kvorum_store::decode_request(&entry.data).expect("the member decoded it");
+            if let (Some(lines), Some(checkpoint)) = (self.trace_lines(), &request.lease_checkpoint) {
+                lines.push(format!("       entry {}: {:?}", entry.index, checkpoint.checkpoints));
+            }
+            self.note_lease_request(&request)?;
+            request.header.expect("every request is numbered").id
+        };
+        let now = self.stamp();
+        self.invariants.applied_once.note_applied(id, entry.index, now)
     }
 
-    /// Changes the members that raft knows, without telling the rest of the member.
-    pub(super) fn reconfigure(&mut self, machine: usize, wanted: &ConfState) {
-        let consensus = self.running(machine).raft.consensus_mut();
-        let known = consensus.conf_state();
-        let ids: BTreeSet<u64> =
-            [&known, wanted].iter().flat_map(|state| state.voters.iter().chain(&state.learners)).copied().collect();
-        for id in ids {
-            let kind = |state: &ConfState| (state.voters.contains(&id), state.learners.contains(&id));
-            let change = match (kind(&known), kind(wanted)) {
-                (before, after) if before == after => continue,
-                (_, (true, _)) => ConfChangeType::ConfChangeAddNode,
-                (_, (_, true)) => ConfChangeType::ConfChangeAddLearnerNode,
-                _ => ConfChangeType::ConfChangeRemoveNode,
-            };
-            let change = ConfChange { r#type: Some(change.into()), node_id: Some(id), ..ConfChange::default() };
-            // Changes that raft refuses, such as the removal of all voters, are skipped.
-            drop(consensus.apply_conf_change(Some(&change)));
+    fn deliver_replies(&mut self, machine: usize, mut replies: Vec<Answer<Waiter>>) -> Result<(), Violation> {
+        if self.has(Bug::RepliesWaitForIdleLog) {
+            let running = self.running(machine);
+            running.planted.held_replies.append(&mut replies);
+            if running.writing.is_none() {
+                replies = std::mem::take(&mut running.planted.held_replies);
+            }
+        }
+        replies.into_iter().try_for_each(|one| self.proposal_ended(machine, one.waiter, Fate::Applied(one.outcome)))
+    }
+
+    fn check_replied(&self, machine: usize, index: u64) -> Result<(), Violation> {
+        let request = self.invariants.applied_once.request_of(index);
+        let running = self.machines[machine].running.as_ref();
+        match request.zip(running).and_then(|(id, running)| running.waiters.get(&Waiter(id))) {
+            Some(waiting) => {
+                let text =
+                    format!("member {:x} applied entry {index}, and still has {waiting:?}", self.machines[machine].id);
+                Err(Violation::new("replies leave after their round", text))
+            }
+            None => Ok(()),
         }
     }
 }

@@ -1,26 +1,26 @@
-//! Clients: each sends one request after the other, to any member, and records the answers. What the server does in
-//! between (who reads locally, who is asked to renew a lease) is repeated here.
+//! Clients send requests to any member and record the answers. Some wait for each answer; the others keep sending, so
+//! that new requests also reach members that are paused, cut off or in an election.
 
 use kvorum_api::EtcdError;
-use kvorum_api::etcdserverpb::InternalRaftRequest;
-use kvorum_node::Role;
-use kvorum_node::lease_timers::Renewal;
-use kvorum_replica::Outcome as Applied;
-use kvorum_replica::requests::{self, Proposal};
-use kvorum_store::Caller;
+use kvorum_base::random::Random;
 
-use super::{Event, Waiter, World};
+use super::machine::REQUEST_TIMEOUT_MILLISECONDS;
+use super::waiters::{Fate, Purpose, Waiter};
+use super::{Event, World};
 use crate::bug::Bug;
 use crate::convert;
 use crate::history::{Compare, Interval, Operation, Outcome, Refusal, Relation, Reply, Request, Target, Violation};
 
-/// How long a client waits for an answer.
-const REQUEST_TIMEOUT_MILLISECONDS: u64 = 5_000;
+/// How long a client that waits for answers does so before it sends its next request.
+const PATIENCE_MILLISECONDS: u64 = 3_000;
+
+/// How often, in thousandths, a write has a shorter deadline than the member's own.
+const SHORT_DEADLINE_CHANCE: u64 = 300;
 
 const KEYS: u64 = 6;
 
 pub struct Client {
-    number: u32,
+    waits_for_answers: bool,
     /// The request that it waits for, as a position in the history.
     pending: Option<usize>,
     /// The machine it sends requests to.
@@ -30,34 +30,49 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(number: u32) -> Self {
-        Self { number, pending: None, machine: number as usize, leases: Vec::new(), counter: 0 }
+    pub fn new(number: u32, random: &mut Random) -> Self {
+        Self {
+            waits_for_answers: random.chance(500),
+            pending: None,
+            machine: number as usize,
+            leases: Vec::new(),
+            counter: 0,
+        }
     }
 }
 
 impl World {
-    pub(super) fn client_next(&mut self, client: u32) -> Result<(), Violation> {
-        if self.clients[client as usize].pending.is_some() {
-            return Ok(());
-        }
-        if self.is_calm && self.now >= self.options.milliseconds + super::CALM_MILLISECONDS - super::QUIET_MILLISECONDS
-        {
-            return Ok(());
+    pub(super) fn client_next(&mut self, client: u32) {
+        if self.progress.is_quiet {
+            return;
         }
         let request = self.next_request(client);
         if self.random.chance(250) {
-            self.clients[client as usize].machine = self.random.below(self.machines.len() as u64) as usize;
+            self.clients[client as usize].machine = self.any_machine();
         }
         let machine = self.clients[client as usize].machine % self.machines.len();
-        let call = self.stamp();
-        let operation = self.history.operations.len();
+        let operation = self.call(client, machine, request);
+        if self.clients[client as usize].waits_for_answers {
+            self.clients[client as usize].pending = Some(operation);
+            self.after(PATIENCE_MILLISECONDS, Event::ClientGivesUp { machine, operation });
+        } else {
+            // Some requests come in bursts.
+            let pause = if self.random.chance(300) { self.random.below(3) } else { self.random.below(200) };
+            self.after(pause, Event::ClientNext { client });
+        }
+    }
+
+    /// Sends a request, and returns its position in the history.
+    pub(super) fn call(&mut self, client: u32, machine: usize, request: Request) -> usize {
+        let (call, operation) = (self.stamp(), self.history.operations.len());
         self.trace("call", machine, operation as u64);
+        if let Some(line) = self.report.trace.last_mut() {
+            line.push_str(&format!(" {request:?}"));
+        }
         self.history.operations.push(Operation { client, call, end: call, request, outcome: Outcome::Unknown });
-        self.clients[client as usize].pending = Some(operation);
         let delay = self.random.below(3);
-        self.after(delay, Event::Arrive { machine, operation, forwarded: false });
-        self.after(REQUEST_TIMEOUT_MILLISECONDS, Event::TimeOut { operation });
-        Ok(())
+        self.after(delay, Event::Arrive { machine, operation });
+        operation
     }
 
     fn next_request(&mut self, client: u32) -> Request {
@@ -125,52 +140,33 @@ impl World {
         running.map(|running| running.reader.revision()).min().unwrap_or(1)
     }
 
-    pub(super) fn arrive(&mut self, machine: usize, operation: usize, forwarded: bool) -> Result<(), Violation> {
+    pub(super) fn arrive(&mut self, machine: usize, operation: usize) -> Result<(), Violation> {
         if self.machines[machine].running.is_none() {
             // The connection is refused, so the request certainly had no effect.
             self.answer(operation, Outcome::NotTaken);
             return Ok(());
         }
-        let request = self.history.operations[operation].request.clone();
-        match &request {
-            Request::Range { serializable: true, .. } => {
+        let skips_quorum =
+            self.has(Bug::ReadWithoutQuorum) || (self.has(Bug::StaleLeaderReads) && self.running(machine).leads());
+        match &self.history.operations[operation].request {
+            Request::Range { serializable, .. } if *serializable || skips_quorum => {
                 self.read_now(machine, operation);
                 Ok(())
             }
-            Request::Range { .. } => self.read(machine, operation),
-            Request::LeaseKeepAlive { .. } => self.renew_at(machine, operation, false, forwarded),
-            _ => {
-                let entry = convert::to_entry(&request).expect("all other requests go through the log");
-                self.propose(machine, entry, Waiter::Request(operation))
+            Request::Range { .. } => self.linearize(machine, Purpose::Client(operation)),
+            Request::LeaseKeepAlive { id } => self.renew(machine, operation, *id),
+            request => {
+                let entry = convert::to_entry(request).expect("all other requests go through the log");
+                let timeout = match self.random.chance(SHORT_DEADLINE_CHANCE) {
+                    true => self.reply_milliseconds_max() + self.random.below(1_500),
+                    false => REQUEST_TIMEOUT_MILLISECONDS,
+                };
+                self.propose(machine, entry, Purpose::Client(operation), timeout)
             }
         }
     }
 
-    pub(super) fn propose(
-        &mut self,
-        machine: usize,
-        request: InternalRaftRequest,
-        waiter: Waiter,
-    ) -> Result<(), Violation> {
-        let (id, data) = requests::number(&self.running(machine).ids, Caller::NOBODY, request);
-        self.step_raft(machine, |raft, now, output| {
-            raft.propose(now, std::iter::once(Proposal { id, data, waiter }), output);
-        })
-    }
-
-    fn read(&mut self, machine: usize, operation: usize) -> Result<(), Violation> {
-        let running = self.running(machine);
-        let leads = running.raft.consensus().role() == Role::Leader;
-        let is_linearized = running.raft.is_linearized(running.reader.applied_index());
-        let skips_quorum = self.has(Bug::ReadWithoutQuorum) || (leads && self.has(Bug::StaleLeaderReads));
-        if is_linearized || skips_quorum {
-            self.read_now(machine, operation);
-            return Ok(());
-        }
-        self.step_raft(machine, |raft, now, _| raft.read(now, Waiter::Read(operation)))
-    }
-
-    fn read_now(&mut self, machine: usize, operation: usize) {
+    pub(super) fn read_now(&mut self, machine: usize, operation: usize) {
         let Request::Range { interval, revision, .. } = &self.history.operations[operation].request else { return };
         let range = convert::to_range(interval, *revision);
         let cursor = self.running(machine).reader.range(&range);
@@ -188,162 +184,72 @@ impl World {
         self.answer(operation, outcome);
     }
 
-    pub(super) fn read_confirmed(
-        &mut self,
-        machine: usize,
-        waiter: Waiter,
-        confirmed: Result<(), EtcdError>,
-    ) -> Result<(), Violation> {
-        match (waiter, confirmed) {
-            (Waiter::Read(operation), Ok(())) => self.read_now(machine, operation),
-            (Waiter::Read(operation), Err(_)) => self.answer(operation, Outcome::NotTaken),
-            (Waiter::Renewal { operation, .. }, Ok(())) => return self.renew(machine, operation, true),
-            (Waiter::Renewal { operation, .. }, Err(_)) => self.answer(operation, Outcome::NotTaken),
-            (Waiter::Request(_) | Waiter::Nobody, _) => {}
-        }
+    pub(super) fn answer_write(&mut self, operation: usize, fate: Fate) -> Result<(), Violation> {
+        let outcome = match fate {
+            Fate::Applied(Ok(applied)) => {
+                let revision = applied.revision;
+                let reply = applied.into_reply();
+                match reply.as_ref().ok().and_then(convert::from_reply) {
+                    Some(reply) => Outcome::Done { revision, reply },
+                    None => return Err(Violation::new("replies match requests", format!("{reply:?}"))),
+                }
+            }
+            Fate::Applied(Err(EtcdError::LeaseNotFound)) => Outcome::Refused(Refusal::LeaseNotFound),
+            Fate::Applied(Err(EtcdError::LeaseExist)) => Outcome::Refused(Refusal::LeaseExists),
+            Fate::Applied(Err(error)) => return Err(Violation::new("replies match requests", format!("{error:?}"))),
+            Fate::NotExecuted => Outcome::NotTaken,
+            Fate::InDoubt => Outcome::Unknown,
+        };
+        self.answer(operation, outcome);
         Ok(())
     }
 
-    pub(super) fn renew(&mut self, machine: usize, operation: usize, has_waited: bool) -> Result<(), Violation> {
-        self.renew_at(machine, operation, has_waited, true)
-    }
-
-    /// Renews a lease like the server's lease service: at the leader, after confirming its leadership and clearing the
-    /// checkpoint. An expired lease is never revived.
-    fn renew_at(
-        &mut self,
-        machine: usize,
-        operation: usize,
-        has_waited: bool,
-        forwarded: bool,
-    ) -> Result<(), Violation> {
-        let Request::LeaseKeepAlive { id } = self.history.operations[operation].request else { return Ok(()) };
-        let now = self.machines[machine].local_time(self.now);
-        let start = self.machines[machine].start;
-        let answers_as_follower = self.has(Bug::RenewalByFollower);
-        let Some(running) = self.machines[machine].running.as_mut() else { return Ok(()) };
-        let revision = running.reader.revision();
-        if answers_as_follower
-            && running.raft.consensus().role() != Role::Leader
-            && let Some(lease) = running.reader.lease(id)
-        {
-            let reply = Reply::LeaseKeepAlive { ttl_seconds: lease.ttl_seconds };
-            self.answer(operation, Outcome::Done { revision, reply });
-            return Ok(());
-        }
-        let waiter = Waiter::Renewal { operation, has_waited: true };
-        let renewal = match running.raft.check_renewal(now) {
-            Ok(()) => running.shared.leases().renew(now, id),
-            Err(reason) => reason,
-        };
-        match renewal {
-            Renewal::Renewed { ttl_seconds } => {
-                self.answer(operation, Outcome::Done { revision, reply: Reply::LeaseKeepAlive { ttl_seconds } });
-                Ok(())
-            }
-            Renewal::NotFound if has_waited => {
-                self.answer(operation, Outcome::Refused(Refusal::LeaseNotFound));
-                Ok(())
-            }
-            Renewal::NotFound | Renewal::Unconfirmed => self.step_raft(machine, |raft, now, _| raft.read(now, waiter)),
-            Renewal::ClearCheckpointFirst => self.propose(machine, requests::clear_checkpoint(id), waiter),
-            Renewal::Expired => {
-                self.after(100, Event::RenewAgain { machine, start, operation });
-                Ok(())
-            }
-            Renewal::NotLeader => {
-                let (own, leader) = (self.machines[machine].id, self.running(machine).raft.consensus().leader());
-                match self.machine_of(leader) {
-                    Some(target) if !forwarded && !self.network.is_cut(own, leader) => {
-                        let delay = self.network.delay(&mut self.random);
-                        self.after(delay, Event::Arrive { machine: target, operation, forwarded: true });
-                    }
-                    _ => self.answer(operation, Outcome::NotTaken),
-                }
-                Ok(())
-            }
-        }
-    }
-
-    pub(super) fn complete_request(
-        &mut self,
-        machine: usize,
-        waiter: Waiter,
-        outcome: Applied,
-    ) -> Result<(), Violation> {
-        match waiter {
-            Waiter::Request(operation) => {
-                let outcome = match outcome {
-                    Ok(applied) => {
-                        let revision = applied.revision;
-                        let reply = applied.into_reply();
-                        match reply.as_ref().ok().and_then(convert::from_reply) {
-                            Some(reply) => Outcome::Done { revision, reply },
-                            None => return Err(Violation::new("replies match requests", format!("{reply:?}"))),
-                        }
-                    }
-                    Err(EtcdError::LeaseNotFound) => Outcome::Refused(Refusal::LeaseNotFound),
-                    Err(EtcdError::LeaseExist) => Outcome::Refused(Refusal::LeaseExists),
-                    Err(EtcdError::RequestTooManyRequests) => Outcome::NotTaken,
-                    Err(_) => Outcome::Unknown,
-                };
-                self.answer(operation, outcome);
-                Ok(())
-            }
-            Waiter::Renewal { operation, .. } => match outcome {
-                Ok(_) => self.renew(machine, operation, true),
-                Err(_) => {
-                    self.answer(operation, Outcome::NotTaken);
-                    Ok(())
-                }
-            },
-            Waiter::Read(_) | Waiter::Nobody => Ok(()),
-        }
-    }
-
-    fn answer(&mut self, operation: usize, outcome: Outcome) {
+    pub(super) fn answer(&mut self, operation: usize, outcome: Outcome) {
         let delay = self.random.below(3);
         self.after(delay, Event::Reply { operation, outcome });
     }
 
     pub(super) fn reply_arrived(&mut self, operation: usize, outcome: Outcome) {
+        let (end, has_failed) = (self.stamp(), matches!(outcome, Outcome::NotTaken | Outcome::Unknown));
+        let recorded = &mut self.history.operations[operation];
+        if outcome == Outcome::Refused(Refusal::LeaseNotFound)
+            && let Request::LeaseKeepAlive { id } | Request::Put { lease: id, .. } = recorded.request
+            && let Some(client) = self.clients.get_mut(recorded.client as usize)
+        {
+            client.leases.retain(|lease| *lease != id);
+        }
+        (recorded.end, recorded.outcome) = (end, outcome);
+        self.report.answered += usize::from(!has_failed);
+        let now = self.now;
+        if let Some(lines) = self.trace_lines() {
+            lines.push(format!("{now:>6} call {operation} {}", if has_failed { "failed" } else { "answered" }));
+        }
+        self.note_holder_reply(operation);
+        self.stop_waiting(operation, has_failed);
+    }
+
+    /// The client cancels its call, so the member withdraws the proposal if that still waits for a leader.
+    pub(super) fn client_gives_up(&mut self, machine: usize, operation: usize) -> Result<(), Violation> {
+        self.stop_waiting(operation, true);
+        match self.proposed.get(&operation).map(|id| Waiter(*id)) {
+            Some(left) if self.is_awake(machine) && self.running(machine).waiters.contains_key(&left) => {
+                self.step_raft(machine, |raft, _, output| raft.withdraw(|waiter| *waiter == left, output))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// If a client waits for this operation, it continues with the next.
+    fn stop_waiting(&mut self, operation: usize, changes_machine: bool) {
         let client = self.history.operations[operation].client;
-        if self.clients[client as usize].pending != Some(operation) {
+        let Some(state) = self.clients.get_mut(client as usize) else { return };
+        if state.pending.take_if(|pending| *pending == operation).is_none() {
             return;
         }
-        let end = self.stamp();
-        let refused = outcome == Outcome::NotTaken;
-        if matches!(outcome, Outcome::Refused(Refusal::LeaseNotFound)) {
-            let recorded = &self.history.operations[operation].request;
-            if let Request::LeaseKeepAlive { id } | Request::Put { lease: id, .. } = recorded {
-                let gone = *id;
-                self.clients[client as usize].leases.retain(|lease| *lease != gone);
-            }
-        }
-        let recorded = &mut self.history.operations[operation];
-        recorded.end = end;
-        recorded.outcome = outcome;
-        self.trace("answered", operation, u64::from(refused));
-        self.schedule_next_request(client, refused);
-    }
-
-    pub(super) fn time_out(&mut self, operation: usize) {
-        let client = self.history.operations[operation].client;
-        if self.clients[client as usize].pending == Some(operation) {
-            self.trace("given up", operation, 0);
-            self.schedule_next_request(client, true);
-        }
-    }
-
-    fn schedule_next_request(&mut self, client: u32, changes_machine: bool) {
-        let machines = self.machines.len() as u64;
-        let state = &mut self.clients[client as usize];
-        debug_assert_eq!(state.number, client);
-        state.pending = None;
         if changes_machine {
-            state.machine = self.random.below(machines) as usize;
+            self.clients[client as usize].machine = self.any_machine();
         }
-        let pause = if changes_machine { self.random.between(5, 80) } else { self.random.below(60) };
+        let pause = if changes_machine { self.random.between(5, 200) } else { self.random.below(100) };
         self.after(pause, Event::ClientNext { client });
     }
 }

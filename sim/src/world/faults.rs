@@ -1,232 +1,322 @@
-//! Faults and what operators do: crashes, partitions, a bad network, slow and failing disks, pauses, ports that refuse
-//! connections although their member is well, compactions, leader transfers, membership changes.
+//! Faults, and what operators do. They come at random times, mostly hit the leader, and are also aimed at the short
+//! moments in which leadership or membership changes.
 
 use std::io::ErrorKind;
 
-use bytes::Bytes;
-use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
-use kvorum_api::raftpb::{ConfChange, ConfChangeType};
-use kvorum_node::Role;
-
-use super::network::NetworkConditions;
-use super::{Event, Waiter, World};
+use super::network::{STRAGGLER_MILLISECONDS_MAX, Weather};
+use super::waiters::Purpose;
+use super::{Event, World};
 use crate::history::Violation;
+use crate::options::{Theme, one_of};
 
-/// The largest number of members that the cluster may grow to.
-const MEMBERS_MAX: usize = 5;
+/// How often, in thousandths, a fault is aimed at the leader.
+const LEADER_CHANCE: u64 = 600;
 
-impl World {
-    pub(super) fn fault(&mut self) -> Result<(), Violation> {
-        if self.is_calm {
-            return Ok(());
-        }
-        let again = self.random.between(50, self.options.fault_interval_max);
-        self.after(again, Event::Fault);
-        let machine = self.random.below(self.machines.len() as u64) as usize;
-        let (name, result) = match self.random.below(17) {
-            0 => ("kill", self.stop(machine, false)),
-            1 | 2 => ("power", self.stop(machine, true)),
-            3 => ("blackout", self.blackout()),
-            4 | 5 => ("partition", self.partition()),
-            6 => ("one-way cut", self.cut_one_way(machine)),
-            7 | 8 => ("bad weather", self.worsen_network()),
-            9 => ("pause", self.pause(machine)),
-            10 => ("slow disk", self.slow_disk(machine)),
-            11 => ("disk error", self.disk_error(machine)),
-            12 => ("transfer", self.transfer()),
-            13 => ("compaction", self.compact(machine)),
-            14 => ("false refusal", self.refuse_falsely(machine)),
-            _ => ("membership", self.change_members()),
-        };
-        *self.report.faults.entry(name).or_default() += 1;
-        self.trace(name, machine, 0);
-        result
-    }
+/// How often, in thousandths, the next fault comes so much later that the cluster may become steady before it.
+const REST_CHANCE: u64 = 120;
+const REST_MILLISECONDS: u64 = 5_000;
 
-    /// Ends all faults and starts all members that are down.
-    pub(super) fn calm_down(&mut self) -> Result<(), Violation> {
-        self.network.heal();
-        self.network.conditions = NetworkConditions::FAIR;
-        for machine in 0..self.machines.len() {
-            self.machines[machine].paused_until = 0;
-            let usual = self.machines[machine].sync_milliseconds_max;
-            if let Some(running) = &mut self.machines[machine].running {
-                running.sync_delay_max = usual;
+/// The longest time for which messages are posted after a link is back.
+const RECONNECT_MILLISECONDS_MAX: u64 = 500;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Kill,
+    PowerLoss,
+    Blackout,
+    DiskError,
+    SlowDisk,
+    StalledDisk,
+    StalledApply,
+    Pause,
+    /// All links of one machine are cut, or stall.
+    Isolation,
+    Partition,
+    /// Some links of one machine are cut, or stall, each in one direction and for its own time.
+    BadLinks,
+    BrokenStreams,
+    BadWeather,
+    SlowRoundTrips,
+    FalseRefusal,
+    /// Leadership is transferred to the machine, or away from it if it leads.
+    Transfer,
+    /// A leader whose apply stalls loses leadership, and gets it back.
+    Comeback,
+    Compaction,
+    MembershipChange,
+    /// An operator removes a member while the leader's links stall.
+    RemovalDuringIsolation,
+    /// An operator asks the newest leader to remove a member.
+    Removal,
+}
+
+/// A moment at which a fault does the most harm.
+#[derive(Clone, Copy, Debug)]
+pub enum Moment {
+    Voted,
+    Elected,
+    ChangeProposed,
+    ChangeApplied,
+}
+
+/// The faults of one machine, by the time at which each ends.
+#[derive(Default)]
+pub struct MachineFaults {
+    pub paused_until: u64,
+    pub isolated_until: u64,
+    pub apply_stalled_until: u64,
+    pub disk_stalled_until: u64,
+    /// Every sync takes `extra_sync_delay` longer.
+    pub disk_slow_until: u64,
+    pub extra_sync_delay: u64,
+    /// The end of the last fault of any kind. Until then the machine is no part of a healthy majority.
+    pub impaired_until: u64,
+}
+
+impl Theme {
+    /// The faults that come at random times. One that is listed twice comes twice as often.
+    fn faults(self) -> &'static [Fault] {
+        use Fault::*;
+        match self {
+            Self::Everything => &[
+                Kill,
+                PowerLoss,
+                Blackout,
+                DiskError,
+                SlowDisk,
+                StalledDisk,
+                StalledApply,
+                Pause,
+                Isolation,
+                Partition,
+                BadLinks,
+                BrokenStreams,
+                BadWeather,
+                SlowRoundTrips,
+                FalseRefusal,
+                Transfer,
+                Comeback,
+                Compaction,
+                MembershipChange,
+                MembershipChange,
+            ],
+            Self::Crashes => &[Kill, PowerLoss, PowerLoss, Blackout, DiskError, SlowDisk, Partition, Compaction],
+            Self::Network => {
+                &[Pause, Isolation, Partition, BadLinks, BrokenStreams, BadWeather, FalseRefusal, Transfer]
             }
-            self.machines[machine].disk.forget_faults();
-            self.boot(machine)?;
-        }
-        Ok(())
-    }
-
-    fn stop(&mut self, machine: usize, power: bool) -> Result<(), Violation> {
-        if power {
-            self.lose_power(machine);
-        } else {
-            self.kill(machine);
-        }
-        Ok(())
-    }
-
-    fn blackout(&mut self) -> Result<(), Violation> {
-        for machine in 0..self.machines.len() {
-            self.lose_power(machine);
-        }
-        Ok(())
-    }
-
-    fn partition(&mut self) -> Result<(), Violation> {
-        let ids: Vec<u64> = self.machines.iter().map(|machine| machine.id).collect();
-        let sides: Vec<bool> = ids.iter().map(|_| self.random.chance(500)).collect();
-        for (from, from_side) in ids.iter().zip(&sides) {
-            for (to, to_side) in ids.iter().zip(&sides) {
-                if from_side != to_side {
-                    self.network.cut(*from, *to);
-                }
+            Self::Membership => {
+                &[MembershipChange, MembershipChange, RemovalDuringIsolation, RemovalDuringIsolation, BrokenStreams]
             }
+            Self::Slowness => &[
+                SlowDisk,
+                StalledDisk,
+                StalledDisk,
+                StalledApply,
+                SlowRoundTrips,
+                SlowRoundTrips,
+                Comeback,
+                Comeback,
+                Isolation,
+                Pause,
+                Kill,
+            ],
         }
-        self.heal_later(6_000);
-        Ok(())
     }
 
-    fn cut_one_way(&mut self, machine: usize) -> Result<(), Violation> {
-        let from = self.machines[machine].id;
-        let ids: Vec<u64> = self.machines.iter().map(|machine| machine.id).collect();
-        let hears_others = self.random.chance(500);
-        for to in ids.into_iter().filter(|to| *to != from) {
-            if self.random.chance(700) {
-                if hears_others { self.network.cut(from, to) } else { self.network.cut(to, from) }
+    /// The faults that are aimed at a [`Moment`].
+    fn aimed_faults(self) -> &'static [Fault] {
+        use Fault::*;
+        match self {
+            Self::Everything | Self::Membership => {
+                &[Kill, PowerLoss, Pause, Isolation, BadLinks, StalledApply, Transfer]
             }
-        }
-        self.heal_later(4_000);
-        Ok(())
-    }
-
-    fn heal_later(&mut self, milliseconds_max: u64) {
-        let delay = self.random.between(300, milliseconds_max);
-        self.after(delay, Event::Heal);
-    }
-
-    fn worsen_network(&mut self) -> Result<(), Violation> {
-        self.network.conditions = NetworkConditions {
-            loss: self.random.below(400),
-            duplication: self.random.below(400),
-            stragglers: self.random.below(150),
-            delay_max: self.random.between(2, 60),
-        };
-        self.heal_later(4_000);
-        Ok(())
-    }
-
-    fn pause(&mut self, machine: usize) -> Result<(), Violation> {
-        self.machines[machine].paused_until = self.now + self.random.between(200, 5_000);
-        Ok(())
-    }
-
-    fn slow_disk(&mut self, machine: usize) -> Result<(), Violation> {
-        let slow = self.random.between(50, 1_500);
-        let start = self.machines[machine].start;
-        let Some(running) = &mut self.machines[machine].running else { return Ok(()) };
-        running.sync_delay_max = slow;
-        let delay = self.random.between(500, 5_000);
-        self.after(delay, Event::DiskRecovers { machine, start });
-        Ok(())
-    }
-
-    fn disk_error(&mut self, machine: usize) -> Result<(), Violation> {
-        let after = self.random.below(12);
-        let kind = if self.random.chance(500) { ErrorKind::StorageFull } else { ErrorKind::Other };
-        self.machines[machine].disk.fail_call(after, kind);
-        Ok(())
-    }
-
-    pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |machine: &super::Machine| {
-            let running = machine.running.as_ref()?;
-            let consensus = running.raft.consensus();
-            (consensus.role() == Role::Leader).then(|| consensus.term())
-        };
-        let leaders = self.machines.iter().enumerate().filter_map(|(index, machine)| Some((leads(machine)?, index)));
-        leaders.max().map(|(_, index)| index)
-    }
-
-    fn transfer(&mut self) -> Result<(), Violation> {
-        let Some(leader) = self.leader() else { return Ok(()) };
-        let voters = self.running(leader).raft.consensus().conf_state().voters;
-        let Some(target) = self.random.pick(&voters).copied() else { return Ok(()) };
-        self.step_raft(leader, |raft, _, _| raft.consensus_mut().transfer_leader(target))
-    }
-
-    fn compact(&mut self, machine: usize) -> Result<(), Violation> {
-        let Some(running) = &self.machines[machine].running else { return Ok(()) };
-        let revision = running.reader.revision() - self.random.below(30) as i64;
-        let request = InternalRaftRequest {
-            compaction: Some(CompactionRequest { revision: revision.max(1), physical: false }),
-            ..InternalRaftRequest::default()
-        };
-        self.propose(machine, request, Waiter::Nobody)
-    }
-
-    /// Asks the leader for one membership change: promotes a learner that has caught up, if there is one; else adds a
-    /// learner or removes a member.
-    fn change_members(&mut self) -> Result<(), Violation> {
-        let Some(leader) = self.leader() else { return Ok(()) };
-        let consensus = self.running(leader).raft.consensus();
-        let state = consensus.conf_state();
-        let last = consensus.last_index();
-        let progress = consensus.progress();
-        let caught_up = progress.iter().find(|peer| peer.is_learner && peer.matched * 10 >= last * 9);
-        let change = if let Some(peer) = caught_up {
-            member_change(peer.member_id, ConfChangeType::ConfChangeAddNode, "\"isPromote\":true")
-        } else if state.learners.is_empty() && state.voters.len() < MEMBERS_MAX && self.random.chance(600) {
-            let id = self.machines.len() as u64 + 1;
-            let mut machine = super::new_machine(id, &[], &mut self.random, &self.options);
-            machine.joins = true;
-            self.machines.push(machine);
-            let joiner = self.machines.len() - 1;
-            let delay = self.random.between(20, 1_500);
-            self.after(delay, Event::Restart { machine: joiner });
-            member_change(id, ConfChangeType::ConfChangeAddLearnerNode, "\"isLearner\":true")
-        } else {
-            let own = self.machines[leader].id;
-            let mut candidates: Vec<u64> = state.learners.clone();
-            // Remove a voter only while the remaining live voters are still a majority.
-            let alive = progress.iter().filter(|peer| !peer.is_learner && peer.is_recently_active).count();
-            if state.voters.len() > 2 && alive > state.voters.len() / 2 + 1 {
-                candidates.extend(state.voters.iter().filter(|id| **id != own || self.now.is_multiple_of(3)));
-            }
-            let Some(id) = self.random.pick(&candidates).copied() else { return Ok(()) };
-            ConfChange {
-                r#type: Some(ConfChangeType::ConfChangeRemoveNode as i32),
-                node_id: Some(id),
-                ..ConfChange::default()
-            }
-        };
-        let id = self.running(leader).ids.next_id();
-        self.step_raft(leader, |raft, _, output| raft.propose_conf_change(id, change, Waiter::Nobody, output))
-    }
-
-    /// Stops a member for good when it learns of its removal.
-    pub(super) fn leave_if_removed(&mut self, machine: usize) {
-        let id = self.machines[machine].id;
-        let Some(running) = &self.machines[machine].running else { return };
-        if running.reader.members().removed.contains(&id) {
-            self.trace("left", machine, id);
-            self.machines[machine].is_removed = true;
-            self.machines[machine].running = None;
-            self.machines[machine].refuses_from = self.now;
-            self.redial_from_others(machine);
-            self.close_watches_of(machine);
+            Self::Crashes => &[Kill, PowerLoss, Blackout],
+            Self::Network => &[Pause, Isolation, BadLinks, BrokenStreams, Transfer],
+            Self::Slowness => &[],
         }
     }
 }
 
-fn member_change(id: u64, kind: ConfChangeType, what: &str) -> ConfChange {
-    let context = format!("{{\"id\":{id},\"peerURLs\":[\"{}\"],{what}}}", super::peer_url(id));
-    ConfChange {
-        r#type: Some(kind as i32),
-        node_id: Some(id),
-        context: Some(Bytes::from(context)),
-        ..ConfChange::default()
+impl World {
+    pub(super) fn next_fault(&mut self) -> Result<(), Violation> {
+        if self.is_calm {
+            return Ok(());
+        }
+        let machine = self.leader().filter(|_| self.random.chance(LEADER_CHANCE)).unwrap_or_else(|| self.any_machine());
+        let fault = one_of(&mut self.random, self.options.theme.faults());
+        let rests = self.random.chance(if fault == Fault::RemovalDuringIsolation { 500 } else { REST_CHANCE });
+        let again = self.random.between(50, self.options.fault_interval_max);
+        self.after(again + if rests { REST_MILLISECONDS } else { 0 }, Event::NextFault);
+        self.inject(fault, machine)
+    }
+
+    /// Sometimes lets a fault hit the machine at once, or within about one round trip and sync.
+    pub(super) fn aim_at(&mut self, moment: Moment, machine: usize) {
+        let chance = match moment {
+            Moment::Voted => 40,
+            Moment::Elected | Moment::ChangeProposed => 200,
+            Moment::ChangeApplied => 80,
+        };
+        if !self.is_calm
+            && self.random.chance(chance)
+            && let Some(&fault) = self.random.pick(self.options.theme.aimed_faults())
+        {
+            self.count("aimed fault");
+            let delay = if self.random.chance(500) { 0 } else { self.random.below(self.round_milliseconds()) };
+            self.after(delay, Event::Fault { fault, machine });
+        }
+    }
+
+    /// Whether machines also fail between the steps of a write.
+    pub(super) fn has_crashes(&self) -> bool {
+        !self.is_calm && matches!(self.options.theme, Theme::Everything | Theme::Crashes)
+    }
+
+    pub(super) fn inject(&mut self, fault: Fault, machine: usize) -> Result<(), Violation> {
+        let (shortest, longest) = if self.options.theme == Theme::Slowness { (2_000, 9_000) } else { (200, 5_000) };
+        let until = self.now + self.random.between(shortest, longest);
+        let name = format!("{fault:?}");
+        self.count(&name);
+        self.trace(&name, machine, until);
+        self.disturb(self.now);
+        match fault {
+            Fault::Kill => self.kill(machine),
+            Fault::PowerLoss => self.lose_power(machine),
+            Fault::Blackout => (0..self.machines.len()).for_each(|machine| self.lose_power(machine)),
+            Fault::DiskError => {
+                let kind = one_of(&mut self.random, &[ErrorKind::StorageFull, ErrorKind::Other]);
+                self.machines[machine].disk.fail_call(self.random.below(12), kind);
+            }
+            Fault::SlowDisk => {
+                let extra = self.random.between(30, 1_200);
+                let faults = self.impair(machine, until + extra);
+                (faults.disk_slow_until, faults.extra_sync_delay) = (until, extra);
+            }
+            Fault::StalledDisk => self.impair(machine, until).disk_stalled_until = until,
+            Fault::StalledApply => self.impair(machine, until).apply_stalled_until = until,
+            Fault::Pause => self.impair(machine, until).paused_until = until,
+            Fault::Isolation => self.isolate(machine, until),
+            Fault::Partition => self.partition(until),
+            Fault::BadLinks => self.block_some_links(machine, until),
+            Fault::BrokenStreams => {
+                self.impair(machine, until);
+                self.links_of(machine).for_each(|(from, to)| self.network.link(from, to).break_streams(until));
+            }
+            Fault::BadWeather => {
+                let [loss, duplication, stragglers] = [400, 400, 150].map(|bound| self.random.below(bound));
+                self.network.set_weather(Weather { loss, duplication, stragglers, until });
+                self.impair_all(until + STRAGGLER_MILLISECONDS_MAX);
+            }
+            Fault::SlowRoundTrips => {
+                // A round trip stays below the election timeout, so all members count as healthy.
+                let extra = self.random.between(240, 330);
+                self.network.slow_down(extra, until);
+                self.disturb(until + extra);
+            }
+            Fault::FalseRefusal => self.refuse_falsely(machine),
+            Fault::Transfer => return self.transfer(machine),
+            Fault::Comeback => {
+                self.impair(machine, until).apply_stalled_until = until;
+                let delay = self.random.below(until - self.now);
+                self.after(delay, Event::Fault { fault: Fault::Transfer, machine });
+                return self.transfer(machine);
+            }
+            Fault::Compaction if self.is_awake(machine) => {
+                let revision = self.running(machine).reader.revision() - self.random.below(30) as i64;
+                return self.propose_compaction(machine, revision.max(1), Purpose::Operator);
+            }
+            Fault::Compaction => {}
+            Fault::MembershipChange => return self.change_members(machine),
+            Fault::RemovalDuringIsolation => self.remove_during_isolation(),
+            Fault::Removal => return self.remove_member(self.leader().unwrap_or(machine)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn impair(&mut self, machine: usize, until: u64) -> &mut MachineFaults {
+        self.disturb(until);
+        let faults = &mut self.machines[machine].faults;
+        faults.impaired_until = faults.impaired_until.max(until);
+        faults
+    }
+
+    pub(super) fn impair_all(&mut self, until: u64) {
+        for machine in 0..self.machines.len() {
+            self.impair(machine, until);
+        }
+    }
+
+    /// The links from and to a machine.
+    pub(super) fn links_of(&self, machine: usize) -> impl Iterator<Item = (usize, usize)> + use<> {
+        let others = (0..self.machines.len()).filter(move |other| *other != machine);
+        others.flat_map(move |other| [(machine, other), (other, machine)])
+    }
+
+    fn isolate(&mut self, machine: usize, until: u64) {
+        let faults = self.impair(machine, until + RECONNECT_MILLISECONDS_MAX);
+        faults.isolated_until = faults.isolated_until.max(until);
+        let stalls = self.random.chance(700);
+        self.links_of(machine).for_each(|(from, to)| self.block(from, to, stalls, until));
+    }
+
+    /// Either the old leader is asked, whose append then arrives after its term, or its successor. In that case the old
+    /// leader comes back with requests of a removed member, and has to post them.
+    fn remove_during_isolation(&mut self) {
+        let Some(machine) = self.leader() else { return };
+        let (length, asks_successor) = (self.random.between(2_500, 3_500), self.random.chance(600));
+        let (until, reconnected) = (self.now + length, self.now + length + RECONNECT_MILLISECONDS_MAX);
+        let faults = self.impair(machine, reconnected);
+        faults.isolated_until = faults.isolated_until.max(until);
+        for (from, to) in self.links_of(machine) {
+            let link = self.network.link(from, to);
+            link.stalled_until = link.stalled_until.max(until);
+            if asks_successor && from == machine {
+                link.break_streams(reconnected);
+            }
+        }
+        self.after(if asks_successor { length - 400 } else { 0 }, Event::Fault { fault: Fault::Removal, machine });
+    }
+
+    fn partition(&mut self, until: u64) {
+        self.impair_all(until + RECONNECT_MILLISECONDS_MAX);
+        let (left, right): (Vec<usize>, Vec<usize>) = (0..self.machines.len()).partition(|_| self.random.chance(500));
+        let stalls = self.random.chance(500);
+        for one in left {
+            for other in &right {
+                self.block(one, *other, stalls, until);
+                self.block(*other, one, stalls, until);
+            }
+        }
+    }
+
+    fn block_some_links(&mut self, machine: usize, until: u64) {
+        self.impair_all(until + RECONNECT_MILLISECONDS_MAX);
+        let stalls = self.random.chance(700);
+        let (outgoing, incoming) = one_of(&mut self.random, &[(800, 0), (0, 800), (500, 500)]);
+        for (from, to) in self.links_of(machine) {
+            if self.random.chance(if from == machine { outgoing } else { incoming }) {
+                let until = self.random.between(self.now.midpoint(until), until);
+                self.block(from, to, stalls, until);
+            }
+        }
+    }
+
+    /// Stalls or cuts a link. Its sender may give up the streams just before the link is back.
+    fn block(&mut self, from: usize, to: usize, stalls: bool, until: u64) {
+        let link = self.network.link(from, to);
+        let end = if stalls { &mut link.stalled_until } else { &mut link.cut_until };
+        *end = until.max(*end);
+        if self.random.chance(500) {
+            let reconnected = until + self.random.below(RECONNECT_MILLISECONDS_MAX);
+            self.after(until - self.now - 1, Event::StreamsTimeOut { from, to, until: reconnected });
+        }
+    }
+
+    fn transfer(&mut self, machine: usize) -> Result<(), Violation> {
+        let Some(leader) = self.leader().filter(|leader| self.is_awake(*leader)) else { return Ok(()) };
+        let (own, mut voters) = (self.machines[leader].id, self.running(leader).voters.clone());
+        voters.retain(|voter| *voter != own && (machine == leader || *voter == self.machines[machine].id));
+        let Some(target) = self.random.pick(&voters).copied() else { return Ok(()) };
+        self.step_raft(leader, |raft, _, _| raft.consensus_mut().transfer_leader(target))
     }
 }

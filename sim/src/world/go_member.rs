@@ -3,7 +3,7 @@
 //!
 //! Go's members trust their peers: a message that ours would refuse makes them panic, or stays in their logs for good.
 
-use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::raftpb::{EntryType, Message, MessageType};
 use kvorum_node::{Consensus, Role};
 
 use super::machine::Running;
@@ -69,6 +69,11 @@ pub fn send_commit_index(running: &mut Running, messages: &mut Vec<Message>) {
     let consensus = running.raft.consensus();
     let (own, term, commit) = (consensus.id(), consensus.term(), consensus.commit_index());
     if consensus.role() != Role::Leader || commit <= running.sent_commit_index {
+        return;
+    }
+    // When a membership change may be announced is left to the code under test.
+    let is_request = |index| running.log.get(&index).is_some_and(|entry| entry.kind == EntryType::EntryNormal);
+    if !(consensus.applied_index() + 1..=commit).all(is_request) {
         return;
     }
     for peer in consensus.progress().into_iter().filter(|peer| peer.member_id != own && !peer.in_snapshot) {

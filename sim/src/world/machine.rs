@@ -1,34 +1,53 @@
 //! One member's machine: a disk, a backend, clocks, and at times a process that runs on it. A start takes the same
 //! steps as in the server: open the log, open the backend, then apply the log entries that the backend lacks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_api::raftpb;
+use kvorum_base::random::Random;
 use kvorum_disk::wal::{Wal, WalMetadata, WalOptions};
 use kvorum_disk::{FileSystem, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{
-    Consensus, ConsensusConfig, LeaseTimers, LogEntry, Persist, RecoveredLog, RequestIds, Restart, Start, conf_state,
-    restart,
+    Consensus, ConsensusConfig, LeaseTimers, LogEntry, Persist, RecoveredLog, RequestIds, Restart, Role, Start,
+    conf_state, restart,
 };
+use kvorum_replica::auto_compaction::AutoCompactor;
 use kvorum_replica::durable::{Appended, FileRetention, record_received};
 use kvorum_replica::{Raft, ReplicaConfig, Shared};
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Reader, Restored, StoreConfig, Writer};
 
-use super::Waiter;
-#[cfg(doc)]
+use super::faults::MachineFaults;
+use super::membership::LEARNERS_MAX;
+use super::planted::Planted;
+use super::renewals::Call;
+use super::waiters::{Waiter, Waiting};
 use crate::bug::Bug;
+use crate::invariants::durable_first::LogExtent;
+use crate::invariants::fresh_reads::Evidence;
+use crate::options::Options;
+
+/// How much a member's clock runs too fast or slow at most, in millionths.
+const DRIFT_MAX: u64 = 10_000;
+
+/// The calendar at the beginning of a run, in milliseconds. It never steps back: as in etcd, request ids are unique
+/// only then.
+const CALENDAR_START: u64 = 1_700_000_000_000;
 
 pub const TICK_MILLISECONDS: u64 = 100;
 pub const ELECTION_TICKS: usize = 10;
 pub const ELECTION_MILLISECONDS: u64 = TICK_MILLISECONDS * ELECTION_TICKS as u64;
+pub const REQUEST_TIMEOUT_MILLISECONDS: u64 = kvorum_replica::request_timeout_milliseconds(ELECTION_MILLISECONDS);
 const CLUSTER_ID: u64 = 77;
 pub const LOG_FOLDER: &str = "/member/wal";
 const SNAPSHOT_FOLDER: &str = "/member/snap";
+
+/// Small, so that a member whose disk stalls refuses requests within a run.
+const UNSYNCED_ENTRIES_MAX: usize = 150;
 
 /// For databases that are being received or sent.
 pub const DATABASE_FOLDER: &str = "/member/database";
@@ -45,15 +64,13 @@ pub struct Machine {
     pub has_received_mark: bool,
     /// How much faster than simulated time its clock runs, in millionths.
     pub drift: i64,
-    /// How far its calendar is off, in milliseconds.
-    pub calendar_offset: i64,
     pub start: u64,
     pub running: Option<Running>,
     /// Joins the cluster instead of bootstrapping it.
     pub joins: bool,
-    /// Removed from the cluster and stopped for good.
+    /// Has learned of its removal, and stops for good.
     pub is_removed: bool,
-    pub paused_until: u64,
+    pub faults: MachineFaults,
     pub initial_members: Vec<BootstrapMember>,
     pub value_budget_bytes: u64,
     pub window_entries: usize,
@@ -61,12 +78,12 @@ pub struct Machine {
     pub segment_bytes: u64,
     /// How many log segments and snapshot files a purge keeps.
     pub files_kept: FileRetention,
-    pub checkpoint_interval: Option<u64>,
-    /// The longest that a sync of its disk takes when the disk is healthy.
-    pub sync_milliseconds_max: u64,
+    /// The shortest and the longest time that a sync of its disk takes without a fault.
+    pub sync_delay: (u64, u64),
     /// While no process runs, its port refuses connections from this time on.
     pub refuses_from: u64,
-    pub forgets_tail: bool,
+    /// For [`Bug::CommitIndexWrittenLazily`]: the last commit index that was written together with entries.
+    pub lazy_commit_index: u64,
 }
 
 pub struct Running {
@@ -87,8 +104,9 @@ pub struct Running {
     pub log_begins: (u64, u64),
     /// Appended to the log, but not synced yet.
     pub writing: Option<Appended>,
-    /// For [`Bug::ApplyOutrunsLog`]: acknowledgements that wait for a sync which raft believes to be done.
-    pub held_back: Vec<raftpb::Message>,
+    pub write_began: u64,
+    /// What the log holds once that is synced.
+    pub written: LogExtent,
     pub is_committing: bool,
     /// The steps after a backend commit are running; no other commit starts until they are done.
     pub is_snapshotting: bool,
@@ -100,12 +118,60 @@ pub struct Running {
     pub sent_commit_index: u64,
     pub checked_applied: u64,
     pub is_fetching: bool,
-    /// Members that were reported gone and have sent nothing since.
-    pub gone: BTreeSet<u64>,
-    pub sync_delay_max: u64,
+    pub waiters: BTreeMap<Waiter, Waiting>,
+    pub calls: BTreeMap<Waiter, Call>,
+    pub compactor: Option<AutoCompactor>,
+    pub evidence: Evidence,
+    /// Raft's voters while this member leads in `voters_term`; asking raft after every step would be slow.
+    pub voters: Vec<u64>,
+    pub voters_term: u64,
+    pub planted: Planted,
 }
 
 impl Machine {
+    /// A machine with an empty disk. Without `initial_members` it joins a cluster.
+    pub fn new(id: u64, initial_members: &[BootstrapMember], random: &mut Random, options: &Options) -> Self {
+        let files_kept = random.between(1, 4) as usize;
+        Self {
+            id,
+            is_go: random.chance(400),
+            disk: Default::default(),
+            backend: Arc::default(),
+            staged: BTreeMap::new(),
+            has_received_mark: false,
+            drift: random.below(2 * DRIFT_MAX) as i64 - DRIFT_MAX as i64,
+            start: 0,
+            running: None,
+            joins: initial_members.is_empty(),
+            is_removed: false,
+            faults: MachineFaults::default(),
+            initial_members: initial_members.to_vec(),
+            value_budget_bytes: if random.chance(300) { 0 } else { 1 << 20 },
+            window_entries: random.between(5, 60) as usize,
+            segment_bytes: 1 << random.between(11, 16),
+            sync_delay: options.hardware.sync_delay(random),
+            files_kept: FileRetention { segments: files_kept, snapshots: files_kept },
+            refuses_from: 0,
+            lazy_commit_index: 0,
+        }
+    }
+
+    /// The state of its raft, for the text of a violation.
+    pub fn describe(&self) -> String {
+        let Some(running) = &self.running else { return format!("member {:x} is down", self.id) };
+        let raft = running.raft.consensus();
+        format!(
+            "member {:x} is {:?} in term {} with voters {:?}, last entry {}, commit {}, applied {}",
+            self.id,
+            raft.role(),
+            raft.term(),
+            raft.conf_state().voters,
+            raft.last_index(),
+            raft.commit_index(),
+            raft.applied_index()
+        )
+    }
+
     /// Milliseconds since its process started, by its own clock.
     pub fn local_time(&self, now: u64) -> u64 {
         let Some(running) = &self.running else { return 0 };
@@ -114,14 +180,14 @@ impl Machine {
     }
 
     /// Starts the process from what disk and backend hold.
-    pub fn boot(&mut self, now: u64, seed: u64) -> Result<(), String> {
+    pub fn boot(&mut self, now: u64, seed: u64, options: &Options) -> Result<(), String> {
         self.start += 1;
         let file_system: Arc<dyn FileSystem> = Arc::new(self.disk.clone());
         let snap = SnapDirectory::open(Arc::clone(&file_system), Path::new(SNAPSHOT_FOLDER)).map_err(text)?;
         let databases = Path::new(DATABASE_FOLDER);
         create_durable_directories(&*file_system, databases).map_err(text)?;
         incoming::remove_incomplete(&*file_system, databases).map_err(text)?;
-        let mut found = self.open_log(&file_system, &snap)?;
+        let mut found = self.open_log(&file_system, &snap, options.bug)?;
         self.staged.clear();
         let (writer, reader, restored) = self.open_store()?;
         if self.has_received_mark {
@@ -131,16 +197,21 @@ impl Machine {
             self.has_received_mark = false;
         }
         let snapshot_newest = found.recovered.as_ref().map_or(0, |log| log.snapshot.0);
+        let written =
+            found.recovered.as_ref().map(|log| LogExtent { term: log.hard_state.term, index: log.last_index() });
         let (start, log, log_begins) = self.start_of(found.recovered, &restored)?;
         let checked_commit = log_begins.0;
         let consensus_config =
             ConsensusConfig { member_id: self.id, election_ticks: ELECTION_TICKS, pre_vote: true, seed };
         let mut consensus = Consensus::new(&consensus_config, start)?;
         consensus.limit_log_window(self.window_entries);
-        let calendar = (1_700_000_000_000 + i128::from(now) + i128::from(self.calendar_offset)).max(0);
-        let ids = Arc::new(RequestIds::new(self.id, u64::try_from(calendar).expect("not negative")));
-        let config = ReplicaConfig::new(ELECTION_MILLISECONDS);
-        let leases = lease_timers(self.checkpoint_interval, &restored);
+        let ids = Arc::new(RequestIds::new(self.id, CALENDAR_START + now));
+        let config = ReplicaConfig {
+            unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
+            fast_lease_keep_alive: options.fast_lease_keep_alive,
+            ..ReplicaConfig::new(ELECTION_MILLISECONDS)
+        };
+        let leases = lease_timers(options.checkpoint_interval, &restored);
         self.running = Some(Running {
             store: kvorum_replica::Machine::new(writer, consensus.conf_state(), config),
             raft: Raft::new(consensus, Arc::clone(&ids), config),
@@ -154,7 +225,8 @@ impl Machine {
             log,
             log_begins,
             writing: None,
-            held_back: Vec::new(),
+            write_began: now,
+            written: written.unwrap_or_default(),
             is_committing: false,
             is_snapshotting: false,
             generation: 0,
@@ -163,13 +235,23 @@ impl Machine {
             sent_commit_index: 0,
             checked_applied: 0,
             is_fetching: false,
-            gone: BTreeSet::new(),
-            sync_delay_max: self.sync_milliseconds_max,
+            waiters: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            compactor: None,
+            evidence: Evidence::default(),
+            voters: Vec::new(),
+            voters_term: 0,
+            planted: Planted::default(),
         });
         Ok(())
     }
 
-    fn open_log(&mut self, file_system: &Arc<dyn FileSystem>, snap: &SnapDirectory) -> Result<OpenedLog, String> {
+    fn open_log(
+        &mut self,
+        file_system: &Arc<dyn FileSystem>,
+        snap: &SnapDirectory,
+        bug: Option<Bug>,
+    ) -> Result<OpenedLog, String> {
         let options = WalOptions { segment_size_bytes: self.segment_bytes, ..WalOptions::default() };
         let directory = Path::new(LOG_FOLDER);
         if !Wal::exists(&**file_system, directory).map_err(text)? {
@@ -178,7 +260,11 @@ impl Machine {
             return Ok(OpenedLog { wal, recovered: None });
         }
         let mut reopened = kvorum_disk::reopen(file_system, directory, snap, options).map_err(text)?;
-        if self.forgets_tail {
+        if bug == Some(Bug::CommitIndexWrittenLazily) {
+            let commit = &mut reopened.recovered.hard_state.commit;
+            *commit = self.lazy_commit_index.min(*commit);
+        }
+        if bug == Some(Bug::ForgottenTail) {
             reopened.recovered.entries.pop();
         }
         let recovered = RecoveredLog {
@@ -197,7 +283,7 @@ impl Machine {
             quota_bytes: None,
             lease_ttl_seconds_min: 2,
             lease_checkpoint_persist: true,
-            learners_max: 1,
+            learners_max: LEARNERS_MAX,
         };
         let backend: Arc<dyn Backend> = Arc::<MemoryBackend>::clone(&self.backend);
         kvorum_store::open(config, backend).map_err(text)
@@ -243,6 +329,17 @@ struct OpenedLog {
 }
 
 impl Running {
+    pub fn leads(&self) -> bool {
+        self.raft.consensus().role() == Role::Leader
+    }
+
+    /// Records what is appended to the log's file.
+    pub fn note_written(&mut self, persist: &Persist) {
+        let last = persist.entries.last().map(|entry| entry.index).or(persist.snapshot.as_ref().map(|at| at.index));
+        self.written.index = self.written.index.max(last.unwrap_or(0));
+        self.written.term = self.written.term.max(persist.hard_state.map_or(0, |state| state.term));
+    }
+
     /// Records the log's new contents, before they are durable.
     pub fn note_persist(&mut self, persist: &Persist) {
         if let Some(position) = &persist.snapshot {

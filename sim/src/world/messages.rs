@@ -1,8 +1,11 @@
-//! Messages between members: which ones are read together, and what a member of Go's etcd would do with them.
+//! Messages between members, as `peer` carries them: over streams or posted, never repeated, and refused if they come
+//! from a removed member.
 
 use kvorum_api::raftpb::{Message, MessageType};
 
-use super::{Event, World, go_member};
+use super::faults::Moment;
+use super::network::{Envelope, STRAGGLER_MILLISECONDS_MAX};
+use super::{Event, Step, World, go_member};
 use crate::bug::Bug;
 use crate::history::Violation;
 
@@ -10,21 +13,131 @@ use crate::history::Violation;
 const READ_TOGETHER_CHANCE: u64 = 300;
 const READ_TOGETHER_MILLISECONDS: u64 = 5;
 
+/// How often, in thousandths, the connection of a posted message closes before the response.
+const RESPONSE_LOSS_CHANCE: u64 = 100;
+
 impl World {
-    pub(super) fn deliver(&mut self, message: Message) -> Result<(), Violation> {
-        let Some(machine) = self.machine_of(message.to()) else { return Ok(()) };
-        let mut messages = vec![message];
-        if self.random.chance(READ_TOGETHER_CHANCE) {
-            messages.extend(self.take_next_messages(machine));
+    pub(super) fn send(&mut self, machine: usize, mut messages: Vec<Message>) -> Result<(), Violation> {
+        if self.machines[machine].is_go {
+            go_member::send_commit_index(self.running(machine), &mut messages);
         }
-        for message in &messages {
-            self.clear_gone_report(machine, message.from());
-            self.trace("message", machine, (message.r#type() as u64) << 32 | message.index());
+        self.plant_in_sent(machine, &mut messages);
+        for message in messages {
+            let envelope = self.check_sent(machine, message)?;
+            if envelope.message.r#type() == MessageType::MsgVoteResp {
+                self.aim_at(Moment::Voted, machine);
+            }
+            if let Some(to) = self.machine_of(envelope.message.to()) {
+                self.transmit(machine, to, envelope);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a message that leaves a member against the invariants.
+    pub(super) fn check_sent(&mut self, machine: usize, message: Message) -> Result<Envelope, Violation> {
+        let (sent, id) = (self.stamp(), self.machines[machine].id);
+        let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
+        self.invariants.durable_first.check_sent(id, &message)?;
+        let term = running.raft.consensus().term();
+        self.invariants.fresh_reads.note_sent(id, term, &message, sent, &running.evidence)?;
+        Ok(Envelope { message, sent })
+    }
+
+    fn transmit(&mut self, from: usize, to: usize, envelope: Envelope) {
+        let (weather, kind) = (self.network.weather(self.now), envelope.message.r#type());
+        let is_cut = self.network.link(from, to).cut_until > self.now;
+        if is_cut || self.machines[to].running.is_none() || self.random.chance(weather.loss) {
+            if self.random.chance(200) {
+                self.running(from).raft.consensus_mut().report_unreachable(envelope.message.to());
+            }
+            return;
+        }
+        let delay = self.network.delay(self.now, &mut self.random);
+        // Raft would execute every copy of a proposal. Only a sender can make one: TCP does not.
+        if kind != MessageType::MsgProp && self.random.chance(weather.duplication) {
+            self.post(from, to, envelope.clone(), delay, 200);
+        }
+        if self.random.chance(weather.stragglers) {
+            self.post(from, to, envelope, delay, STRAGGLER_MILLISECONDS_MAX);
+        } else if self.network.link(from, to).broken_until > self.now {
+            self.post(from, to, envelope, delay, 5);
+        } else {
+            let stream = usize::from(kind == MessageType::MsgApp);
+            let queue = &mut self.network.link(from, to).streams[stream];
+            queue.push_back((self.now + delay, envelope));
+            if queue.len() == 1 {
+                self.after(delay, Event::ReadStream { from, to, stream });
+            }
+        }
+    }
+
+    pub(super) fn post(&mut self, from: usize, to: usize, envelope: Envelope, delay: u64, jitter_max: u64) {
+        let (start, jitter) = (self.machines[from].start, self.random.below(jitter_max + 1));
+        self.after(delay + jitter, Event::Posted { from, start, to, envelope: Box::new(envelope) });
+    }
+
+    /// Reads some of what has arrived. The server handles everything from one read in one step.
+    pub(super) fn read_stream(&mut self, from: usize, to: usize, stream: usize) -> Result<(), Violation> {
+        let until = self.now + if self.random.chance(READ_TOGETHER_CHANCE) { READ_TOGETHER_MILLISECONDS } else { 0 };
+        let queue = &mut self.network.link(from, to).streams[stream];
+        let arrived = queue.iter().take_while(|(at, _)| *at <= until).count();
+        let count = arrived.min(1 << self.random.below(7));
+        let mut envelopes: Vec<Envelope> = queue.drain(..count).map(|(_, envelope)| envelope).collect();
+        if let Some(next) = queue.front().map(|(at, _)| *at) {
+            self.after(next.saturating_sub(self.now), Event::ReadStream { from, to, stream });
+        }
+        let sender = self.machines[from].id;
+        if self.knows_as_removed(to, sender) {
+            // The receiver has closed the streams, and refuses new ones.
+            return Ok(());
+        }
+        envelopes.retain(|one| one.message.from() == sender || !self.knows_as_removed(to, one.message.from()));
+        self.deliver(to, envelopes)
+    }
+
+    pub(super) fn posted(&mut self, from: usize, start: u64, to: usize, envelope: Envelope) -> Result<(), Violation> {
+        // A forwarded request names the member that made it, not the one that posts it.
+        let member_id = envelope.message.from();
+        if self.knows_as_removed(to, member_id) {
+            self.carry(to, from, Event::Process { machine: from, start, step: Step::RemovalNotice { member_id } });
+            return Ok(());
+        }
+        if self.random.chance(RESPONSE_LOSS_CHANCE) {
+            self.count("lost response");
+            self.carry(to, from, Event::Process { machine: from, start, step: Step::Unreachable { peer: to } });
+            if self.has(Bug::PostRepeated) {
+                self.post(from, to, envelope.clone(), 1, 50);
+            }
+        }
+        self.deliver(to, vec![envelope])
+    }
+
+    /// Sends something other than a raft message over a link. It takes as long as one, and is lost like one.
+    pub(super) fn carry(&mut self, from: usize, to: usize, event: Event) {
+        let delay = if from == to { 0 } else { self.network.delay(self.now, &mut self.random) };
+        let link = self.network.link(from, to);
+        if link.cut_until <= self.now {
+            let stall = link.stalled_until.saturating_sub(self.now);
+            self.after(stall + delay, event);
+        }
+    }
+
+    pub(super) fn deliver(&mut self, machine: usize, mut envelopes: Vec<Envelope>) -> Result<(), Violation> {
+        if self.machines[machine].running.is_none() || envelopes.is_empty() {
+            return Ok(());
+        }
+        for Envelope { message, sent } in &mut envelopes {
+            self.trace_message(machine, message);
+            self.plant_in_received(machine, message);
+            let running = self.machines[machine].running.as_mut().expect("checked above");
+            let term = running.raft.consensus().term();
+            self.invariants.fresh_reads.note_received(term, message, *sent, &mut running.evidence);
         }
         let checks_as_go = self.machines[machine].is_go;
         let mut fault = None;
         self.step_raft(machine, |raft, _, output| {
-            for message in messages {
+            for Envelope { message, .. } in envelopes {
                 if checks_as_go {
                     fault = fault.take().or_else(|| go_member::check(&message, raft.consensus()).err());
                 }
@@ -37,59 +150,13 @@ impl World {
         }
     }
 
-    /// Takes messages that arrive a little later: the server handles everything from one read of a stream in one step.
-    fn take_next_messages(&mut self, machine: usize) -> Vec<Message> {
-        let id = self.machines[machine].id;
-        let soon = self.queue.range(..(self.now + READ_TOGETHER_MILLISECONDS, 0));
-        let due = soon.filter(|(_, event)| matches!(event, Event::Deliver { message } if message.to() == id));
-        let due: Vec<(u64, u64)> = due.map(|(at, _)| *at).collect();
-        let events = due.into_iter().filter_map(|at| self.queue.remove(&at));
-        events.filter_map(|event| if let Event::Deliver { message } = event { Some(message) } else { None }).collect()
-    }
-
-    pub(super) fn send(&mut self, machine: usize, mut messages: Vec<Message>) {
-        if self.machines[machine].is_go {
-            go_member::send_commit_index(self.running(machine), &mut messages);
-        }
-        if self.has(Bug::AppendsJoinedBlindly) {
-            messages = merge_blindly(messages);
-        }
-        for message in messages {
-            self.vote_for_gone(machine, &message);
-            let twice = self.has(Bug::ProposalSentTwice) && message.r#type == Some(MessageType::MsgProp as i32);
-            let mut delays = self.network.delays(&mut self.random, &message);
-            if twice {
-                delays.extend_from_within(..);
-            }
-            if delays.is_empty() && self.random.chance(200) {
-                let to = message.to.unwrap_or(0);
-                self.running(machine).raft.consensus_mut().report_unreachable(to);
-            }
-            for delay in delays {
-                self.after(delay, Event::Deliver { message: message.clone() });
-            }
+    fn trace_message(&mut self, machine: usize, message: &Message) {
+        self.trace(message.r#type().as_str_name(), machine, message.index());
+        if let Some(line) = self.report.trace.last_mut() {
+            let (from, term, commit, entries) =
+                (message.from(), message.term(), message.commit(), message.entries.len());
+            let rejected = if message.reject() { ", rejected" } else { "" };
+            line.push_str(&format!(" from m{from}, term {term}, commit {commit}, {entries} entries{rejected}"));
         }
     }
-}
-
-/// Merges appends as the raft crate's `batch_append` does: entries are added to a waiting append to the same member,
-/// and the positions are compared only if both have entries.
-fn merge_blindly(messages: Vec<Message>) -> Vec<Message> {
-    let mut joined: Vec<Message> = Vec::new();
-    for mut message in messages {
-        let is_append = |one: &Message| one.r#type() == MessageType::MsgApp;
-        let waiting = joined.iter_mut().find(|one| is_append(one) && is_append(&message) && one.to == message.to);
-        let follows = |waiting: &Message| match (waiting.entries.last(), message.entries.first()) {
-            (Some(last), Some(first)) => last.index() + 1 == first.index(),
-            _ => true,
-        };
-        match waiting {
-            Some(waiting) if follows(waiting) => {
-                waiting.entries.append(&mut message.entries);
-                waiting.commit = message.commit;
-            }
-            _ => joined.push(message),
-        }
-    }
-    joined
 }

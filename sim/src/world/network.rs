@@ -1,66 +1,97 @@
-//! Links between members: delay, loss, duplication, reordering, and cuts in one direction or both.
-//!
-//! A forwarded proposal is never delivered twice: members send over streams, which repeat nothing, and raft would
-//! execute every copy.
+//! Links between machines. As between real members, a link has two ordered streams, one for appends and one for all
+//! other messages; while they are broken, each message is posted by itself. Every fault has an end time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, VecDeque};
 
-use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::raftpb::Message;
 use kvorum_base::random::Random;
 
-/// The state of the network, in thousandths and milliseconds.
-#[derive(Clone, Copy, Debug)]
-pub struct NetworkConditions {
+use crate::history::Time;
+
+/// The longest time by which a straggler is late.
+pub const STRAGGLER_MILLISECONDS_MAX: u64 = 1_500;
+
+/// A message on its way.
+#[derive(Clone)]
+pub struct Envelope {
+    pub message: Message,
+    pub sent: Time,
+}
+
+/// One direction between two machines.
+#[derive(Default)]
+pub struct Link {
+    /// Messages are lost.
+    pub cut_until: u64,
+    /// Messages wait, and arrive afterwards.
+    pub stalled_until: u64,
+    /// Messages are posted.
+    pub broken_until: u64,
+    /// The messages in each stream, with the earliest time of their arrival.
+    pub streams: [VecDeque<(u64, Envelope)>; 2],
+}
+
+/// How many of a thousand messages are lost, duplicated, or overtaken by later ones. Streams do less harm than this,
+/// but raft must tolerate it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Weather {
     pub loss: u64,
     pub duplication: u64,
-    /// Messages that take much longer than the others, and so arrive after later ones.
     pub stragglers: u64,
-    pub delay_max: u64,
+    pub until: u64,
 }
 
-impl NetworkConditions {
-    pub const FAIR: Self = Self { loss: 0, duplication: 0, stragglers: 0, delay_max: 4 };
-}
-
+#[derive(Default)]
 pub struct Network {
-    pub conditions: NetworkConditions,
-    /// Pairs of sender and receiver whose messages are lost.
-    cuts: BTreeSet<(u64, u64)>,
+    links: BTreeMap<(usize, usize), Link>,
+    usual_delay: (u64, u64),
+    weather: Weather,
+    /// Every message takes `extra_delay` longer until `slow_until`.
+    extra_delay: u64,
+    slow_until: u64,
 }
 
 impl Network {
-    pub fn new() -> Self {
-        Self { conditions: NetworkConditions::FAIR, cuts: BTreeSet::new() }
+    pub fn new(usual_delay: (u64, u64)) -> Self {
+        Self { usual_delay, ..Self::default() }
     }
 
-    pub fn cut(&mut self, from: u64, to: u64) {
-        self.cuts.insert((from, to));
+    pub fn link(&mut self, from: usize, to: usize) -> &mut Link {
+        self.links.entry((from, to)).or_default()
     }
 
-    pub fn heal(&mut self) {
-        self.cuts.clear();
+    /// Whether a new connection would get no answer.
+    pub fn is_blocked(&self, now: u64, one: usize, other: usize) -> bool {
+        let mut links = [(one, other), (other, one)].into_iter().filter_map(|ends| self.links.get(&ends));
+        links.any(|link| link.cut_until.max(link.stalled_until) > now)
     }
 
-    pub fn is_cut(&self, from: u64, to: u64) -> bool {
-        self.cuts.contains(&(from, to))
+    pub fn set_weather(&mut self, weather: Weather) {
+        self.weather = weather;
     }
 
-    /// The delay in milliseconds of each copy of a message; empty if the message is lost.
-    pub fn delays(&self, random: &mut Random, message: &Message) -> Vec<u64> {
-        let (from, to) = (message.from.unwrap_or(0), message.to.unwrap_or(0));
-        if self.is_cut(from, to) || random.chance(self.conditions.loss) {
-            return Vec::new();
-        }
-        let mut delays = vec![self.delay(random)];
-        let is_proposal = message.r#type == Some(MessageType::MsgProp as i32);
-        if !is_proposal && random.chance(self.conditions.duplication) {
-            delays.push(self.delay(random) + random.below(200));
-        }
-        delays
+    pub fn weather(&self, now: u64) -> Weather {
+        if self.weather.until > now { self.weather } else { Weather::default() }
     }
 
-    pub fn delay(&self, random: &mut Random) -> u64 {
-        let usual = random.between(1, self.conditions.delay_max + 1);
-        if random.chance(self.conditions.stragglers) { usual + random.below(1_500) } else { usual }
+    pub fn slow_down(&mut self, extra_delay: u64, until: u64) {
+        (self.extra_delay, self.slow_until) = (extra_delay, until);
+    }
+
+    pub fn is_slow_since(&self, since: u64) -> bool {
+        self.slow_until > since
+    }
+
+    pub fn delay(&self, now: u64, random: &mut Random) -> u64 {
+        let extra = if self.slow_until > now { self.extra_delay } else { 0 };
+        random.between(self.usual_delay.0, self.usual_delay.1 + 1) + extra
+    }
+}
+
+impl Link {
+    /// Ends both streams. What they hold is lost.
+    pub fn break_streams(&mut self, until: u64) {
+        self.broken_until = self.broken_until.max(until);
+        self.streams.iter_mut().for_each(VecDeque::clear);
     }
 }

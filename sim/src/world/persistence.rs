@@ -5,15 +5,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kvorum_disk::wal;
+use kvorum_node::LogEntry;
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
-use kvorum_node::{LogEntry, Role};
 use kvorum_replica::durable::{Append, Appended, Commit, Committed, Install, Purge, Record, SaveFile, Write};
 use kvorum_store::CompactionStep;
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
 
 use super::machine::{LOG_FOLDER, consistent_index};
-use super::{Event, World};
+use super::{Event, Step, World};
 use crate::bug::Bug;
 use crate::history::Violation;
 
@@ -34,7 +34,7 @@ impl World {
             return Ok(());
         }
         let writes = running.raft.take_writes();
-        let is_leader = running.raft.consensus().role() == Role::Leader;
+        let (is_leader, term_before) = (running.leads(), running.written.term);
         let (mut appended, mut last, mut has_installed): (Option<Appended>, u64, bool) = (None, 0, false);
         for write in writes {
             let persist = write.persist();
@@ -46,6 +46,10 @@ impl World {
             self.note_entries(machine, &persist.entries, term_before.unwrap_or(0))?;
             if self.has(Bug::VoteNotPersisted) && persist.entries.is_empty() && persist.snapshot.is_none() {
                 continue;
+            }
+            self.running(machine).note_written(persist);
+            if let Some(state) = persist.hard_state.filter(|_| !persist.entries.is_empty()) {
+                self.machines[machine].lazy_commit_index = state.commit;
             }
             let append = match write {
                 Write::Append(append) => append,
@@ -61,18 +65,29 @@ impl World {
         let Some(appended) = appended else {
             return self.step_raft(machine, |raft, _, _| raft.consensus_mut().handle_persisted(last));
         };
-        let start = self.machines[machine].start;
-        let too_early =
-            !has_installed && (self.has(Bug::AckBeforeSync) || (is_leader && self.has(Bug::LeaderCountsItself)));
+        let delay = if appended.must_sync() { self.sync_delay(machine) } else { 0 };
+        self.step_after(delay, machine, Step::Synced);
+        let (now, bug) = (self.now, self.options.bug);
         let running = self.running(machine);
-        let delay_max = if appended.must_sync() { running.sync_delay_max } else { 1 };
-        running.writing = Some(appended);
-        let delay = self.random.below(delay_max.max(1));
-        self.after(delay, Event::Synced { machine, start });
-        if too_early || (!is_leader && !has_installed && self.has(Bug::ApplyOutrunsLog)) {
+        (running.writing, running.write_began) = (Some(appended), now);
+        let is_reported_early = match bug {
+            Some(Bug::AckBeforeSync | Bug::ApplyOutrunsLog) => !is_leader && running.written.term == term_before,
+            Some(Bug::LeaderCountsItself) => is_leader && running.written.term == term_before,
+            Some(Bug::LeadsBeforeTermIsDurable) => {
+                running.written.term > term_before && running.raft.consensus().progress().len() > 1
+            }
+            _ => false,
+        };
+        if is_reported_early && !has_installed {
             return self.step_raft(machine, |raft, _, _| raft.consensus_mut().handle_persisted(last));
         }
         Ok(())
+    }
+
+    fn sync_delay(&mut self, machine: usize) -> u64 {
+        let ((shortest, longest), faults) = (self.machines[machine].sync_delay, &self.machines[machine].faults);
+        let extra = if faults.disk_slow_until > self.now { faults.extra_sync_delay } else { 0 };
+        self.random.between(shortest, longest + 1) + extra
     }
 
     /// Installs a snapshot that raft accepted: replaces the store, saves the snapshot file and records it in the log.
@@ -97,7 +112,7 @@ impl World {
 
     /// Loses power with a raised probability, since these moments are short.
     fn loses_power_between_steps(&mut self, machine: usize) -> bool {
-        let loses = !self.is_calm && self.random.chance(CRASH_BETWEEN_STEPS_CHANCE);
+        let loses = self.has_crashes() && self.random.chance(CRASH_BETWEEN_STEPS_CHANCE);
         if loses {
             self.lose_power(machine);
         }
@@ -119,7 +134,10 @@ impl World {
     fn note_entries(&mut self, machine: usize, entries: &[LogEntry], term_before: u64) -> Result<(), Violation> {
         let id = self.machines[machine].id;
         let mut before = term_before;
-        for entry in entries {
+        // Nobody else sees what a sole voter appends before its term is durable, and a crash may undo both.
+        let is_alone = self.running(machine).raft.consensus().is_single_voter();
+        let durable_term = self.invariants.durable_first.synced(id).term;
+        for entry in entries.iter().take_while(|entry| !is_alone || entry.term <= durable_term) {
             self.invariants.logs_match.note(id, entry.index, entry.term, super::hash_of(entry), before)?;
             before = entry.term;
         }
@@ -136,15 +154,18 @@ impl World {
         if synced.has_installed() {
             self.machines[machine].has_received_mark = false;
         }
-        let held_back = std::mem::take(&mut self.running(machine).held_back);
-        self.send(machine, held_back);
+
+        let (id, written) = (self.machines[machine].id, self.running(machine).written);
+        self.invariants.durable_first.note_synced(id, written);
+        let held = std::mem::take(&mut self.running(machine).planted.held_messages);
+        self.send(machine, held)?;
         self.step_raft(machine, |raft, _, _| raft.handle_synced(&synced))
     }
 
     /// Starts to commit applied entries to the backend; the commit ends some time later.
-    pub(super) fn commit_due(&mut self, machine: usize, start: u64) -> Result<(), Violation> {
+    pub(super) fn commit_due(&mut self, machine: usize) -> Result<(), Violation> {
         let again = self.random.between(40, 250);
-        self.after(again, Event::CommitDue { machine, start });
+        self.step_after(again, machine, Step::CommitDue);
         let running = self.running(machine);
         if running.is_committing || running.is_snapshotting {
             return Ok(());
@@ -156,7 +177,7 @@ impl World {
         let generation = running.generation;
         running.is_committing = true;
         let delay = if self.random.chance(50) { self.random.below(800) } else { self.random.below(15) };
-        self.after(delay, Event::Committed { machine, start, generation, commit });
+        self.step_after(delay, machine, Step::Committed { generation, commit: Box::new(commit) });
         Ok(())
     }
 
@@ -165,7 +186,7 @@ impl World {
             // A snapshot replaced the store in the meantime.
             return Ok(());
         }
-        if !self.is_calm && self.random.chance(2) {
+        if self.has_crashes() && self.random.chance(2) {
             self.trace("backend failed", machine, generation);
             self.lose_power(machine);
             return Ok(());
@@ -176,23 +197,23 @@ impl World {
         if committed.index() >= running.snapshot_newest + SNAPSHOT_ENTRIES {
             running.is_snapshotting = true;
             let file = committed.snapshot();
-            self.after_step(machine, |start| Event::SaveFile { machine, start, file });
+            self.next_durable_step(machine, Step::SaveFile(Box::new(file)));
         }
         Ok(())
     }
 
     /// Schedules the next durable step, unless the machine loses power first.
-    fn after_step(&mut self, machine: usize, event: impl FnOnce(u64) -> Event) {
+    fn next_durable_step(&mut self, machine: usize, step: Step) {
         let delay = if self.random.chance(100) { self.random.below(500) } else { self.random.below(5) };
         if !self.loses_power_between_steps(machine) {
-            self.after(delay, event(self.machines[machine].start));
+            self.step_after(delay, machine, step);
         }
     }
 
     pub(super) fn save_file(&mut self, machine: usize, file: SaveFile<Purge>) -> Result<(), Violation> {
         let saved = file.save(&self.running(machine).snap, Bytes::new());
         if let Some(record) = self.unless_disk_failed(machine, saved) {
-            self.after_step(machine, |start| Event::Record { machine, start, record });
+            self.next_durable_step(machine, Step::Record(Box::new(record)));
         }
         Ok(())
     }
@@ -200,7 +221,7 @@ impl World {
     pub(super) fn record(&mut self, machine: usize, record: Record<Purge>) -> Result<(), Violation> {
         let recorded = record.record(&mut self.running(machine).wal);
         if let Some(purge) = self.unless_disk_failed(machine, recorded) {
-            self.after_step(machine, |start| Event::Purge { machine, start, purge });
+            self.next_durable_step(machine, Step::Purge(purge));
         }
         Ok(())
     }
@@ -252,7 +273,7 @@ impl World {
         self.step_raft(machine, |raft, _, _| raft.consensus_mut().provide_entries(low, &entries))
     }
 
-    pub(super) fn compaction_step(&mut self, machine: usize, start: u64) -> Result<(), Violation> {
+    pub(super) fn compaction_step(&mut self, machine: usize) -> Result<(), Violation> {
         let writer = self.running(machine).store.writer();
         let failed = |error: kvorum_store::BackendError| Violation::new("members keep running", error.to_string());
         if let Some(mut job) = writer.take_hash_job() {
@@ -260,7 +281,7 @@ impl World {
             writer.finish_hash_job(&job);
         }
         if writer.compaction_step(5).map_err(failed)? != CompactionStep::Finished {
-            self.after(7, Event::CompactionStep { machine, start });
+            self.step_after(7, machine, Step::Compact);
         }
         Ok(())
     }
@@ -273,7 +294,11 @@ impl World {
         self.machines[machine].refuses_from = self.now;
         self.redial_from_others(machine);
         self.close_watches_of(machine);
+        if self.machines[machine].is_removed {
+            return;
+        }
         let delay = self.random.between(100, 4_000);
+        self.impair(machine, self.now + delay);
         self.after(delay, Event::Restart { machine });
     }
 

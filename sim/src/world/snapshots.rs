@@ -13,7 +13,8 @@ use kvorum_store::backend::Bucket;
 use kvorum_store::memory::MemoryBackend;
 
 use super::machine;
-use super::{Event, World};
+use super::network::Envelope;
+use super::{Event, Step, World};
 use crate::bug::Bug;
 use crate::history::Violation;
 
@@ -23,13 +24,14 @@ const CHUNK_BYTES: usize = 32 * 1024;
 impl World {
     /// Fills in the snapshot's contents and position, and sends it.
     pub(super) fn send_snapshot(&mut self, machine: usize, mut message: raftpb::Message) -> Result<(), Violation> {
-        let (from, to) = (self.machines[machine].id, message.to.unwrap_or(0));
+        let to = message.to();
+        let Some(receiver) = self.machine_of(to) else { return Ok(()) };
         let start = self.machines[machine].start;
         let is_stale = self.has(Bug::SnapshotTooOld);
         let running = self.running(machine);
         if !is_stale && (running.is_committing || running.is_snapshotting) {
             // A commit is under way: this snapshot is reported as lost, and raft asks again.
-            self.after(100, Event::SnapshotReported { machine, start, to, arrived: false });
+            self.step_after(100, machine, Step::SnapshotReported { to, arrived: false });
             return Ok(());
         }
         if !is_stale {
@@ -44,38 +46,47 @@ impl World {
             metadata.conf_state = machine::stored_conf_state(&contents).or(metadata.conf_state.take());
         }
         if self.has(Bug::SnapshotWithoutConfState) {
-            let voters = (1..=self.initial_members).collect();
+            let voters = (1..=self.options.voters as u64).collect();
             metadata.conf_state = Some(raftpb::ConfState { voters, ..raftpb::ConfState::default() });
         }
         let database = write_database(&self.machines[machine].disk, &contents);
         let delay = self.random.between(20, 600);
-        let is_lost = self.network.is_cut(from, to) || self.random.chance(self.network.conditions.loss);
+        let is_cut = self.network.link(machine, receiver).cut_until > self.now;
+        let is_lost = is_cut || self.random.chance(self.network.weather(self.now).loss);
+        let envelope = Box::new(self.check_sent(machine, message)?);
         self.trace("send snapshot", machine, to);
         match database {
-            Ok(database) if !is_lost => self.after(delay, Event::DeliverSnapshot { message, database }),
-            _ => self.after(delay, Event::SnapshotReported { machine, start, to, arrived: false }),
+            Ok(database) if !is_lost => {
+                self.after(delay, Event::DeliverSnapshot { from: machine, start, to: receiver, envelope, database })
+            }
+            _ => self.step_after(delay, machine, Step::SnapshotReported { to, arrived: false }),
         }
         Ok(())
     }
 
-    pub(super) fn deliver_snapshot(&mut self, message: raftpb::Message, database: &[u8]) -> Result<(), Violation> {
-        let (from, to) = (message.from.unwrap_or(0), message.to.unwrap_or(0));
+    pub(super) fn deliver_snapshot(
+        &mut self,
+        sender: usize,
+        start: u64,
+        receiver: usize,
+        envelope: Envelope,
+        database: &[u8],
+    ) -> Result<(), Violation> {
+        let message = &envelope.message;
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let index = metadata.and_then(|metadata| metadata.index).unwrap_or(0);
-        let target = self.machine_of(to).filter(|machine| self.machines[*machine].running.is_some());
+        let accepts = self.machines[receiver].running.is_some() && !self.knows_as_removed(receiver, message.from());
+        let target = accepts.then_some(receiver);
         let received = match target {
             Some(machine) => receive_database(&self.machines[machine].disk, index, database)?,
             None => None,
         };
-        let arrived = received.is_some();
-        if let Some(sender) = self.machine_of(from) {
-            let start = self.machines[sender].start;
-            let delay = self.random.below(20);
-            self.after(delay, Event::SnapshotReported { machine: sender, start, to, arrived });
-        }
+        let (step, delay) =
+            (Step::SnapshotReported { to: message.to(), arrived: received.is_some() }, self.random.below(20));
+        self.after(delay, Event::Process { machine: sender, start, step });
         let (Some(machine), Some(contents)) = (target, received) else { return Ok(()) };
         self.machines[machine].staged.insert(index, Arc::new(contents));
-        self.deliver(message)
+        self.deliver(machine, vec![envelope])
     }
 
     /// Replaces the store with the snapshot's contents. As in the server, this comes before the log's record of it; a
@@ -91,8 +102,7 @@ impl World {
         };
         let contents = Arc::clone(staged);
         self.machines[machine].staged.retain(|staged, _| *staged >= index);
-        let now = self.machines[machine].local_time(self.now);
-        let checkpoint_interval = self.machines[machine].checkpoint_interval;
+        let checkpoint_interval = self.options.checkpoint_interval;
         let backend = Arc::clone(&self.machines[machine].backend);
         self.machines[machine].has_received_mark = true;
         let running = self.running(machine);
@@ -106,12 +116,12 @@ impl World {
         let restored =
             restored.map_err(|error| Violation::new("members keep running", format!("member {id:x}: {error}")))?;
         let leases = machine::lease_timers(checkpoint_interval, &restored);
-        let file = running.store.note_installed(install, &running.shared, now, leases);
+        let file = running.store.note_installed(install, &running.shared, leases);
         self.compare_start_state(machine)?;
-        self.report.snapshots_installed += 1;
+        self.follow_membership(machine)?;
+        self.count("snapshot installed");
         self.trace("installed", machine, index);
-        let start = self.machines[machine].start;
-        self.after(10, Event::CompactionStep { machine, start });
+        self.step_after(10, machine, Step::Compact);
         Ok(file)
     }
 }

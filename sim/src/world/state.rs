@@ -14,7 +14,7 @@ use crate::invariants::same_state::{HISTORY_ENTRIES, SameState, State};
 impl World {
     /// Compares the state that a member starts from, or has just received, with that of others after the same entry.
     pub(super) fn compare_start_state(&mut self, machine: usize) -> Result<(), Violation> {
-        let (id, initial_members) = (self.machines[machine].id, self.initial_members);
+        let (id, initial_members) = (self.machines[machine].id, self.options.voters as u64);
         let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
         let (reader, index) = (&running.reader, running.reader.applied_index());
         compare(&mut self.invariants.same_state, id, index, reader, running.store.conf_state(), initial_members, None)
@@ -37,16 +37,17 @@ pub(super) fn compare(
     let current = current_keys(reader).map_err(failed)?;
     let is_history_due = index.is_multiple_of(HISTORY_ENTRIES);
     let history = is_history_due.then(|| reader.hash_kv(0)).transpose().map_err(|error| failed(error.to_string()))?;
+    let rest = rest(reader, conf_state, initial_members);
     let state = State {
         changes: events.map(hash_of_changes),
         keys: hash(&current.kvs),
         history: history.map(|history| history.hash),
-        rest: rest(reader, conf_state, initial_members),
+        rest: hash(&rest),
     };
     same_state.note(id, index, state, || {
         let changed = events.iter().copied().flatten().flat_map(|batch| &batch.events);
         let changed: Vec<String> = changed.map(|event| convert::from_event(event).to_string()).collect();
-        format!("it changed {changed:?}, and there are {:?}", convert::from_kvs(&current.kvs))
+        format!("it changed {changed:?}, and there are {:?} and {rest:?}", convert::from_kvs(&current.kvs))
     })
 }
 
@@ -78,19 +79,39 @@ fn hash(value: &impl Hash) -> u64 {
 }
 
 /// Everything besides the keys that two members must agree on after the same entry.
-fn rest(reader: &Reader, conf_state: &ConfState, initial_members: u64) -> String {
-    let leases: Vec<_> =
-        reader.lease_ids().into_iter().map(|id| (id, reader.lease(id), reader.lease_keys(id))).collect();
+#[derive(Debug, Hash)]
+struct Rest<'a> {
+    revision: i64,
+    compact_revision: i64,
+    leases: Vec<Lease>,
+    /// Each id, and whether it is a learner.
+    members: Vec<(u64, bool)>,
+    removed: Vec<u64>,
+    conf_state: Option<&'a ConfState>,
+}
+
+#[derive(Debug, Hash)]
+struct Lease {
+    id: i64,
+    /// As granted, and as of the last checkpoint.
+    ttl_seconds: Option<(i64, i64)>,
+    keys: Vec<Box<[u8]>>,
+}
+
+fn rest<'a>(reader: &Reader, conf_state: &'a ConfState, initial_members: u64) -> Rest<'a> {
+    let lease = |id| {
+        let ttl_seconds = reader.lease(id).map(|lease| (lease.ttl_seconds, lease.remaining_ttl_seconds));
+        Lease { id, ttl_seconds, keys: reader.lease_keys(id) }
+    };
     let members = reader.members();
-    // While the initial members' entries are applied, a bootstrap member already counts them all and a joining one does
-    // not.
-    let is_bootstrapped = reader.applied_index() > initial_members;
-    let conf_state = is_bootstrapped.then_some(conf_state);
-    format!(
-        "revision {}, compacted {}, leases {leases:?}, members {:?}, removed {:?}, conf state {conf_state:?}",
-        reader.revision(),
-        reader.compact_revision(),
-        members.members.values().map(|member| (member.id, member.is_learner)).collect::<Vec<_>>(),
-        members.removed,
-    )
+    Rest {
+        revision: reader.revision(),
+        compact_revision: reader.compact_revision(),
+        leases: reader.lease_ids().into_iter().map(lease).collect(),
+        members: members.members.values().map(|member| (member.id, member.is_learner)).collect(),
+        removed: members.removed.iter().copied().collect(),
+        // While the initial members' entries are applied, a bootstrap member already counts them all and a joining one
+        // does not.
+        conf_state: (reader.applied_index() > initial_members).then_some(conf_state),
+    }
 }

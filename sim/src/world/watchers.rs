@@ -3,7 +3,7 @@
 
 use kvorum_store::{EventBatch, HistoryError};
 
-use super::{Event, World};
+use super::{Event, Step, World};
 use crate::bug::Bug;
 use crate::convert;
 use crate::history::watch::WatchEvent;
@@ -11,6 +11,26 @@ use crate::history::{Interval, Violation, WatchMessage, WatchRecord};
 
 /// The most revisions in one message from history.
 const HISTORY_REVISIONS_MAX: usize = 10;
+
+/// The longest time until a member serves its lagging watchers.
+pub const PUMP_MILLISECONDS_MAX: u64 = 300;
+
+/// The position of [`observer`] among the watches of the history.
+const OBSERVER: usize = 0;
+
+/// A watch that gets every revision from the first member that applies it. With it the checkers know when each revision
+/// existed, and need not guess what requests without an answer did.
+pub fn observer() -> WatchRecord {
+    let messages = vec![(0, WatchMessage::Created { revision: 1 })];
+    WatchRecord {
+        client: 999,
+        interval: Interval::all(),
+        start_revision: 0,
+        previous: false,
+        messages,
+        complete_until: 0,
+    }
+}
 
 /// A watching client: its position, and the record of its open watch.
 pub struct Watcher {
@@ -31,10 +51,10 @@ impl Watcher {
 
 impl World {
     pub(super) fn watch_next(&mut self, watcher: usize) {
-        if self.watchers[watcher].open.is_some() {
+        if self.watchers[watcher].open.is_some() || self.progress.is_quiet {
             return;
         }
-        let machine = self.random.below(self.machines.len() as u64) as usize;
+        let machine = self.any_machine();
         let Some(running) = &self.machines[machine].running else {
             return self.after(200, Event::WatchNext { watcher });
         };
@@ -72,6 +92,12 @@ impl World {
 
     /// Sends newly applied events to the watchers that have everything before them.
     pub(super) fn watch_events(&mut self, machine: usize, batches: &[EventBatch]) {
+        let observed = self.history.watches[OBSERVER].complete_until;
+        let new: Vec<&EventBatch> = batches.iter().filter(|batch| batch.revision > observed).collect();
+        if let Some(last) = new.last() {
+            self.history.watches[OBSERVER].complete_until = last.revision;
+            self.push(machine, OBSERVER, &new);
+        }
         for watcher in 0..self.watchers.len() {
             let Some((serving, record)) = self.watchers[watcher].open else { continue };
             if serving != machine {
@@ -117,9 +143,9 @@ impl World {
     }
 
     /// Sends lagging watchers what they missed, and others a progress message now and then.
-    pub(super) fn watch_pump(&mut self, machine: usize, start: u64) -> Result<(), Violation> {
-        let again = self.random.between(30, 300);
-        self.after(again, Event::WatchPump { machine, start });
+    pub(super) fn watch_pump(&mut self, machine: usize) -> Result<(), Violation> {
+        let again = self.random.between(30, PUMP_MILLISECONDS_MAX);
+        self.step_after(again, machine, Step::WatchPump);
         for watcher in 0..self.watchers.len() {
             let Some((serving, record)) = self.watchers[watcher].open else { continue };
             if serving != machine {

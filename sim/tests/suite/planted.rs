@@ -1,39 +1,38 @@
-//! Every planted bug must be found within a bounded number of seeds; `--nocapture` shows how many it took. A simulator
-//! that misses planted bugs proves nothing when it finds no others.
+//! Random seeds must find every planted bug, and name the guarantee that it breaks; `--nocapture` shows how many seeds
+//! it took. A simulator that misses planted bugs proves nothing when it finds no others.
 
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+
+use kvorum_sim::options::Theme;
 use kvorum_sim::{Bug, Options, run};
 
-/// Seeds after which a bug counts as not found.
-const SEEDS_MAX: u64 = 150;
+/// Seeds after which a bug counts as not found. If one seed of a hundred finds it, the chance of that is below 10^-13.
+const SEEDS_MAX: u64 = 3_000;
 
-/// The seeds that found the rarest bugs when this was written. The search begins there, which saves a minute. Changes of
-/// the simulated code may change them.
-const FIRST_SEEDS: [(Bug, u64); 5] = [
-    (Bug::ApplyOutrunsLog, 94),
-    (Bug::VoteNotPersisted, 41),
-    (Bug::GoneMembersVote, 29),
-    (Bug::LeaderCountsItself, 23),
-    (Bug::AckBeforeSync, 14),
-];
-
-fn find(bug: Bug) {
-    let first = FIRST_SEEDS.iter().find(|(rare, _)| *rare == bug).map_or(1, |(_, seed)| *seed);
-    for seed in first..first + SEEDS_MAX {
-        let report = run(&Options { bug: Some(bug), ..Options::from_seed(seed) });
-        if let Some(violation) = report.violation {
-            let text: String = violation.to_string().chars().take(300).collect();
-            println!("{bug:?} was found with seed {seed}: {text}");
-            return;
+/// If `themes` names the kind of faults that the bug needs, seeds with other faults are skipped, which saves time.
+fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
+    let first = RandomState::new().hash_one(0) / 2;
+    // A run ends at its first violation, and a bug may break several guarantees.
+    let mut others = BTreeSet::new();
+    let all = (first..).map(|seed| Options { bug: Some(bug), ..Options::from_seed(seed) });
+    for (tried, options) in (1..=SEEDS_MAX).zip(all.filter(|one| themes.is_empty() || themes.contains(&one.theme))) {
+        match run(&options).violation {
+            Some(violation) if violation.guarantee == guarantee => {
+                println!("found after {tried} seeds: {}", options.command());
+                return;
+            }
+            other => others.extend(other.map(|violation| violation.guarantee)),
         }
     }
-    panic!("{bug:?} was not found within {SEEDS_MAX} seeds");
+    panic!("{bug:?} broke {guarantee:?} in none of {SEEDS_MAX} seeds from {first}; it broke {others:?}");
 }
 
 macro_rules! planted {
-    ($($name:ident => $bug:ident;)*) => {
+    ($($name:ident => $bug:ident, $guarantee:literal $(, $theme:ident)?;)*) => {
         $(#[test]
         fn $name() {
-            find(Bug::$bug);
+            find(Bug::$bug, $guarantee, &[$(Theme::$theme)?]);
         })*
 
         #[test]
@@ -44,24 +43,41 @@ macro_rules! planted {
 }
 
 planted! {
-    a_vote_that_is_not_persisted => VoteNotPersisted;
-    an_acknowledgement_before_the_sync => AckBeforeSync;
-    a_leader_that_counts_itself_too_early => LeaderCountsItself;
-    a_skipped_entry => SkippedEntry;
-    an_entry_applied_twice_after_a_restart => DuplicateApply;
-    a_read_without_a_quorum => ReadWithoutQuorum;
-    a_stale_leader_that_serves_reads => StaleLeaderReads;
-    a_snapshot_without_its_configuration => SnapshotWithoutConfState;
-    a_snapshot_that_is_too_old => SnapshotTooOld;
-    a_forgotten_tail => ForgottenTail;
-    lease_timers_that_run_ahead => LeaseClockAhead;
-    a_follower_that_answers_renewals => RenewalByFollower;
-    a_proposal_sent_twice => ProposalSentTwice;
-    a_watch_that_resumes_late => WatchResumesLate;
-    a_watch_that_repeats => WatchRepeats;
-    votes_of_members_that_are_gone => GoneMembersVote;
-    appends_joined_without_comparing_positions => AppendsJoinedBlindly;
-    an_apply_that_outruns_the_log => ApplyOutrunsLog;
-    a_read_answered_before_its_entry_is_applied => ReadBeforeApply;
-    a_delayed_configuration_change => ConfChangeDelayed;
+    a_vote_that_is_not_persisted => VoteNotPersisted, "terms are durable";
+    an_acknowledgement_before_the_sync => AckBeforeSync, "acknowledged entries are durable";
+    a_leader_that_counts_itself_too_early => LeaderCountsItself, "committed entries are durable";
+    a_skipped_entry => SkippedEntry, "same state";
+    an_entry_applied_twice_after_a_restart => DuplicateApply, "same state", Crashes;
+    a_read_without_a_quorum => ReadWithoutQuorum, "linearizable";
+    a_stale_leader_that_serves_reads => StaleLeaderReads, "linearizable";
+    a_snapshot_without_its_configuration => SnapshotWithoutConfState, "same state";
+    a_snapshot_that_is_too_old => SnapshotTooOld, "no panic";
+    a_forgotten_tail => ForgottenTail, "committed entries are kept", Crashes;
+    lease_timers_that_run_ahead => LeaseClockAhead, "lease not early";
+    a_follower_that_answers_renewals => RenewalByFollower, "lease not early";
+    a_proposal_sent_twice => ProposalSentTwice, "writes are applied at most once";
+    a_watch_that_resumes_late => WatchResumesLate, "watch reliable";
+    a_watch_that_repeats => WatchRepeats, "watch unique and ordered";
+    votes_of_members_that_are_gone => GoneMembersVote, "a majority elects";
+    appends_joined_without_comparing_positions => AppendsJoinedBlindly, "messages are well formed";
+    an_apply_that_outruns_the_log => ApplyOutrunsLog, "applied entries are durable";
+    a_read_answered_before_its_entry_is_applied => ReadBeforeApply, "linearizable";
+    a_delayed_configuration_change => ConfChangeDelayed, "no panic";
+    replies_that_wait_for_an_idle_log => RepliesWaitForIdleLog, "replies leave after their round";
+    a_renewal_that_needs_a_fast_read => RenewalNeedsRecentRead, "renewed leases are kept", Slowness;
+    a_stalled_leader_that_stays => StalledLeaderStays, "stalled leaders hand over", Slowness;
+    a_repeated_post => PostRepeated, "writes are applied at most once";
+    a_late_removal_that_blocks_writes => LeavesOnIgnoredRemoval, "members serve requests", Membership;
+    a_repeated_read_context => ReadContextRepeated, "read contexts are unique";
+    a_read_confirmed_by_old_heartbeats => HeartbeatContextReused, "reads are confirmed after they begin";
+    a_deferred_proposal_answered_by_the_host => HostAnswersDeferred, "not executed is true";
+    a_timeout_called_not_executed => InDoubtCalledNotExecuted, "not executed is true";
+    a_waiter_that_never_expires => WaitersNeverExpire, "waiters are answered";
+    a_compactor_that_waits_for_a_lost_proposal => CompactorWaitsForEver, "automatic compaction continues";
+    a_removal_notice_for_another_member => AnyRemovalNoticeBelieved, "only removed members stop", Membership;
+    a_forgotten_membership_change => CommitIndexWrittenLazily, "membership changes are durable", Membership;
+    a_sole_voter_that_leads_too_early => LeadsBeforeTermIsDurable, "terms are durable", Crashes;
+    lease_timers_of_an_earlier_term => OldTimersRevoke, "renewed leases are kept", Slowness;
+    a_renewal_that_spins => RenewalSpins, "retries pause";
+    leases_that_never_expire => RevocationsLost, "abandoned leases end";
 }

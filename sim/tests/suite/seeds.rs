@@ -1,5 +1,7 @@
 //! Runs a fixed set of seeds. First of all, the same seed must always give the same run.
 
+use std::collections::BTreeMap;
+
 use kvorum_sim::{Options, run};
 use kvorum_testkit::tools;
 
@@ -22,24 +24,27 @@ fn a_seed_always_gives_the_same_run() {
 }
 
 fn check(first: u64) {
-    let (mut installed, mut gone, mut leaders, mut answered, mut operations) = (0, 0, 0, 0, 0);
+    let (mut counts, mut answered, mut operations) = (BTreeMap::<String, u64>::new(), 0, 0);
     let seeds = tools::repetitions(SEEDS, SEEDS_QUICK);
     for seed in first..first + seeds {
-        let report = run(&Options::from_seed(seed));
+        let options = Options::from_seed(seed);
+        let report = run(&options);
         if let Some(violation) = &report.violation {
-            panic!("seed {seed}: {violation}\nrepeat with: cargo xtask simulate --seed {seed}");
+            panic!("{violation}\nrepeat with: {}", options.command());
         }
-        installed += report.snapshots_installed;
-        gone += report.gone_reports;
-        leaders += report.leaders;
+        report.counts.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
         answered += report.answered;
         operations += report.operations;
     }
-    println!(
-        "{operations} operations, {answered} answered, {leaders} leaders, {installed} snapshots, {gone} reports of gone members"
-    );
+    println!("{operations} operations, {answered} answered, {counts:#?}");
     // A simulation in which nothing happens would satisfy every invariant.
-    assert!(installed * 10 > seeds && gone > seeds && leaders > seeds && answered * 2 > operations);
+    assert!(answered * 2 > operations);
+    for what in ["election", "report of a gone member", "proposal in doubt", "proposal not executed"] {
+        assert!(counts.get(what).is_some_and(|count| *count > seeds), "too rare: {what}");
+    }
+    for what in ["snapshot installed", "aimed fault", "lost response"] {
+        assert!(counts.get(what).is_some_and(|count| count * 10 > seeds), "too rare: {what}");
+    }
 }
 
 #[test]

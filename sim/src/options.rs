@@ -1,0 +1,123 @@
+//! What a seed decides before its run begins: the cluster, its hardware, its clients, and which faults it meets.
+
+use kvorum_base::random::{Random, mix};
+
+use crate::bug::Bug;
+
+/// The parameters of a run. Times are milliseconds.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub seed: u64,
+    pub voters: usize,
+    /// Learners that are added as soon as there is a leader.
+    pub learners: usize,
+    pub hardware: Hardware,
+    pub theme: Theme,
+    pub clients: u32,
+    pub watchers: u32,
+    /// How long new faults begin.
+    pub milliseconds: u64,
+    /// The longest time between two faults.
+    pub fault_interval_max: u64,
+    /// Time between two checkpoints of a lease, if they are on.
+    pub checkpoint_interval: Option<u64>,
+    /// Renewals need not wait for apply (feature gate FastLeaseKeepAlive).
+    pub fast_lease_keep_alive: bool,
+    /// The period of automatic compaction, if it is on.
+    pub compaction_period: Option<u64>,
+    pub bug: Option<Bug>,
+    /// Also keeps the trace as text.
+    pub keeps_trace: bool,
+}
+
+/// How fast disks and network are without a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hardware {
+    /// A sync, and half of the messages, take less than the clock's step of a millisecond.
+    Local,
+    Cloud,
+    Distant,
+    /// Some members have much slower disks than others.
+    Uneven,
+}
+
+/// The faults of a run. A run with few kinds of faults reaches states that the other kinds would destroy: a crash
+/// empties the very queues that a stall has filled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Theme {
+    Everything,
+    Crashes,
+    Network,
+    Membership,
+    /// Long faults that mostly leave a healthy majority, so that the checks of progress apply.
+    Slowness,
+}
+
+impl Options {
+    pub fn from_seed(seed: u64) -> Self {
+        use {Hardware::*, Theme::*};
+        let random = &mut Random::new(mix(seed ^ 0x5eed));
+        let theme = one_of(random, &Theme::ALL);
+        let voters = match theme {
+            Network | Slowness => one_of(random, &[2, 3, 3, 3, 3, 3, 4, 5, 5, 7]),
+            Everything | Crashes | Membership => one_of(random, &[1, 1, 2, 3, 3, 3, 3, 4, 5, 5, 6, 7]),
+        };
+        Self {
+            seed,
+            voters,
+            learners: if voters == 1 { one_of(random, &[0, 1, 1, 2]) } else { one_of(random, &[0, 0, 0, 0, 1, 2]) },
+            hardware: one_of(random, &[Local, Cloud, Distant, Uneven]),
+            theme,
+            clients: random.between(2, 6) as u32,
+            watchers: 2,
+            milliseconds: random.between(8_000, 20_000),
+            fault_interval_max: if theme == Slowness {
+                random.between(3_000, 9_000)
+            } else {
+                random.between(300, 3_000)
+            },
+            checkpoint_interval: random.chance(500).then_some(1_000),
+            compaction_period: random.chance(600).then(|| random.between(800, 2_000)),
+            fast_lease_keep_alive: random.chance(800),
+            bug: None,
+            keeps_trace: false,
+        }
+    }
+
+    /// The command that repeats the run.
+    pub fn command(&self) -> String {
+        let bug = self.bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
+        format!("cargo xtask simulate --seed {}{bug}", self.seed)
+    }
+}
+
+impl Theme {
+    pub const ALL: [Self; 5] = [Self::Everything, Self::Crashes, Self::Network, Self::Membership, Self::Slowness];
+}
+
+impl Hardware {
+    /// The shortest and the longest time that a message takes.
+    pub(crate) fn message_delay(self) -> (u64, u64) {
+        match self {
+            Self::Local => (0, 1),
+            Self::Cloud => (1, 2),
+            Self::Distant => (25, 35),
+            Self::Uneven => (1, 4),
+        }
+    }
+
+    /// The shortest and the longest time that a sync takes on a new machine.
+    pub(crate) fn sync_delay(self, random: &mut Random) -> (u64, u64) {
+        match self {
+            Self::Local => (0, 0),
+            Self::Cloud => (2, 10),
+            Self::Distant => (15, 30),
+            Self::Uneven if random.chance(400) => (0, random.between(20, 150)),
+            Self::Uneven => (0, 3),
+        }
+    }
+}
+
+pub(crate) fn one_of<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    *random.pick(choices).expect("there is a choice")
+}

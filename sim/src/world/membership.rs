@@ -1,0 +1,163 @@
+//! Membership changes: what operators ask for, and how members join and leave.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState};
+
+use super::faults::Moment;
+use super::machine::{Machine, REQUEST_TIMEOUT_MILLISECONDS};
+use super::waiters::Purpose;
+use super::{Event, Step, World};
+use crate::bug::Bug;
+use crate::history::Violation;
+
+const VOTERS_MAX: usize = 7;
+pub const LEARNERS_MAX: usize = 2;
+
+/// How long a removed member keeps running, as in the server.
+const REMOVED_GRACE_MILLISECONDS: u64 = 1_000;
+
+/// The members after the last entry that any of them has applied.
+#[derive(Default)]
+pub struct Roster {
+    pub voters: Vec<u64>,
+    pub learners: Vec<u64>,
+    /// Members whose removal was asked for. It may take effect at any later time.
+    dismissed: BTreeSet<u64>,
+}
+
+impl Roster {
+    pub fn new(voters: Vec<u64>) -> Self {
+        Self { voters, ..Self::default() }
+    }
+
+    pub fn ids(&self) -> impl Iterator<Item = u64> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+}
+
+impl World {
+    /// The machines of all members.
+    pub(super) fn members(&self) -> Vec<usize> {
+        self.roster.ids().filter_map(|id| self.machine_of(id)).collect()
+    }
+
+    pub(super) fn add_initial_learners(&mut self) -> Result<(), Violation> {
+        if self.is_calm || self.machines.len() >= self.options.voters + self.options.learners {
+            return Ok(());
+        }
+        self.after(400, Event::AddInitialLearners);
+        self.leader().map_or(Ok(()), |leader| self.add_member(leader, true))
+    }
+
+    /// Promotes a learner that has caught up, adds a member, or removes one.
+    pub(super) fn change_members(&mut self, machine: usize) -> Result<(), Violation> {
+        let Some(running) = &self.machines[machine].running else { return Ok(()) };
+        let consensus = running.raft.consensus();
+        let (last, progress) = (consensus.last_index(), consensus.progress());
+        let caught_up = progress.iter().find(|peer| peer.is_learner && peer.matched * 10 >= last * 9);
+        let may_grow = self.roster.voters.len() < VOTERS_MAX;
+        if let Some(peer) = caught_up.filter(|_| may_grow && self.random.chance(700)) {
+            let change = member_change(peer.member_id, ConfChangeType::ConfChangeAddNode, "\"isPromote\":true");
+            self.propose_change(machine, change)
+        } else if may_grow && self.random.chance(500) {
+            let is_learner = self.random.chance(600);
+            self.add_member(machine, is_learner)
+        } else {
+            self.remove_member(machine)
+        }
+    }
+
+    fn add_member(&mut self, machine: usize, is_learner: bool) -> Result<(), Violation> {
+        let kind =
+            if is_learner { ConfChangeType::ConfChangeAddLearnerNode } else { ConfChangeType::ConfChangeAddNode };
+        let change = member_change(self.machines.len() as u64 + 1, kind, &format!("\"isLearner\":{is_learner}"));
+        self.propose_change(machine, change)
+    }
+
+    /// Removes any member but the last voter.
+    pub(super) fn remove_member(&mut self, machine: usize) -> Result<(), Violation> {
+        let Roster { voters, dismissed, .. } = &self.roster;
+        let leaves_a_voter = |id: &u64| voters.iter().any(|voter| voter != id && !dismissed.contains(voter));
+        let candidates: Vec<u64> = self.roster.ids().filter(leaves_a_voter).collect();
+        let Some(&id) = self.random.pick(&candidates) else { return Ok(()) };
+        self.roster.dismissed.insert(id);
+        let kind = ConfChangeType::ConfChangeRemoveNode;
+        self.propose_change(machine, ConfChange { r#type: Some(kind as i32), node_id: Some(id), ..Default::default() })
+    }
+
+    fn propose_change(&mut self, machine: usize, change: ConfChange) -> Result<(), Violation> {
+        if !self.is_awake(machine) {
+            return Ok(());
+        }
+        self.trace(change.r#type().as_str_name(), machine, change.node_id());
+        self.disturb(self.now);
+        self.aim_at(Moment::ChangeProposed, machine);
+        let id = self.running(machine).ids.next_id();
+        let waiter = self.register(machine, id, Purpose::Operator, REQUEST_TIMEOUT_MILLISECONDS);
+        self.step_raft(machine, |raft, now, output| raft.propose_conf_change(now, id, change, waiter, output))
+    }
+
+    /// The first member has applied a change. The operator starts a member that it added.
+    pub(super) fn note_membership(&mut self, state: ConfState) {
+        if state.voters.len() == 1 && self.roster.voters.len() > 1 {
+            self.count("shrunk to one voter");
+        }
+        (self.roster.voters, self.roster.learners) = (state.voters, state.learners);
+        let machine = self.machines.len();
+        if self.roster.ids().any(|id| id == machine as u64 + 1) {
+            self.machines.push(Machine::new(machine as u64 + 1, &[], &mut self.random, &self.options));
+            let delay = self.random.between(20, 1_000);
+            self.impair(machine, self.now + delay);
+            self.after(delay, Event::Restart { machine });
+        }
+        // Which members are a majority has changed.
+        self.impair_all(self.now);
+    }
+
+    pub(super) fn knows_as_removed(&self, machine: usize, id: u64) -> bool {
+        self.machines[machine].running.as_ref().is_some_and(|running| running.reader.members().removed.contains(&id))
+    }
+
+    /// A peer refused something that this member sent, because `member_id` was removed.
+    pub(super) fn removal_notice(&mut self, machine: usize, member_id: u64) -> Result<(), Violation> {
+        let own = self.machines[machine].id;
+        self.count(if member_id == own { "refusal of a removed member" } else { "refusal of a forwarded request" });
+        let member_id = if self.has(Bug::AnyRemovalNoticeBelieved) { own } else { member_id };
+        if self.running(machine).raft.handle_removal_notice(member_id) { self.stop_as_removed(machine) } else { Ok(()) }
+    }
+
+    /// Acts on the members in a machine's store: closes the streams of removed peers, which then dial again, and stops
+    /// if it was removed itself.
+    pub(super) fn follow_membership(&mut self, machine: usize) -> Result<(), Violation> {
+        for peer in (0..self.machines.len()).filter(|peer| *peer != machine) {
+            if self.knows_as_removed(machine, self.machines[peer].id) {
+                self.dial_later(peer, machine);
+            }
+        }
+        if self.knows_as_removed(machine, self.machines[machine].id) { self.stop_as_removed(machine) } else { Ok(()) }
+    }
+
+    pub(super) fn stop_as_removed(&mut self, machine: usize) -> Result<(), Violation> {
+        let id = self.machines[machine].id;
+        if self.roster.ids().any(|member| member == id) {
+            return Err(Violation::new("only removed members stop", format!("member {id:x} stops as removed")));
+        }
+        if !std::mem::replace(&mut self.machines[machine].is_removed, true) {
+            self.trace("removed", machine, id);
+            self.step_after(REMOVED_GRACE_MILLISECONDS, machine, Step::Exit);
+        }
+        Ok(())
+    }
+}
+
+fn member_change(id: u64, kind: ConfChangeType, what: &str) -> ConfChange {
+    let context = format!("{{\"id\":{id},\"peerURLs\":[\"{}\"],{what}}}", super::peer_url(id));
+    ConfChange {
+        r#type: Some(kind as i32),
+        node_id: Some(id),
+        context: Some(Bytes::from(context)),
+        ..ConfChange::default()
+    }
+}
