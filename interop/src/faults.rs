@@ -5,14 +5,13 @@
 //! The seed determines faults and requests, but not their timing: a seed that failed fails again often, not always.
 //! Verdicts do not depend on time.
 //!
-//! In reading order: [`process`] is one member, [`network`] the connections between members, [`cluster`] both together;
+//! In reading order: [`process`] is one member, [`cluster`] all of them with their network;
 //! [`schedule`] injects faults; meanwhile [`clients`] and [`watchers`] send requests ([`requests`] converts them) and
 //! report what they saw to the [`recorder`]; [`verdict`] checks everything except the history; [`plant`] plants bugs to
 //! show that all this can fail.
 
 pub mod clients;
 pub mod cluster;
-pub mod network;
 pub mod plant;
 pub mod process;
 pub mod recorder;

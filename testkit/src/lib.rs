@@ -29,6 +29,7 @@ pub mod client;
 pub mod embed;
 pub mod folder;
 pub mod name_server;
+pub mod network;
 pub mod ports;
 pub mod process;
 pub mod tools;

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb as pb;
+use kvorum_testkit::network::{Network, source_address};
 use kvorum_testkit::process::Signal;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::clients::channel;
-use super::network::{Network, source_address};
 use super::process::{Condition, MemberProcess};
 
 /// Time limit for any operation after all faults have ended. Verdicts must not depend on the machine's speed.

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Signal;
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, RECOVERY};
-use super::network::Flow;
 use super::process::Condition;
 use super::recorder::Recorder;
 use crate::random::Random;
