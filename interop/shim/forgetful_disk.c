@@ -21,7 +21,7 @@
  *   an errno with + as in "28+": this call writes half and every later one fails
  *   before, after  the process kills itself before or after the call
  * Calls are counted once a file `armed` exists in the undo folder. While a file `full` exists there, calls that need
- * space fail with ENOSPC; while a file `slow` exists, every sync first waits for the number of milliseconds in it.
+ * space fail with ENOSPC.
  *
  * The library also lets a test tell which member connects: KVORUM_SHIM_SOURCE (optional) is a loopback address that
  * outgoing connections use as their source.
@@ -160,17 +160,6 @@ static int is_full(void) {
         return 0;
     errno = ENOSPC;
     return 1;
-}
-
-static void wait_if_slow(void) {
-    char path[PATH_BYTES], text[16] = "";
-    join(path, "slow", 0);
-    int fd = raw_open(path, O_RDONLY, 0);
-    if (fd < 0)
-        return;
-    if (syscall(SYS_read, fd, text, sizeof text - 1) > 0)
-        usleep((useconds_t)atoi(text) * 1000);
-    raw_close(fd);
 }
 
 /* Whether the fault applies to this path. */
@@ -377,9 +366,6 @@ static int sync_descriptor(int fd, long call) {
         return (int)syscall(call, fd);
     }
     struct descriptor copy = *file;
-    pthread_mutex_unlock(&lock);
-    wait_if_slow();
-    pthread_mutex_lock(&lock);
     uint64_t until = 0;
     join(record, "file-", copy.inode);
     if (stat(record, &now) == 0)

@@ -134,30 +134,20 @@ impl ForgetfulDisk {
 
     /// Starts counting calls for the fault, or stops it.
     pub fn arm(&self, armed: bool) -> io::Result<()> {
-        let path = self.undo.path().join("armed");
-        match armed {
-            true => fs::write(path, ""),
-            false if path.exists() => fs::remove_file(path),
-            false => Ok(()),
-        }
-    }
-
-    /// Delays every sync by this number of milliseconds; `None` ends that.
-    pub fn slow(&self, milliseconds: Option<&str>) -> io::Result<()> {
-        self.mark("slow", milliseconds)
+        self.mark("armed", armed)
     }
 
     /// Makes calls that need disk space fail, or ends that.
     pub fn full(&self, full: bool) -> io::Result<()> {
-        self.mark("full", full.then_some(""))
+        self.mark("full", full)
     }
 
-    fn mark(&self, name: &str, contents: Option<&str>) -> io::Result<()> {
+    fn mark(&self, name: &str, is_set: bool) -> io::Result<()> {
         let path = self.undo.path().join(name);
-        match contents {
-            Some(contents) => fs::write(path, contents),
-            None if path.exists() => fs::remove_file(path),
-            None => Ok(()),
+        match is_set {
+            true => fs::write(path, ""),
+            false if path.exists() => fs::remove_file(path),
+            false => Ok(()),
         }
     }
 

@@ -1,14 +1,14 @@
 //! Clusters of real processes under faults: members are killed, paused, isolated, slowed down and replaced, and their
-//! disks fill up, while clients work. The simulator's checkers judge what the clients saw. Each round uses a new
-//! cluster, from its bootstrap to the verdict.
+//! disks and connections stall, while clients work. The simulator's checkers judge what the clients saw. After the faults,
+//! every member must take a write, and no proposal may remain. Each round uses a new cluster and a new history.
 //!
 //! The seed determines faults and requests, but not their timing: a seed that failed fails again often, not always.
-//! Verdicts do not depend on time.
+//! Verdicts do not depend on the machine's speed.
 //!
-//! In reading order: [`process`] is one member, [`cluster`] all of them with their network;
-//! [`schedule`] injects faults; meanwhile [`clients`] and [`watchers`] send requests ([`requests`] converts them) and
-//! report what they saw to the [`recorder`]; [`verdict`] checks everything except the history; [`plant`] plants bugs to
-//! show that all this can fail.
+//! In reading order: [`process`] is one member, [`cluster`] all of them with their network; [`schedule`] injects faults;
+//! meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests ([`requests`] converts them) and report what
+//! they saw to the [`recorder`]; [`verdict`] checks everything except the history; [`plant`] plants bugs to show that all
+//! this can fail.
 
 pub mod clients;
 pub mod cluster;
@@ -17,6 +17,7 @@ pub mod process;
 pub mod recorder;
 pub mod requests;
 pub mod schedule;
+pub mod steady;
 pub mod verdict;
 pub mod watchers;
 
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use kvorum_sim::history::{History, Outcome, Reply, Request};
 use kvorum_testkit::Folder;
+use kvorum_testkit::profile::Profile;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -35,20 +37,39 @@ use self::cluster::{Cluster, RECOVERY, Setup};
 use self::plant::PlantedBug;
 use self::recorder::Recorder;
 use self::schedule::{Fault, Schedule, Tally};
+use self::steady::SteadyClient;
 use self::watchers::Watcher;
 use crate::random::Random;
 
-/// Clients per member.
-const CLIENTS: usize = 3;
+/// The clients of a round.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// Clients with random requests, per member.
+    pub clients: usize,
+    pub has_heavy_client: bool,
+    /// Time between the puts of each member's steady client.
+    pub put_interval: Duration,
+    /// Number of leases to grant, if there is time.
+    pub leases: usize,
+}
 
-/// Number of leases in a short round.
-const LEASES: usize = 2_000;
+impl Load {
+    /// For members that wait for the processor.
+    const HEAVY: Load =
+        Load { clients: 3, has_heavy_client: true, put_interval: Duration::from_millis(200), leases: 2_000 };
+
+    /// For members that wait for disks and the network.
+    const STEADY: Load =
+        Load { clients: 1, has_heavy_client: false, put_interval: Duration::from_millis(25), leases: 200 };
+}
 
 /// Allows the heavy client to write many keys in one transaction.
 const MANY_OPERATIONS: &str = "--max-txn-ops=2000";
 
 /// How often the last put of a round is tried after all faults have ended.
 const LAST_PUTS_MAX: usize = 20;
+
+const MOVING_WATCHERS: usize = 3;
 
 /// A key that every watcher watches.
 const END_KEY: &str = "k2";
@@ -75,13 +96,13 @@ pub struct Round {
     pub faults: Vec<(Fault, usize)>,
     pub plant: Option<PlantedBug>,
     pub short_logs: bool,
-    /// Number of leases to grant, if there is time.
-    pub leases: usize,
+    pub profile: Profile,
+    pub load: Load,
 }
 
 impl Round {
     /// A round with all kinds of faults.
-    pub fn new(seed: u64, members: usize, length: Duration) -> Round {
+    pub fn new(seed: u64, members: usize, length: Duration, profile: Profile) -> Round {
         Round {
             seed,
             members,
@@ -89,7 +110,8 @@ impl Round {
             faults: Fault::ALL.to_vec(),
             plant: None,
             short_logs: seed % 4 < 2,
-            leases: LEASES,
+            profile,
+            load: if profile == Profile::LOCAL { Load::HEAVY } else { Load::STEADY },
         }
     }
 }
@@ -191,6 +213,7 @@ pub fn run(programs: &Programs, round: &Round) -> Result<Report, Failure> {
     let history = recorder.take();
     let judged = judged.and_then(|(tally, leases)| {
         history.check(0).map_err(|violation| violation.to_string())?;
+        steady::check_leases(&history)?;
         Ok(Report::of(&history, tally, leases))
     });
     judged.map_err(|text| {
@@ -216,6 +239,7 @@ async fn run_cluster(
         library: programs.library.clone(),
         flags,
         deaf: (round.plant == Some(PlantedBug::UnsyncedLog)).then_some("/data/member/wal"),
+        profile: round.profile,
     };
     let mut cluster = Cluster::bootstrap(round.members, setup, folder.path())?;
     cluster.wait_until_all_serve().await?;
@@ -245,18 +269,31 @@ impl Workload {
         let (stop, last) = (watch::Sender::new(false), watch::Sender::new(None));
         let urls = cluster.urls();
         let mut clients = Vec::new();
-        let normal = (CLIENTS * cluster.size()) as u32;
-        for number in 0..=normal {
+        let normal = (round.load.clients * cluster.size()) as u32;
+        for number in 0..normal + u32::from(round.load.has_heavy_client) {
             let random = Random::new(random.bits());
             let client = Client::new(number, &urls, Arc::clone(recorder), random, round.plant);
             let client = if number == normal { client.heavy() } else { client };
             clients.push(tokio::spawn(client.run(stop.subscribe())));
         }
-        let leases = tokio::spawn(clients::grant_leases(urls.clone(), round.leases, stop.subscribe()));
+        for (number, url) in (steady::FIRST_NUMBER..).zip(&urls) {
+            let client = SteadyClient {
+                number,
+                channel: clients::channel(url),
+                put_interval: round.load.put_interval,
+                recorder: Arc::clone(recorder),
+                plant: round.plant,
+                stop: stop.subscribe(),
+            };
+            clients.push(tokio::spawn(client.run()));
+        }
+        let leases = tokio::spawn(clients::grant_leases(urls.clone(), round.load.leases, stop.subscribe()));
         let mut watchers = Vec::new();
-        for index in 0..=cluster.size() as u32 {
+        // Some move between the members, and one stays at each.
+        let places = std::iter::repeat_n(&urls[..], MOVING_WATCHERS).chain(urls.chunks(1));
+        for (index, urls) in (0..).zip(places) {
             let random = Random::new(random.bits());
-            let watcher = Watcher::new(index, &urls, Arc::clone(recorder), random, round.plant);
+            let watcher = Watcher::new(index, urls, Arc::clone(recorder), random, round.plant);
             watchers.push(tokio::spawn(watcher.run(last.subscribe())));
         }
         Workload { stop, last, clients, watchers, leases, recorder: Arc::clone(recorder) }
@@ -270,10 +307,13 @@ impl Workload {
             client.await.map_err(|error| format!("a client: {error}"))?;
         }
         let leases = (&mut self.leases).await.map_err(|error| format!("the client with leases: {error}"))?;
-        let revision = self.mark_end(cluster).await?;
+        let mut revision = 0;
+        for member in 0..cluster.size() {
+            revision = self.mark_end(cluster, member).await?;
+        }
         self.last.send_replace(Some(revision));
         // A second write lets progress notifications go beyond that revision, even for a watch that started too late.
-        let judged = self.mark_end(cluster).await?;
+        let judged = self.mark_end(cluster, 0).await?;
         let until = tokio::time::Instant::now() + RECOVERY;
         for watcher in self.watchers {
             match tokio::time::timeout_at(until, watcher).await {
@@ -283,16 +323,14 @@ impl Workload {
         }
         Ok((judged, leases))
     }
-}
 
-impl Workload {
-    /// Makes a last write that all watchers must see, and returns its revision.
-    async fn mark_end(&self, cluster: &mut Cluster) -> Result<i64, String> {
+    /// Makes a last write at a member, which all watchers must see, and returns its revision.
+    async fn mark_end(&self, cluster: &mut Cluster, member: usize) -> Result<i64, String> {
         let mut last = String::new();
         for _ in 0..LAST_PUTS_MAX {
             let request = Request::Put { key: END_KEY.into(), value: "end".into(), lease: 0 };
             let operation = self.recorder.call(u32::MAX, request);
-            match cluster.put(END_KEY, "end").await {
+            match cluster.put(member, END_KEY, "end").await {
                 Ok(revision) => {
                     self.recorder.answer(operation, Outcome::Done { revision, reply: Reply::Put });
                     return Ok(revision);
@@ -301,7 +339,7 @@ impl Workload {
             }
             cluster.wait_until_all_serve().await?;
         }
-        Err(last)
+        Err(format!("{} takes no write after all faults have ended: {last}", cluster.members[member].name()))
     }
 }
 
@@ -311,6 +349,7 @@ async fn judge_members(cluster: &mut Cluster, revision: i64) -> Result<usize, St
     cluster.wait_until_all_serve().await?;
     let mut hashes = Vec::new();
     for member in 0..cluster.size() {
+        cluster.wait_until_idle(member).await?;
         hashes.push((cluster.members[member].name().to_owned(), cluster.hash_kv(member, revision).await?));
     }
     verdict::hashes_agree(&hashes)?;
@@ -322,7 +361,8 @@ async fn judge_members(cluster: &mut Cluster, revision: i64) -> Result<usize, St
 /// The command that repeats a round.
 pub fn repeat(round: &Round) -> String {
     format!(
-        "cargo xtask faults --seed {} --members {} --round-seconds {} --rounds 1",
+        "cargo xtask faults --profile {} --seed {} --members {} --round-seconds {} --rounds 1",
+        round.profile.name,
         round.seed,
         round.members,
         round.length.as_secs()

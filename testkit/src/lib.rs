@@ -21,6 +21,7 @@
 //!
 //! Modules in reading order: [`embed`] and [`process`] start members, [`client`] sends requests to them, [`wait`] waits
 //! for results, [`folder`], [`ports`], [`certificates`] and [`name_server`] provide what members need, [`tools`] finds programs.
+//! [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has typical times.
 //! [`usage`] tells what a process costs. With the feature `traces`, `traces::Collector` takes the traces of members.
 
 pub mod certificates;
@@ -32,6 +33,8 @@ pub mod name_server;
 pub mod network;
 pub mod ports;
 pub mod process;
+pub mod profile;
+pub mod slow_disk;
 pub mod tools;
 #[cfg(feature = "traces")]
 pub mod traces;

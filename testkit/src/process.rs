@@ -7,6 +7,7 @@ mod proxy;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -21,7 +22,8 @@ pub use self::cluster::{Cluster, Program, cluster_version, start_together};
 pub use self::proxy::Proxy;
 pub use rustix::process::Signal;
 
-use crate::ports::{client_url, free_url, peer_url};
+use crate::ports::{client_url, free_address, free_url, peer_url};
+use crate::slow_disk::SlowDisk;
 use crate::wait::LONG;
 use crate::{Client, Folder};
 
@@ -48,6 +50,9 @@ pub struct Member {
     environment: Vec<(String, OsString)>,
     client_url: String,
     peer_url: String,
+    /// Where the member listens if a relay has its peer URL.
+    listen_peer_url: Option<String>,
+    disk: Option<SlowDisk>,
     client: OnceLock<Client>,
     /// The value of `--initial-cluster`, and whether that cluster exists already. None for a cluster of one member.
     initial_cluster: Option<(String, bool)>,
@@ -97,6 +102,8 @@ impl Member {
             environment: Vec::new(),
             client_url: client_url(&free_url(), flags.iter().copied()),
             peer_url: peer_url(&free_url(), flags.iter().copied()),
+            listen_peer_url: None,
+            disk: None,
             client: OnceLock::new(),
             initial_cluster: None,
             process: None,
@@ -118,6 +125,18 @@ impl Member {
     /// Sets environment variables for the next start; otherwise a member gets only `PATH` and `RUST_BACKTRACE`.
     pub fn set_environment(&mut self, environment: Vec<(String, OsString)>) {
         self.environment = environment;
+    }
+
+    /// Lets `disk` control the member's syncs from the next start on.
+    pub fn set_disk(&mut self, disk: &SlowDisk) {
+        self.disk = Some(disk.clone());
+    }
+
+    /// Leaves the peer URL to a relay, and returns the address on which the member will listen instead.
+    pub(crate) fn listen_behind_relay(&mut self) -> SocketAddr {
+        let address = free_address();
+        self.listen_peer_url = Some(peer_url(&format!("http://{address}"), self.flags.iter().map(String::as_str)));
+        address
     }
 
     /// Makes this member part of a cluster: `initial_cluster` is the value of that flag, `exists` tells whether the
@@ -184,7 +203,11 @@ impl Member {
         // The old connection may not have noticed yet that the old process is gone.
         self.client = OnceLock::new();
         let started = Instant::now();
-        let mut child = self.command().spawn().map_err(|error| format!("{}: {error}", self.program()))?;
+        let child = match &self.disk {
+            Some(disk) => disk.spawn(&mut self.command()),
+            None => self.command().spawn(),
+        };
+        let mut child = child.map_err(|error| format!("{}: {error}", self.program()))?;
         let log = fs::OpenOptions::new().create(true).append(true).open(self.folder.join("log"));
         let log = log.map_err(|error| error.to_string())?;
         let (ready, is_ready) = channel();
@@ -214,7 +237,7 @@ impl Member {
             format!("--data-dir={}", self.folder.file("data")),
             format!("--listen-client-urls={client_url}"),
             format!("--advertise-client-urls={client_url}"),
-            format!("--listen-peer-urls={peer_url}"),
+            format!("--listen-peer-urls={}", self.listen_peer_url.as_ref().unwrap_or(peer_url)),
             format!("--initial-advertise-peer-urls={peer_url}"),
             format!("--initial-cluster={initial_cluster}"),
             format!("--initial-cluster-state={}", if exists { "existing" } else { "new" }),

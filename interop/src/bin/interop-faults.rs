@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::{Programs, Report, Round, repeat, run as run_round};
+use kvorum_testkit::profile::Profile;
 use kvorum_testkit::tools;
 
-const USAGE: &str =
-    "usage: cargo xtask faults [--minutes N] [--seed S] [--members 3|5] [--round-seconds N] [--rounds N]";
+const USAGE: &str = "usage: cargo xtask faults [--profile local|cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] \
+                     [--members 3|5] [--round-seconds N] [--rounds N]";
 
-/// Leases in each cluster.
+/// Leases in each cluster of the local profile.
 const LEASES: usize = 100_000;
 
 fn main() -> ExitCode {
@@ -26,9 +27,12 @@ fn main() -> ExitCode {
 
 fn run_all(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
     let (mut minutes, mut seed, mut members, mut round_seconds, mut rounds) = (5, 1, None, 30, u64::MAX);
+    let (mut profile, mut server) = (Profile::LOCAL, None);
     while let Some(flag) = arguments.next() {
-        let number = arguments.next().and_then(|text| text.parse::<u64>().ok());
-        match (flag.as_str(), number) {
+        let value = arguments.next().ok_or(USAGE)?;
+        match (flag.as_str(), value.parse::<u64>().ok()) {
+            ("--profile", _) => profile = Profile::named(&value)?,
+            ("--kvorum", _) => server = Some(value.into()),
             ("--minutes", Some(number)) => minutes = number,
             ("--seed", Some(number)) => seed = number,
             ("--members", Some(number @ (3 | 5))) => members = Some(number),
@@ -37,14 +41,16 @@ fn run_all(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
             _ => return Err(USAGE.to_owned()),
         }
     }
-    let programs = Programs { server: tools::server_under_test()?, library: forgetful_disk()? };
+    let programs = Programs { server: server.map_or_else(tools::server_under_test, Ok)?, library: forgetful_disk()? };
     let began = Instant::now();
     let mut sum = Report::default();
     for number in 0..rounds {
         // Alternate between both cluster sizes.
         let size = members.unwrap_or(if number.is_multiple_of(2) { 3 } else { 5 });
-        let round = Round::new(seed + number, size as usize, Duration::from_secs(round_seconds));
-        let round = Round { leases: LEASES, ..round };
+        let mut round = Round::new(seed + number, size as usize, Duration::from_secs(round_seconds), profile);
+        if profile == Profile::LOCAL {
+            round.load.leases = LEASES;
+        }
         let report =
             run_round(&programs, &round).map_err(|failure| format!("{failure}\nrepeat: {}", repeat(&round)))?;
         println!("seed {}, {size} members: {report}", round.seed);

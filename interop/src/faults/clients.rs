@@ -144,6 +144,9 @@ impl Client {
             Err(_) if matches!(request, Request::Range { .. }) => Outcome::NotTaken,
             Err(_) => Outcome::Unknown,
         };
+        if self.plant == Some(PlantedBug::FalseRefusals) && outcome == Outcome::Unknown {
+            return Outcome::NotTaken;
+        }
         if self.plant == Some(PlantedBug::RepeatedWrites) && outcome == Outcome::Unknown {
             let other = self.random.below(self.channels.len());
             let again = tokio::time::timeout(patience, requests::send(&self.channels[other], &sent)).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::network::{Network, source_address};
 use kvorum_testkit::process::Signal;
+use kvorum_testkit::profile::Profile;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -37,6 +38,7 @@ pub struct Setup {
     pub flags: Vec<String>,
     /// Syncs of paths that contain this do nothing.
     pub deaf: Option<&'static str>,
+    pub profile: Profile,
 }
 
 pub struct Cluster {
@@ -53,12 +55,14 @@ impl Cluster {
             .map(|index| MemberProcess::new(&format!("m{index}"), &setup.binary, folder, &setup.library))
             .collect();
         let mut members = members?;
-        let ports: Vec<(u16, u16)> = members.iter().map(MemberProcess::peer_ports).collect();
-        let network = Network::start(&ports).map_err(|error| error.to_string())?;
+        let network = Network::between(members.iter_mut().map(|process| &mut process.member));
+        let network = network.map_err(|error| error.to_string())?;
+        network.set_round_trip(setup.profile.round_trip);
         let initial_cluster: Vec<String> =
             members.iter().map(|member| format!("{}={}", member.name(), member.advertised_url())).collect();
         for member in &mut members {
             member.set_initial_cluster(initial_cluster.join(","), false);
+            member.syncs.set_sync_time(setup.profile.sync_time);
         }
         let channels = members.iter().map(|member| channel(&member.client_url())).collect();
         let mut cluster = Cluster { members, network, setup, channels };
@@ -99,7 +103,8 @@ impl Cluster {
     pub fn repair(&mut self, member: usize) -> Result<(), String> {
         self.check_alive()?;
         let process = &mut self.members[member];
-        process.slow_disk(None)?;
+        process.syncs.set_sync_time(self.setup.profile.sync_time);
+        process.syncs.resume();
         process.full_disk(false)?;
         match process.condition {
             Condition::Running if process.may_have_exited => {
@@ -116,6 +121,8 @@ impl Cluster {
     /// Sends SIGTERM and waits until the process has exited.
     pub async fn terminate(&mut self, member: usize) -> Result<(), String> {
         self.members[member].signal(Signal::TERM);
+        // A clean stop needs the disk.
+        self.members[member].syncs.resume();
         self.wait_for_exit(member).await
     }
 
@@ -199,6 +206,22 @@ impl Cluster {
         Err(format!("{} does not serve after all faults have ended: {last}", self.members[member].name()))
     }
 
+    /// Waits until no proposal of a member waits for its result.
+    pub async fn wait_until_idle(&self, member: usize) -> Result<(), String> {
+        let until = Instant::now() + RECOVERY;
+        while Instant::now() < until {
+            let url = self.members[member].client_url();
+            let metrics = tokio::task::spawn_blocking(move || crate::http::get(&url, "/metrics").1);
+            if let Ok(Ok(metrics)) = tokio::time::timeout(QUESTION, metrics).await
+                && metrics.contains("\netcd_server_proposals_pending 0\n")
+            {
+                return Ok(());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(format!("{} has pending proposals after all clients have ended", self.members[member].name()))
+    }
+
     pub async fn hash_kv(&self, member: usize, revision: i64) -> Result<pb::HashKvResponse, String> {
         let mut client = pb::maintenance_client::MaintenanceClient::new(self.channels[member].clone());
         let answered = tokio::time::timeout(RECOVERY, client.hash_kv(pb::HashKvRequest { revision })).await;
@@ -207,11 +230,11 @@ impl Cluster {
     }
 
     /// Tries a put once. Returns its revision, or an error if the outcome is unknown.
-    pub async fn put(&self, key: &'static str, value: &'static str) -> Result<i64, String> {
+    pub async fn put(&self, member: usize, key: &'static str, value: &'static str) -> Result<i64, String> {
         let put = pb::PutRequest { key: key.into(), value: value.into(), ..pb::PutRequest::default() };
-        let mut client = pb::kv_client::KvClient::new(self.channels[0].clone());
+        let mut client = pb::kv_client::KvClient::new(self.channels[member].clone());
         let answered = tokio::time::timeout(QUESTION, client.put(put)).await.map_err(|_| "no answer".to_owned())?;
-        let answered = answered.map_err(|status| format!("the last put: {status}"))?;
+        let answered = answered.map_err(|status| status.to_string())?;
         Ok(answered.into_inner().header.map_or(0, |header| header.revision))
     }
 

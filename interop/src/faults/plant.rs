@@ -10,6 +10,10 @@ pub enum PlantedBug {
     RepeatedWrites,
     /// Renewals are not sent, but recorded as successful.
     ForgedRenewals,
+    /// Renewals of steady clients wait until their lease has ended.
+    StuckRenewals,
+    /// A write with an unknown outcome is reported as not executed.
+    FalseRefusals,
     /// A watch that resumes on another member starts one revision late.
     LateWatches,
     /// Syncs of the log do nothing: members acknowledge writes that are not durable.
@@ -17,10 +21,12 @@ pub enum PlantedBug {
 }
 
 impl PlantedBug {
-    pub const ALL: [PlantedBug; 5] = [
+    pub const ALL: [PlantedBug; 7] = [
         PlantedBug::UnconfirmedReads,
         PlantedBug::RepeatedWrites,
         PlantedBug::ForgedRenewals,
+        PlantedBug::StuckRenewals,
+        PlantedBug::FalseRefusals,
         PlantedBug::LateWatches,
         PlantedBug::UnsyncedLog,
     ];

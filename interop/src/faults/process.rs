@@ -1,14 +1,13 @@
 //! One member of a cluster under faults: a process whose ports never change, and a disk that can lose unsynced writes,
-//! be slow or be full. This module decides nothing and waits for nothing.
+//! be slow, stall or be full. This module decides nothing and waits for nothing.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::time::Duration;
 
 use kvorum_testkit::Folder;
-use kvorum_testkit::ports::free_port;
 use kvorum_testkit::process::{Member, Signal};
+use kvorum_testkit::slow_disk::SlowDisk;
 
 use crate::disk::{ForgetfulDisk, Forgetting};
 use crate::random::Random;
@@ -31,9 +30,8 @@ pub struct MemberProcess {
     /// The member was added but has not served yet. As in etcd, its process exits if the member it asks does not know
     /// of the addition yet; then it is restarted.
     pub is_joining: bool,
-    member: Member,
-    /// The port that other members connect to.
-    proxy_port: u16,
+    pub syncs: SlowDisk,
+    pub(super) member: Member,
     incarnation: usize,
     disk: Option<ForgetfulDisk>,
 }
@@ -47,11 +45,12 @@ impl MemberProcess {
             may_have_exited: false,
             is_joining: false,
             member: Member::prepare_in(folder, binary, &[]),
-            proxy_port: free_port(),
+            syncs: SlowDisk::new()?,
             incarnation: 0,
             disk: None,
         };
         name.clone_into(&mut process.member.name);
+        process.member.set_disk(&process.syncs);
         process.replace_disk(library)?;
         Ok(process)
     }
@@ -66,13 +65,7 @@ impl MemberProcess {
 
     /// The URL that other members connect to.
     pub fn advertised_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.proxy_port)
-    }
-
-    /// The port that other members connect to, and the one on which the member listens.
-    pub fn peer_ports(&self) -> (u16, u16) {
-        let port = self.member.peer_url().rsplit(':').next().and_then(|port| port.parse().ok());
-        (self.proxy_port, port.expect("the URL ends with a port"))
+        self.member.peer_url().to_owned()
     }
 
     /// Sets `--initial-cluster`, and whether that cluster exists already.
@@ -101,10 +94,7 @@ impl MemberProcess {
     /// Starts the process without waiting until it is ready. Its connections come from `source`. Syncs of paths that
     /// contain `deaf` do nothing.
     pub fn start(&mut self, flags: &[String], source: Ipv4Addr, deaf: Option<&str>) -> Result<(), String> {
-        let mut all = vec![
-            format!("--data-dir={}", self.disk_folder().join("data").display()),
-            format!("--initial-advertise-peer-urls={}", self.advertised_url()),
-        ];
+        let mut all = vec![format!("--data-dir={}", self.disk_folder().join("data").display())];
         all.extend_from_slice(flags);
         self.member.set_flags(all);
         let mut environment = self.disk.as_ref().map(|disk| disk.environment(deaf, None)).unwrap_or_default();
@@ -152,18 +142,8 @@ impl MemberProcess {
         Some(status)
     }
 
-    /// Delays every sync by this time from now on.
-    pub fn slow_disk(&self, delay: Option<Duration>) -> Result<(), String> {
-        let text = delay.map(|delay| delay.as_millis().to_string());
-        self.control(|disk| disk.slow(text.as_deref()))
-    }
-
     /// Makes writes fail for lack of space from now on.
     pub fn full_disk(&self, full: bool) -> Result<(), String> {
-        self.control(|disk| disk.full(full))
-    }
-
-    fn control(&self, act: impl FnOnce(&ForgetfulDisk) -> std::io::Result<()>) -> Result<(), String> {
-        self.disk.as_ref().map_or(Ok(()), act).map_err(|error| format!("{}: {error}", self.name()))
+        self.disk.as_ref().map_or(Ok(()), |disk| disk.full(full)).map_err(|error| format!("{}: {error}", self.name()))
     }
 }

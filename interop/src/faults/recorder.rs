@@ -12,11 +12,17 @@ pub struct Recorder {
     inner: Mutex<(Time, History)>,
     /// The newest revision that any client has received.
     newest: AtomicI64,
+    watched: AtomicI64,
 }
 
 impl Default for Recorder {
     fn default() -> Self {
-        Recorder { began: Instant::now(), inner: Mutex::default(), newest: AtomicI64::new(1) }
+        Recorder {
+            began: Instant::now(),
+            inner: Mutex::default(),
+            newest: AtomicI64::new(1),
+            watched: AtomicI64::new(1),
+        }
     }
 }
 
@@ -61,6 +67,16 @@ impl Recorder {
 
     pub fn newest_revision(&self) -> i64 {
         self.newest.load(Ordering::Relaxed)
+    }
+
+    /// Up to this revision, one watcher has seen every event. Later ones must not be compacted: the events tell the checker
+    /// which writes without a reply were executed, and how often.
+    pub fn watched_revision(&self) -> i64 {
+        self.watched.load(Ordering::Relaxed)
+    }
+
+    pub fn set_watched_revision(&self, revision: i64) {
+        self.watched.fetch_max(revision, Ordering::Relaxed);
     }
 
     /// Takes the history so far. Unfinished requests keep an unknown outcome.

@@ -1,5 +1,5 @@
-//! Converts the requests of the history into gRPC calls, and their responses and errors into outcomes. An error after
-//! which a request may still have been executed must never be recorded as [`Outcome::NotTaken`].
+//! Converts the requests of the history into gRPC calls, and their responses and errors into outcomes. An error that
+//! clients take for "not executed" is recorded as [`Outcome::NotTaken`], so the checker fails if the request had an effect.
 
 use std::error::Error;
 use std::io;
@@ -106,7 +106,11 @@ fn refusal(request: &Request, status: &Status) -> Outcome {
     if says(EtcdError::LeaseExist) {
         return Outcome::Refused(Refusal::LeaseExists);
     }
-    if matches!(request, Request::Range { .. }) || says(EtcdError::RequestTooManyRequests) || was_not_sent(status) {
+    // Clients repeat a write after these errors. No request here has a deadline of its own that the member knows.
+    let is_not_executed = says(EtcdError::RequestTooManyRequests)
+        || says(EtcdError::NoLeader)
+        || status.code() == tonic::Code::DeadlineExceeded;
+    if matches!(request, Request::Range { .. }) || is_not_executed || was_not_sent(status) {
         return Outcome::NotTaken;
     }
     Outcome::Unknown

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_testkit::network::Flow;
+use kvorum_testkit::network::{Flow, Traffic};
 use kvorum_testkit::process::Signal;
+use kvorum_testkit::slow_disk::{ALL_FILES, BACKEND_FILES, LOG_FILES, SyncTime};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, RECOVERY};
@@ -32,10 +33,19 @@ pub enum Fault {
     /// Other members receive its messages but it receives none, or the other way round.
     OneWay,
     Halves,
+    /// Every member, for longer than requests wait for a leader.
+    IsolateAll,
     CutPair,
     Delay,
+    /// One kind of traffic to or from the leader waits, so other kinds overtake it. Sometimes the leader changes meanwhile.
+    StallStreams,
+    /// A member must post its messages. Then connections break that wait for responses.
+    BreakPosts,
     SlowDisk,
     SlowLeaderDisk,
+    StallDisk,
+    /// Sometimes for longer than leases live.
+    StallLeaderDisk,
     FullDisk,
     MoveLeader,
     Replace,
@@ -59,10 +69,15 @@ impl Fault {
         (Fault::IsolateLeader, 8),
         (Fault::OneWay, 6),
         (Fault::Halves, 4),
+        (Fault::IsolateAll, 2),
         (Fault::CutPair, 6),
         (Fault::Delay, 6),
+        (Fault::StallStreams, 8),
+        (Fault::BreakPosts, 4),
         (Fault::SlowDisk, 3),
         (Fault::SlowLeaderDisk, 4),
+        (Fault::StallDisk, 4),
+        (Fault::StallLeaderDisk, 5),
         (Fault::FullDisk, 4),
         (Fault::MoveLeader, 5),
         (Fault::Replace, 3),
@@ -77,6 +92,9 @@ const CALM_MILLISECONDS: (i64, i64) = (50, 1_500);
 
 /// Longer than any election timeout of the members.
 const LONG_PAUSE_MILLISECONDS: (i64, i64) = (2_500, 5_000);
+
+/// Around the time after which requests time out and the leases of steady clients end.
+const OUTAGE_MILLISECONDS: (i64, i64) = (5_000, 10_000);
 
 /// How often two faults are combined, and how often a fault continues, in percent.
 const TWO_PERCENT: usize = 35;
@@ -219,12 +237,11 @@ impl<'c> Schedule<'c> {
                     self.cluster.terminate(member).await?;
                 }
             }
-            Fault::SlowDisk | Fault::SlowLeaderDisk => {
-                let leader = fault == Fault::SlowLeaderDisk;
-                let member = if leader { self.leader_or_any_member().await } else { self.any_member() };
-                let delay = Duration::from_millis(self.random.between(5, 600).unsigned_abs());
-                self.cluster.members[member].slow_disk(Some(delay))?;
+            Fault::SlowDisk | Fault::SlowLeaderDisk | Fault::StallDisk | Fault::StallLeaderDisk => {
+                self.disturb_disk(fault).await
             }
+            Fault::StallStreams => self.stall_streams().await,
+            Fault::BreakPosts => self.break_posts().await,
             Fault::FullDisk => {
                 let member = self.any_member();
                 self.cluster.members[member].may_have_exited = true;
@@ -239,7 +256,7 @@ impl<'c> Schedule<'c> {
                 let revision =
                     self.recorder.newest_revision() - self.random.between(KEPT_REVISIONS.0, KEPT_REVISIONS.1);
                 let member = self.any_member();
-                self.cluster.compact(member, revision.max(1)).await;
+                self.cluster.compact(member, revision.min(self.recorder.watched_revision()).max(1)).await;
                 self.has_faults = had_faults;
             }
             Fault::Replace | Fault::ReplaceByLearner => self.replace(fault == Fault::ReplaceByLearner).await?,
@@ -257,6 +274,47 @@ impl<'c> Schedule<'c> {
             self.tally.leaderless.push(took.ok_or("the other members elect no leader")?);
         }
         Ok(())
+    }
+
+    async fn disturb_disk(&mut self, fault: Fault) {
+        let is_leader = matches!(fault, Fault::SlowLeaderDisk | Fault::StallLeaderDisk);
+        let member = if is_leader { self.leader_or_any_member().await } else { self.any_member() };
+        let syncs = &self.cluster.members[member].syncs;
+        if matches!(fault, Fault::SlowDisk | Fault::SlowLeaderDisk) {
+            syncs.set_sync_time(SyncTime::Fixed(Duration::from_millis(self.random.between(5, 800).unsigned_abs())));
+        } else {
+            syncs.stall(self.random.pick(&[ALL_FILES, LOG_FILES, BACKEND_FILES]));
+        }
+        if fault == Fault::StallLeaderDisk {
+            self.pause(OUTAGE_MILLISECONDS).await;
+        }
+    }
+
+    async fn stall_streams(&mut self) {
+        let leader = self.leader_or_any_member().await;
+        for other in (0..self.cluster.size()).filter(|other| *other != leader) {
+            let (from, to, traffic) = self.random.pick(&[
+                (leader, other, Traffic::AppendStream),
+                (leader, other, Traffic::MessageStream),
+                (other, leader, Traffic::MessageStream),
+            ]);
+            if self.random.chance(70) {
+                let stalled = (Some(from), Some(to), traffic);
+                self.cluster.network.set_where(Flow::Held, move |pipe| (pipe.from, pipe.to, pipe.traffic) == stalled);
+            }
+        }
+        if self.random.chance(50) {
+            self.cluster.members[leader].signal(Signal::STOP);
+        }
+    }
+
+    async fn break_posts(&mut self) {
+        let member = Some(self.any_member());
+        self.cluster.network.set_where(Flow::Cut, move |pipe| pipe.from == member && pipe.is_stream());
+        self.pause(CALM_MILLISECONDS).await;
+        self.cluster.network.set_where(Flow::Held, move |pipe| pipe.to == member && pipe.traffic == Traffic::Other);
+        self.pause(CALM_MILLISECONDS).await;
+        self.cluster.network.reset_where(move |pipe| pipe.from == member && pipe.traffic == Traffic::Posts);
     }
 
     async fn disturb_network(&mut self, fault: Fault) {
@@ -283,6 +341,10 @@ impl<'c> Schedule<'c> {
                 let first = self.any_member();
                 let half: Vec<usize> = (0..size / 2).map(|offset| (first + offset) % size).collect();
                 self.cluster.network.set_boundary(&half, broken, broken);
+            }
+            Fault::IsolateAll => {
+                self.cluster.network.set_where(broken, |_| true);
+                self.pause(OUTAGE_MILLISECONDS).await;
             }
             Fault::CutPair => {
                 let (from, to) = self.pair();

@@ -42,7 +42,7 @@ pub struct Watcher {
     random: Random,
     channels: Vec<Channel>,
     plant: Option<PlantedBug>,
-    /// The revision at which the next watch starts; 0 at first.
+    /// The revision at which the next watch starts; 0 for the current one.
     resume: i64,
 }
 
@@ -59,7 +59,9 @@ impl Watcher {
             _ => Interval { key: "k1".into(), range_end: "k4".into() },
         };
         let channels = urls.iter().map(|url| channel(url)).collect();
-        Watcher { number: FIRST_NUMBER + index, interval, recorder, random, channels, plant, resume: 0 }
+        // The first watcher sees the whole history.
+        let resume = i64::from(index == 0);
+        Watcher { number: FIRST_NUMBER + index, interval, recorder, random, channels, plant, resume }
     }
 
     /// Watches until `last` contains a revision and everything up to it has been received.
@@ -164,6 +166,9 @@ impl Watcher {
             };
             let events = response.events.into_iter().map(event).collect();
             record.messages.push((time, WatchMessage::Events { revision, events, more: response.fragment }));
+            if self.number == FIRST_NUMBER {
+                self.recorder.set_watched_revision(next_revision(record) - 1);
+            }
         } else if !response.created {
             record.messages.push((time, WatchMessage::Progress { revision }));
         }

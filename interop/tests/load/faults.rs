@@ -9,6 +9,8 @@ use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::plant::PlantedBug;
 use kvorum_interop::faults::schedule::Fault;
 use kvorum_interop::faults::{Programs, Report, Round, repeat, run};
+use kvorum_testkit::profile::Profile;
+use kvorum_testkit::slow_disk::SlowDisk;
 use kvorum_testkit::tools;
 
 /// How long faults last, and one round of them, in CI and otherwise.
@@ -22,21 +24,36 @@ const PLANTED_ROUND: Duration = Duration::from_secs(6);
 
 fn programs() -> Option<Programs> {
     let server = tools::or_skip(tools::server_under_test())?;
+    tools::or_skip(SlowDisk::new())?;
     Some(Programs { server, library: tools::or_skip(forgetful_disk())? })
 }
 
 #[test]
 fn clusters_keep_their_guarantees_under_faults() {
+    run_rounds(Profile::LOCAL, 1, SECONDS);
+}
+
+#[test]
+fn clusters_keep_their_guarantees_on_cloud_disks() {
+    run_rounds(Profile::CLOUD, 100, 2 * ROUND_SECONDS);
+}
+
+#[test]
+fn distant_members_keep_their_guarantees() {
+    run_rounds(Profile::DISTANT, 200, 2 * ROUND_SECONDS);
+}
+
+fn run_rounds(profile: Profile, first_seed: u64, seconds: u64) {
     let _alone = crate::ONE_AT_A_TIME.blocking_lock();
     let Some(programs) = programs() else { return };
-    let first = tools::number("KVORUM_FAULT_SEED").unwrap_or(1);
-    let seconds = tools::number("KVORUM_FAULT_SECONDS").unwrap_or_else(|| tools::repetitions(SECONDS, SECONDS_QUICK));
+    let first = tools::number("KVORUM_FAULT_SEED").unwrap_or(first_seed);
+    let seconds = tools::number("KVORUM_FAULT_SECONDS").unwrap_or_else(|| tools::repetitions(seconds, SECONDS_QUICK));
     let length = Duration::from_secs(seconds.clamp(1, ROUND_SECONDS));
     let began = Instant::now();
     let mut sum = Report::default();
     for seed in first.. {
         let members = if seed.is_multiple_of(3) { 5 } else { 3 };
-        let round = Round::new(seed, members, length);
+        let round = Round::new(seed, members, length, profile);
         let report = run(&programs, &round).unwrap_or_else(|failure| panic!("{failure}\nrepeat: {}", repeat(&round)));
         println!("seed {seed}, {members} members: {report}");
         sum.add(&report);
@@ -51,6 +68,8 @@ fn clusters_keep_their_guarantees_under_faults() {
 fn faults(plant: PlantedBug) -> &'static [(Fault, usize)] {
     match plant {
         PlantedBug::UnconfirmedReads => &[(Fault::IsolateLeader, 1), (Fault::OneWay, 1)],
+        PlantedBug::StuckRenewals => &[(Fault::Compact, 1)],
+        PlantedBug::FalseRefusals => &[(Fault::SlowLeaderDisk, 1), (Fault::Pause, 1)],
         PlantedBug::RepeatedWrites => &[(Fault::PauseLeader, 1), (Fault::KillLeader, 1)],
         PlantedBug::ForgedRenewals => &[(Fault::MoveLeader, 1)],
         PlantedBug::LateWatches => &[(Fault::Kill, 1), (Fault::Pause, 1)],
@@ -61,7 +80,8 @@ fn faults(plant: PlantedBug) -> &'static [(Fault, usize)] {
 /// Texts of which one must be in the verdict on a bug.
 fn expected_texts(plant: PlantedBug) -> &'static [&'static str] {
     match plant {
-        PlantedBug::UnconfirmedReads | PlantedBug::RepeatedWrites => &["linearizable"],
+        PlantedBug::UnconfirmedReads | PlantedBug::RepeatedWrites | PlantedBug::FalseRefusals => &["linearizable"],
+        PlantedBug::StuckRenewals => &["timely renewals"],
         PlantedBug::ForgedRenewals => &["lease not early"],
         // Events that a watch did not deliver count as not written, so the check of linearizability may fail instead.
         PlantedBug::LateWatches => &["watch", "linearizable"],
@@ -78,7 +98,7 @@ fn planted_bugs_are_detected() {
     let _alone = crate::ONE_AT_A_TIME.blocking_lock();
     for plant in PlantedBug::ALL {
         let found = (1..=PLANTED_ROUNDS).find_map(|seed| {
-            let mut round = Round::new(seed, 3, PLANTED_ROUND);
+            let mut round = Round::new(seed, 3, PLANTED_ROUND, Profile::LOCAL);
             round.faults = faults(plant).to_vec();
             round.plant = Some(plant);
             run(&programs, &round).err().map(|failure| (seed, failure))

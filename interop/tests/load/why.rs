@@ -5,11 +5,13 @@ use std::process::Command;
 
 use futures_util::future::join_all;
 use kvorum_api::etcdserverpb as pb;
-use kvorum_interop::disk::{ForgetfulDisk, forgetful_disk};
+use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::cluster::{Cluster, Setup};
 use kvorum_testkit::client::{put, watch_all, whole_range};
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Member;
+use kvorum_testkit::profile::Profile;
+use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{Client, Folder, tools};
 use pb::request_op::Request;
@@ -125,15 +127,13 @@ async fn nothing_is_wrong_with_a_new_member() {
 
 #[tokio::test]
 async fn a_slow_disk() {
-    let Some(library) = tools::or_skip(forgetful_disk()) else { return };
+    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
     is_named("slow-disk", &["disk of default is slow"], async || {
         let mut member = Member::prepare(&tools::kvorum(), &[]);
-        let data = member.folder().join("data");
-        std::fs::create_dir(&data).expect("a folder");
-        let disk = ForgetfulDisk::new(&library, &data).expect("a folder");
-        member.set_environment(disk.environment(None, None));
+        disk.set_sync_time(SyncTime::NONE);
+        member.set_disk(&disk);
         member.restart().expect("the member starts");
-        disk.slow(Some("100")).expect("the disk becomes slow");
+        disk.set_sync_time(SyncTime::Fixed(std::time::Duration::from_millis(100)));
         for number in 0..20 {
             member.client().put(&format!("key{number}"), b"1").await;
         }
@@ -144,10 +144,11 @@ async fn a_slow_disk() {
 
 #[tokio::test]
 async fn a_slow_network_to_one_member() {
-    let Some(library) = tools::or_skip(forgetful_disk()) else { return };
+    let Some(library) = tools::or_skip(SlowDisk::new().and(forgetful_disk())) else { return };
     is_named("slow-network", &["network to m2 is slow"], async || {
         let flags = vec![ANY_DISK.to_owned(), "--election-timeout=3000".to_owned()];
-        let setup = Setup { binary: tools::kvorum(), library: library.clone(), flags, deaf: None };
+        let setup =
+            Setup { binary: tools::kvorum(), library: library.clone(), flags, deaf: None, profile: Profile::LOCAL };
         let folder = Folder::new();
         let mut cluster = Cluster::bootstrap(3, setup, &folder).expect("the cluster starts");
         cluster.wait_until_all_serve().await.expect("all members serve");

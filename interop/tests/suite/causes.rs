@@ -1,13 +1,14 @@
 //! A cause is planted, and the log line of a slow request must name it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum_client::Client;
 use kvorum_client::diagnostics::{SlowRequestsRequest, Stage};
-use kvorum_interop::disk::{ForgetfulDisk, forgetful_disk};
+use kvorum_interop::http;
 use kvorum_testkit::process::{Cluster, Member, Program, Signal};
+use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::until;
+use kvorum_testkit::wait::{eventually, soon, until};
 use serde_json::Value;
 use tonic::Status;
 
@@ -28,16 +29,13 @@ async fn reason(member: &Member, key: &str) -> String {
 
 #[tokio::test]
 async fn a_slow_disk_is_named() {
-    let Some(library) = tools::or_skip(forgetful_disk()) else { return };
+    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
     let mut member = Member::prepare(&tools::kvorum(), SLOW);
-    let data = member.folder().join("data");
-    std::fs::create_dir(&data).expect("a folder");
-    let disk = ForgetfulDisk::new(&library, &data).expect("a folder");
-    member.set_environment(disk.environment(None, None));
+    member.set_disk(&disk);
     member.restart().expect("the member starts");
-    disk.slow(Some("300")).expect("the disk becomes slow");
+    disk.set_sync_time(SyncTime::Fixed(Duration::from_millis(300)));
     member.client().put("slow", b"1").await;
-    disk.slow(None).expect("the disk becomes fast");
+    disk.set_sync_time(SyncTime::NONE);
     let reason = reason(&member, "slow").await;
     assert!(reason.contains("waiting for the disk (fdatasync of the log)"), "{reason}");
 
@@ -60,9 +58,12 @@ async fn members_that_do_not_answer_are_named() {
     for follower in &mut cluster.members[1..] {
         follower.signal(Signal::STOP);
     }
-    let (client, began) = (cluster.client(0), Instant::now());
+    let client = cluster.client(0);
     let put = tokio::spawn(async move { client.put("slow", b"1").await });
-    tokio::time::sleep_until((began + Duration::from_millis(400)).into()).await;
+    // The time counts from when the leader has the put.
+    let metrics = || http::get(cluster.members[0].url(), "/metrics").1;
+    soon(eventually(|| !metrics().contains("\netcd_server_proposals_pending 0\n"))).await;
+    tokio::time::sleep(Duration::from_millis(400)).await;
     for follower in &mut cluster.members[1..] {
         follower.signal(Signal::CONT);
     }

@@ -39,18 +39,28 @@ impl Cluster {
     /// # Panics
     /// If a member does not start.
     pub async fn bootstrap(programs: &[&Program], flags: &[&str]) -> Cluster {
+        Cluster::bootstrap_with(programs, flags, |_| ()).await.0
+    }
+
+    /// Like [`Self::bootstrap`], but calls `equip` before the members start, and also returns its result.
+    pub async fn bootstrap_with<T>(
+        programs: &[&Program],
+        flags: &[&str],
+        equip: impl FnOnce(&mut [Member]) -> T,
+    ) -> (Cluster, T) {
         let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         let mut cluster = Cluster { members: Vec::new(), flags, members_named: 0 };
         for program in programs {
             let member = cluster.prepare(program);
             cluster.members.push(member);
         }
+        let equipment = equip(&mut cluster.members);
         start_together(&mut cluster.members.iter_mut().collect::<Vec<_>>()).expect("the first members start");
         for member in &mut cluster.members {
             let status = member.client().status().await;
             member.id = status.header.expect("a header").member_id;
         }
-        cluster
+        (cluster, equipment)
     }
 
     fn prepare(&mut self, program: &Program) -> Member {
