@@ -7,6 +7,7 @@ mod catch_up;
 mod cluster_failover;
 mod cluster_put;
 mod cluster_read;
+pub mod cluster_steady;
 mod compaction;
 mod consoles;
 mod defragment;
@@ -83,6 +84,7 @@ pub const ALL: &[Case] = &[
     heavy_client::LEASES_HELD,
     cluster_put::LEADER,
     cluster_put::SPREAD,
+    cluster_steady::CASE,
     secure_cluster::PUT,
     secure_cluster::TXN,
     cluster_read::FOLLOWER,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{StatusRequest, StatusResponse};
 use kvorum_testkit::Folder;
+use kvorum_testkit::network::Network;
 use kvorum_testkit::process::start_together;
 use prost::Message;
 use tokio_rustls::TlsConnector;
@@ -30,6 +31,8 @@ pub struct Cluster {
     pub members: Vec<Server>,
     /// Connects to the members if they use TLS.
     pub tls: Option<TlsConnector>,
+    /// Members connect directly unless the profile has a round trip.
+    _network: Option<Network>,
 }
 
 impl Processes for Cluster {
@@ -66,8 +69,13 @@ impl Cluster {
             server.member.name = format!("member{number}");
             members.push(server);
         }
+        let round_trip = trial.program.profile.round_trip;
+        let network =
+            (!round_trip.is_zero()).then(|| Network::between(members.iter_mut().map(|server| &mut server.member)));
+        let network = network.transpose().map_err(|error| format!("relays: {error}"))?;
+        network.iter().for_each(|network| network.set_round_trip(round_trip));
         start_together(&mut members.iter_mut().map(|server| &mut server.member).collect::<Vec<_>>())?;
-        let cluster = Cluster { members, tls: authority.map(Authority::connector).transpose()? };
+        let cluster = Cluster { members, tls: authority.map(Authority::connector).transpose()?, _network: network };
         cluster.settle()?;
         trial.wait_for_others();
         Ok(cluster)

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use kvorum_testkit::profile::Profile;
+use kvorum_testkit::slow_disk::SyncTime;
 use kvorum_testkit::usage;
 
 use crate::cases::{self, Case};
@@ -125,6 +127,13 @@ fn describe(options: &Options) -> String {
         let version = version.as_deref().and_then(|text| text.lines().next()).unwrap_or("version unknown");
         lines.push(format!("{}: {version}", program.name));
     }
+    let profile = options.programs[0].profile;
+    if profile != Profile::LOCAL {
+        lines.push(format!(
+            "added to each sync: {}; to each round trip between members: {:?}",
+            profile.sync_time, profile.round_trip
+        ));
+    }
     let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get());
     lines.push(format!(
         "{cores} cores shared by server and load; median of {} runs of {} s; {} keys in the large case\n",
@@ -138,7 +147,8 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
     let (mut seconds, mut runs, mut keys) = (SECONDS_DEFAULT, RUNS_DEFAULT, KEYS_DEFAULT);
     let (mut before, mut extras, mut together) = (None, Extras::default(), false);
     let mut others_percent_max = f64::INFINITY;
-    let (mut folder, mut cases) = (PathBuf::from("target/bench"), cases::ALL.iter().collect());
+    let (mut folder, mut cases) = (PathBuf::from("target/bench"), None);
+    let (mut profile, mut sync_time) = (Profile::LOCAL, None);
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
         let mut value = || rest.next().ok_or_else(|| format!("{flag} needs a value"));
@@ -148,7 +158,9 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
             "--before" => before = Some(PathBuf::from(value()?)),
             "--with" => extras = Extras::parse(value()?)?,
             "--dir" => folder = PathBuf::from(value()?),
-            "--only" => cases = select(value()?)?,
+            "--only" => cases = Some(select(value()?)?),
+            "--profile" => profile = Profile::named(value()?)?,
+            "--sync-ms" => sync_time = Some(Duration::from_millis(number(flag, value()?)?)),
             "--seconds" => seconds = number(flag, value()?)?,
             "--runs" => runs = number(flag, value()?)?,
             "--keys" => keys = number(flag, value()?)?,
@@ -172,6 +184,10 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
     };
     let differences = base.is_some() && !with_etcd;
     let mut programs: Vec<Program> = base.into_iter().chain([kvorum]).collect();
+    profile.sync_time = sync_time.map_or(profile.sync_time, SyncTime::Fixed);
+    programs.iter_mut().for_each(|program| program.profile = profile);
+    let usual_cases = if profile == Profile::LOCAL { cases::ALL } else { &[cases::cluster_steady::CASE] };
+    let cases = cases.unwrap_or_else(|| usual_cases.iter().collect());
     if floor && with_etcd {
         let path = std::env::current_exe().map_err(|error| error.to_string())?;
         programs.push(Program { floor: true, ..Program::new("floor", path) });

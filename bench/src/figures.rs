@@ -13,6 +13,8 @@ pub enum Figure {
     P50,
     P99,
     P999,
+    /// Requests that failed, in all runs together.
+    Errors,
     /// The p99 under another load, divided by the p99 without it.
     OverQuiet,
     /// CPU seconds of the server per 100,000 requests.
@@ -65,6 +67,7 @@ impl Figure {
             Figure::P50 => "p50 ms",
             Figure::P99 => "p99 ms",
             Figure::P999 => "p999 ms",
+            Figure::Errors => "errors",
             Figure::OverQuiet => "p99 / quiet",
             Figure::ServerCpu => "CPU s/100k",
             Figure::CpuOverPlain => "CPU ratio",
@@ -94,6 +97,7 @@ impl Figure {
             Figure::ForeignCpu => format!("{:.0} %", value * 100.0),
             Figure::CoreShare => format!("{:.2} %", value * 100.0),
             Figure::PerSecond
+            | Figure::Errors
             | Figure::WrittenPerPut
             | Figure::LogPerPut
             | Figure::BackendPerPut

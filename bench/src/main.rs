@@ -50,6 +50,8 @@ options of compare:
   --with EXTRA,...  the same for Kvorum without and with audit, traces, or a console in use
   --together        run the servers at the same time, so that a noisy machine slows both alike; use it with taskset -c 0
   --only CASE,...   only these cases; `list` prints all
+  --profile NAME    cloud (5 ms syncs with a long tail, 1 ms round trips between members) or distant (20 ms, 60 ms)
+  --sync-ms N       add this time to every sync. With this or --profile, the default case is cluster-steady
   --seconds N       recorded time of a run (default 5)
   --runs N          runs per case and server; the median is printed (default 3)
   --keys N          keys of the large cases (default 1000000)

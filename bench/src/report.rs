@@ -176,7 +176,10 @@ fn medians(rows: &[&Row]) -> BTreeMap<Figure, f64> {
             values.entry(*figure).or_default().push(*value);
         }
     }
-    values.into_iter().map(|(figure, values)| (figure, median(values))).collect()
+    // A median would hide the errors of a single run.
+    let combine =
+        |figure, values: Vec<f64>| if figure == Figure::Errors { values.iter().sum() } else { median(values) };
+    values.into_iter().map(|(figure, values)| (figure, combine(figure, values))).collect()
 }
 
 /// The middle value, or the mean of the two in the middle.

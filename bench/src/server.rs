@@ -8,6 +8,8 @@ use std::time::Duration;
 use kvorum_testkit::Folder;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Signal};
+use kvorum_testkit::profile::Profile;
+use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use tokio_rustls::TlsConnector;
 
 use crate::control::Control;
@@ -27,11 +29,12 @@ pub struct Program {
     /// The program is this one, with the command `floor` before etcd's flags.
     pub floor: bool,
     pub extras: Extras,
+    pub profile: Profile,
 }
 
 impl Program {
     pub fn new(name: impl Into<String>, path: impl Into<PathBuf>) -> Self {
-        Self { name: name.into(), path: path.into(), floor: false, extras: Extras::default() }
+        Self { name: name.into(), path: path.into(), floor: false, extras: Extras::default(), profile: Profile::LOCAL }
     }
 }
 
@@ -128,6 +131,11 @@ impl Server {
         let mut member = Member::prepare_in(folder, &program.path, &flags);
         if program.floor {
             member.set_program(&program.path, &["floor"]);
+        }
+        if program.profile.sync_time != SyncTime::NONE {
+            let disk = SlowDisk::new()?;
+            disk.set_sync_time(program.profile.sync_time);
+            member.set_disk(&disk);
         }
         Ok(Server { member, extras })
     }
