@@ -31,3 +31,4 @@ mod walks;
 mod book;
 mod causes;
 mod durability;
+mod stalls;

@@ -1,0 +1,95 @@
+//! Members on disks and connections that are slow, or that stall and resume: one staged fault in each test.
+
+mod disks;
+mod leases;
+mod messages;
+mod stops;
+
+use std::time::Duration;
+
+use kvorum_api::{EtcdError, etcdserverpb as pb};
+use kvorum_testkit::client::{key_range, put};
+use kvorum_testkit::network::Network;
+use kvorum_testkit::process::{Cluster, Program};
+use kvorum_testkit::slow_disk::SlowDisk;
+use kvorum_testkit::{Client, tools};
+
+/// The roles at the start of a test.
+const LEADER: usize = 0;
+const FOLLOWER: usize = 1;
+const OTHER_FOLLOWER: usize = 2;
+
+/// With this, a busy machine causes no election.
+const STABLE_LEADER: &str = "--election-timeout=5000";
+
+/// Members can be removed before connections are five seconds old.
+const ANY_REMOVAL: &str = "--strict-reconfig-check=false";
+
+/// Only a member that is stuck takes this long.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A cluster whose disks and network a test controls.
+struct Stage {
+    cluster: Cluster,
+    disks: Vec<SlowDisk>,
+    network: Network,
+}
+
+impl Stage {
+    async fn start(size: usize, flags: &[&str]) -> Option<Stage> {
+        let program = Program::new("member", &tools::or_skip(tools::server_under_test())?);
+        let disks: Vec<SlowDisk> = tools::or_skip((0..size).map(|_| SlowDisk::new()).collect())?;
+        let (cluster, network) = Cluster::bootstrap_with(&vec![&program; size], flags, |members| {
+            members.iter_mut().zip(&disks).for_each(|(member, disk)| member.set_disk(disk));
+            Network::between(members).expect("the relays start")
+        })
+        .await;
+        cluster.move_leader(LEADER).await;
+        Some(Stage { cluster, disks, network })
+    }
+}
+
+async fn in_time<T>(expected: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("not within {PATIENCE:?}: {expected}"))
+}
+
+async fn wait_until(expected: &str, mut holds: impl AsyncFnMut() -> bool) {
+    in_time(expected, async {
+        while !holds().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+}
+
+async fn wait_for_write(client: &Client) {
+    // A put that was lost with a connection or a leader is answered only after the member's own timeout.
+    let attempt = || tokio::time::timeout(Duration::from_secs(5), client.try_put(put("written", "")));
+    wait_until("the member takes a write", async || matches!(attempt().await, Ok(Ok(_)))).await;
+}
+
+async fn wait_for_new_leader(cluster: &Cluster, asked: usize) {
+    let not_new = [0, cluster.members[LEADER].id];
+    wait_until("another member leads", async || !not_new.contains(&cluster.client(asked).status().await.leader)).await;
+}
+
+async fn wait_until_compacted(client: &Client, revision: i64) {
+    let range = pb::RangeRequest { revision, serializable: true, ..key_range("key") };
+    wait_until("the revision is compacted", async || {
+        client.kv().range(range.clone()).await.is_err_and(|status| status.message() == EtcdError::Compacted.text())
+    })
+    .await;
+}
+
+/// Puts 20 times a second until the test ends, without waiting for replies.
+fn keep_writing(client: Client) {
+    tokio::spawn(async move {
+        loop {
+            let client = client.clone();
+            tokio::spawn(async move { client.try_put(put("steady", "")).await });
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+}

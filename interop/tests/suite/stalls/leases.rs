@@ -1,0 +1,84 @@
+//! Leases that are renewed on time stay while a majority works.
+
+use std::time::Instant;
+
+use futures_util::{StreamExt, stream};
+use kvorum_testkit::slow_disk::{ALL_FILES, SyncTime};
+use tonic::Status;
+
+use super::*;
+
+const TTL_SECONDS: i64 = 10;
+
+/// Renews all leases on one stream, without waiting for replies.
+async fn renew(client: &Client, leases: &[i64]) -> Result<(), Status> {
+    let requests: Vec<_> = leases.iter().map(|&id| pb::LeaseKeepAliveRequest { id }).collect();
+    let mut replies =
+        client.lease().lease_keep_alive(stream::iter(requests).chain(stream::pending())).await?.into_inner();
+    for _ in leases {
+        let reply = replies.message().await?.ok_or_else(|| Status::unavailable("the stream ended"))?;
+        assert!(reply.ttl > 0, "lease {} ended although it was renewed on time", reply.id);
+    }
+    Ok(())
+}
+
+/// Renews after a third of the TTL, and soon after an error, as etcd's client does, until the leases have outlived their TTL.
+async fn keep_beyond_ttl(client: &Client, leases: &[i64], ttl_seconds: i64) {
+    let (began, ttl) = (Instant::now(), Duration::from_secs(ttl_seconds.unsigned_abs()));
+    wait_until("all leases are renewed", async || {
+        let asked = Instant::now();
+        if renew(client, leases).await.inspect_err(|status| println!("{status}")).is_err() {
+            return false;
+        }
+        let is_last = asked > began + ttl + ttl / 4;
+        if !is_last {
+            tokio::time::sleep_until((asked + ttl / 3).into()).await;
+        }
+        is_last
+    })
+    .await;
+}
+
+/// A key with a lease that a follower renews survives a fault, while another member takes writes.
+async fn a_lease_survives(stage: &Stage, fault: impl FnOnce()) {
+    let client = stage.cluster.client(FOLLOWER);
+    let lease = client.grant(TTL_SECONDS).await;
+    client.try_put(pb::PutRequest { lease, ..put("lock", "held") }).await.expect("a put succeeds");
+    fault();
+    keep_writing(stage.cluster.client(OTHER_FOLLOWER));
+    keep_beyond_ttl(&client, &[lease], TTL_SECONDS).await;
+    let read = client.kv().range(pb::RangeRequest { serializable: true, ..key_range("lock") }).await;
+    assert_eq!(read.expect("a read succeeds").into_inner().count, 1);
+}
+
+#[tokio::test]
+async fn a_lease_survives_a_slow_disk_of_the_leader() {
+    let Some(stage) = Stage::start(3, &[]).await else { return };
+    a_lease_survives(&stage, || stage.disks[LEADER].set_sync_time(SyncTime::Fixed(Duration::from_millis(700)))).await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_disk_stalls_hands_over_and_loses_no_lease() {
+    let Some(stage) = Stage::start(3, &[]).await else { return };
+    a_lease_survives(&stage, || stage.disks[LEADER].stall(ALL_FILES)).await;
+    wait_for_new_leader(&stage.cluster, FOLLOWER).await;
+    wait_for_write(&stage.cluster.client(FOLLOWER)).await;
+    stage.disks[LEADER].resume();
+    wait_for_write(&stage.cluster.client(LEADER)).await;
+}
+
+#[tokio::test]
+async fn a_lease_survives_round_trips_of_over_half_the_election_timeout() {
+    let Some(stage) = Stage::start(3, &[]).await else { return };
+    a_lease_survives(&stage, || stage.network.set_round_trip(Duration::from_millis(560))).await;
+}
+
+/// One round trip for each renewal would take nine times the TTL.
+#[tokio::test]
+async fn thousands_of_leases_on_one_stream_survive_at_a_distant_follower() {
+    let Some(stage) = Stage::start(3, &[STABLE_LEADER]).await else { return };
+    let (client, ttl_seconds) = (stage.cluster.client(FOLLOWER), 2 * TTL_SECONDS);
+    let leases: Vec<i64> = stream::iter(0..3_000).map(|_| client.grant(ttl_seconds)).buffered(500).collect().await;
+    stage.network.set_round_trip(Duration::from_millis(60));
+    keep_beyond_ttl(&client, &leases, ttl_seconds).await;
+}

@@ -1,0 +1,81 @@
+//! Proposals that are lost, arrive late, or whose confirmation is lost.
+
+use kvorum_testkit::network::{Flow, Pipe, Traffic};
+
+use super::*;
+
+/// The isolated leader proposes a compaction before it steps down, and that entry is lost.
+#[tokio::test]
+async fn automatic_compaction_continues_after_a_lost_proposal() {
+    let flags = ["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s", "--election-timeout=3000"];
+    let Some(Stage { cluster, network, .. }) = &Stage::start(3, &flags).await else { return };
+    let client = cluster.client(FOLLOWER);
+    keep_writing(client.clone());
+    wait_until_compacted(&client, client.put("key", "").await).await;
+    network.set_boundary(&[LEADER], Flow::Cut, Flow::Cut);
+    wait_for_new_leader(cluster, FOLLOWER).await;
+    wait_for_write(&client).await;
+    network.heal();
+    cluster.move_leader(LEADER).await;
+    wait_until_compacted(&client, client.put("key", "").await).await;
+}
+
+/// Without its stream, a follower forwards a put by POST. That connection closes between request and response.
+#[tokio::test]
+async fn a_posted_write_is_applied_once() {
+    let Some(Stage { cluster, network, .. }) = &Stage::start(3, &[STABLE_LEADER, "--heartbeat-interval=500"]).await
+    else {
+        return;
+    };
+    let client = cluster.client(FOLLOWER);
+    network.set_where(Flow::Cut, |pipe| pipe.is_stream() && pipe.from == Some(FOLLOWER));
+    // The put must use a connection that has served before: only then does a close look like that of an idle one.
+    for _ in 0..8 {
+        wait_for_write(&client).await;
+    }
+    network.mark("only-once");
+    network.set_where(Flow::Held, |pipe| pipe.is_marked && pipe.traffic != Traffic::Posts);
+    client.put("key", "only-once").await;
+    assert!(network.has_marked(), "the put was posted");
+    cluster.client(OTHER_FOLLOWER).put("key", "later").await;
+    network.set_where(Flow::Cut, |pipe| pipe.is_marked);
+    // These take the same way as a repetition would.
+    for _ in 0..20 {
+        wait_for_write(&client).await;
+    }
+    let read = client.kv().range(key_range("key")).await.expect("a read succeeds").into_inner();
+    assert_eq!((read.kvs[0].value.clone(), read.kvs[0].version), ("later".into(), 2));
+}
+
+/// A deposed leader receives a proposal of a member that is then removed. If it passes the proposal on by POST, the
+/// response says "removed", which is about the proposer.
+#[tokio::test]
+async fn a_member_does_not_take_the_removal_of_another_for_its_own() {
+    let flags = [ANY_REMOVAL, "--election-timeout=2000"];
+    let Some(Stage { cluster, network, .. }) = &mut Stage::start(5, &flags).await else { return };
+    let (deposed, proposer, majority) =
+        (cluster.client(LEADER), cluster.client(FOLLOWER), cluster.client(OTHER_FOLLOWER));
+    wait_for_write(&proposer).await;
+    network.set_boundary(&[LEADER, FOLLOWER], Flow::Cut, Flow::Cut);
+    wait_until("the leader steps down", async || deposed.status().await.leader == 0).await;
+    // The follower notices that only after an election timeout.
+    let refused = tokio::time::timeout(Duration::from_millis(500), proposer.try_put(put("key", ""))).await;
+    assert!(!matches!(refused, Ok(Ok(_))), "a minority takes no write");
+    cluster.members[FOLLOWER].kill();
+    wait_for_new_leader(cluster, OTHER_FOLLOWER).await;
+    // A new leader drops changes of the membership until it has applied its first entry.
+    wait_for_write(&majority).await;
+    let removal = pb::MemberRemoveRequest { id: cluster.members[FOLLOWER].id };
+    majority.cluster().member_remove(removal).await.expect("the majority removes a member");
+
+    let is_own_stream = |pipe: &Pipe| pipe.is_stream() && pipe.from == Some(LEADER);
+    network.set_where(Flow::Open, move |pipe| !is_own_stream(pipe));
+    let mut writes = 0;
+    wait_until("the deposed leader takes writes", async || {
+        assert!(cluster.members[LEADER].is_running(), "a member that was not removed has stopped");
+        writes += usize::from(deposed.try_put(put("key", "")).await.is_ok());
+        // A removed member serves for another second.
+        writes == 50
+    })
+    .await;
+}
