@@ -11,12 +11,11 @@
 //! | `KVORUM_DIFF_LEFT`, `KVORUM_DIFF_RIGHT` | path of a program, or URL of a member with an empty store | etcd, server under test |
 //! | `KVORUM_HASH_HISTORIES` | number of hashed histories | 20 |
 //! | `KVORUM_CRASH_ROUNDS`, `KVORUM_CRASH_SEED` | how often the server is killed, and the seed | 50, 1 |
-//! | `KVORUM_MIXED_SLOW` | 1: also run the test of lease checkpoints, which takes five minutes | skipped |
 //! | `KVORUM_MIXED_OPERATIONS`, `KVORUM_MIXED_SEED` | number of operations on a mixed cluster, and the seed | 1,500, 1 |
 //! | `KVORUM_FULL_SPEED_SECONDS`, `KVORUM_FULL_SPEED_SEED` | how long a mixed cluster runs at full speed, and the seed of its leader changes | two rounds, 1 |
 //! | `KVORUM_FORGET_ROUNDS`, `KVORUM_FORGET_SEED` | how often the disk loses unsynced writes, and the seed | 50, 1 |
 //! | `KVORUM_CAUSE_REPEATS` | how often each cause is planted that `kvorumctl why` must name | 1 |
-//! | `KVORUM_FAULT_SECONDS`, `KVORUM_FAULT_SEED` | how long faults are injected into clusters, and the seed | 60, 1 |
+//! | `KVORUM_FAULT_SECONDS`, `KVORUM_FAULT_SEED` | how long faults are injected into clusters, and the seed | by profile |
 //!
 //! A failing test prints its seed and keeps the folders and logs of its members.
 //!

@@ -8,9 +8,9 @@
 //! | `KVORUM_REQUIRE_TOOLS` | 1, as in CI: a missing tool (`etcdctl`, Go) fails its tests, and long tests take their time | the tests are skipped, and long ones do less |
 //! | `CHROMIUM` | path of Chromium | `chromium` from `PATH` |
 //! | `KVORUM_TEST_ETCD` | path of an etcd 3.7 to compare with | `etcd` from `PATH` if it is 3.7, else built with Go |
-//! | `KVORUM_TEST_ETCD_SOURCE` | path of the source of etcd 3.7, for its sample configuration | its tests are skipped |
-//! | `KVORUM_TEST_ETCD_36` | path of an etcd 3.6 to form clusters with | its tests are skipped |
-//! | `KVORUM_TEST_ETCD_35` | path of an etcd 3.5 whose data are migrated | its tests are skipped |
+//! | `KVORUM_TEST_ETCD_SOURCE` | path of the source of etcd 3.7, for its sample configuration | downloaded with Go |
+//! | `KVORUM_TEST_ETCD_36` | path of an etcd 3.6 to form clusters with | built with Go |
+//! | `KVORUM_TEST_ETCD_35` | path of an etcd 3.5 whose data are migrated | built with Go |
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -31,13 +31,13 @@ pub const ETCD: &str = "KVORUM_TEST_ETCD";
 /// Path of the source of etcd 3.7.
 pub const ETCD_SOURCE: &str = "KVORUM_TEST_ETCD_SOURCE";
 
-/// Path of an etcd 3.6 to form clusters with. Without it, those tests are skipped.
+/// Path of an etcd 3.6 to form clusters with.
 pub const PREVIOUS: &str = "KVORUM_TEST_ETCD_36";
 
-/// Path of an etcd 3.5 whose data are migrated. Without it, those tests are skipped.
+/// Path of an etcd 3.5 whose data are migrated.
 pub const ETCD_35: &str = "KVORUM_TEST_ETCD_35";
 
-/// Returns the tool, or prints why the test is skipped.
+/// Returns the tool, or prints why the test is skipped. There is no other way to skip a test, so CI skips none.
 ///
 /// # Panics
 /// If the tool is missing and [`REQUIRE`] is 1.
@@ -46,16 +46,12 @@ pub fn or_skip<T>(tool: Result<T, String>) -> Option<T> {
         Ok(tool) => Some(tool),
         Err(reason) => {
             assert!(!is_thorough(), "{reason}, and {REQUIRE}=1 forbids skipping");
-            report_skip(&reason);
+            // Not with `println!`, whose output is hidden when a test passes.
+            let line = format!("SKIPPED: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+            std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
             None
         }
     }
-}
-
-/// Says why a test is skipped. Not with `println!`, whose output is hidden when a test passes.
-pub fn report_skip(reason: &str) {
-    let line = format!("SKIPPED: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
-    std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 }
 
 /// Whether to take the time for everything, as CI does. Without [`REQUIRE`], long tests do less, and a few are skipped.
@@ -157,9 +153,18 @@ pub fn etcd() -> Result<PathBuf, String> {
     path_from_env(ETCD).map_or_else(|| released("etcd"), Ok)
 }
 
-/// The folder with the source of etcd 3.7. It is never downloaded: Go's modules do not contain all of it.
+/// The root of etcd's source, of the release in `tests/go/go.mod`. Folders that are Go modules of their own may be missing.
 pub fn etcd_source() -> Result<PathBuf, String> {
-    path_from_env(ETCD_SOURCE).ok_or_else(|| format!("{ETCD_SOURCE} names no source of etcd"))
+    if let Some(source) = path_from_env(ETCD_SOURCE) {
+        return Ok(source);
+    }
+    let go = |folder: &Path, arguments: &[&str]| run(Command::new(program("go")?).current_dir(folder).args(arguments));
+    let version = go(&workspace_root().join(GO_MODULE), &["list", "-m", "-f={{.Version}}", ETCD_SERVER])?;
+    // Outside of our modules, so that Go does not change their files.
+    let module =
+        go(&target_folder(), &["mod", "download", "-json", &format!("go.etcd.io/etcd/v3@{}", version.trim())])?;
+    let module: serde_json::Value = serde_json::from_str(&module).expect("Go prints JSON");
+    Ok(module["Dir"].as_str().expect("a downloaded module has a folder").into())
 }
 
 /// The `etcd` in `PATH`, of any version; Debian ships 3.4.
@@ -167,14 +172,19 @@ pub fn installed_etcd() -> Result<PathBuf, String> {
     on_path("etcd").ok_or_else(|| "etcd not installed".to_owned())
 }
 
-/// An etcd 3.6 server. It is never built here, because the tests' Go modules are those of 3.7.
+/// An etcd 3.6 server: the program in [`PREVIOUS`], or built with Go.
 pub fn previous_etcd() -> Result<PathBuf, String> {
-    path_from_env(PREVIOUS).ok_or_else(|| format!("{PREVIOUS} names no etcd 3.6"))
+    path_from_env(PREVIOUS).map_or_else(|| build_go("tests/etcd-3.6", "etcd", ETCD_SERVER), Ok)
 }
 
-/// An etcd 3.5 server, whose data are migrated. It is never built here either.
+/// An etcd 3.5 server: the program in [`ETCD_35`], or built with Go.
 pub fn etcd_35() -> Result<PathBuf, String> {
-    path_from_env(ETCD_35).ok_or_else(|| format!("{ETCD_35} names no etcd 3.5"))
+    path_from_env(ETCD_35).map_or_else(|| build_go("tests/etcd-3.5", "etcd", ETCD_SERVER), Ok)
+}
+
+/// An etcd 3.4 server from `PATH`.
+pub fn etcd_34() -> Result<PathBuf, String> {
+    release_on_path("etcd", "3.4").ok_or_else(|| "etcd 3.4 not installed".to_owned())
 }
 
 fn path_from_env(variable: &str) -> Option<PathBuf> {
@@ -183,18 +193,20 @@ fn path_from_env(variable: &str) -> Option<PathBuf> {
 
 /// A program of etcd 3.7 (`etcd`, `etcdctl`, `etcdutl`): from `PATH`, or built from the modules in `tests/go/go.mod`.
 pub fn released(program: &str) -> Result<PathBuf, String> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_released = |file: &PathBuf| {
-        let version = Command::new(file).arg(if program == "etcd" { "--version" } else { "version" }).output();
-        version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("ersion: 3.7."))
-    };
-    let mut found = std::env::split_paths(&path).map(|folder| folder.join(program)).filter(|file| file.is_file());
-    if let Some(found) = found.find(is_released) {
-        return Ok(found);
-    }
-    let package = if program == "etcd" { "server" } else { program };
-    build_go(GO_MODULE, program, &format!("go.etcd.io/etcd/{package}/v3"))
+    let package = if program == "etcd" { ETCD_SERVER } else { &format!("go.etcd.io/etcd/{program}/v3") };
+    release_on_path(program, "3.7").map_or_else(|| build_go(GO_MODULE, program, package), Ok)
 }
+
+fn release_on_path(program: &str, release: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|folder| folder.join(program)).filter(|file| file.is_file()).find(|file| {
+        let version = Command::new(file).arg(if program == "etcd" { "--version" } else { "version" }).output();
+        version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(&format!("ersion: {release}.")))
+    })
+}
+
+/// The Go package of etcd's server.
+const ETCD_SERVER: &str = "go.etcd.io/etcd/server/v3";
 
 /// The module of the Go programs that need only etcd's code.
 const GO_MODULE: &str = "tests/go";
@@ -215,15 +227,20 @@ pub fn kubernetes_program(name: &str) -> Result<PathBuf, String> {
 
 fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> {
     let go = on_path("go").ok_or_else(|| "go not installed".to_owned())?;
-    // Other tests may want it at the same time. The lock ends with the file. Each module has its own: Kubernetes takes long.
-    let folder = target_folder().join(module.replace("tests/", ""));
-    let lock = std::fs::create_dir_all(&folder).and_then(|()| std::fs::File::create(folder.join("lock")));
-    let lock = lock.expect("the target folder is writable");
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("the file can be locked");
-    let source = workspace_root().join(module);
+    let (source, folder) = (workspace_root().join(module), target_folder().join(module.replace("tests/", "")));
     let (binary, stamp) = (folder.join(name), folder.join(format!("{name}.built")));
     // Go needs a second to find out that nothing has changed, and hundreds of tests ask.
-    if binary.exists() && last_change(&stamp) > last_change(&source) {
+    let is_built = || binary.exists() && last_change(&stamp) > last_change(&source);
+    if is_built() {
+        return Ok(binary);
+    }
+    // Builds take turns, so that shared libraries are compiled once. Only Kubernetes is not waited for, because it takes long.
+    // The lock ends with the file.
+    let lock = target_folder().join(if module == KUBERNETES_MODULE { "kubernetes.lock" } else { "go.lock" });
+    let lock = std::fs::create_dir_all(&folder).and_then(|()| std::fs::File::create(lock));
+    let lock = lock.expect("the target folder is writable");
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("the file can be locked");
+    if is_built() {
         return Ok(binary);
     }
     let modules = Command::new(&go).current_dir(&source).args(["mod", "download"]).output();

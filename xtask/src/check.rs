@@ -20,7 +20,7 @@ pub fn run() -> Result<(), String> {
     step("every metric is written", metrics::check)?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;
     step("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
-    step("tests", tests::run)?;
+    step("tests", || tests::run(&[]))?;
     // The workspace builds the client with the feature `tls`, because other crates enable it.
     step("lints of the client without TLS", || {
         cargo(&["clippy", "-p", "kvorum-client", "--all-targets", "--", "-D", "warnings"])

@@ -32,13 +32,15 @@ commands:
   codegen --check  fail if the generated files are stale
   compare --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--keys N] [--markdown]
                    compare the speed of a release build (or the binary given) with etcd's; takes minutes
+  compare --etcd PATH (--profile cloud|distant | --sync-ms N) [the same options]
+                   the same on slow disks and networks; by default with a steady load at each of three members
   compare (--before PATH | --with audit,traces,console) [the same options]
                    measure what a change or a feature costs, with margins of error; use many short runs
   compare-clients --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--markdown]
                    compare the speed of our client with Go's clientv3 and the crate etcd-client, on etcd and Kvorum
   dist [--profile NAME | --programs FOLDER]
                    make the packages of a release; the first build takes many minutes. See docs/packages.md
-  faults [--minutes N] [--seed S] [--members 3|5] [--round-seconds N] [--rounds N]
+  faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N] [--rounds N]
                    inject faults into clusters of real processes under load, and check what clients saw
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
                    move live clusters from etcd to Kvorum and back under load, and print the effect on clients
@@ -50,7 +52,7 @@ commands:
   pictures         redraw the README's pictures from the measured figures
   simulate [--seconds N | --operations N | --seeds N] [--jobs N] [--keep-going] [--bug NAME] [--seed S] [--trace]
                    run simulated clusters with new seeds for N seconds (60), or repeat one seed
-  test             all tests, like `cargo test --workspace`, but those of several crates at a time
+  test [NAME...]   all tests, or those with one of these texts in their names; tests of several crates run at a time
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
                    operate a cluster from its first start to the loss of its quorum, and print the effect on clients";
 
@@ -70,7 +72,7 @@ fn main() -> ExitCode {
         ["pictures"] => pictures::write(),
         ["mixed", rest @ ..] => mixed::run(rest),
         ["simulate", rest @ ..] => simulate::run(rest),
-        ["test"] => tests::run(),
+        ["test", filters @ ..] => tests::run(filters),
         _ => Err(USAGE.to_owned()),
     };
     match result {

@@ -1,5 +1,5 @@
 //! `cargo xtask mixed`: runs the tests with Kvorum and etcd members in one cluster, longer than CI does and with
-//! releases that CI does not have. With `--minutes`, it runs only the test at full speed, as a release build. It only
+//! any release of etcd. With `--minutes`, it runs only the test at full speed, as a release build. It only
 //! sets the binaries and runs the tests.
 
 use std::process::Command;
@@ -34,7 +34,7 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
             "--minutes" => "KVORUM_FULL_SPEED_SECONDS",
             "--operations" => "KVORUM_MIXED_OPERATIONS",
             "--slow" => {
-                tests.env("KVORUM_MIXED_SLOW", "1");
+                tests.env("KVORUM_REQUIRE_TOOLS", "1");
                 continue;
             }
             unknown => return Err(format!("mixed: unknown argument {unknown:?}")),

@@ -9,15 +9,16 @@ use std::time::Instant;
 use crate::codegen::workspace_root;
 use crate::compare::succeed;
 
-/// Tests that need the whole machine, by parts of their names. They run last.
-const ALONE: &[&str] = &["load full_speed::", "why::a_hot_key", "why::a_busy_processor", "why::expensive_logins"];
+/// Tests that need the whole machine, by parts of their names: they saturate it, compare times, or expect a diagnosis that
+/// other load would change. They run last.
+const ALONE: &[&str] = &["load full_speed::", "load why::", "refusals::refusals_match_etcd", "book::every_command"];
 
 /// Tests of clusters under load, and the slots that each takes; any other test takes one.
 const UNDER_LOAD: &str = "interop/load ";
 const SLOTS_UNDER_LOAD: usize = 3;
 
 /// Long tests start first, so that none is left over at the end. Those with one thread go well with a cluster under load.
-const FIRST: &[&str] = &[UNDER_LOAD, "sim/", "differential::", "walks::", "interop/suite "];
+const FIRST: &[&str] = &["mixed::lease_checkpoints", UNDER_LOAD, "sim/", "differential::", "walks::", "interop/suite "];
 
 /// These tests run a second time, with this variable set to 0: then members keep no values in memory.
 const EMBEDDED: &str = "server/suite embed::";
@@ -41,8 +42,9 @@ struct Program {
 /// it, tests would build the program again.
 type Binary = (String, PathBuf);
 
-/// Runs all tests. One that fails, perhaps for lack of time, must pass when it is repeated alone: the output shows both.
-pub fn run() -> Result<(), String> {
+/// Runs the tests whose names contain one of the filters, or all without filters. Each runs once: a test that fails only
+/// sometimes has found a race, in the server or in itself.
+pub fn run(filters: &[&str]) -> Result<(), String> {
     let (programs, binaries) = build()?;
     let mut tests = programs.iter().map(Program::tests).collect::<Result<Vec<_>, _>>()?.concat();
     tests.sort_by_cached_key(|test| test.position_in(FIRST).unwrap_or(usize::MAX));
@@ -51,23 +53,24 @@ pub fn run() -> Result<(), String> {
     {
         return Err(format!("{} expects tests with {part:?} in their names, but there are none", file!()));
     }
+    if let Some(filter) = filters.iter().find(|filter| !tests.iter().any(|test| test.is(filter))) {
+        return Err(format!("no test has {filter:?} in its name"));
+    }
+    tests.retain(|test| filters.is_empty() || test.position_in(filters).is_some());
     let count = tests.len();
     println!("running {count} tests");
     let (mut alone, together): (Vec<_>, _) = tests.into_iter().partition(|test| test.position_in(ALONE).is_some());
     let mut failed = run_together(together, &binaries);
     alone.retain(|test| !test.run(&binaries));
     failed.append(&mut alone);
-    let repeated: Vec<String> = failed.iter().map(Test::name).collect();
-    failed.retain(|test| {
-        println!("== {} failed; again, alone", test.name());
-        !test.run(&binaries)
-    });
     if !failed.is_empty() {
         let failed: Vec<String> = failed.iter().map(Test::name).collect();
         return Err(format!("these tests failed: {}", failed.join(", ")));
     }
-    repeated.iter().for_each(|name| println!("warning: {name} passed only the second time; see its failure above"));
     println!("test result: ok. {count} passed; 0 failed");
+    if !filters.is_empty() {
+        return Ok(());
+    }
     succeed(Command::new(env!("CARGO")).args(["test", "--workspace", "--doc", "--quiet"]))
 }
 

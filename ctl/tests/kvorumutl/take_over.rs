@@ -75,8 +75,8 @@ async fn etcd_to_kvorum_and_back_without_snapshots_after_a_kill() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn previous_etcd_to_kvorum_and_back() {
-    // etcd 3.6 cannot be built here, so the test may be skipped even where all other tools are required.
-    let (Ok(previous), Some(etcd)) = (tools::previous_etcd(), tools::or_skip(tools::released("etcd"))) else { return };
+    let Some(previous) = tools::or_skip(tools::previous_etcd()) else { return };
+    let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
     migrate_there_and_back(&previous, &etcd, 100, true).await;
 }
 
@@ -107,8 +107,7 @@ async fn migrate_from_older_release(older: &Path, snapshot_count: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn etcd_3_5_to_kvorum() {
-    // etcd 3.5 cannot be built here, so the test may be skipped even where all other tools are required.
-    let Ok(older) = tools::etcd_35() else { return };
+    let Some(older) = tools::or_skip(tools::etcd_35()) else { return };
     for snapshot_count in [100, 10_000] {
         migrate_from_older_release(&older, snapshot_count).await;
     }
@@ -118,15 +117,9 @@ async fn etcd_3_5_to_kvorum() {
 /// upgrade, Kvorum starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn etcd_3_4_is_refused_until_upgraded() {
-    let (Some(server), Some(older)) =
-        (tools::or_skip(tools::server_under_test()), tools::or_skip(tools::installed_etcd()))
-    else {
-        return;
-    };
-    let version = crate::support::run(&older, &["--version"]);
-    if !String::from_utf8_lossy(&version.stdout).contains("etcd Version: 3.4.") {
-        return tools::report_skip("the installed etcd is no 3.4");
-    }
+    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let Some(older) = tools::or_skip(tools::etcd_34()) else { return };
+    let Some(etcd_35) = tools::or_skip(tools::etcd_35()) else { return };
     for snapshot_count in [100, 10_000] {
         let count = format!("--snapshot-count={snapshot_count}");
         let mut member = Member::start(&older, &[&count]).expect("etcd 3.4 must start");
@@ -143,7 +136,6 @@ async fn etcd_3_4_is_refused_until_upgraded() {
         member.restart().expect("etcd 3.4 must start again on its unchanged data");
         assert_eq!(state_without_hash_revision(&member).await, expected);
         member.stop();
-        let Ok(etcd_35) = tools::etcd_35() else { continue };
         member.set_program(&etcd_35, &[]);
         member.restart().expect("etcd 3.5 must start");
         member.stop();

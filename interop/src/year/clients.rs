@@ -112,14 +112,19 @@ impl Worker {
             return true;
         }
         tokio::time::sleep(REPEAT).await;
-        let Ok(again) = self.value(index).await else { return false };
+        // The violation counts even if this read fails.
+        let again = self.value(index).await.ok();
         let known = &mut self.keys[index];
-        let what = if known.allows(&again) { "stale read" } else { "lost write" };
+        let what = match &again {
+            Some(again) if known.allows(again) => "stale read",
+            Some(_) => "lost write",
+            None => "stale read or lost write",
+        };
         shared.report_violation(format!(
             "{what}: work/{}/{index} is {found:?} instead of {:?}",
             self.number, known.value
         ));
-        known.value = again;
+        known.value = again.unwrap_or(found);
         true
     }
 

@@ -21,8 +21,6 @@ async fn an_operators_year_loses_nothing() {
         flags: vec!["--strict-reconfig-check=false".to_owned(), "--quota-backend-bytes=10000000".to_owned()],
     };
     let reports = run(&year, |report| println!("{report}")).await;
-    let mut wrong: Vec<String> = reports.into_iter().flat_map(|report| report.wrong).collect();
-    // On an overloaded machine, clients may give up.
-    wrong.retain(|wrong| !wrong.contains("can no longer"));
+    let wrong: Vec<String> = reports.into_iter().flat_map(|report| report.wrong).collect();
     assert_eq!(wrong, Vec::<String>::new());
 }

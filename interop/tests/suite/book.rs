@@ -30,9 +30,6 @@ const NOT_TYPED: [(&str, &str); 2] =
 /// Pages that run at the same time. They mostly wait for disks and elections.
 const PAGES_AT_ONCE: usize = 6;
 
-/// Commands have real time limits, such as that of an election, so a page that failed on a busy machine runs again, alone.
-const ATTEMPTS: usize = 2;
-
 /// The number of blocks that nothing executes. Raise it only with a good reason.
 const NOT_RUN_MAX: usize = 20;
 
@@ -60,22 +57,13 @@ fn every_command_works_as_shown() {
             scope.spawn(|| {
                 while let Some(page) = next() {
                     if let Err(error) = type_page(&programs, &page) {
-                        failed.lock().expect("no thread panics").push((page, error));
+                        failed.lock().expect("no thread panics").push(error);
                     }
                 }
             });
         }
     });
-    for (page, mut error) in failed.into_inner().expect("no thread panics") {
-        for _ in 1..ATTEMPTS {
-            say(&format!("again, because it failed: {error}"));
-            match type_page(&programs, &page) {
-                Ok(()) => error.clear(),
-                Err(repeated) => error = repeated,
-            }
-        }
-        errors.extend(Some(error).filter(|error| !error.is_empty()));
-    }
+    errors.extend(failed.into_inner().expect("no thread panics"));
     assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 

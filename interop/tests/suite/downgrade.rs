@@ -17,17 +17,10 @@ const READY: &str = "The server is ready to downgrade";
 
 const ENABLE: i32 = kvorum_api::etcdserverpb::downgrade_request::DowngradeAction::Enable as i32;
 
-/// Kvorum and etcd 3.6. Skipped without an etcd 3.6 even if `KVORUM_REQUIRE_TOOLS` is set, because package managers do not
-/// offer that version.
+/// Kvorum and etcd 3.6.
 fn programs() -> Option<[Program; 2]> {
     let kvorum = Program::new("kvorum", &tools::or_skip(tools::server_under_test())?);
-    match tools::previous_etcd() {
-        Ok(binary) => Some([kvorum, Program::new("etcd36", &binary)]),
-        Err(reason) => {
-            tools::report_skip(&reason);
-            None
-        }
-    }
+    Some([kvorum, Program::new("etcd36", &tools::or_skip(tools::previous_etcd())?)])
 }
 
 fn has_backend(member: &Member) -> bool {

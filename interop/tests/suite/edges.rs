@@ -83,15 +83,11 @@ async fn overlaps_in_a_transaction() {
     assert_eq!((before.is_ok(), after.is_ok()), (true, false));
 }
 
-/// This transaction crashes etcd 3.7.1, which then cannot start again. Whatever a server responds, it must survive and
+/// This transaction crashes etcd 3.7.1, which then cannot start again. Whatever Kvorum responds, it must survive and
 /// restart.
 #[tokio::test]
 async fn a_put_that_keeps_the_value_of_a_deleted_key() {
-    if std::env::var_os(tools::SERVER).is_some_and(|path| !path.is_empty()) {
-        tools::report_skip("another server may crash");
-        return;
-    }
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::kvorum();
     let mut half = Half::start(&server, &[]).await;
     half.send(&Call::Put(put("a", "1"))).await.expect("a put succeeds");
     let delete = pb::DeleteRangeRequest { key: "a".into(), range_end: Bytes::from_static(b"\0"), prev_kv: false };

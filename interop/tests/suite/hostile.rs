@@ -281,9 +281,7 @@ async fn calls_without_a_user(cluster: &Cluster, random: &mut Random) {
 /// ends.
 #[tokio::test]
 async fn messages_accepted_by_etcd_3_6_stop_no_other_member() {
-    let (Some(kvorum), Ok(previous)) = (kvorum(), tools::previous_etcd()) else {
-        return tools::report_skip("no etcd 3.6");
-    };
+    let (Some(kvorum), Some(previous)) = (kvorum(), tools::or_skip(tools::previous_etcd())) else { return };
     let previous = Program::new("etcd36", &previous);
     let cluster = Cluster::bootstrap(&[&previous, &kvorum, &kvorum], &[]).await;
     attack_all(&cluster, &mut seed()).await;

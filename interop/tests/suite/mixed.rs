@@ -36,16 +36,8 @@ fn etcd() -> Option<Program> {
     Some(Program::new("etcd", &tools::or_skip(tools::etcd())?))
 }
 
-/// Skipped without an etcd 3.6 even if `KVORUM_REQUIRE_TOOLS` is set, because package managers do not offer that
-/// version.
 fn previous_etcd() -> Option<Program> {
-    match tools::previous_etcd() {
-        Ok(binary) => Some(Program::new("etcd36", &binary)),
-        Err(reason) => {
-            tools::report_skip(&reason);
-            None
-        }
-    }
+    Some(Program::new("etcd36", &tools::or_skip(tools::previous_etcd())?))
 }
 
 /// Runs the load on all voters, then compares the members' data.
@@ -329,12 +321,10 @@ async fn downgrade_and_cancel(cluster: &Cluster, through: usize) {
 }
 
 /// A lease checkpoint written by one leader must be valid for the next leader, which runs the other program. Leaders
-/// write checkpoints every five minutes, so this test runs only on request.
+/// write checkpoints every five minutes.
 #[tokio::test]
 async fn lease_checkpoints_survive_a_leader_change() {
-    if tools::number("KVORUM_MIXED_SLOW") != Some(1) {
-        return tools::report_skip("takes five minutes, set KVORUM_MIXED_SLOW=1 to run it");
-    }
+    let Some(()) = tools::only_if_thorough("it takes five minutes") else { return };
     let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
     tokio::join!(checkpoint_and_change_leader(&etcd, &kvorum), checkpoint_and_change_leader(&kvorum, &etcd));
 }
@@ -343,7 +333,8 @@ async fn checkpoint_and_change_leader(first: &Program, second: &Program) {
     const TTL: i64 = 700;
     const CHECKPOINT_SECONDS: u64 = 300;
     let gates = "--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true";
-    let cluster = Cluster::bootstrap(&[first, second, first], &[gates]).await;
+    // An election would start the five minutes anew.
+    let cluster = Cluster::bootstrap(&[first, second, first], &[gates, "--election-timeout=10000"]).await;
     cluster.move_leader(0).await;
     let grant = pb::LeaseGrantRequest { ttl: TTL, id: 7 };
     cluster.client(0).lease().lease_grant(grant).await.expect("a lease is granted");

@@ -16,9 +16,6 @@ use tonic::{Request, Status};
 /// because in etcd the timeout of a second read only starts when the first read has ended.
 const SLACK: Duration = Duration::from_millis(2_500);
 
-/// How often the script runs before a late answer counts. A busy machine delays another answer each time.
-const ATTEMPTS: usize = 3;
-
 /// One line of the table: the request, the response and how long it took.
 struct Line {
     request: String,
@@ -269,19 +266,7 @@ async fn refusals_match_etcd() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let etcd = Program::new("etcd", &etcd);
     let kvorum = Program::new("kvorum", &kvorum);
-    let mut late = compare(&etcd, &kvorum).await;
-    for _ in 1..ATTEMPTS {
-        if !late.is_empty() {
-            let late_again = compare(&etcd, &kvorum).await;
-            late.retain(|request| late_again.contains(request));
-        }
-    }
-    assert!(late.is_empty(), "later than etcd's answers: {late:?}");
-}
-
-/// Runs the script on both, asserts that the answers are equal, and returns the requests that were answered late.
-async fn compare(etcd: &Program, kvorum: &Program) -> Vec<String> {
-    let (theirs, ours) = tokio::join!(script(etcd), script(kvorum));
+    let (theirs, ours) = tokio::join!(script(&etcd), script(&kvorum));
     let (mut differences, mut late) = (Vec::new(), Vec::new());
     for (theirs, ours) in theirs.0.iter().zip(&ours.0) {
         assert_eq!(theirs.request, ours.request);
@@ -307,5 +292,5 @@ async fn compare(etcd: &Program, kvorum: &Program) -> Vec<String> {
     }
     assert!(differences.is_empty(), "{differences:?}");
     assert_eq!(theirs.0.len(), ours.0.len());
-    late
+    assert!(late.is_empty(), "later than etcd's answers: {late:?}");
 }

@@ -58,14 +58,11 @@ fn refused_flags_end_with_1_and_a_log_line() {
     );
 }
 
-/// The sample itself is only tested where etcd's source is.
 #[test]
 fn a_member_starts_with_the_sample_configuration_of_etcd() {
-    // Skipped without etcd's source even if tools are required, because package managers do not offer it.
-    let sample = tools::etcd_source().map(|source| {
+    let sample = tools::or_skip(tools::etcd_source()).map(|source| {
         std::fs::read_to_string(source.join("etcd.conf.yml.sample")).expect("the source contains the sample")
     });
-    let sample = sample.inspect_err(|reason| tools::report_skip(reason)).ok();
     let own = include_str!("../every-setting.yml").to_owned();
     for text in [Some(own), sample].into_iter().flatten() {
         let mut member = Member::prepare(&tools::kvorum(), &[]);
