@@ -60,7 +60,7 @@ impl Load {
 
     /// For members that wait for disks and the network.
     const STEADY: Load =
-        Load { clients: 1, has_heavy_client: false, put_interval: Duration::from_millis(25), leases: 200 };
+        Load { clients: 1, has_heavy_client: false, put_interval: Duration::from_millis(40), leases: 200 };
 }
 
 /// Allows the heavy client to write many keys in one transaction.

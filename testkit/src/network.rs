@@ -1,20 +1,15 @@
 //! The network between member processes: a relay in front of each peer port. It adds latency, and delays, holds or cuts
-//! traffic by direction and kind. It never changes a byte, and runs on its own thread, so that clients do not slow it down.
+//! traffic by direction and kind. It never changes a byte. Each connection has its own threads: they sleep more precisely
+//! than tokio's timers, and on a busy machine one thread for all would add seconds.
 //!
 //! Raft's requests name their sender in a header. Other requests, and all with TLS, have a known sender only if the member
 //! connects from its [`source_address`].
 
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
-
-use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::process::Member;
 
@@ -24,9 +19,6 @@ const PIECE_BYTES_MAX: usize = 64 * 1024;
 
 /// How much of a request is searched for its sender.
 const HEAD_BYTES_MAX: usize = 1_024;
-
-/// tokio's timers are late by about a millisecond, which is too much for shorter delays than this.
-const TIMER_DELAY_MIN: Duration = Duration::from_millis(5);
 
 /// What happens to the bytes of a pipe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,9 +66,15 @@ impl Pipe {
 
 /// The relays of one cluster. Dropping this value stops them.
 pub struct Network {
-    rules: watch::Sender<Rules>,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    shared: Arc<Shared>,
+    listeners: Vec<TcpListener>,
+}
+
+struct Shared {
+    /// The peer URLs of all members.
+    urls: Vec<String>,
+    rules: Mutex<Rules>,
+    rules_changed: Condvar,
 }
 
 #[derive(Default)]
@@ -85,6 +83,7 @@ struct Rules {
     flows: Vec<(Box<dyn Fn(&Pipe) -> bool + Send + Sync>, Flow)>,
     latency: Duration,
     marker: Option<&'static str>,
+    connections: Vec<Weak<Connection>>,
 }
 
 impl Rules {
@@ -102,36 +101,30 @@ impl Network {
     /// Puts relays in front of members that have not started yet.
     pub fn between<'m>(members: impl IntoIterator<Item = &'m mut Member>) -> io::Result<Network> {
         let members: Vec<&mut Member> = members.into_iter().collect();
-        let urls: Arc<[String]> = members.iter().map(|member| member.peer_url().to_owned()).collect();
-        let rules = watch::Sender::new(Rules::default());
-        let mut relays = Vec::new();
+        let urls = members.iter().map(|member| member.peer_url().to_owned()).collect();
+        let shared = Arc::new(Shared { urls, rules: Mutex::default(), rules_changed: Condvar::new() });
+        let mut network = Network { shared, listeners: Vec::new() };
         for (index, member) in members.into_iter().enumerate() {
-            let listener = std::net::TcpListener::bind(urls[index].rsplit('/').next().unwrap_or_default())?;
-            listener.set_nonblocking(true)?;
-            let target = member.listen_behind_relay();
-            relays.push((listener, Relay { member: index, target, urls: Arc::clone(&urls), rules: rules.clone() }));
+            let listener = TcpListener::bind(member.peer_url().rsplit('/').next().unwrap_or_default())?;
+            network.listeners.push(listener.try_clone()?);
+            let (shared, target) = (Arc::clone(&network.shared), member.listen_behind_relay());
+            std::thread::spawn(move || accept(&listener, index, target, &shared));
         }
-        let (stop, stopped) = oneshot::channel();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        for (listener, relay) in relays {
-            runtime.spawn(relay.accept(listener));
-        }
-        let body = move || {
-            drop(runtime.block_on(stopped));
-            runtime.shutdown_background();
-        };
-        let thread = std::thread::Builder::new().name("network".to_owned()).spawn(body)?;
-        Ok(Network { rules, stop: Some(stop), thread: Some(thread) })
+        Ok(network)
     }
 
     /// Delays all bytes by half of this time, in addition to their flow.
     pub fn set_round_trip(&self, round_trip: Duration) {
-        self.rules.send_modify(|rules| rules.latency = round_trip / 2);
+        lock(&self.shared.rules).latency = round_trip / 2;
     }
 
     /// Sets the flow of all present and future pipes that match.
     pub fn set_where(&self, flow: Flow, matches: impl Fn(&Pipe) -> bool + Send + Sync + 'static) {
-        self.rules.send_modify(|rules| rules.flows.push((Box::new(matches), flow)));
+        let mut rules = lock(&self.shared.rules);
+        rules.flows.push((Box::new(matches), flow));
+        let connections = rules.connections.iter().filter_map(Weak::upgrade);
+        connections.filter(|connection| connection.is_cut(&rules)).for_each(|connection| connection.close());
+        self.shared.rules_changed.notify_all();
     }
 
     /// Cuts the present connections with a pipe that matches. New ones are not affected.
@@ -155,133 +148,120 @@ impl Network {
 
     /// Marks the next connection on which a request contains this text.
     pub fn mark(&self, text: &'static str) {
-        self.rules.send_modify(|rules| rules.marker = Some(text));
+        lock(&self.shared.rules).marker = Some(text);
     }
 
     /// Whether the text of the last [`Self::mark`] was found.
     pub fn has_marked(&self) -> bool {
-        self.rules.borrow().marker.is_none()
+        lock(&self.shared.rules).marker.is_none()
     }
 
     /// Opens all pipes. The round trip stays.
     pub fn heal(&self) {
-        self.rules.send_modify(|rules| rules.flows.clear());
+        lock(&self.shared.rules).flows.clear();
+        self.shared.rules_changed.notify_all();
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
-            // The panic has already been reported on that thread.
-            thread.join().ok();
+        self.set_where(Flow::Cut, |_| true);
+        for listener in &self.listeners {
+            // This makes `accept` fail.
+            rustix::net::shutdown(listener, rustix::net::Shutdown::Both).ok();
         }
     }
 }
 
-/// The relay in front of one member.
-#[derive(Clone)]
-struct Relay {
-    member: usize,
-    target: SocketAddr,
-    /// The peer URLs of all members.
-    urls: Arc<[String]>,
-    rules: watch::Sender<Rules>,
-}
-
-impl Relay {
-    async fn accept(self, listener: std::net::TcpListener) {
-        let listener = TcpListener::from_std(listener).expect("the runtime takes a socket");
-        // Accepting fails only if file descriptors run out; then members see refused connections.
-        while let Ok((stream, source)) = listener.accept().await {
-            let dialer = (0..self.urls.len()).find(|member| source.ip() == source_address(*member));
-            let pipe = |from, to| Pipe { from, to, traffic: Traffic::Other, is_marked: false, opened: Instant::now() };
-            let pipes = Mutex::new([pipe(dialer, Some(self.member)), pipe(Some(self.member), dialer)]);
-            tokio::spawn(Connection { relay: self.clone(), pipes }.run(stream));
+fn accept(listener: &TcpListener, member: usize, target: SocketAddr, shared: &Arc<Shared>) {
+    while let Ok((near, source)) = listener.accept() {
+        let dialer = (0..shared.urls.len()).find(|member| source.ip() == source_address(*member));
+        let pipe = |from, to| Pipe { from, to, traffic: Traffic::Other, is_marked: false, opened: Instant::now() };
+        let pipes = Mutex::new([pipe(dialer, Some(member)), pipe(Some(member), dialer)]);
+        let Ok(far) = TcpStream::connect(target) else { continue };
+        // Without this option the relay is only slower.
+        drop((near.set_nodelay(true), far.set_nodelay(true)));
+        let connection = Arc::new(Connection { shared: Arc::clone(shared), sockets: [near, far], pipes });
+        let mut rules = lock(&shared.rules);
+        rules.connections.retain(|connection| connection.strong_count() > 0);
+        rules.connections.push(Arc::downgrade(&connection));
+        drop(rules);
+        for direction in [REQUESTS, RESPONSES] {
+            let connection = Arc::clone(&connection);
+            std::thread::spawn(move || connection.read(direction));
         }
     }
 }
 
-/// Indexes of [`Connection::pipes`].
+/// The directions of a connection, as indexes.
 const REQUESTS: usize = 0;
 const RESPONSES: usize = 1;
 
 struct Connection {
-    relay: Relay,
+    shared: Arc<Shared>,
+    /// Where each direction is read.
+    sockets: [TcpStream; 2],
+    /// Locked after the rules.
     pipes: Mutex<[Pipe; 2]>,
 }
 
 impl Connection {
-    async fn run(self, stream: TcpStream) {
-        let Ok(onward) = TcpStream::connect(self.relay.target).await else { return };
-        // Without this option the relay is only slower.
-        drop((stream.set_nodelay(true), onward.set_nodelay(true)));
-        let ((near_reader, near_writer), (far_reader, far_writer)) = (stream.into_split(), onward.into_split());
-        let (there, back) =
-            (self.carry(near_reader, far_writer, REQUESTS), self.carry(far_reader, near_writer, RESPONSES));
-        let mut rules = self.relay.rules.subscribe();
-        tokio::select! {
-            // A new connection is judged when its first request says whose it is.
-            () = async { while rules.changed().await.is_ok() && !self.is_cut() {} } => {}
-            _ = async { tokio::try_join!(there, back) } => {}
-        }
-    }
-
     fn pipes(&self) -> [Pipe; 2] {
-        *self.pipes.lock().expect("the relay does not panic")
+        *lock(&self.pipes)
     }
 
-    fn is_cut(&self) -> bool {
-        self.pipes().iter().any(|pipe| self.relay.rules.borrow().flow(pipe) == Flow::Cut)
+    fn is_cut(&self, rules: &Rules) -> bool {
+        self.pipes().iter().any(|pipe| rules.flow(pipe) == Flow::Cut)
     }
 
-    /// Forwards one direction until its reader ends or its writer fails. Returns an error if the connection is cut.
-    async fn carry(&self, mut reader: OwnedReadHalf, mut writer: OwnedWriteHalf, direction: usize) -> io::Result<()> {
-        let (sender, mut pieces) = mpsc::channel::<(Instant, Duration, Bytes)>(PIECES_BOUND);
-        let read = async move {
-            let mut buffer = vec![0; PIECE_BYTES_MAX];
-            while let Ok(length @ 1..) = reader.read(&mut buffer).await {
-                let piece = Bytes::copy_from_slice(&buffer[..length]);
-                if direction == REQUESTS {
-                    self.identify(&piece);
-                    if self.is_cut() {
-                        return Err(io::ErrorKind::ConnectionAborted.into());
-                    }
-                }
-                if sender.send((Instant::now(), self.delay(direction), piece)).await.is_err() {
-                    break;
-                }
-            }
-            Ok(())
-        };
-        let mut rules = self.relay.rules.subscribe();
-        let write = async move {
-            while let Some((arrived, delay, piece)) = pieces.recv().await {
-                sleep_since(arrived, delay).await;
-                let is_free = |rules: &Rules| !matches!(rules.flow(&self.pipes()[direction]), Flow::Held | Flow::Cut);
-                if rules.wait_for(is_free).await.is_err() || writer.write_all(&piece).await.is_err() {
-                    break;
+    fn close(&self) {
+        // A socket may be closed already.
+        self.sockets.iter().for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+    }
+
+    /// Reads one direction until it ends, and tells its writer when each piece is due.
+    fn read(self: Arc<Self>, direction: usize) {
+        let ((sender, pieces), writer) = (sync_channel(PIECES_BOUND), Arc::clone(&self));
+        std::thread::spawn(move || writer.write(direction, pieces));
+        let mut buffer = vec![0; PIECE_BYTES_MAX];
+        while let Ok(length @ 1..) = (&self.sockets[direction]).read(&mut buffer) {
+            let (piece, mut rules) = (buffer[..length].to_vec(), lock(&self.shared.rules));
+            if direction == REQUESTS {
+                self.identify(&piece, &mut rules);
+                if self.is_cut(&rules) {
+                    return self.close();
                 }
             }
-            // Dropping the writer forwards the end of the stream.
-            Ok(())
-        };
-        tokio::try_join!(read, write).map(drop)
-    }
-
-    fn delay(&self, direction: usize) -> Duration {
-        let rules = self.relay.rules.borrow();
-        match rules.flow(&self.pipes()[direction]) {
-            Flow::Delayed(delay) => rules.latency + delay,
-            _ => rules.latency,
+            let delay = match rules.flow(&self.pipes()[direction]) {
+                Flow::Delayed(delay) => rules.latency + delay,
+                _ => rules.latency,
+            };
+            drop(rules);
+            if sender.send((Instant::now() + delay, piece)).is_err() {
+                return;
+            }
         }
+    }
+
+    fn write(&self, direction: usize, pieces: Receiver<(Instant, Vec<u8>)>) {
+        let mut socket = &self.sockets[1 - direction];
+        for (due, piece) in pieces {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            let is_held = |rules: &mut Rules| rules.flow(&self.pipes()[direction]) == Flow::Held;
+            drop(self.shared.rules_changed.wait_while(lock(&self.shared.rules), is_held));
+            if socket.write_all(&piece).is_err() {
+                return;
+            }
+        }
+        // Forwards the end of the stream.
+        socket.shutdown(Shutdown::Write).ok();
     }
 
     /// Learns what the connection carries now. Members write the head of a request at once, after the previous response.
-    fn identify(&self, piece: &[u8]) {
+    fn identify(&self, piece: &[u8], rules: &mut Rules) {
         let [mut requests, mut responses] = self.pipes();
         let is_found = |marker: &mut &str| piece.windows(marker.len()).any(|part| part == marker.as_bytes());
-        if self.relay.rules.send_if_modified(|rules| rules.marker.take_if(is_found).is_some()) {
+        if rules.marker.take_if(is_found).is_some() {
             (requests.is_marked, responses.is_marked) = (true, true);
         }
         if piece.starts_with(b"GET /") || piece.starts_with(b"POST /") {
@@ -293,20 +273,13 @@ impl Connection {
                 _ => (Traffic::Other, Traffic::Other),
             };
             let sender = head.lines().find_map(|line| line.strip_prefix("x-peerurls: "));
-            requests.from = requests.from.or(self.relay.urls.iter().position(|url| Some(url.as_str()) == sender));
+            requests.from = requests.from.or(self.shared.urls.iter().position(|url| Some(url.as_str()) == sender));
             responses.to = requests.from;
         }
-        *self.pipes.lock().expect("the relay does not panic") = [requests, responses];
+        *lock(&self.pipes) = [requests, responses];
     }
 }
 
-async fn sleep_since(began: Instant, delay: Duration) {
-    if began.elapsed() >= delay {
-        return;
-    }
-    if delay < TIMER_DELAY_MIN {
-        tokio::task::spawn_blocking(move || std::thread::sleep(delay.saturating_sub(began.elapsed()))).await.ok();
-    } else {
-        tokio::time::sleep_until((began + delay).into()).await;
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

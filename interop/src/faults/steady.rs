@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use kvorum_sim::history::{History, NANOSECONDS_PER_SECOND, Operation, Outcome, Request};
 use tokio::sync::watch;
@@ -60,8 +61,7 @@ impl SteadyClient {
     }
 
     async fn put(&self, count: u64) {
-        self.ask(Request::Put { key: format!("s{}", self.number).into(), value: count.to_string().into(), lease: 0 })
-            .await;
+        self.ask(Request::Put { key: key(self.number), value: count.to_string().into(), lease: 0 }).await;
     }
 
     /// Renews a lease until it is gone, and then grants the next.
@@ -91,6 +91,11 @@ impl SteadyClient {
         }
         outcome
     }
+}
+
+/// The key that a steady client writes.
+pub fn key(client: u32) -> Bytes {
+    format!("s{client}").into()
 }
 
 /// Timely renewals keep a lease: it may end only if its member was without a working majority. The puts of the same client

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use super::clients::channel;
 use super::plant::PlantedBug;
 use super::recorder::Recorder;
-use super::requests;
+use super::{requests, steady};
 use crate::random::Random;
 
 /// The number of the first watcher.
@@ -54,9 +54,11 @@ impl Watcher {
         random: Random,
         plant: Option<PlantedBug>,
     ) -> Self {
-        let interval = match index % 3 {
+        let interval = match index {
             0 | 1 => Interval::all(),
-            _ => Interval { key: "k1".into(), range_end: "k4".into() },
+            2 => Interval { key: "k1".into(), range_end: "k4".into() },
+            // Up to the key of the first steady client.
+            _ => Interval { key: "k".into(), range_end: steady::key(steady::FIRST_NUMBER + 1) },
         };
         let channels = urls.iter().map(|url| channel(url)).collect();
         // The first watcher sees the whole history.

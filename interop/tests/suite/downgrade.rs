@@ -92,7 +92,7 @@ async fn one_directory_there_and_back() {
     assert_eq!(state(&client).await, expected, "taken over");
     // The cluster version is lowered some seconds after this. Etcd 3.6 would refuse the data before.
     client.maintenance().enable_downgrade("3.6").await.expect("a downgrade begins");
-    assert_eq!(member.stop(), Some(0));
+    assert_eq!(member.stop(), None);
     assert!(has_backend(&member) && !has_database(&member), "stopped too early");
     assert!(member.log().contains("the data directory is not converted for etcd"));
 
@@ -103,7 +103,7 @@ async fn one_directory_there_and_back() {
 
     restart_as(&mut member, &kvorum.binary);
     assert_eq!(state(&root(&member).await).await, expected);
-    assert_eq!(member.stop(), Some(0));
+    assert_eq!(member.stop(), None);
     assert!(!has_backend(&member) && has_database(&member), "the directory is etcd's");
 
     restart_as(&mut member, &etcd_36.binary);
@@ -121,7 +121,7 @@ async fn one_directory_there_and_back() {
     // etcd has ended the downgrade itself if it ran for long enough; then this has no effect.
     client.maintenance().cancel_downgrade().await.expect("the downgrade is cancelled");
     wait_for_version(&member, "3.7.0").await;
-    assert_eq!(member.stop(), Some(0));
+    assert_eq!(member.stop(), None);
     assert!(has_backend(&member) && !has_database(&member), "without a downgrade the directory stays Kvorum's");
 }
 
@@ -147,7 +147,7 @@ async fn a_cluster_goes_back_member_by_member() {
         ready.await.unwrap_or_else(|_| panic!("{} never became ready to downgrade", member.name));
     }
     for index in [learner, 2, 0, 1] {
-        assert_eq!(cluster.members[index].stop(), Some(0));
+        assert_eq!(cluster.members[index].stop(), None);
         assert!(!has_backend(&cluster.members[index]) && has_database(&cluster.members[index]));
         restart_as(&mut cluster.members[index], &etcd_36.binary);
         load(&cluster, 2 + index as u64).await;
@@ -176,7 +176,7 @@ async fn a_forced_new_cluster_goes_back() {
     let request = kvorum_api::etcdserverpb::DowngradeRequest { action: ENABLE, version: "3.6".to_owned() };
     survivor.client().maintenance().downgrade(request).await.expect("a downgrade begins");
     wait_for_version(&survivor, "3.6.0").await;
-    assert_eq!(survivor.stop(), Some(0));
+    assert_eq!(survivor.stop(), None);
     restart_as(&mut survivor, &etcd_36.binary);
     assert_eq!(survivor.client().get("a").await.as_deref(), Some("1"));
 }

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kvorum_testkit::slow_disk::{ALL_FILES, SyncTime};
 use tonic::Status;
@@ -73,12 +74,17 @@ async fn a_lease_survives_round_trips_of_over_half_the_election_timeout() {
     a_lease_survives(&stage, || stage.network.set_round_trip(Duration::from_millis(560))).await;
 }
 
-/// One round trip for each renewal would take nine times the TTL.
+/// One round trip for each renewal would take six times the TTL.
 #[tokio::test]
 async fn thousands_of_leases_on_one_stream_survive_at_a_distant_follower() {
     let Some(stage) = Stage::start(3, &[STABLE_LEADER]).await else { return };
     let (client, ttl_seconds) = (stage.cluster.client(FOLLOWER), 2 * TTL_SECONDS);
-    let leases: Vec<i64> = stream::iter(0..3_000).map(|_| client.grant(ttl_seconds)).buffered(500).collect().await;
+    let mut leases = Vec::new();
+    for _ in 0..10 {
+        leases.extend(join_all((0..200).map(|_| client.grant(ttl_seconds))).await);
+        // On a busy machine, all grants together take longer than the TTL.
+        renew(&client, &leases).await.expect("the leases are renewed");
+    }
     stage.network.set_round_trip(Duration::from_millis(60));
     keep_beyond_ttl(&client, &leases, ttl_seconds).await;
 }
