@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use kvorum_api::etcdserverpb::LeaseGrantRequest;
 use kvorum_api::etcdserverpb::lease_client::LeaseClient;
-use kvorum_sim::history::{Compare, Interval, Outcome, Relation, Reply, Request, Target};
+use kvorum_sim::history::{Compare, Interval, Outcome, Relation, Request, Target};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
@@ -130,13 +130,8 @@ impl Client {
 
     async fn send(&mut self, member: usize, request: &Request, patience: Duration) -> Outcome {
         let mut sent = request.clone();
-        match (self.plant, &mut sent) {
-            (Some(PlantedBug::UnconfirmedReads), Request::Range { serializable, .. }) => *serializable = true,
-            (Some(PlantedBug::ForgedRenewals), Request::LeaseKeepAlive { .. }) => {
-                let ttl_seconds = LEASE_SECONDS.1;
-                return Outcome::Done { revision: 0, reply: Reply::LeaseKeepAlive { ttl_seconds } };
-            }
-            _ => {}
+        if let (Some(PlantedBug::UnconfirmedReads), Request::Range { serializable, .. }) = (self.plant, &mut sent) {
+            *serializable = true;
         }
         let answered = tokio::time::timeout(patience, requests::send(&self.channels[member], &sent)).await;
         let outcome = match answered {

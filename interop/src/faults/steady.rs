@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
-use kvorum_sim::history::{History, NANOSECONDS_PER_SECOND, Operation, Outcome, Request};
+use kvorum_sim::history::{History, NANOSECONDS_PER_SECOND, Operation, Outcome, Reply, Request};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tonic::transport::Channel;
@@ -78,10 +78,22 @@ impl SteadyClient {
         }
     }
 
+    /// With these bugs, a renewal is sent only when its lease has ended.
+    async fn plant_in_renewal(&self, renewal: &Request) {
+        if matches!(self.plant, Some(PlantedBug::StuckRenewals | PlantedBug::ForgedRenewals)) {
+            tokio::time::sleep(PATIENCE).await;
+        }
+        if self.plant == Some(PlantedBug::ForgedRenewals) {
+            let reply = Reply::LeaseKeepAlive { ttl_seconds: LEASE_SECONDS as i64 };
+            self.recorder
+                .answer(self.recorder.call(self.number, renewal.clone()), Outcome::Done { revision: 0, reply });
+        }
+    }
+
     async fn ask(&self, request: Request) -> Outcome {
         let operation = self.recorder.call(self.number, request.clone());
-        if self.plant == Some(PlantedBug::StuckRenewals) && matches!(request, Request::LeaseKeepAlive { .. }) {
-            tokio::time::sleep(PATIENCE).await;
+        if let Request::LeaseKeepAlive { .. } = request {
+            self.plant_in_renewal(&request).await;
         }
         let outcome = tokio::time::timeout(PATIENCE, requests::send(&self.channel, &request)).await;
         let outcome = outcome.unwrap_or(Outcome::Unknown);

@@ -68,10 +68,10 @@ fn run_rounds(profile: Profile, first_seed: u64, seconds: u64) {
 fn faults(plant: PlantedBug) -> &'static [(Fault, usize)] {
     match plant {
         PlantedBug::UnconfirmedReads => &[(Fault::IsolateLeader, 1), (Fault::OneWay, 1)],
-        PlantedBug::StuckRenewals => &[(Fault::Compact, 1)],
+        // A new leader would extend all leases.
+        PlantedBug::StuckRenewals | PlantedBug::ForgedRenewals => &[(Fault::Compact, 1)],
         PlantedBug::FalseRefusals => &[(Fault::SlowLeaderDisk, 1), (Fault::Pause, 1)],
         PlantedBug::RepeatedWrites => &[(Fault::PauseLeader, 1), (Fault::KillLeader, 1)],
-        PlantedBug::ForgedRenewals => &[(Fault::MoveLeader, 1)],
         PlantedBug::LateWatches => &[(Fault::Kill, 1), (Fault::Pause, 1)],
         PlantedBug::UnsyncedLog => &[(Fault::PowerLossOfAll, 1)],
     }
