@@ -63,6 +63,8 @@ pub struct PeerProgress {
     pub answered_round: u64,
     /// The leader is sending it a snapshot.
     pub in_snapshot: bool,
+    /// What it needs next is not in the leader's memory: older entries, or a snapshot.
+    pub needs_leaders_disk: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -464,6 +466,7 @@ impl Consensus {
                 is_recently_active: *id == own || progress.recent_active,
                 answered_round: self.rounds.answered_by(*id),
                 in_snapshot: progress.state == ProgressState::Snapshot,
+                needs_leaders_disk: progress.next_idx < self.raw.store().first_in_memory(),
             })
             .collect();
         all.sort_unstable_by_key(|progress| progress.member_id);

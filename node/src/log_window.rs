@@ -133,6 +133,10 @@ impl LogWindow {
         self.older.get_mut().provided.clear();
     }
 
+    pub(crate) fn first_in_memory(&self) -> u64 {
+        self.before.0 + 1
+    }
+
     /// The range of older entries that raft waits for, if any: from the lowest requested index up to the window.
     pub(crate) fn wanted(&self) -> Option<(u64, u64)> {
         let low = self.older.borrow().wanted.iter().map(|(low, _)| *low).min()?;

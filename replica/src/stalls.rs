@@ -119,13 +119,9 @@ fn is_overtaken(consensus: &Consensus, round: u64) -> bool {
     }
     let mut voters = consensus.progress();
     voters.retain(|peer| !peer.is_learner);
-    let (ahead, behind): (Vec<&PeerProgress>, Vec<_>) =
-        voters.iter().filter(|peer| peer.member_id != consensus.id()).partition(|peer| peer.matched > persisted);
-    let waits_for_disk = |peer: &&PeerProgress| {
-        let needs_old_entries = consensus.wanted_entries().is_some_and(|(_, end)| peer.matched < end);
-        (peer.in_snapshot || needs_old_entries) && peer.answered_round > round
-    };
-    !ahead.is_empty() && ahead.len() + behind.into_iter().filter(waits_for_disk).count() > voters.len() / 2
+    let is_ahead = |peer: &PeerProgress| peer.member_id != consensus.id() && peer.matched > persisted;
+    let able = voters.iter().filter(|peer| is_ahead(peer) || (peer.needs_leaders_disk && peer.answered_round > round));
+    voters.iter().any(is_ahead) && able.count() > voters.len() / 2
 }
 
 /// The other voter with the longest log; of several, the one that answered last.

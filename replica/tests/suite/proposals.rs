@@ -78,21 +78,29 @@ fn a_leader_that_applies_nothing_hands_over_later_than_a_large_entry_takes() {
     assert_eq!(cluster.leader(2), 3);
 }
 
-/// Member 3 needs entries from the leader's disk, so no majority ever gets ahead of the leader.
+/// Member 3 needs entries or a database from the leader's disk, so no majority ever gets ahead of the leader.
 #[test]
 fn a_leader_whose_disk_stalls_hands_over_although_a_follower_lags() {
-    let mut cluster = Cluster::new(3);
-    cluster.act(1, |raft, _| raft.consensus_mut().limit_log_window(1));
-    cluster.holds = isolates::<3>;
-    for _ in 0..5 {
-        cluster.put(1);
+    for needs_database in [false, true] {
+        let mut cluster = Cluster::new(3);
+        cluster.act(1, |raft, _| raft.consensus_mut().limit_log_window(1));
+        cluster.holds = isolates::<3>;
+        for _ in 0..5 {
+            cluster.put(1);
+        }
+        if needs_database {
+            cluster.act(1, |raft, _| raft.consensus_mut().release_applied_log());
+        }
+        cluster.stalls = |member, _| member == 1;
+        let put = cluster.put(2);
+        cluster.pass(2_000);
+        assert_eq!(cluster.leader(2), 1, "without member 3 no other leader could do better");
+        cluster.network.clear();
+        cluster.holds = |_, _| false;
+        for _ in 0..20 {
+            cluster.pass(100);
+            cluster.act(1, |raft, _| raft.consensus_mut().report_snapshot(3, false));
+        }
+        assert_eq!((cluster.leader(2), cluster.answer(put)), (2, Some(Answer::Applied)));
     }
-    cluster.stalls = |member, _| member == 1;
-    let put = cluster.put(2);
-    cluster.pass(2_000);
-    assert_eq!(cluster.leader(2), 1, "without member 3 no other leader could do better");
-    cluster.network.clear();
-    cluster.holds = |_, _| false;
-    cluster.pass(2_000);
-    assert_eq!((cluster.leader(2), cluster.answer(put)), (2, Some(Answer::Applied)));
 }
