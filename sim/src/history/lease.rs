@@ -95,7 +95,7 @@ fn was_granted_before(history: &History, lease: i64, time: Time) -> bool {
 }
 
 impl Request {
-    fn grants(&self, lease: i64) -> bool {
+    pub(super) fn grants(&self, lease: i64) -> bool {
         matches!(self, Self::LeaseGrant { id, .. } if *id == lease)
     }
 }

@@ -733,10 +733,13 @@ fn first_sight(history: &History, revision: i64) -> Time {
 
 /// When a client was first refused because the lease was gone.
 fn first_refusal(history: &History, lease: i64) -> Time {
+    // A lease that is missed before its grant has not ended.
+    let grants = history.operations.iter().filter(|operation| operation.request.grants(lease));
+    let granted = grants.map(|grant| grant.call).min().unwrap_or(0);
     let refused = history.operations.iter().filter(|operation| {
         operation.outcome == Outcome::Refused(super::Refusal::LeaseNotFound) && names_lease(&operation.request, lease)
     });
-    refused.map(|operation| operation.end).min().unwrap_or(Time::MAX)
+    refused.filter(|operation| operation.call > granted).map(|operation| operation.end).min().unwrap_or(Time::MAX)
 }
 
 fn names_lease(request: &Request, lease: i64) -> bool {

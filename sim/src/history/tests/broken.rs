@@ -406,6 +406,15 @@ fn a_lease_without_keys_does_not_end_early() {
 }
 
 #[test]
+fn a_lease_that_is_missed_before_its_grant_has_not_ended() {
+    let missed = |at: Time| {
+        ended(at * SECOND, at * SECOND + 1, put_leased("a", "1", 7), Outcome::Refused(Refusal::LeaseNotFound))
+    };
+    let gone_at = |seen| check(vec![missed(0), grant(1), missed(seen)]);
+    check_twins("lease not early", gone_at(10), gone_at(11));
+}
+
+#[test]
 fn a_renewal_finds_a_live_lease() {
     let missing_at = |seen: Time| {
         let refused = Outcome::Refused(Refusal::LeaseNotFound);
