@@ -507,7 +507,13 @@ impl Consensus {
 
     /// Whether the log holds a removal of this member that is not applied yet.
     pub fn is_removal_pending(&self) -> bool {
-        self.pending_changes.removes(self.id())
+        self.pending_changes.removal_of(self.id()).is_some()
+    }
+
+    /// Whether this member is one of two voters and about to be removed. Until the other has stored that the removal is
+    /// committed, it may need this member's vote.
+    pub fn is_leaving_one_voter(&self) -> bool {
+        self.is_removal_pending() && self.raw.raft.promotable() && self.conf_state().voters.len() == 2
     }
 
     pub fn commit_index(&self) -> u64 {

@@ -37,8 +37,9 @@ impl PendingChanges {
         self.0.iter().map(|change| change.index).find(|change| *change > index)
     }
 
-    pub(super) fn removes(&self, member_id: u64) -> bool {
-        self.0.iter().any(|change| change.removed_member == Some(member_id))
+    /// The index of the first change that removes the member.
+    pub(super) fn removal_of(&self, member_id: u64) -> Option<u64> {
+        self.0.iter().find(|change| change.removed_member == Some(member_id)).map(|change| change.index)
     }
 }
 

@@ -220,10 +220,20 @@ impl Consensus {
 
     /// The next committed entry to apply. Once it is applied, call [`Self::handle_applied`].
     pub fn next_committed(&mut self) -> Option<LogEntry> {
-        if self.committed.front()?.index > self.announced_commit_index() {
+        let index = self.committed.front()?.index;
+        if index > self.announced_commit_index() || self.is_too_early_to_leave(index) {
             return None;
         }
         self.committed.pop_front().map(|entry| from_raft_entry(&entry))
+    }
+
+    /// A member stops once it applies its removal. One of two voters does so only if the other, as the leader, has announced
+    /// the commit. Otherwise it stays until the other refuses it as removed.
+    fn is_too_early_to_leave(&self, index: u64) -> bool {
+        let is_announced_by_other = || ![0, self.id()].contains(&self.leader()) && self.has_committed_in_term();
+        self.pending_changes.removal_of(self.id()) == Some(index)
+            && self.is_leaving_one_voter()
+            && !is_announced_by_other()
     }
 
     /// Whether a snapshot is being written.

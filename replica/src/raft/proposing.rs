@@ -111,10 +111,11 @@ impl<W> Raft<W> {
         sender == self.consensus.id()
     }
 
-    /// A follower with its own removal in its log would not learn the outcome of what it proposes.
+    /// A follower with its own removal in its log would not learn the outcome of what it proposes. A leader that
+    /// leaves one voter behind must not get a longer log than that voter, or it could not vote for it.
     pub(super) fn can_propose(&self) -> bool {
         match self.consensus.role() {
-            Role::Leader => self.consensus.transferee() == 0,
+            Role::Leader => self.consensus.transferee() == 0 && !self.consensus.is_leaving_one_voter(),
             _ => self.consensus.leader() != 0 && !self.consensus.is_removal_pending(),
         }
     }

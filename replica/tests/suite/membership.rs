@@ -62,3 +62,23 @@ fn writes_wait_for_the_successor_of_a_removed_leader() {
     cluster.pass(1_000);
     assert_eq!(cluster.answer(put), Some(Answer::Applied));
 }
+
+#[test]
+fn a_leader_of_two_that_inherits_its_own_removal_stays_until_the_other_knows() {
+    let mut cluster = Cluster::new(2);
+    cluster.stalls = |member, _| member == 1;
+    cluster.remove(1, 2);
+    cluster.act(1, |raft, _| raft.consensus_mut().transfer_leader(2));
+    // Member 2 wins and commits its removal, entry 4. Member 1 does not hear of that.
+    cluster.holds = |from, message| from == 2 && message.commit() >= 4;
+    cluster.stalls = |_, _| false;
+    cluster.settle();
+    assert_eq!((cluster.leader(2), cluster.members[&2].raft.consensus().commit_index()), (2, 5));
+    assert_eq!(cluster.members[&2].reader.members().members.len(), 2, "member 1 still needs its vote");
+    // With a longer log it would refuse that vote.
+    cluster.put(2);
+    cluster.holds = |from, message| from == 2 && message.term() == 3 && message.commit() >= 4;
+    cluster.pass(6_000);
+    let put = cluster.put(1);
+    assert_eq!((cluster.answer(put), cluster.members[&1].reader.members().members.len()), (Some(Answer::Applied), 1));
+}
