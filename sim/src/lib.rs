@@ -10,9 +10,8 @@
 //! Nothing here reads a clock, starts a thread or touches a file, and all randomness comes from the seed.
 //!
 //! In reading order: [`history`] is what clients record and how it is checked; [`options`] is what a seed decides;
-//! [`world`] runs a cluster, with
-//! [`kvorum_base::random`] for all randomness and [`convert`] between clients and store; [`invariants`] hold at every
-//! moment; [`bug`] lists the bugs that tests plant to see that they are found.
+//! [`world`] runs a cluster and checks its progress, with [`convert`] between clients and store; [`invariants`] hold at
+//! every moment; [`bug`] lists the bugs that tests plant to see that they are found.
 
 pub mod bug;
 pub mod convert;

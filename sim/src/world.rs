@@ -21,6 +21,7 @@ mod refusals;
 mod renewals;
 mod snapshots;
 mod state;
+mod timing;
 mod waiters;
 mod watchers;
 
@@ -253,7 +254,7 @@ impl World {
         self.trace("start", machine, start);
         let revision = self.running(machine).reader.revision();
         self.trace("revision", machine, revision.unsigned_abs());
-        let tick = self.random.below(machine::TICK_MILLISECONDS);
+        let tick = self.random.below(timing::TICK_MILLISECONDS);
         self.step_after(tick, machine, Step::Tick);
         self.step_after(50 + tick, machine, Step::CommitDue);
         self.step_after(70 + tick, machine, Step::WatchPump);
@@ -271,7 +272,7 @@ impl World {
 
     fn tick(&mut self, machine: usize) -> Result<(), Violation> {
         let drift = self.machines[machine].drift;
-        let interval = machine::TICK_MILLISECONDS as i64 * (1_000_000 - drift) / 1_000_000;
+        let interval = timing::TICK_MILLISECONDS as i64 * (1_000_000 - drift) / 1_000_000;
         let jitter = self.random.below(3);
         self.step_after(interval.unsigned_abs() + jitter, machine, Step::Tick);
         self.plant_in_tick(machine)?;

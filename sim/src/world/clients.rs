@@ -4,7 +4,7 @@
 use kvorum_api::EtcdError;
 use kvorum_base::random::Random;
 
-use super::machine::REQUEST_TIMEOUT_MILLISECONDS;
+use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use super::waiters::{Fate, Purpose, Waiter};
 use super::{Event, World};
 use crate::bug::Bug;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
 
-use super::machine::REQUEST_TIMEOUT_MILLISECONDS;
+use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use super::waiters::Purpose;
 use super::{Step, World};
 use crate::history::Violation;

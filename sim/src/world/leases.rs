@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 
-use super::machine::ELECTION_MILLISECONDS;
+use super::timing::ELECTION_MILLISECONDS;
 use super::{Event, World, milliseconds};
 use crate::history::{Outcome, Request, Violation};
 

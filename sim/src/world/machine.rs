@@ -22,9 +22,9 @@ use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Reader, Restored, StoreConfig, Writer};
 
 use super::faults::MachineFaults;
-use super::membership::LEARNERS_MAX;
 use super::planted::Planted;
 use super::renewals::Call;
+use super::timing::{ELECTION_MILLISECONDS, ELECTION_TICKS};
 use super::waiters::{Waiter, Waiting};
 use crate::bug::Bug;
 use crate::invariants::durable_first::LogExtent;
@@ -38,10 +38,7 @@ const DRIFT_MAX: u64 = 10_000;
 /// only then.
 const CALENDAR_START: u64 = 1_700_000_000_000;
 
-pub const TICK_MILLISECONDS: u64 = 100;
-pub const ELECTION_TICKS: usize = 10;
-pub const ELECTION_MILLISECONDS: u64 = TICK_MILLISECONDS * ELECTION_TICKS as u64;
-pub const REQUEST_TIMEOUT_MILLISECONDS: u64 = kvorum_replica::request_timeout_milliseconds(ELECTION_MILLISECONDS);
+const LEARNERS_MAX: usize = 2;
 const CLUSTER_ID: u64 = 77;
 pub const LOG_FOLDER: &str = "/member/wal";
 const SNAPSHOT_FOLDER: &str = "/member/snap";

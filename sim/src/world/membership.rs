@@ -6,14 +6,14 @@ use bytes::Bytes;
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState};
 
 use super::faults::Moment;
-use super::machine::{Machine, REQUEST_TIMEOUT_MILLISECONDS};
+use super::machine::Machine;
+use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use super::waiters::Purpose;
 use super::{Event, Step, World};
 use crate::bug::Bug;
 use crate::history::Violation;
 
 const VOTERS_MAX: usize = 7;
-pub const LEARNERS_MAX: usize = 2;
 
 /// How long a removed member keeps running, as in the server.
 const REMOVED_GRACE_MILLISECONDS: u64 = 1_000;

@@ -9,7 +9,6 @@ use kvorum_node::consensus::removed_member;
 use kvorum_replica::{Answer, requests};
 use kvorum_store::Caller;
 
-use super::machine::Running;
 use super::network::Envelope;
 use super::waiters::{Fate, Purpose, Waiter, Waiting};
 use super::{Step, World};
@@ -96,12 +95,21 @@ impl World {
                     self.running(machine).planted.swept.insert(waiter);
                 }
             }
-            Bug::LeaseClockAhead if running.leads() && has_current_timers => revoke_expired(running, now + 2_000),
-            Bug::OldTimersRevoke if running.leads() && !has_current_timers => revoke_expired(running, now),
+            Bug::LeaseClockAhead if running.leads() && has_current_timers => self.revoke_expired(machine, now + 2_000),
+            Bug::OldTimersRevoke if running.leads() && !has_current_timers => self.revoke_expired(machine, now),
             Bug::RevocationsLost => drop(running.shared.leases().take_expired(now)),
             _ => {}
         }
         Ok(())
+    }
+
+    fn revoke_expired(&mut self, machine: usize, now: u64) {
+        let running = self.running(machine);
+        let expired = running.shared.leases().take_expired(now);
+        running.raft.consensus_mut().propose(expired.into_iter().map(|id| {
+            let request = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
+            requests::number(&running.ids, Caller::NOBODY, request).1
+        }));
     }
 
     /// For [`Bug::LeavesOnIgnoredRemoval`].
@@ -154,14 +162,6 @@ impl World {
             drop(consensus.apply_conf_change(Some(&change)));
         }
     }
-}
-
-fn revoke_expired(running: &mut Running, now: u64) {
-    let expired = running.shared.leases().take_expired(now);
-    running.raft.consensus_mut().propose(expired.into_iter().map(|id| {
-        let request = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
-        requests::number(&running.ids, Caller::NOBODY, request).1
-    }));
 }
 
 fn removes_receiver(append: &Message) -> bool {

@@ -2,7 +2,7 @@
 //! all have caught up. It must become steady soon after a fault. From then until the next fault, every request must
 //! succeed within a few round trips, leases must expire, and automatic compaction must continue.
 
-use super::machine::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS, TICK_MILLISECONDS};
+use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS, TICK_MILLISECONDS};
 use super::waiters::{Purpose, Waiting};
 use super::{World, milliseconds};
 use crate::history::{Interval, Request, Violation};

@@ -3,8 +3,8 @@
 
 use kvorum_replica::leader_call::{Attempt, LeaderCall};
 
-use super::machine::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
-use super::waiters::{Purpose, Waiter};
+use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
+use super::waiters::{Asker, Purpose, Waiter};
 use super::{Event, Step, World, milliseconds};
 use crate::bug::Bug;
 use crate::history::{Outcome, Refusal, Reply, Time, Violation};
@@ -20,16 +20,6 @@ pub struct Call {
     asker: Asker,
     /// The leader when that attempt began.
     leader: u64,
-}
-
-/// One attempt of a call, which is where the leader's answer goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asker {
-    machine: usize,
-    start: u64,
-    call: Waiter,
-    attempt: u64,
-    lease: i64,
 }
 
 pub enum RenewalStep {

@@ -7,8 +7,7 @@ use kvorum_replica::requests::{self, Proposal};
 use kvorum_store::Caller;
 
 use super::World;
-use super::machine::REQUEST_TIMEOUT_MILLISECONDS;
-use super::renewals::Asker;
+use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use crate::bug::Bug;
 use crate::history::{Outcome, Time, Violation};
 
@@ -39,6 +38,16 @@ pub enum Purpose {
         revision: i64,
     },
     Operator,
+}
+
+/// One attempt of a member to renew a lease, which is where the leader's answer goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Asker {
+    pub machine: usize,
+    pub start: u64,
+    pub call: Waiter,
+    pub attempt: u64,
+    pub lease: i64,
 }
 
 /// How a proposal ended.
