@@ -50,7 +50,7 @@ planted! {
     an_entry_applied_twice_after_a_restart => DuplicateApply, "same state", Crashes;
     a_read_without_a_quorum => ReadWithoutQuorum, "linearizable";
     a_stale_leader_that_serves_reads => StaleLeaderReads, "linearizable";
-    a_snapshot_without_its_configuration => SnapshotWithoutConfState, "same state";
+    a_snapshot_without_its_configuration => SnapshotWithoutConfState, "same state", Membership;
     a_snapshot_that_is_too_old => SnapshotTooOld, "no panic";
     a_forgotten_tail => ForgottenTail, "committed entries are kept", Crashes;
     lease_timers_that_run_ahead => LeaseClockAhead, "lease not early";
@@ -58,11 +58,11 @@ planted! {
     a_proposal_sent_twice => ProposalSentTwice, "writes are applied at most once";
     a_watch_that_resumes_late => WatchResumesLate, "watch reliable";
     a_watch_that_repeats => WatchRepeats, "watch unique and ordered";
-    votes_of_members_that_are_gone => GoneMembersVote, "a majority elects";
-    appends_joined_without_comparing_positions => AppendsJoinedBlindly, "messages are well formed";
+    votes_of_members_that_are_gone => GoneMembersVote, "a majority elects", Crashes;
+    appends_joined_without_comparing_positions => AppendsJoinedBlindly, "messages are well formed", Network;
     an_apply_that_outruns_the_log => ApplyOutrunsLog, "applied entries are durable";
     a_read_answered_before_its_entry_is_applied => ReadBeforeApply, "linearizable";
-    a_delayed_configuration_change => ConfChangeDelayed, "no panic";
+    a_delayed_configuration_change => ConfChangeDelayed, "no panic", Membership;
     replies_that_wait_for_an_idle_log => RepliesWaitForIdleLog, "replies leave after their round";
     a_renewal_that_needs_a_fast_read => RenewalNeedsRecentRead, "renewed leases are kept", Slowness;
     a_stalled_leader_that_stays => StalledLeaderStays, "stalled leaders hand over", Slowness;
@@ -73,7 +73,7 @@ planted! {
     a_deferred_proposal_answered_by_the_host => HostAnswersDeferred, "not executed is true";
     a_timeout_called_not_executed => InDoubtCalledNotExecuted, "not executed is true";
     a_waiter_that_never_expires => WaitersNeverExpire, "waiters are answered";
-    a_compactor_that_waits_for_a_lost_proposal => CompactorWaitsForEver, "automatic compaction continues";
+    a_compactor_that_waits_for_ever => CompactorWaitsForEver, "automatic compaction continues", Network;
     a_removal_notice_for_another_member => AnyRemovalNoticeBelieved, "only removed members stop", Membership;
     a_forgotten_membership_change => CommitIndexWrittenLazily, "membership changes are durable", Membership;
     a_sole_voter_that_leads_too_early => LeadsBeforeTermIsDurable, "terms are durable", Crashes;
