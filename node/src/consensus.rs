@@ -481,6 +481,11 @@ impl Consensus {
         }
     }
 
+    /// The length of an election timeout in ticks.
+    pub fn election_ticks(&self) -> u64 {
+        self.election_ticks as u64
+    }
+
     /// This member's id.
     pub fn id(&self) -> u64 {
         self.raw.raft.id

@@ -3,7 +3,7 @@
 //! the caller chooses.
 //!
 //! The rules are those of etcd's lessor (server/lease/lessor.go). An expired lease is proposed for revocation, and
-//! again after [`REVOKE_RETRY_MILLISECONDS`] if it still exists. From then on a renewal waits for the
+//! again after [`REVOKE_RETRY_MILLISECONDS`] if it still exists. A renewal of an expired lease waits for the
 //! revocation, so an acknowledged renewal always counts. A checkpoint is due one interval after a lease with more time
 //! than that left was granted or checkpointed, or its member became the leader.
 
@@ -36,13 +36,8 @@ struct Timer {
     checkpoint_due: Option<u64>,
     /// A checkpoint is in the log and not applied yet.
     is_checkpoint_proposed: bool,
-}
-
-impl Timer {
-    /// Whether its revocation was proposed.
-    fn is_expired(&self) -> bool {
-        self.due != self.deadline
-    }
+    /// Its revocation was proposed, or is next.
+    is_expired: bool,
 }
 
 /// The outcome of a renewal.
@@ -93,6 +88,7 @@ impl LeaseTimers {
             due: None,
             checkpoint_due: None,
             is_checkpoint_proposed: false,
+            is_expired: false,
         };
         self.timers.insert(id, timer);
         if self.term.is_some() {
@@ -137,6 +133,7 @@ impl LeaseTimers {
             timer.deadline = Some(now + left + extend_milliseconds);
             timer.due = timer.deadline;
             timer.is_checkpoint_proposed = false;
+            timer.is_expired = false;
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
         self.rebuild_due_sets();
@@ -174,13 +171,19 @@ impl LeaseTimers {
         }
     }
 
-    /// Renews a lease: its full TTL starts again.
-    pub fn renew(&mut self, now: u64, id: i64) -> Renewal {
+    /// Renews a lease: its full TTL starts again, unless its deadline is `expired_until` or earlier.
+    pub fn renew(&mut self, now: u64, expired_until: u64, id: i64) -> Renewal {
         if self.term.is_none() {
             return Renewal::NotLeader;
         }
-        let Some(timer) = self.timers.get(&id) else { return Renewal::NotFound };
-        if timer.is_expired() {
+        let Some(timer) = self.timers.get_mut(&id) else { return Renewal::NotFound };
+        if !timer.is_expired && timer.deadline.is_some_and(|deadline| deadline <= expired_until) {
+            // It is revoked first, because answers to other renewals wait behind this one.
+            timer.is_expired = true;
+            self.expiries.remove_due(timer.due.replace(0), id);
+            self.expiries.insert((0, id));
+        }
+        if timer.is_expired {
             return Renewal::Expired;
         }
         let has_checkpoint = self.checkpoint_interval_milliseconds.is_some()
@@ -195,7 +198,7 @@ impl LeaseTimers {
         let timer = self.timers.get(&id)?;
         let left = match timer.deadline {
             Some(deadline) if deadline >= now => i64::try_from((deadline - now) / SECOND).unwrap_or(i64::MAX),
-            Some(_) if !timer.is_expired() => 0,
+            Some(_) if !timer.is_expired => 0,
             Some(deadline) => -i64::try_from((now - deadline) / SECOND).unwrap_or(i64::MAX),
             None => timer.ttl_seconds,
         };
@@ -212,7 +215,8 @@ impl LeaseTimers {
             self.expiries.pop_first();
             let again = now + REVOKE_RETRY_MILLISECONDS;
             self.expiries.insert((again, id));
-            self.timers.get_mut(&id).expect("an expiry belongs to a timer").due = Some(again);
+            let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
+            (timer.due, timer.is_expired) = (Some(again), true);
             expired.push(id);
         }
         expired
@@ -340,15 +344,15 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_of_an_expired_lease_waits_for_the_revocation() {
+    fn a_renewal_after_the_deadline_waits_for_the_revocation() {
         let mut timers = leader_timers();
         timers.insert(0, 1, 10, 0);
-        assert_eq!(timers.renew(9_000, 1), Renewal::Renewed { ttl_seconds: 10 });
+        assert_eq!(timers.renew(9_000, 9_000, 1), Renewal::Renewed { ttl_seconds: 10 });
         assert!(timers.take_expired(18_999).is_empty());
+        assert_eq!(timers.renew(19_000, 19_000, 1), Renewal::Expired);
         assert_eq!(timers.take_expired(19_000), [1]);
-        assert_eq!(timers.renew(19_000, 1), Renewal::Expired);
         timers.remove(1);
-        assert_eq!(timers.renew(19_001, 1), Renewal::NotFound);
+        assert_eq!(timers.renew(19_001, 19_001, 1), Renewal::NotFound);
     }
 
     #[test]
@@ -356,12 +360,12 @@ mod tests {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS));
         timers.insert(0, 1, 10, 4);
         assert!(timers.take_expired(u64::MAX / 2).is_empty());
-        assert_eq!(timers.renew(0, 1), Renewal::NotLeader);
+        assert_eq!(timers.renew(0, 0, 1), Renewal::NotLeader);
         timers.promote(2, 100_000, 1_000);
         assert_eq!(timers.time_to_live(100_000, 1), Some((10, 5)));
-        assert_eq!(timers.renew(100_001, 1), Renewal::ClearCheckpointFirst);
+        assert_eq!(timers.renew(100_001, 100_001, 1), Renewal::ClearCheckpointFirst);
         timers.checkpoint(100_001, 1, 0);
-        assert_eq!(timers.renew(100_001, 1), Renewal::Renewed { ttl_seconds: 10 });
+        assert_eq!(timers.renew(100_001, 100_001, 1), Renewal::Renewed { ttl_seconds: 10 });
         timers.demote();
         assert_eq!(timers.next_due(), None);
     }

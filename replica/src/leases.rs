@@ -41,6 +41,8 @@ pub(crate) struct LeaseKeeper<W> {
 struct Renewals<W> {
     waiter: W,
     deadline: u64,
+    /// They came too late for leases whose time ended up to here.
+    expired_until: u64,
     /// Each id, with its TTL once that is known.
     leases: Vec<(i64, Option<i64>)>,
     /// The round that must be confirmed before the answer.
@@ -74,6 +76,7 @@ impl<W> LeaseKeeper<W> {
         self.waiting.push(Renewals {
             waiter,
             deadline: now + self.config.request_timeout_milliseconds,
+            expired_until: self.expired_until(now, consensus),
             leases: ids.iter().map(|id| (*id, None)).collect(),
             round: self.recent_rounds.front().map_or(next_round, |(_, round)| *round),
             linearized_at: (next_round, consensus.commit_index()),
@@ -127,11 +130,10 @@ impl<W> LeaseKeeper<W> {
         let timeout = self.config.election_timeout_milliseconds;
         self.recent_rounds.push_back((now, consensus.current_round()));
         self.forget_old_rounds(now);
-        let (round, seen) = self.contact;
-        if now > seen + timeout / 2 {
+        if self.has_lost_contact(now, consensus) {
             self.postponed_until = now + timeout;
         }
-        if consensus.confirmed_round() > round {
+        if consensus.confirmed_round() > self.contact.0 {
             self.contact = (consensus.confirmed_round(), now);
         }
         let expired = self.waiting.extract_if(.., |renewals| renewals.deadline <= now);
@@ -151,7 +153,10 @@ impl<W> LeaseKeeper<W> {
         if !timers.run_in(consensus.term()) {
             return 0;
         }
-        let expired_until = self.expired_until(now, consensus.applied_index());
+        // A revocation is repeated only if applying it has failed. The copy could otherwise end a new lease with that id.
+        self.revoking.retain(|(index, _)| *index > consensus.applied_index());
+        let before_repetitions = self.revoking.iter().map(|(_, time)| time + REVOKE_RETRY_MILLISECONDS - 1);
+        let expired_until = before_repetitions.fold(self.expired_until(now, consensus), u64::min);
         let expired = timers.take_expired(expired_until);
         consensus.propose(expired.iter().map(|&id| {
             let lease_revoke = Some(LeaseRevokeRequest { id });
@@ -168,12 +173,19 @@ impl<W> LeaseKeeper<W> {
     }
 
     /// The time up to which deadlines count as passed.
-    fn expired_until(&mut self, now: u64, applied: u64) -> u64 {
-        let postponement = POSTPONEMENT_MAX * self.config.election_timeout_milliseconds;
-        let until = if now < self.postponed_until { now.saturating_sub(postponement) } else { now };
-        // A revocation is repeated only if applying it has failed. The copy could otherwise end a new lease with that id.
-        self.revoking.retain(|(index, _)| *index > applied);
-        self.revoking.iter().map(|(_, time)| time + REVOKE_RETRY_MILLISECONDS - 1).fold(until, u64::min)
+    fn expired_until(&self, now: u64, consensus: &Consensus) -> u64 {
+        let is_postponed = now < self.postponed_until || self.has_lost_contact(now, consensus);
+        if is_postponed {
+            now.saturating_sub(POSTPONEMENT_MAX * self.config.election_timeout_milliseconds)
+        } else {
+            now
+        }
+    }
+
+    /// Whether the next confirmation is half an election timeout overdue.
+    fn has_lost_contact(&self, now: u64, consensus: &Consensus) -> bool {
+        let timeout = self.config.election_timeout_milliseconds;
+        now > self.contact.1 + timeout / consensus.election_ticks() + timeout / 2
     }
 
     /// Fails all waiting renewals.
@@ -205,7 +217,7 @@ impl<W> Renewals<W> {
         let is_current = commit_index <= applied;
         let mut checkpointed = Vec::new();
         for (id, ttl) in self.leases.iter_mut().filter(|(_, ttl)| ttl.is_none()) {
-            let renewal = timers.renew(now, *id);
+            let renewal = timers.renew(now, self.expired_until, *id);
             // An entry that is not applied yet may grant the lease, and so may a later leader.
             if renewal == Renewal::NotFound || !is_fast {
                 self.round = fresh_round;
