@@ -1,6 +1,9 @@
 //! HTTP/1.1 requests to other members. A connection is used once or kept by its owner.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -97,6 +100,21 @@ pub async fn next_piece(body: &mut Incoming, timeout: Duration) -> io::Result<Op
             return Ok(Some(data));
         }
     }
+}
+
+/// Like [`next_piece`], but returns `None` instead of waiting for the network.
+pub async fn arrived_piece(body: &mut Incoming) -> io::Result<Option<Bytes>> {
+    // The connection's task hands over one piece in each of its turns. Tokio's own yield would cost a system call.
+    let mut has_yielded = false;
+    let frame = poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(Pin::new(&mut *body).poll_frame(context));
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    });
+    let Poll::Ready(Some(frame)) = frame.await else { return Ok(None) };
+    Ok(frame.map_err(io_error)?.into_data().ok())
 }
 
 /// Why reading a body failed.

@@ -18,6 +18,9 @@ pub const PEER_PIPELINE_CONNECTIONS: usize = 4;
 /// Bytes of a stream that are encoded at once; a longer message is sent alone.
 pub const PEER_WRITE_BYTES: usize = 256 * 1024;
 
+/// Bytes of a stream after which the messages that have arrived are passed on, although more are waiting.
+pub const PEER_READ_BYTES: usize = 16 * 1024;
+
 /// The size of one message or entry from a peer, as in etcd; a longer one ends its connection.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 

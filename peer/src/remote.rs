@@ -19,12 +19,12 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::framing::{Decoder, StreamKind};
-use super::http_client::{self, Connection, collect, next_piece, request};
+use super::http_client::{self, Connection, arrived_piece, collect, next_piece, request};
 use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION};
 use super::outbox::{Outbox, Queue, SendOutcome};
 use super::status::PeerStatus;
 use super::{Arrival, DIAL_INTERVAL, Shared, SnapshotSource, snapshot};
-use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_REQUEST_BYTES_MAX};
+use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
 use kvorum_api::ETCD_VERSION;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
@@ -343,8 +343,14 @@ impl Remote {
     async fn decode_stream(&self, kind: StreamKind, mut body: Incoming) -> io::Result<()> {
         let mut decoder = Decoder::new(kind, self.shared.config.member_id, self.member_id);
         while let Some(piece) = next_piece(&mut body, self.shared.config.read_timeout).await? {
-            self.status.metrics.received_bytes.add(piece.len() as u64);
-            decoder.push(&piece);
+            // A backlog is passed on together, which costs less for each message: a busy member would never catch up.
+            let (mut next, mut bytes) = (Ok(Some(piece)), 0);
+            while let Ok(Some(piece)) = &next {
+                decoder.push(piece);
+                bytes += piece.len();
+                next = if bytes < PEER_READ_BYTES { arrived_piece(&mut body).await } else { Ok(None) };
+            }
+            self.status.metrics.received_bytes.add(bytes as u64);
             let mut messages = Vec::new();
             let ended = loop {
                 match decoder.take_message() {
@@ -360,6 +366,7 @@ impl Remote {
             if let Some(error) = ended {
                 return Err(io::Error::other(error));
             }
+            next?;
         }
         Ok(())
     }
