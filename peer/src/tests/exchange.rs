@@ -256,6 +256,28 @@ fn a_newer_stream_replaces_the_older() {
 }
 
 #[test]
+fn a_backlog_of_messages_is_passed_on_together() {
+    const MESSAGES: usize = 200;
+    let (one, two) = (Node::start(1), Node::start(2));
+    connect(&one, &two);
+    one.wait_for_streams(2);
+    let metrics = one.transport.metrics().pop().expect("one peer");
+    // The receiver waits for the recorder, while each message is sent as a chunk of its own.
+    two.recorder.change(|_| {
+        for _ in 0..MESSAGES {
+            let sent = metrics.sent_bytes.value();
+            one.transport.send(vec![heartbeat(1, 2, 0)]);
+            while metrics.sent_bytes.value() == sent {
+                std::thread::yield_now();
+            }
+        }
+    });
+    let batches =
+        two.recorder.wait("all messages", |notes| (notes.messages.len() == MESSAGES).then_some(notes.batches));
+    assert!(batches < MESSAGES / 4, "{batches} batches");
+}
+
+#[test]
 fn a_removed_member_is_notified() {
     let (one, two) = (Node::start(1), Node::start(2));
     two.recorder.change(|notes| notes.removed.push(1));

@@ -34,6 +34,8 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 #[derive(Default)]
 pub struct Notes {
     pub messages: Vec<Message>,
+    /// In how many calls they were passed on.
+    pub batches: usize,
     pub snapshots: Vec<(Message, PathBuf)>,
     pub gone: Vec<u64>,
     pub unreachable: Vec<u64>,
@@ -83,7 +85,10 @@ impl Recorder {
 
 impl PeerEvents for Recorder {
     fn receive(&self, messages: Vec<Message>, _arrival: Arrival) {
-        self.change(|notes| notes.messages.extend(messages));
+        self.change(|notes| {
+            notes.batches += 1;
+            notes.messages.extend(messages);
+        });
     }
 
     fn receive_snapshot(&self, message: Message, database: PathBuf) -> Answer<Result<(), String>> {
