@@ -6,7 +6,7 @@ use kvorum_sim::{Options, run};
 use kvorum_testkit::tools;
 
 /// Seeds per test, in CI and otherwise; the tests run in parallel.
-const SEEDS: u64 = 30;
+const SEEDS: u64 = 60;
 const SEEDS_QUICK: u64 = 20;
 
 #[test]
