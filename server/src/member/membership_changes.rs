@@ -50,7 +50,8 @@ pub async fn update(core: &Core, id: u64, peer_urls: &[String]) -> Result<Vec<Me
 /// Makes a learner a voting member. Only the leader knows whether the learner is ready, so every other member asks the
 /// leader and forwards the caller's token.
 pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>) -> Result<Vec<Member>, EtcdError> {
-    let was_learner = core.reader.members().members.get(&id).is_some_and(|member| member.is_learner);
+    let is_learner = || core.reader.members().members.get(&id).map(|member| member.is_learner);
+    let was_voter = is_learner() == Some(false);
     let mut attempts = 0;
     let promoted = ask_leader(core, core.now(), async |leader| {
         attempts += 1;
@@ -69,14 +70,13 @@ pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>)
     })
     .await;
     // A member can be promoted only once, so attempts do no harm. But one without an answer may have succeeded.
-    let is_in_doubt = attempts > usize::from(promoted.is_ok());
-    match promoted.and_then(|answer| answer) {
-        Err(EtcdError::NoLeader) if is_in_doubt => Err(EtcdError::Timeout),
-        Err(EtcdError::MemberNotLearner) if is_in_doubt && was_learner => {
-            core.linearize().await?;
-            Ok(core.reader.members().members.values().cloned().collect())
+    match promoted {
+        Ok(Err(_)) if attempts > 1 && !was_voter => {
+            let is_promoted = core.linearize().await.is_ok() && is_learner() == Some(false);
+            is_promoted.then(|| core.reader.members().members.values().cloned().collect()).ok_or(EtcdError::Timeout)
         }
-        answer => answer,
+        Err(EtcdError::NoLeader) if attempts > 0 => Err(EtcdError::Timeout),
+        promoted => promoted?,
     }
 }
 
