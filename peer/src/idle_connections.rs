@@ -70,6 +70,15 @@ impl IdleConnections {
         }
     }
 
+    /// Waits for a response over a connection that was idle. If the caller gives up first, the other idle connections to
+    /// the URL are closed: they may have stalled too, and each would cost another attempt.
+    pub async fn close_unless_answered<T>(&self, url: &Url, response: impl Future<Output = T>) -> T {
+        let mut closer = CloseOnDrop { connections: self, url: Some(url) };
+        let response = response.await;
+        closer.url.take();
+        response
+    }
+
     fn close(&self, key: &str, number: u64) {
         let mut by_url = self.by_url.lock();
         if let Some(connections) = by_url.get_mut(key) {
@@ -83,6 +92,19 @@ impl IdleConnections {
     #[cfg(test)]
     pub fn count(&self) -> usize {
         self.by_url.lock().values().map(Vec::len).sum()
+    }
+}
+
+struct CloseOnDrop<'a> {
+    connections: &'a IdleConnections,
+    url: Option<&'a Url>,
+}
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(url) = self.url {
+            self.connections.by_url.lock().remove(&url.to_string());
+        }
     }
 }
 

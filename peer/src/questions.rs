@@ -347,7 +347,7 @@ async fn exchange(
     let request = peer_request.request(url)?;
     let idle = if peer_request.repeatable { dialer.idle_connections.take(url) } else { None };
     if let Some(mut connection) = idle {
-        match connection.send(request.clone()).await {
+        match dialer.idle_connections.close_unless_answered(url, connection.send(request.clone())).await {
             Err(error) if is_closed_by_peer(&error) => {}
             Err(error) => return Err(error),
             Ok(response) => return finish(dialer, url, connection, response, deadline).await,

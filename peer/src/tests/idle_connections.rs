@@ -168,3 +168,14 @@ async fn an_idle_connection_is_closed_after_a_timeout() {
     counts.ended(1).await;
     assert_eq!(dialer.idle_connections.count(), 0);
 }
+
+#[tokio::test]
+async fn after_an_unanswered_request_no_other_idle_connection_is_tried() {
+    let (url, _) = member(Behavior::Patient).await;
+    let dialer = dialer();
+    join_all((0..3).map(|_| version_of(&dialer, &url, DEADLINE))).await;
+    assert_eq!(dialer.idle_connections.count(), 3);
+    // The member runs on this thread, so it cannot answer before the request is given up.
+    assert!(futures_util::FutureExt::now_or_never(version_of(&dialer, &url, DEADLINE)).is_none());
+    assert_eq!(dialer.idle_connections.count(), 0);
+}

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
@@ -26,6 +27,8 @@ pub struct Renewer {
     dialer: Dialer,
     waiting: Mutex<VecDeque<WaitingRenewals>>,
     requests: Semaphore,
+    /// When a leader last answered a renewal.
+    answered_at: AtomicU64,
 }
 
 struct WaitingRenewals {
@@ -36,7 +39,13 @@ struct WaitingRenewals {
 
 impl Renewer {
     pub fn new(core: Arc<Core>, dialer: Dialer) -> Self {
-        Self { core, dialer, waiting: Mutex::default(), requests: Semaphore::new(RENEWAL_REQUESTS_MAX) }
+        Self {
+            core,
+            dialer,
+            waiting: Mutex::default(),
+            requests: Semaphore::new(RENEWAL_REQUESTS_MAX),
+            answered_at: AtomicU64::new(0),
+        }
     }
 
     /// Must be called on a connection thread.
@@ -61,21 +70,35 @@ impl Renewer {
         let calls = self.take_waiting();
         let Some(first) = calls.first() else { return };
         let ids: Vec<i64> = calls.iter().flat_map(|call| &call.ids).copied().collect();
-        // An attempt continues where the previous one ended.
         let mut ttls = Vec::new();
-        let renewed = ask_leader(&self.core, first.began, async |leader| {
-            let (ids, timeout) = (&ids[ttls.len()..], self.core.config.request_timeout);
-            match leader {
-                Leader::Here => renew_as_leader(&self.core, ids).await.map(|more| ttls.extend(more)).ok(),
-                Leader::At(urls) => questions::renew_leases(&self.dialer, &urls, ids, &mut ttls, timeout).await.ok(),
-            }
-        })
-        .await;
+        let renewed = self.ask(first.began, &ids, &mut ttls).await;
         let mut ttls = ttls.into_iter();
         for WaitingRenewals { ids, answer, .. } in calls {
             // Sending fails if the client has left.
             drop(answer.send(renewed.map(|()| ttls.by_ref().take(ids.len()).collect())));
         }
+    }
+
+    /// Each attempt continues where the previous one ended. A leader that takes one lease per request may need longer than
+    /// the request timeout for all, so that counts from its last answer.
+    async fn ask(&self, began: u64, ids: &[i64], ttls: &mut Vec<i64>) -> Result<(), EtcdError> {
+        let (core, timeout) = (&self.core, self.core.config.request_timeout);
+        while ttls.len() < ids.len() {
+            let known = ttls.len();
+            let asked = ask_leader(core, began.max(self.answered_at.load(Ordering::Relaxed)), async |leader| {
+                let ids = &ids[ttls.len()..];
+                match leader {
+                    Leader::Here => renew_as_leader(core, ids).await.map(|more| ttls.extend(more)).ok(),
+                    Leader::At(urls) => questions::renew_leases(&self.dialer, &urls, ids, ttls, timeout).await.ok(),
+                }
+            })
+            .await;
+            if ttls.len() == known {
+                return asked;
+            }
+            self.answered_at.store(core.now(), Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     fn take_waiting(&self) -> Vec<WaitingRenewals> {

@@ -88,3 +88,20 @@ async fn thousands_of_leases_on_one_stream_survive_at_a_distant_follower() {
     stage.network.set_round_trip(Duration::from_millis(60));
     keep_beyond_ttl(&client, &leases, ttl_seconds).await;
 }
+
+/// etcd takes one lease per request, so these take longer than the request timeout.
+#[tokio::test]
+async fn a_burst_of_renewals_is_answered_under_a_distant_leader_of_etcd() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let programs = [&Program::new("etcd", &etcd), &Program::new("member", &server)];
+    let (cluster, network) = Cluster::bootstrap_with(&programs, &[STABLE_LEADER], |members| {
+        Network::between(members).expect("the relays start")
+    })
+    .await;
+    cluster.move_leader(LEADER).await;
+    let client = cluster.client(FOLLOWER);
+    let lease = client.grant(600).await;
+    network.set_round_trip(Duration::from_millis(600));
+    renew(&client, &[lease; 1_000]).await.expect("all renewals are answered");
+}
