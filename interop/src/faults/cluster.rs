@@ -107,7 +107,7 @@ impl Cluster {
         process.syncs.resume();
         process.full_disk(false)?;
         match process.condition {
-            Condition::Running if process.may_have_exited => {
+            Condition::Running | Condition::Stopped if process.may_have_exited => {
                 // After a full disk the member may be about to exit, or may not have noticed, so restart it.
                 process.kill();
             }
