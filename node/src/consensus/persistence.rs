@@ -60,11 +60,11 @@ impl Consensus {
         self.raw.mut_store().append(ready.entries());
         self.pending_changes.note_appended(&entries);
         let mut deferred = Vec::new();
-        // Only a leader has messages here. They need not wait for its entries, but for its term: the only voter wins
-        // without a write, and could otherwise lead the same term again after a crash.
+        // Only a leader has messages here.
         for mut message in ready.take_messages() {
             self.complete_leader_message(&mut message);
-            if self.is_term_durable() { self.outbox.push(from_raft_message(message)) } else { deferred.push(message) }
+            let may_send = self.may_lead_before_persisted(&message);
+            if may_send { self.outbox.push(from_raft_message(message)) } else { deferred.push(message) }
         }
         for message in ready.take_persisted_messages() {
             let may_send = self.may_send_before_persisted(&message);
@@ -88,6 +88,16 @@ impl Consensus {
             return None;
         }
         Some(Persist { number, snapshot, entries, hard_state })
+    }
+
+    /// A leader's messages need not wait for its entries, but for its term: the only voter wins without a write, and could
+    /// otherwise lead the same term again after a crash.
+    ///
+    /// While the only voter changes the configuration, its entries wait too. After a crash, a second voter with a longer
+    /// log would refuse its vote, and would not campaign itself unless it knew that the change is committed.
+    fn may_lead_before_persisted(&self, message: &Message) -> bool {
+        let may_gain_voter = !self.pending_changes.is_empty() && self.is_single_voter();
+        self.is_term_durable() && (!may_gain_voter || message.entries.is_empty())
     }
 
     fn complete_leader_message(&self, message: &mut Message) {

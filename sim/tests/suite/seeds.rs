@@ -61,3 +61,10 @@ fn seeds_from_2000() {
 fn seeds_from_3000() {
     check(3_000);
 }
+
+/// The only voter promotes a learner, and loses the end of its log before the learner knows of the commit.
+#[test]
+fn a_promoted_learner_does_not_get_ahead_of_the_only_voter() {
+    let report = run(&Options::from_seed(1_798_204_881_810_179));
+    assert!(report.violation.is_none(), "{:?}", report.violation);
+}
