@@ -21,6 +21,12 @@ mod mixed;
 mod snapshot;
 mod tls;
 
+// The machines, certificates and files of etcd's users.
+mod certificates;
+mod containers;
+mod networks;
+mod settings;
+
 // Real clients.
 mod console;
 mod etcdctl;

@@ -1,0 +1,1 @@
+//! Members with little memory, few descriptors or tight disks, as in containers.

@@ -1,0 +1,1 @@
+//! Addresses, proxies and clients as people have them.

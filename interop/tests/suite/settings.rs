@@ -1,0 +1,1 @@
+//! Flags, variables and configuration files as people write them for etcd.
