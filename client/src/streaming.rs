@@ -216,7 +216,11 @@ fn poll_next<O: Owner>(
             Poll::Ready(Ok(())) => owner.next_request().map_or(Ok(()), |request| stream.send(&request)),
         };
         if let Err(error) = sent {
-            return Poll::Ready(Event::Answer(Err(error)));
+            // What the server sent before it ended the stream says more, for example that the token is invalid.
+            let Poll::Ready(answer) = stream.poll_receive(context) else {
+                return Poll::Ready(Event::Answer(Err(error)));
+            };
+            return Poll::Ready(Event::Answer(answer));
         }
     }
     if let Poll::Ready(command) = commands.poll_recv(context) {

@@ -121,10 +121,10 @@ pub trait Transport: Send + Sync + 'static {
 
 /// The sending half of a stream. Dropping it ends the stream of requests.
 pub trait SendHalf: Send {
-    /// Ready when a message may be sent without growing a queue.
+    /// Ready when a message may be sent without growing a queue. Fails once the call has ended.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>>;
 
-    /// Sends a message.
+    /// Sends a message. If the call has ended, the message may be dropped: [`ReceiveHalf`] says why it ended.
     fn send(&mut self, message: Bytes) -> Result<(), Failure>;
 
     /// Ends the stream of requests.

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -211,14 +211,12 @@ impl HttpConnection {
             self.failure(Code::Unavailable, format!("the connection is closing: {error}"), Sent::Never)
         };
         poll_fn(|context| sender.poll_ready(context)).await.map_err(closing)?;
-        let (response, mut stream) = sender.send_request(request, false).map_err(closing)?;
+        let (response, stream) = sender.send_request(request, false).map_err(closing)?;
         let call = Arc::new(CallCount::new(&self.shared));
-        if let Some(message) = only
-            && let Err(error) = stream.send_data(Frame::new(message), true)
-        {
-            return Err(self.failure(Code::Unavailable, error.to_string(), Sent::Maybe));
+        let mut send = Sender { stream, closed: false, endpoint: Arc::clone(self.endpoint.name()) };
+        if let Some(message) = only {
+            send.send_frame(Frame::new(message), true)?;
         }
-        let send = Sender { stream, closed: false, endpoint: Arc::clone(self.endpoint.name()) };
         let receive = Receiver {
             response: Some(response),
             body: None,
@@ -268,6 +266,16 @@ struct Sender {
     endpoint: Arc<str>,
 }
 
+impl Sender {
+    /// Another thread may already have received the end of the call. The frame is dropped then, so that the caller reads
+    /// the server's status, or the reason for the reset, from the other half.
+    fn send_frame(&mut self, frame: Frame, is_last: bool) -> Result<(), Failure> {
+        let Err(error) = self.stream.send_data(frame, is_last) else { return Ok(()) };
+        let has_ended = self.stream.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready();
+        if has_ended { Ok(()) } else { Err(stream_failure(&error, &self.endpoint)) }
+    }
+}
+
 impl SendHalf for Sender {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
         loop {
@@ -290,8 +298,7 @@ impl SendHalf for Sender {
     }
 
     fn send(&mut self, message: Bytes) -> Result<(), Failure> {
-        let sent = self.stream.send_data(Frame::new(message), false);
-        sent.map_err(|error| stream_failure(&error, &self.endpoint))
+        self.send_frame(Frame::new(message), false)
     }
 
     fn close(&mut self) {
@@ -561,6 +568,30 @@ mod tests {
         assert_eq!(call(Some(now)).await.code, Code::DeadlineExceeded);
         assert_eq!(call(Some(now + Duration::from_secs(3600))).await.code, Code::Canceled);
         assert_eq!(call(None).await.code, Code::Canceled);
+    }
+
+    /// A server may answer before it has read the request, as grpc-go does for an unknown method.
+    #[tokio::test]
+    async fn an_answer_that_overtakes_the_request_is_the_result() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+            while let Some(Ok((_request, mut respond))) = connection.accept().await {
+                let unimplemented = http::Response::builder().header("grpc-status", "12").body(()).unwrap();
+                respond.send_response(unimplemented, true).unwrap();
+            }
+        });
+        let endpoint = Arc::new(Endpoint::parse(&url, false).unwrap());
+        let connection = HttpConnection::open(&endpoint, &Config::new([url])).await.unwrap();
+        let path = "/etcdserverpb.KV/RangeStream";
+        let head =
+            CallHead { path, token: None, require_leader: false, deadline: None, endpoint: None, may_move: false };
+        let (mut send, mut receive) = connection.begin(&head, None).await.unwrap();
+        assert_eq!(poll_fn(|context| send.stream.poll_reset(context)).await.unwrap(), Reason::NO_ERROR);
+        send.send(Bytes::new()).unwrap();
+        poll_fn(|context| send.poll_ready(context)).await.unwrap_err();
+        assert_eq!(poll_fn(|context| receive.poll_receive(context)).await.unwrap_err().code, Code::Unimplemented);
     }
 
     /// Checks that a call is answered after the server has sent `late` for each of 2,000 earlier ones.

@@ -230,6 +230,59 @@ impl ReceiveHalf for OneMessage {
     }
 }
 
+/// A transport whose streams the server has refused before their first request, and both halves of such a stream.
+struct Refusing;
+
+impl Transport for Refusing {
+    fn unary(&self, _head: CallHead, _message: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        Box::pin(std::future::pending())
+    }
+
+    fn stream(
+        &self,
+        _head: CallHead,
+    ) -> BoxFuture<'static, Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure>> {
+        Box::pin(async { Ok((Box::new(Self) as Box<dyn SendHalf>, Box::new(Self) as Box<dyn ReceiveHalf>)) })
+    }
+
+    fn ready(&self) -> BoxFuture<'static, Result<(), Failure>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        vec!["here".to_owned()]
+    }
+
+    fn set_endpoints(&self, _endpoints: &[String]) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+impl SendHalf for Refusing {
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        Poll::Ready(Err(Failure::new(Code::Unavailable, "the stream is closed", Sent::Maybe)))
+    }
+
+    fn send(&mut self, _message: Bytes) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn close(&mut self) {}
+}
+
+impl ReceiveHalf for Refusing {
+    fn poll_receive(&mut self, _context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
+        Poll::Ready(fail(Code::PermissionDenied, EtcdError::PermissionDenied, Sent::Maybe).map(Some))
+    }
+}
+
+#[tokio::test]
+async fn a_stream_refused_before_its_first_request_fails_with_the_servers_status() {
+    let client = Client::over(&Connection::over(Refusing, Config::new(["here"])));
+    let error = client.watch("a").await.err().unwrap().to_string();
+    assert!(error.contains(EtcdError::PermissionDenied.text()), "{error}");
+}
+
 /// A stalled download fails in time, and only once. So does waiting for a connection that is never opened.
 #[tokio::test]
 async fn a_stalled_download_is_an_error() {
