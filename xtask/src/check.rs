@@ -8,6 +8,12 @@ use crate::{book, circles, codegen, dependencies, layers, map, metrics, packages
 
 /// Runs every step and stops at the first that fails.
 pub fn run() -> Result<(), String> {
+    lint()?;
+    step("tests", || tests::run(&[]))
+}
+
+/// Every step but the tests.
+pub fn lint() -> Result<(), String> {
     step("generated code is fresh", codegen::check)?;
     step("the map names every crate", map::check)?;
     step("the book is complete and its links lead somewhere", book::check)?;
@@ -20,7 +26,6 @@ pub fn run() -> Result<(), String> {
     step("every metric is written", metrics::check)?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;
     step("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
-    step("tests", || tests::run(&[]))?;
     // The workspace builds the client with the feature `tls`, because other crates enable it.
     step("lints of the client without TLS", || {
         cargo(&["clippy", "-p", "kvorum-client", "--all-targets", "--", "-D", "warnings"])

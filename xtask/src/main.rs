@@ -27,7 +27,7 @@ const USAGE: &str = "usage: cargo xtask <command>
 
 commands:
   book             check the book's contents, links and translations alone
-  check            what CI runs: generated code, map, book, both READMEs, pictures, dependencies, layers, format, lints, tests
+  check            what CI runs: lint, then test
   codegen          regenerate api/src/generated from api/proto, and the book's lists of flags and metrics
   codegen --check  fail if the generated files are stale
   compare --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--keys N] [--markdown]
@@ -42,6 +42,7 @@ commands:
                    make the packages of a release; the first build takes many minutes. See docs/packages.md
   faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N] [--rounds N]
                    inject faults into clusters of real processes under load, and check what clients saw
+  lint             check generated code, map, book, both READMEs, pictures, dependencies, layers, format and lints
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
                    move live clusters from etcd to Kvorum and back under load, and print the effect on clients
   mixed [--etcd PATH] [--etcd36 PATH] [--kvorum PATH] [--operations N] [--slow]
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
         ["compare-clients", rest @ ..] => compare_clients::run(rest),
         ["dist", rest @ ..] => dist::run(rest),
         [name @ ("faults" | "migrate" | "year"), rest @ ..] => harness::run(name, rest),
+        ["lint"] => check::lint(),
         ["package"] => packages::build(),
         ["pictures"] => pictures::write(),
         ["mixed", rest @ ..] => mixed::run(rest),
