@@ -6,6 +6,7 @@ use std::collections::hash_map::Entry;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -27,25 +28,27 @@ pub struct IdleConnections {
 struct IdleConnection {
     number: u64,
     connection: RequestConnection,
+    /// How long its last response took.
+    took: Duration,
     /// Closes the connection when it has been idle for too long.
     _timer: AbortOnDrop,
 }
 
 impl IdleConnections {
-    /// Takes the most recently used connection to this URL that seems to be open. The other side may have closed it
-    /// nevertheless.
-    pub fn take(&self, url: &Url) -> Option<RequestConnection> {
+    /// Takes the most recently used connection to this URL that seems to be open, with the time that its last response
+    /// took. The other side may have closed it nevertheless.
+    pub fn take(&self, url: &Url) -> Option<(RequestConnection, Duration)> {
         let mut by_url = self.by_url.lock();
         let Entry::Occupied(mut connections) = by_url.entry(url.to_string()) else { return None };
         let found = std::iter::from_fn(|| connections.get_mut().pop()).find(|one| one.connection.is_usable());
         if connections.get().is_empty() {
             connections.remove();
         }
-        found.map(|found| found.connection)
+        found.map(|found| (found.connection, found.took))
     }
 
     /// Stores a connection whose last response was read completely. Closes it if there are enough idle ones.
-    pub fn store(self: &Arc<Self>, url: &Url, connection: RequestConnection) {
+    pub fn store(self: &Arc<Self>, url: &Url, connection: RequestConnection, took: Duration) {
         if !connection.is_usable() {
             return;
         }
@@ -66,7 +69,7 @@ impl IdleConnections {
         let connections = by_url.entry(key).or_default();
         connections.retain(|one| one.connection.is_usable());
         if connections.len() < PEER_IDLE_CONNECTIONS_MAX {
-            connections.push(IdleConnection { number, connection, _timer: timer });
+            connections.push(IdleConnection { number, connection, took, _timer: timer });
         }
     }
 

@@ -48,6 +48,10 @@ pub const PEER_ANSWER_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Idle connections kept for one URL; further ones are closed.
 pub const PEER_IDLE_CONNECTIONS_MAX: usize = PEER_SINGLE_RENEWALS_MAX;
 
+/// How much longer than twice its last response an idle connection may take for a request about a lease. The request is
+/// then also sent over a new connection: the shortest lease has less than a second to spare.
+pub const PEER_LEASE_PATIENCE: Duration = Duration::from_millis(300);
+
 /// URLs with idle connections; at this number, connections to other URLs are closed after their request.
 pub const PEER_IDLE_URLS_MAX: usize = 256;
 

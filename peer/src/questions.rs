@@ -2,11 +2,13 @@
 //! tokio runtime with network and timer. Each ends within its deadline, and interprets status codes as etcd does. Idle
 //! connections are reused for the next request of the same dialer, but never for a request that must not be sent twice.
 
-use std::time::Duration;
+use std::pin::pin;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::future::select_ok;
+use futures_util::{FutureExt, StreamExt};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -24,7 +26,7 @@ use super::dialer::Dialer;
 use super::http_client::{collect, request};
 use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
-use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_SINGLE_RENEWALS_MAX};
+use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_PATIENCE, PEER_SINGLE_RENEWALS_MAX};
 use kvorum_base::golang;
 use kvorum_base::urls::Url;
 use kvorum_cluster::reconfiguration::{Promotion, read_promotion_page};
@@ -272,7 +274,8 @@ async fn post_lease_request(
 ) -> Result<Bytes, LeaseUnanswered> {
     let mut last = LeaseUnanswered::Unanswered(Unanswered::Unreachable("no URLs".to_owned()));
     for url in urls {
-        let mut peer_request = PeerRequest { method: Method::POST, body: body.clone(), ..PeerRequest::get(path) };
+        let (body, patience) = (body.clone(), PEER_LEASE_PATIENCE);
+        let mut peer_request = PeerRequest { method: Method::POST, body, patience, ..PeerRequest::get(path) };
         peer_request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
         last = match send_request(dialer, url, peer_request, deadline).await {
             Err(unanswered) => LeaseUnanswered::Unanswered(unanswered),
@@ -298,11 +301,14 @@ struct PeerRequest<'a> {
     /// Whether the request may be sent again if it is unknown whether the first attempt arrived. Only then may it use
     /// an idle connection.
     repeatable: bool,
+    /// When an idle connection counts as stalled; see [`PEER_LEASE_PATIENCE`].
+    patience: Duration,
 }
 
 impl<'a> PeerRequest<'a> {
     fn get(path: &'a str) -> PeerRequest<'a> {
-        PeerRequest { method: Method::GET, path, headers: HeaderMap::new(), body: Bytes::new(), repeatable: true }
+        let (headers, body) = Default::default();
+        PeerRequest { method: Method::GET, path, headers, body, repeatable: true, patience: Duration::MAX }
     }
 
     fn request(&self, url: &Url) -> io::Result<Request<Full<Bytes>>> {
@@ -337,7 +343,7 @@ async fn send_request(
     }
 }
 
-/// Sends a request over an idle connection if there is one, and over a new one if that turns out to be closed.
+/// Sends a request over an idle connection if there is one, and over a new one if that turns out to be closed or stalled.
 async fn exchange(
     dialer: &Dialer,
     url: &Url,
@@ -345,32 +351,45 @@ async fn exchange(
     deadline: Duration,
 ) -> io::Result<PeerResponse> {
     let request = peer_request.request(url)?;
+    let over_new = async {
+        let began = Instant::now();
+        let mut connection = dialer.dial(url, deadline, deadline).await?;
+        let response = connection.send(request.clone()).await?;
+        io::Result::Ok(Responded { connection, response, took: began.elapsed() })
+    };
     let idle = if peer_request.repeatable { dialer.idle_connections.take(url) } else { None };
-    if let Some(mut connection) = idle {
-        match dialer.idle_connections.close_unless_answered(url, connection.send(request.clone())).await {
-            Err(error) if is_closed_by_peer(&error) => {}
-            Err(error) => return Err(error),
-            Ok(response) => return finish(dialer, url, connection, response, deadline).await,
-        }
-    }
-    let mut connection = dialer.dial(url, deadline, deadline).await?;
-    let response = connection.send(request).await?;
-    finish(dialer, url, connection, response, deadline).await
+    let Some((mut connection, last_took)) = idle else { return over_new.await?.finish(dialer, url, deadline).await };
+    let mut over_idle = Box::pin(async {
+        let began = Instant::now();
+        let response = dialer.idle_connections.close_unless_answered(url, connection.send(request.clone())).await?;
+        Ok(Responded { connection, response, took: began.elapsed() })
+    });
+    let patience = peer_request.patience.saturating_add(2 * last_took);
+    let responded = match tokio::time::timeout(patience, &mut over_idle).await {
+        Ok(Err(error)) if is_closed_by_peer(&error) => over_new.await?,
+        Ok(responded) => responded?,
+        // The first attempt continues, since the member may only be slow.
+        Err(_) => select_ok([over_idle.left_future(), pin!(over_new).right_future()]).await?.0,
+    };
+    responded.finish(dialer, url, deadline).await
 }
 
-/// Reads the rest of a response, and keeps the connection for the next request.
-async fn finish(
-    dialer: &Dialer,
-    url: &Url,
+/// A connection over which the head of a response has arrived.
+struct Responded {
     connection: RequestConnection,
     response: Response<Incoming>,
-    deadline: Duration,
-) -> io::Result<PeerResponse> {
-    let (head, mut body) = response.into_parts();
-    let body = collect(&mut body, PEER_ANSWER_BYTES_MAX, deadline).await;
-    let body = body.map_err(|error| io::Error::other(error.to_string()))?;
-    dialer.idle_connections.store(url, connection);
-    Ok(PeerResponse { status: head.status, headers: head.headers, body })
+    took: Duration,
+}
+
+impl Responded {
+    /// Reads the rest of the response, and keeps the connection for the next request.
+    async fn finish(self, dialer: &Dialer, url: &Url, deadline: Duration) -> io::Result<PeerResponse> {
+        let (head, mut body) = self.response.into_parts();
+        let body = collect(&mut body, PEER_ANSWER_BYTES_MAX, deadline).await;
+        let body = body.map_err(|error| io::Error::other(error.to_string()))?;
+        dialer.idle_connections.store(url, self.connection, self.took);
+        Ok(PeerResponse { status: head.status, headers: head.headers, body })
+    }
 }
 
 fn unclear(error: impl fmt::Display) -> Unanswered {

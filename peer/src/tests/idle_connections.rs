@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::world::dialer;
 use crate::limits::{PEER_IDLE_CONNECTIONS_MAX, PEER_IDLE_TIMEOUT};
-use crate::questions::{Unanswered, promote, renew_lease, version_of};
+use crate::questions::{LeaseUnanswered, Unanswered, members_of, promote, renew_lease, version_of};
 use kvorum_base::urls::Url;
 
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -25,6 +25,8 @@ enum Behavior {
     ClosesAfter(usize),
     /// After this many responses, reads one more request and closes the connection without answering it.
     ClosesUnansweredAfter(usize),
+    /// After this many responses, reads one more request and neither answers nor closes the connection.
+    StallsAfter(usize),
 }
 
 #[derive(Default)]
@@ -74,6 +76,9 @@ async fn serve(mut stream: TcpStream, behavior: Behavior, counts: &Counts) {
         if matches!(behavior, Behavior::ClosesUnansweredAfter(count) if count == answered) {
             return;
         }
+        if matches!(behavior, Behavior::StallsAfter(count) if count == answered) {
+            return std::future::pending().await;
+        }
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{VERSIONS}", VERSIONS.len());
         if stream.write_all(answer.as_bytes()).await.is_err() {
             return;
@@ -101,9 +106,10 @@ async fn requests_share_a_connection() {
         version_of(&dialer, &url, DEADLINE).await.expect("answered");
         version_of(&dialer.clone(), &url, DEADLINE).await.expect("answered");
     }
-    // The response was invalid for this request, but it was complete, so the connection was reused.
-    assert!(renew_lease(&dialer, &[url], 7, DEADLINE).await.is_err());
-    assert_eq!(counts.totals(), (1, 21));
+    // The response is invalid for this request, but it is complete, so the connection is reused.
+    assert!(members_of(&dialer, &url, DEADLINE).await.is_err());
+    version_of(&dialer, &url, DEADLINE).await.expect("answered");
+    assert_eq!(counts.totals(), (1, 22));
 }
 
 #[tokio::test]
@@ -178,4 +184,15 @@ async fn after_an_unanswered_request_no_other_idle_connection_is_tried() {
     // The member runs on this thread, so it cannot answer before the request is given up.
     assert!(futures_util::FutureExt::now_or_never(version_of(&dialer, &url, DEADLINE)).is_none());
     assert_eq!(dialer.idle_connections.count(), 0);
+}
+
+#[tokio::test]
+async fn a_renewal_does_not_wait_for_a_stalled_idle_connection() {
+    let (url, counts) = member(Behavior::StallsAfter(1)).await;
+    let dialer = dialer();
+    join_all((0..3).map(|_| version_of(&dialer, &url, DEADLINE))).await;
+    let renewed = renew_lease(&dialer, &[url], 7, DEADLINE / 4).await;
+    // This member answers every request with its versions.
+    assert!(matches!(renewed, Err(LeaseUnanswered::Unanswered(Unanswered::Unclear(_)))), "{renewed:?}");
+    assert_eq!((counts.totals(), dialer.idle_connections.count()), ((4, 5), 1));
 }
