@@ -313,7 +313,8 @@ impl<W> Raft<W> {
         self.discard_expired(now, output);
         output.in_doubt.extend(shared.waiters().take_expired(now).map(|waiter| (waiter, InDoubt::TimedOut)));
         let can_propose = self.can_propose();
-        self.stalls.observe(now, &self.consensus, can_propose, &self.config);
+        let awaited = self.leases.as_ref().and_then(LeaseKeeper::awaited_index);
+        self.stalls.observe(now, &self.consensus, can_propose, awaited, &self.config);
         let Some(leases) = self.leases.as_mut().filter(|_| led) else { return };
         leases.handle_tick(now, &self.consensus, &mut output.renewals);
         if can_propose {

@@ -54,13 +54,25 @@ pub(crate) struct Stalls {
     overtaken: Stall,
     /// Like `apply`, while this member leads.
     leader_apply: Stall,
+    /// Renewals wait for entries that the others have committed quickly, and that this leader's disk has not stored.
+    renewals: Stall,
+    /// Until this time the disks of the others count as slow, because a commit was.
+    others_slow_until: u64,
 }
 
 impl Stalls {
-    /// Called at every tick.
-    pub(crate) fn observe(&mut self, now: u64, consensus: &Consensus, can_propose: bool, config: &ReplicaConfig) {
+    /// Called at every tick. `awaited` is the lowest index that renewals wait for.
+    pub(crate) fn observe(
+        &mut self,
+        now: u64,
+        consensus: &Consensus,
+        can_propose: bool,
+        awaited: Option<u64>,
+        config: &ReplicaConfig,
+    ) {
+        let timeout = config.election_timeout_milliseconds;
         // No heartbeat interval is longer. Time in which the whole process did not run says nothing about its disk.
-        let passed = now.saturating_sub(self.last_tick).min(config.election_timeout_milliseconds / 5);
+        let passed = now.saturating_sub(self.last_tick).min(timeout / 5);
         self.last_tick = now;
         let (commit, applied) = (consensus.commit_index(), consensus.applied_index());
         let (writing, applying) = (consensus.oldest_unpersisted(), (applied < commit).then_some(applied));
@@ -74,6 +86,11 @@ impl Stalls {
         let leads = consensus.role() == Role::Leader && can_propose;
         self.overtaken.observe(writing.filter(|_| leads && is_overtaken(consensus, self.round_before_stall)), passed);
         self.leader_apply.observe(applying.filter(|_| leads), passed);
+        if self.commit.milliseconds >= timeout / 4 {
+            self.others_slow_until = now + 2 * timeout;
+        }
+        let unstored = awaited.filter(|index| (consensus.persisted_index() + 1..=commit).contains(index));
+        self.renewals.observe(unstored.filter(|_| leads && now >= self.others_slow_until), passed);
     }
 
     pub(crate) fn stuck(&self, config: &ReplicaConfig) -> Option<Stuck> {
@@ -96,7 +113,9 @@ impl Stalls {
             // The stalled write has no entries. An empty one shows whether the disks of the others work.
             consensus.propose(std::iter::once(Bytes::new()));
         }
-        let reason = if self.overtaken.milliseconds >= timeout {
+        // Renewals that wait hold up the later ones of their streams, and the shortest lease has less than an election
+        // timeout to spare.
+        let reason = if self.overtaken.milliseconds >= timeout || self.renewals.milliseconds >= timeout / 2 {
             Stuck::Log
         } else if self.leader_apply.milliseconds >= 2 * config.request_timeout_milliseconds {
             Stuck::Apply

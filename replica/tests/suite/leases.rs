@@ -107,3 +107,35 @@ fn a_renewal_clears_a_checkpoint_that_is_not_applied_yet() {
     cluster.pass(31_000);
     assert!(cluster.has_lease(2, 7));
 }
+
+/// The renewal of a new lease waits for the leader's log, and later renewals of its stream wait behind it.
+#[test]
+fn a_leader_hands_over_early_if_renewals_wait_for_its_disk_alone() {
+    let mut cluster = Cluster::new(3);
+    cluster.stalls = |member, _| member == 1;
+    cluster.grant(2, 7, 2);
+    let renewal = cluster.renew(1, &[7]);
+    cluster.pass(400);
+    assert_eq!((cluster.leader(2), cluster.answer(renewal)), (1, None));
+    cluster.pass(200);
+    assert_eq!((cluster.leader(2), cluster.answer(renewal)), (3, Some(Answer::Renewed(Err(EtcdError::NoLeader)))));
+    let renewal = cluster.renew(3, &[7]);
+    assert_eq!(cluster.answer(renewal), renewed(&[2]));
+}
+
+#[test]
+fn a_slow_leader_stays_if_no_renewal_waits_or_the_others_are_slow_too() {
+    for (lease, milliseconds_of_others) in [(7, 0), (8, 700)] {
+        let mut cluster = Cluster::new(3);
+        cluster.grant(1, 7, 5);
+        cluster.stalls = |_, _| true;
+        cluster.grant(2, 8, 5);
+        cluster.pass(milliseconds_of_others);
+        cluster.stalls = |member, _| member == 1;
+        cluster.settle();
+        let renewal = cluster.renew(1, &[lease]);
+        cluster.pass(900);
+        cluster.heal();
+        assert_eq!((cluster.leader(2), cluster.answer(renewal)), (1, renewed(&[5])));
+    }
+}
