@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use kvorum_testkit::network::Flow;
 use kvorum_testkit::slow_disk::{ALL_FILES, SyncTime};
 use tonic::Status;
 
@@ -104,4 +105,32 @@ async fn a_burst_of_renewals_is_answered_under_a_distant_leader_of_etcd() {
     let lease = client.grant(600).await;
     network.set_round_trip(Duration::from_millis(600));
     renew(&client, &[lease; 1_000]).await.expect("all renewals are answered");
+}
+
+fn requiring_leader<T>(messages: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(messages);
+    request.metadata_mut().insert("hasleader", "true".parse().expect("a header value"));
+    request
+}
+
+/// The end of its stream is what sends etcd's client to another member.
+#[tokio::test]
+async fn a_stream_ends_without_a_leader_although_a_renewal_waits() {
+    let Some(stage) = Stage::start(3, &[]).await else { return };
+    let client = stage.cluster.client(FOLLOWER);
+    let id = client.grant(600).await;
+    let (renewals, mut queued) = tokio::sync::mpsc::channel(1);
+    let requests = requiring_leader(stream::poll_fn(move |context| queued.poll_recv(context)));
+    let mut replies = client.lease().lease_keep_alive(requests).await.expect("a stream").into_inner();
+    let mut idle = client.lease().lease_keep_alive(requiring_leader(stream::pending())).await.expect("a stream");
+    stage.network.set_boundary(&[FOLLOWER], Flow::Held, Flow::Held);
+    wait_until("the member has no leader", async || client.status().await.leader == 0).await;
+    // On a very slow machine the stream has ended already.
+    renewals.send(pb::LeaseKeepAliveRequest { id }).await.ok();
+    in_time("an idle stream ends", idle.get_mut().message()).await.expect_err("there is no leader");
+    // The renewal has not timed out yet, and would succeed after the partition.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    stage.network.heal();
+    let status = in_time("the stream ends", replies.message()).await.expect_err("it ended during the partition");
+    assert_eq!(status.message(), EtcdError::NoLeader.text());
 }

@@ -1,6 +1,7 @@
 //! The Lease service: grants and revocations go through the log, renewals are answered by the leader's lease timers.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -9,7 +10,7 @@ use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseTimeToLiveResponse, ResponseHeader,
 };
 use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
 use kvorum_store::{Access, Reply, quota_cost};
@@ -124,24 +125,42 @@ fn readable(worker: &Rc<Worker>, call: &Call, ids: Vec<i64>) -> Result<Vec<Lease
 /// sends those of all its leases on one stream, and cannot wait a round trip to the leader for each.
 pub async fn keep_alive(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
     let Some(mut stream) = respond.stream() else { return };
-    let mut stop = worker.core.lifecycle.watch_stop();
+    let mut interrupted = pin!(interruption(worker, call));
     loop {
         let message = tokio::select! {
             message = poll_fn(|context| messages.poll_message(context)) => message,
-            () = super::deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
-            () = super::leader_lost(&worker.core, call) => return stream.finish(Err(EtcdError::NoLeader.into())),
-            _ = stop.wait_for(|stopping| *stopping) => return stream.finish(Err(EtcdError::Stopped.into())),
+            status = &mut interrupted => return stream.finish(Err(status)),
         };
         let mut batch = RenewalBatch::default();
         let end = batch.read(worker, call, message, &mut messages).await;
-        match batch.answer(worker, call, &mut stream).await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => return stream.finish(Err(error.into())),
+        // The header has the revision from before the renewal. A watch that starts there misses no delete that the lease's
+        // expiry would have caused.
+        let header = worker.core.response_header(worker.reader.revision());
+        let renewed = tokio::select! {
+            biased;
+            renewed = worker.resources.renewer.renew(&batch.ids) => renewed.map_err(Status::from),
+            status = &mut interrupted => Err(status),
+        };
+        let ttls = match renewed {
+            Ok(ttls) => ttls,
+            Err(status) => return stream.finish(Err(status)),
+        };
+        if !batch.answer(worker, call, header, &ttls, &mut stream).await {
+            return;
         }
         if let Some(end) = end {
             return stream.finish(end);
         }
+    }
+}
+
+/// Completes when a keep-alive stream must end, even if renewals wait: only then does its client try another member.
+async fn interruption(worker: &Worker, call: &Call) -> Status {
+    let mut stop = worker.core.lifecycle.watch_stop();
+    tokio::select! {
+        () = super::deadline_reached(call.deadline) => Status::deadline_exceeded(),
+        () = super::leader_lost(&worker.core, call) => EtcdError::NoLeader.into(),
+        _ = stop.wait_for(|stopping| *stopping) => EtcdError::Stopped.into(),
     }
 }
 
@@ -196,11 +215,14 @@ impl<'a> RenewalBatch<'a> {
     }
 
     /// Returns false if the client has disconnected.
-    async fn answer(self, worker: &Worker, call: &Call, stream: &mut StreamResponder) -> Result<bool, EtcdError> {
-        // The header has the revision from before the renewal. A watch that starts there misses no delete that the lease's
-        // expiry would have caused.
-        let header = worker.core.response_header(worker.reader.revision());
-        let ttls = worker.resources.renewer.renew(&self.ids).await?;
+    async fn answer(
+        self,
+        worker: &Worker,
+        call: &Call,
+        header: Option<ResponseHeader>,
+        ttls: &[i64],
+        stream: &mut StreamResponder,
+    ) -> bool {
         let received_bytes = self.received_bytes / self.ids.len().max(1) as u64;
         for (ids, ttls) in self.ids.chunks(RENEWALS_PER_GROUP).zip(ttls.chunks(RENEWALS_PER_GROUP)) {
             let mut frames = Vec::new();
@@ -214,10 +236,10 @@ impl<'a> RenewalBatch<'a> {
                 frames.extend_from_slice(&frame);
             }
             if !stream.send_messages(frames.into(), ids.len()).await {
-                return Ok(false);
+                return false;
             }
         }
-        Ok(true)
+        true
     }
 }
 
