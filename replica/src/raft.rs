@@ -325,6 +325,11 @@ impl<W> Raft<W> {
         }
     }
 
+    /// Before a tick: the number of the database's commit that is running, if one is.
+    pub fn note_database_commit(&mut self, number: Option<u64>) {
+        self.stalls.database_commit = number;
+    }
+
     /// Why this member has not been able to take writes for a while, as of the last tick.
     pub fn stuck(&self) -> Option<Stuck> {
         self.stalls.stuck(&self.config)

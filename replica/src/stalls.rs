@@ -13,6 +13,8 @@ pub enum Stuck {
     Commit,
     Apply,
     Proposals,
+    /// Only a reason to hand over: writes do not wait for commits of the database.
+    Database,
 }
 
 impl std::fmt::Display for Stuck {
@@ -22,6 +24,7 @@ impl std::fmt::Display for Stuck {
             Self::Commit => "no majority of the members stores new entries; check their disks and connections",
             Self::Apply => "committed entries are not applied; check the disk of the database",
             Self::Proposals => "writes wait for a leadership transfer, or for the removal of this member",
+            Self::Database => "a member that lags behind needs the database, and its disk does not complete a commit",
         })
     }
 }
@@ -58,6 +61,10 @@ pub(crate) struct Stalls {
     renewals: Stall,
     /// Until this time the disks of the others count as slow, because a commit was.
     others_slow_until: u64,
+    /// The number of the database's commit that is running.
+    pub(crate) database_commit: Option<u64>,
+    /// This member leads, and a peer needs its database, which is exported only after that commit.
+    database: Stall,
 }
 
 impl Stalls {
@@ -91,6 +98,8 @@ impl Stalls {
         }
         let unstored = awaited.filter(|index| (consensus.persisted_index() + 1..=commit).contains(index));
         self.renewals.observe(unstored.filter(|_| leads && now >= self.others_slow_until), passed);
+        let is_wanted = |_: &u64| leads && consensus.progress().iter().any(|peer| peer.in_snapshot);
+        self.database.observe(self.database_commit.filter(is_wanted), passed);
     }
 
     pub(crate) fn stuck(&self, config: &ReplicaConfig) -> Option<Stuck> {
@@ -119,6 +128,8 @@ impl Stalls {
             Stuck::Log
         } else if self.leader_apply.milliseconds >= 2 * config.request_timeout_milliseconds {
             Stuck::Apply
+        } else if self.database.milliseconds >= config.request_timeout_milliseconds {
+            Stuck::Database
         } else {
             return None;
         };

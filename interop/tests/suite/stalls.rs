@@ -83,6 +83,12 @@ async fn wait_until_compacted(client: &Client, revision: i64) {
     .await;
 }
 
+fn requiring_leader<T>(messages: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(messages);
+    request.metadata_mut().insert("hasleader", "true".parse().expect("a header value"));
+    request
+}
+
 /// Puts 20 times a second until the test ends, without waiting for replies.
 fn keep_writing(client: Client) {
     tokio::spawn(async move {

@@ -104,3 +104,24 @@ fn a_leader_whose_disk_stalls_hands_over_although_a_follower_lags() {
         assert_eq!((cluster.leader(2), cluster.answer(put)), (2, Some(Answer::Applied)));
     }
 }
+
+#[test]
+fn a_leader_whose_database_stalls_hands_over_only_if_a_member_needs_it() {
+    let mut cluster = Cluster::new(3);
+    cluster.act(1, |raft, _| raft.note_database_commit(Some(5)));
+    cluster.holds = isolates::<3>;
+    cluster.put(1);
+    cluster.put(1);
+    cluster.pass(10_000);
+    assert_eq!(cluster.leader(2), 1);
+    cluster.act(1, |raft, _| raft.consensus_mut().release_applied_log());
+    cluster.network.clear();
+    cluster.holds = |_, _| false;
+    cluster.put(1);
+    cluster.pass(6_000);
+    cluster.act(1, |raft, _| raft.note_database_commit(Some(6)));
+    cluster.pass(6_000);
+    assert_eq!(cluster.leader(2), 1, "commits are slow, but they end");
+    cluster.pass(2_000);
+    assert_eq!((cluster.leader(3), cluster.members[&3].reader.revision()), (2, 4));
+}

@@ -116,3 +116,22 @@ async fn a_member_whose_backend_stalls_is_alive_and_takes_writes() {
     stalled.wait_for_health(200).await;
     stalled.assert_alive().await;
 }
+
+#[tokio::test]
+async fn a_member_gets_a_database_although_the_backend_of_the_leader_stalls() {
+    let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--wal-segment-bytes=5000"];
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, &flags).await else { return };
+    cluster.members[OTHER_FOLLOWER].kill();
+    let client = cluster.client(LEADER);
+    let first_log_file = cluster.members[LEADER].folder().join("data/member/wal/0000000000000000-0000000000000000.wal");
+    assert!(first_log_file.exists());
+    wait_until("the log is purged", async || {
+        client.try_put(put("key", "v".repeat(500))).await.is_ok() && !first_log_file.exists()
+    })
+    .await;
+    disks[LEADER].stall(BACKEND_FILES);
+    wait_for_write(&client).await;
+    wait_until("a sync stalls", async || disks[LEADER].has_stalled_sync()).await;
+    cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
+    wait_for_write(&cluster.client(OTHER_FOLLOWER)).await;
+}

@@ -107,12 +107,6 @@ async fn a_burst_of_renewals_is_answered_under_a_distant_leader_of_etcd() {
     renew(&client, &[lease; 1_000]).await.expect("all renewals are answered");
 }
 
-fn requiring_leader<T>(messages: T) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(messages);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a header value"));
-    request
-}
-
 /// The end of its stream is what sends etcd's client to another member.
 #[tokio::test]
 async fn a_stream_ends_without_a_leader_although_a_renewal_waits() {

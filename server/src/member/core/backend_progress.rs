@@ -78,6 +78,11 @@ impl BackendProgress {
         self.is_committing.store(true, Ordering::Relaxed);
     }
 
+    /// The number of the commit that has begun and not ended.
+    pub fn running_commit(&self) -> Option<u64> {
+        self.is_committing.load(Ordering::Relaxed).then(|| self.commits.load(Ordering::Acquire))
+    }
+
     pub fn note_commit(&self) {
         self.is_committing.store(false, Ordering::Relaxed);
         self.commits.fetch_add(1, Ordering::AcqRel);

@@ -122,6 +122,7 @@ impl Core {
         let root = (self.reader.auth_generation() != 0).then(|| self.reader.auth().revision());
         self.with_raft(|raft, now, output| {
             raft.withdraw(|waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
+            raft.note_database_commit(self.backend.running_commit());
             // The clock rounds down. Without this correction, a lease renewed late in a millisecond could expire a
             // fraction of a millisecond too early.
             raft.handle_tick(now.saturating_sub(1), &self.shared, root, output);
