@@ -313,7 +313,8 @@ impl<W> Raft<W> {
         self.discard_expired(now, output);
         output.in_doubt.extend(shared.waiters().take_expired(now).map(|waiter| (waiter, InDoubt::TimedOut)));
         let can_propose = self.can_propose();
-        self.stalls.observe(now, &self.consensus, can_propose, &self.config);
+        let awaited = self.leases.as_ref().and_then(LeaseKeeper::awaited_index);
+        self.stalls.observe(now, &self.consensus, can_propose, awaited, &self.config);
         let Some(leases) = self.leases.as_mut().filter(|_| led) else { return };
         leases.handle_tick(now, &self.consensus, &mut output.renewals);
         if can_propose {
@@ -322,6 +323,11 @@ impl<W> Raft<W> {
                 leases.propose_due(now, &mut self.consensus, &self.ids, &mut shared.leases(), root);
             output.handed_over = self.stalls.hand_over(&mut self.consensus, &self.config);
         }
+    }
+
+    /// Before a tick: the number of the database's commit that is running, if one is.
+    pub fn note_database_commit(&mut self, number: Option<u64>) {
+        self.stalls.database_commit = number;
     }
 
     /// Why this member has not been able to take writes for a while, as of the last tick.
