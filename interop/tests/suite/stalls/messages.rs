@@ -1,5 +1,6 @@
 //! Proposals that are lost, arrive late, or whose confirmation is lost.
 
+use futures_util::StreamExt;
 use kvorum_testkit::network::{Flow, Pipe, Traffic};
 
 use super::*;
@@ -78,4 +79,28 @@ async fn a_member_does_not_take_the_removal_of_another_for_its_own() {
         writes == 50
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_watch_ends_without_a_leader_although_it_reports_progress() {
+    let Some(stage) = Stage::start(3, &[]).await else { return };
+    let requests = futures_util::stream::unfold((), async |()| {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let progress = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+        Some((pb::WatchRequest { request_union: Some(progress) }, ()))
+    });
+    let create = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest::default());
+    let create = futures_util::stream::iter([pb::WatchRequest { request_union: Some(create) }]);
+    let mut watches = pb::watch_client::WatchClient::new(stage.cluster.client(FOLLOWER).channel());
+    let mut responses = watches.watch(requiring_leader(create.chain(requests))).await.expect("a stream").into_inner();
+    stage.network.set_boundary(&[FOLLOWER], Flow::Held, Flow::Held);
+    let ended = async {
+        loop {
+            match responses.message().await {
+                Ok(response) => assert!(response.is_some()),
+                Err(status) => return status,
+            }
+        }
+    };
+    assert_eq!(in_time("the watch ends", ended).await.message(), EtcdError::NoLeader.text());
 }

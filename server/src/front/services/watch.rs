@@ -5,7 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -159,12 +159,14 @@ async fn respond_from(
     end: oneshot::Receiver<StreamEnd<Status>>,
 ) {
     let mut stop = worker.core.lifecycle.watch_stop();
+    // Responses must not restart its timer.
+    let mut leader_lost = pin!(super::leader_lost(&worker.core, &call));
     loop {
         let frames = tokio::select! {
             frames = poll_fn(|context| receiver.poll_next(context)) => frames,
             () = poll_fn(|context| stream.poll_reset(context)) => return,
             () = super::deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
-            () = super::leader_lost(&worker.core, &call) => return stream.finish(Err(EtcdError::NoLeader.into())),
+            () = &mut leader_lost => return stream.finish(Err(EtcdError::NoLeader.into())),
             _ = stop.wait_for(|stopping| *stopping) => return stream.finish(Err(EtcdError::Stopped.into())),
         };
         let Some(frames) = frames else { break };
