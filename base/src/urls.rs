@@ -106,14 +106,17 @@ impl Url {
         if matches!(scheme, Scheme::Http | Scheme::Https) && tail.starts_with('/') {
             return Err(UrlError(format!("URL must not contain a path: {input}")));
         }
-        Ok(Url { text: format!("{}:{rest}", scheme.as_str()), scheme, host: host.to_owned(), port: port.to_owned() })
+        // A URL escapes the percent sign before the zone of an IPv6 address.
+        let host = host.replacen("%25", "%", 1);
+        Ok(Url { text: format!("{}:{rest}", scheme.as_str()), scheme, host, port: port.to_owned() })
     }
 
     pub fn scheme(&self) -> Scheme {
         self.scheme
     }
 
-    /// The host name or address, without the brackets of an IPv6 address. May be empty (`http://:2379`).
+    /// The host name or address, without the brackets of an IPv6 address but with its zone (`fe80::1%eth0`). May be
+    /// empty (`http://:2379`).
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -156,7 +159,7 @@ impl Url {
     pub fn with_port(&self, port: u16) -> Url {
         let host = self.host.clone();
         let mut url = Url { text: String::new(), scheme: self.scheme, host, port: port.to_string() };
-        url.text = format!("{}://{}", url.scheme.as_str(), url.host_port());
+        url.text = format!("{}://{}", url.scheme.as_str(), url.host_port().replacen('%', "%25", 1));
         url
     }
 
@@ -277,6 +280,7 @@ mod tests {
             ("  http://127.0.0.1:0 ", "http://127.0.0.1:0", "127.0.0.1", Some(0)),
             ("HTTP://127.0.0.1:1", "http://127.0.0.1:1", "127.0.0.1", Some(1)),
             ("http://[::1]:2379", "http://[::1]:2379", "::1", Some(2379)),
+            ("http://[fe80::1%25eth0]:1", "http://[fe80::1%25eth0]:1", "fe80::1%eth0", Some(1)),
             ("http://:2379", "http://:2379", "", Some(2379)),
             ("http://a:", "http://a:", "a", None),
             ("http://1.2.3.4:99999", "http://1.2.3.4:99999", "1.2.3.4", None),

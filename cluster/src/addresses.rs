@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use kvorum_base::golang::quote;
-use kvorum_base::urls::{Scheme, Url};
+use kvorum_base::urls::{Scheme, Url, split_host_port};
 
 /// How long resolving the names of one comparison may take, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -27,8 +27,10 @@ pub struct SystemResolver;
 
 impl Resolve for SystemResolver {
     fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, String> {
+        let parts = split_host_port(host_port).and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+        let parts = parts.ok_or_else(|| format!("address {host_port}: invalid port"))?;
         loop {
-            let reason = match host_port.to_socket_addrs().map(|mut addresses| addresses.next()) {
+            let reason = match parts.to_socket_addrs().map(|mut addresses| addresses.next()) {
                 Ok(Some(address)) => return Ok(address),
                 Ok(None) => "no such host".to_owned(),
                 Err(error) => error.to_string(),
@@ -48,7 +50,7 @@ pub fn same_endpoints(left: &[String], right: &[String], resolver: &impl Resolve
         return Err(format!("len({}) != len({})", quoted_list(left), quoted_list(right)));
     }
     let (left, right) = (parsed(left)?, parsed(right)?);
-    if left.iter().zip(&right).all(|(left, right)| endpoint(left) == endpoint(right)) {
+    if are_equal(&left, &right) {
         return Ok(());
     }
     let deadline = Instant::now() + RESOLVE_TIME_MAX;
@@ -57,6 +59,15 @@ pub fn same_endpoints(left: &[String], right: &[String], resolver: &impl Resolve
         None => Ok(()),
         Some((left, right)) => Err(format!("resolved urls: {} != {}", quote(left.as_str()), quote(right.as_str()))),
     }
+}
+
+/// Whether both lists name the same endpoints without resolving any name.
+pub fn same_texts(left: &[String], right: &[String]) -> bool {
+    matches!((parsed(left), parsed(right)), (Ok(left), Ok(right)) if are_equal(&left, &right))
+}
+
+fn are_equal(left: &[Url], right: &[Url]) -> bool {
+    left.iter().map(endpoint).eq(right.iter().map(endpoint))
 }
 
 fn quoted_list(urls: &[String]) -> String {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvorum_store::Member;
 
-use super::addresses::{Resolve, same_endpoints};
+use super::addresses::{Resolve, same_endpoints, same_texts};
 use super::versions::{self, Answer};
 use super::{PeerMembers, Peers};
 use kvorum_base::golang::quote;
@@ -347,6 +347,7 @@ async fn plan_join(
 }
 
 /// Gives the configured members their ids in the cluster, matching them by their URLs. Both lists are sorted by id.
+/// Only names that differ between the lists are resolved: that of a member that is down may no longer exist.
 fn adopt_cluster_ids(
     local: &mut ConfiguredMembers,
     existing: &[Member],
@@ -355,19 +356,26 @@ fn adopt_cluster_ids(
     if local.members.len() != existing.len() {
         return Err("member count is unequal".to_owned());
     }
+    let mut unmatched: Vec<&mut Member> = local.members.iter_mut().collect();
+    let mut written_differently = Vec::new();
     for known in existing {
+        match unmatched.iter().position(|member| same_texts(&known.peer_urls, &member.peer_urls)) {
+            Some(place) => unmatched.remove(place).id = known.id,
+            None => written_differently.push(known),
+        }
+    }
+    for known in written_differently {
         let mut last = String::new();
-        let found = local.members.iter_mut().find(|member| {
-            match same_endpoints(&known.peer_urls, &member.peer_urls, resolver) {
+        let found =
+            unmatched.iter().position(|member| match same_endpoints(&known.peer_urls, &member.peer_urls, resolver) {
                 Ok(()) => true,
                 Err(reason) => {
                     last = reason;
                     false
                 }
-            }
-        });
+            });
         match found {
-            Some(member) => member.id = known.id,
+            Some(place) => unmatched.remove(place).id = known.id,
             None => {
                 let urls = known.peer_urls.join(" ");
                 return Err(format!(
@@ -378,7 +386,6 @@ fn adopt_cluster_ids(
         }
     }
     local.members.sort_by_key(|member| member.id);
-    local.members.dedup_by_key(|member| member.id);
     Ok(())
 }
 

@@ -211,6 +211,31 @@ fn joining() {
     );
 }
 
+/// The system's resolver would try each name that does not exist for 30 seconds.
+#[test]
+fn a_join_resolves_only_names_that_differ_from_those_in_the_cluster() {
+    struct Existing(Names);
+    impl Resolve for Existing {
+        fn resolve(&self, host_port: &str, deadline: std::time::Instant) -> Result<std::net::SocketAddr, String> {
+            Ok(self.0.resolve(host_port, deadline).expect("the name exists"))
+        }
+    }
+    let mut peers = cluster(24512);
+    let others = [(1, "gone"), (2, "a"), (u64::MAX, "lost")].map(|(id, host)| Member {
+        id,
+        peer_urls: vec![format!("http://{host}:1")],
+        ..Member::default()
+    });
+    peers.members.get_mut(&local(24511)).expect("there").members.extend(others);
+    let line = JOIN.replace("m0=", "gone=http://gone:1,alias=http://alias:1,lost=http://lost:1,m0=");
+    let names = Existing(Names(&[("a:1", "10.0.0.1:1"), ("alias:1", "10.0.0.1:1")]));
+    let Ok(BootstrapPlan::Join { members, .. }) = run(plan(&flags(&line), None, &peers, &names)) else {
+        panic!("the member does not join");
+    };
+    let by_id: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+    assert_eq!(by_id, ["gone", "alias", "m1", "m0", "lost"]);
+}
+
 #[test]
 fn a_member_that_lost_its_data_does_not_join_again() {
     let mut peers = cluster(24512);
