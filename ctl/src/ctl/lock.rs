@@ -1,9 +1,11 @@
 //! `lock`: holds a distributed lock until interrupted, or while a command runs.
 
 use std::ffi::OsStr;
+use std::time::Duration;
 
 use kvorum_client::recipes::mutex::{Mutex, MutexGuard};
 use kvorum_client::recipes::session::Session as LeaseSession;
+use kvorum_client::{Client, EventExt as _};
 
 use super::child;
 use super::session;
@@ -12,13 +14,18 @@ use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed, Word};
 
 const TTL: Flag = Flag::number("ttl", "release the lock this many seconds after this command was killed").or("10");
 
+/// Pause before the key of a lock is watched again after a failure.
+const WATCH_PAUSE: Duration = Duration::from_secs(1);
+
+const KEY_DELETED: &str = "its key was deleted, or its lease has ended";
+
 pub const COMMAND: Command = Command {
     name: "lock",
     operands: "<lockname> [exec-command arg1 arg2 ...]",
     about: "Hold a lock that only one program has at a time",
     long: "Wait for a lock, print its key, and hold it until interrupted. With a command, hold it while the command runs, and\n\
            exit with its exit code; SIGTERM is passed on to it. The command finds the lock's key in ETCD_LOCK_KEY and the\n\
-           revision in ETCD_LOCK_REV.",
+           revision in ETCD_LOCK_REV. If the lock is lost, the command gets SIGTERM, and the exit code is 1.",
     examples: &[
         ("Hold a lock until interrupted", "kvorumctl lock nightly"),
         ("Run a command that must not run twice at a time", "kvorumctl lock nightly ./backup.sh"),
@@ -47,7 +54,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
             [] => hold(&session, guard, signal).await,
             // On Ctrl-C, the terminal also interrupts the command, but a container's runtime sends SIGTERM to this process
             // alone. The exit of the command releases the lock.
-            command => run_locked(guard, command, terminated).await,
+            command => run_locked(&session.client, guard, command, terminated).await,
         };
         // An error does not matter here, because the lease also expires by itself.
         drop(lease.close().await);
@@ -68,14 +75,59 @@ async fn hold(session: &Session, guard: MutexGuard<'_>, signal: impl Future<Outp
 }
 
 async fn run_locked(
+    client: &Client,
     guard: MutexGuard<'_>,
     command: &[Word],
     terminated: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
     let revision = guard.header().revision.to_string();
     let environment = [("ETCD_LOCK_KEY", OsStr::new(guard.key())), ("ETCD_LOCK_REV", OsStr::new(&revision))];
-    let exited = child::run_until(command, environment, terminated).await;
-    let unlocked = guard.unlock().await;
+    let mut loss = None;
+    let must_end = async {
+        tokio::select! {
+            () = terminated => {}
+            end = guard.lost() => loss = Some(end.to_string()),
+            () = key_deleted(client, &guard) => loss = Some(KEY_DELETED.to_owned()),
+        }
+    };
+    let exited = child::run_until(command, environment, must_end).await;
+    if let Some(cause) = loss {
+        return Err(lock_lost(&cause));
+    }
+    // The command may have ended before the loss was noticed.
+    let released = match client.txn().when(guard.is_owner()).await {
+        Ok(owned) if !owned.succeeded => return Err(lock_lost(KEY_DELETED)),
+        Ok(_) => guard.unlock().await,
+        Err(error) => Err(error),
+    };
     exited.map_err(|error| Failure::new(error.exit_code(), error.to_string()))?;
-    Ok(unlocked?)
+    Ok(released?)
+}
+
+/// Completes when the lock's key is gone. The next holder gets the lock at that moment, before a renewal fails.
+async fn key_deleted(client: &Client, guard: &MutexGuard<'_>) {
+    let watch_once = async || -> Result<bool, kvorum_client::Error> {
+        let found = client.get(guard.key()).await?;
+        if found.kvs.first().is_none_or(|kv| kv.create_revision != guard.revision()) {
+            return Ok(true);
+        }
+        let next_revision = found.header.unwrap_or_default().revision + 1;
+        let mut watch = client.watch(guard.key()).from_revision(next_revision).await?;
+        while let Some(response) = watch.next().await {
+            if response?.events.iter().any(|event| event.is_delete()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    // An error says nothing about the lock: if the cluster stays out of reach, the lease is lost.
+    while !watch_once().await.unwrap_or(false) {
+        tokio::time::sleep(WATCH_PAUSE).await;
+    }
+}
+
+fn lock_lost(cause: &str) -> Failure {
+    Failure::new(EXIT_ERROR, "lock lost while the command was running").with_detail(format!(
+        "{cause}; another holder may have run at the same time. A longer --ttl outlasts longer outages"
+    ))
 }

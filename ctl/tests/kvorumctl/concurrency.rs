@@ -1,6 +1,6 @@
 //! `lock` and `elect`: waiting, commands run under a lock, signals.
 
-use super::server::{RunningCommand, TestServer};
+use super::server::{Outcome, RunningCommand, TestServer};
 use rustix::process::Signal;
 
 #[test]
@@ -65,6 +65,27 @@ fn a_command_runs_under_the_lock() {
     std::fs::write(&pipe, "").expect("the command reads the pipe");
     assert_eq!(command.next_line(), "ended");
     assert_eq!(command.finish().code, 0);
+}
+
+#[test]
+fn a_command_that_loses_its_lock_is_ended_and_fails() {
+    let server = TestServer::start();
+    let lost = |outcome: Outcome| {
+        let error = outcome.errors.lines().next();
+        assert_eq!((outcome.code, error), (1, Some("Error: lock lost while the command was running")));
+    };
+    let script = "trap 'echo told; exit 0' TERM; echo $ETCD_LOCK_KEY; while kill -0 $PPID; do sleep 0.01; done";
+    for takes_away in ["lease revoke ", "del l/"] {
+        let command = RunningCommand::start(server.command(&["lock", "--ttl=600", "l", "--", "sh", "-c", script]));
+        let key = command.next_line();
+        server.output(&format!("{takes_away}{}", key.trim_start_matches("l/")));
+        assert_eq!(command.next_line(), "told");
+        lost(command.finish());
+    }
+    // This command ends at the moment of the loss.
+    let script = "trap '' TERM; exec \"$0\" del $ETCD_LOCK_KEY";
+    lost(server.run_words(&["lock", "l", "--", "sh", "-c", script, env!("CARGO_BIN_EXE_kvorumctl")], ""));
+    assert_eq!(server.output("lease list"), "found 0 leases\n");
 }
 
 #[test]
