@@ -2,13 +2,16 @@
 //! attached to the wrong machine, or a snapshot was restored next to a cluster that is still running. Its clients would
 //! get data from the wrong cluster.
 //!
-//! Two things prove it, and a member that finds either stops:
+//! Two things prove it, and a member that finds either serves no clients:
 //!
 //! - With a leader (or alone): it runs at another cluster's address. Members of that cluster expect one of theirs at
 //!   this peer port, while the member list in its own data has it elsewhere, and no member of its own cluster reaches
 //!   it here.
 //! - Without a leader: its cluster can no longer have a majority, because members of another cluster answer at too many
 //!   addresses of the list.
+//!
+//! It stops, except that the second is also what members see while they are restored in place one by one: first the new
+//! ones, then the last old ones. These keep running.
 //!
 //! Members that do not answer prove nothing: after a power cut one has to be the first. And if another cluster has
 //! taken over an address, the members that still have a majority continue.
@@ -55,11 +58,17 @@ pub struct MemberView {
     /// A member of its own cluster has reached it at its peer port.
     pub is_reached: bool,
     pub callers: Vec<Caller>,
+    /// It has served clients since it was started.
+    pub has_served: bool,
 }
 
 /// Why a member must not serve. `Display` says what happened, to which directory, and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Misplaced(String);
+pub struct Misplaced {
+    text: String,
+    /// Otherwise the member keeps running, and serves again if its cluster comes back.
+    pub must_stop: bool,
+}
 
 impl MemberView {
     /// Whether its own cluster expects this member where it runs. Then no further proof is needed.
@@ -102,7 +111,7 @@ impl MemberView {
 
     fn at_address_of(&self, own: &Member, caller: &Caller) -> Misplaced {
         let other = to_hex(caller.cluster_id);
-        Misplaced(format!(
+        let text = format!(
             "data directory {} belongs to cluster {}, but this is the address of a member of cluster {other}: its member {} ({}) \
              connects here, and the member list in the directory has this member at {}, not at {}. Wrong --data-dir? If this \
              member was moved here on purpose, remove the member that was here before from cluster {other}",
@@ -112,25 +121,30 @@ impl MemberView {
             caller.peer_urls,
             own.peer_urls.join(","),
             self.configured_urls.join(",")
-        ))
+        );
+        Misplaced { text, must_stop: true }
     }
 
     fn without_majority(&self, foreign: &[(Member, u64)], voters: usize) -> Misplaced {
         let found =
             foreign.iter().map(|(member, cluster_id)| format!("{member} (now of cluster {})", to_hex(*cluster_id)));
-        Misplaced(format!(
+        let text = format!(
             "data directory {} belongs to cluster {}, which cannot have a majority: of its {voters} voting members, another \
-             cluster answers for {}. Wrong --data-dir? Start each member with the directory of its own cluster",
+             cluster answers for {}. Wrong --data-dir? Start each member with the directory of its own cluster. If \
+             the members are being restored from a snapshot, restore the remaining ones too",
             self.data_dir.display(),
             to_hex(self.cluster_id),
             found.collect::<Vec<_>>().join(", ")
-        ))
+        );
+        // A member publishes its client URLs when its cluster first has a leader.
+        let is_new = self.own.as_ref().is_none_or(|own| own.client_urls.is_empty());
+        Misplaced { text, must_stop: !is_new && !self.has_served }
     }
 }
 
 impl fmt::Display for Misplaced {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
+        formatter.write_str(&self.text)
     }
 }
 
@@ -156,6 +170,7 @@ mod tests {
             has_leader: false,
             is_reached: false,
             callers: Vec::new(),
+            has_served: false,
         }
     }
 
@@ -193,6 +208,16 @@ mod tests {
             text.contains("2 (http://b2:2380) (now of cluster a), 3 (http://b3:2380) (now of cluster a)"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn members_keep_running_while_their_cluster_is_restored_in_place() {
+        let restored = at_home(&[ProbeResult::OtherCluster(OTHER); 2]);
+        let own = Some(Member { client_urls: vec!["http://b1:2379".to_owned()], ..member(1) });
+        let swapped = MemberView { own, ..restored.clone() };
+        let last_old = MemberView { has_served: true, ..swapped.clone() };
+        let must_stop = [restored, last_old, swapped].map(|view| view.judge().expect_err("no majority").must_stop);
+        assert_eq!(must_stop, [false, false, true]);
     }
 
     /// What counts is which cluster expects the member here, not whether it is alone or has a majority.

@@ -210,14 +210,36 @@ fn refusal(worker: &Rc<Worker>, call: &Call) -> Option<EtcdError> {
     if worker.core.status.is_learner() && !is_for_learners {
         return Some(EtcdError::NotSupportedForLearner);
     }
-    (call.require_leader && worker.core.leader() == 0).then_some(EtcdError::NoLeader)
+    lacks_leader(&worker.core, call).then_some(EtcdError::NoLeader)
+}
+
+/// Whether a call fails for lack of a leader. A member whose cluster was replaced serves only what an operator needs to
+/// see its state and to save its data.
+fn lacks_leader(core: &Core, call: &Call) -> bool {
+    use GrpcMethod as M;
+    let is_for_operators = || {
+        matches!(
+            call.method,
+            M::Status
+                | M::HealthCheck
+                | M::HealthList
+                | M::HealthWatch
+                | M::Activity
+                | M::SlowRequests
+                | M::Diagnose
+                | M::Snapshot
+        )
+    };
+    core.leader() == 0 && (call.require_leader || (core.lifecycle.refuses_clients() && !is_for_operators()))
 }
 
 /// Completes when a stream that requires a leader must end: there was no leader for three election timeouts, as in
-/// etcd.
+/// etcd. Other streams end when the member refuses clients.
 pub async fn leader_lost(core: &Core, call: &Call) {
     if !call.require_leader {
-        return std::future::pending().await;
+        // The sender lives as long as the member.
+        let mut refuses = core.lifecycle.watch_refuses_clients();
+        return drop(refuses.wait_for(|refuses| *refuses && core.leader() == 0).await);
     }
     let mut seen = core.status.watch_leader();
     let patience = 3 * core.config.election_timeout;
@@ -301,7 +323,7 @@ pub fn begin_stream(
     if worker.core.status.is_learner() && !matches!(call.method, GrpcMethod::Snapshot | GrpcMethod::HealthWatch) {
         return respond.fail(&EtcdError::NotSupportedForLearner.into());
     }
-    if call.require_leader && worker.core.leader() == 0 {
+    if lacks_leader(&worker.core, &call) {
         return respond.fail(&EtcdError::NoLeader.into());
     }
     messages.count_in(&worker.core.metrics, call.method);

@@ -1,6 +1,6 @@
 //! Checks whether the member runs where its data belongs, before it serves and periodically afterwards, by the rules of
-//! [`kvorum_cluster::foreign`]. For example, a data directory may have been copied from another member. Stops the
-//! member if not.
+//! [`kvorum_cluster::foreign`]. For example, a data directory may have been copied from another member. If not, stops
+//! the member, or makes it refuse clients.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -90,10 +90,22 @@ impl MisplacedDataCheck {
                 }
                 warned = foreign;
             }
-            match member_view.judge() {
-                Err(misplaced) if is_suspected => return self.stop(&misplaced),
-                judged => is_suspected = judged.is_err(),
+            let lifecycle = &self.core.lifecycle;
+            let judged = member_view.judge();
+            match &judged {
+                Err(misplaced) if is_suspected && misplaced.must_stop => return self.stop(misplaced),
+                Err(misplaced) if is_suspected && !lifecycle.refuses_clients() => {
+                    tracing::error!(error = %misplaced, "refusing clients until this member's cluster has a leader");
+                    lifecycle.refuse_clients(true);
+                }
+                // That members of the other cluster fall silent does not make this one's data current.
+                Ok(()) if member_view.has_leader && lifecycle.refuses_clients() => {
+                    tracing::info!("this member's cluster has a leader; clients are no longer refused");
+                    lifecycle.refuse_clients(false);
+                }
+                _ => {}
             }
+            is_suspected = judged.is_err();
         }
     }
 
@@ -113,6 +125,7 @@ impl MisplacedDataCheck {
             own: membership.members.get(&own_id).cloned(),
             configured_urls: self.configured_urls.clone(),
             voters: others.map(|member| (member.clone(), contact(member.id))).collect(),
+            has_served: self.core.lifecycle.is_ready(),
             has_leader: self.core.leader() != 0,
             is_reached: transport.as_ref().is_some_and(|transport| transport.is_reached()),
             callers: transport.map(|transport| transport.foreign_callers()).unwrap_or_default(),

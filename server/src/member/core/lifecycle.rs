@@ -21,6 +21,8 @@ pub struct Lifecycle {
     cleanups: Arc<()>,
     /// True while clients should use other members, although this one answers.
     sends_clients_away: watch::Sender<bool>,
+    /// True while the member answers no requests for data, because another cluster has replaced its own.
+    refuses_clients: watch::Sender<bool>,
     stopping: AtomicBool,
     /// The same as `stopping`, for async tasks.
     stopped: watch::Sender<bool>,
@@ -32,6 +34,11 @@ impl Lifecycle {
     pub fn set_ready(&self) {
         *self.ready.lock() = true;
         self.became_ready.notify_all();
+    }
+
+    /// Whether the member has begun to serve clients.
+    pub fn is_ready(&self) -> bool {
+        *self.ready.lock()
     }
 
     /// Waits until the member serves clients; returns false if it stops first.
@@ -73,6 +80,20 @@ impl Lifecycle {
 
     pub fn watch_sends_clients_away(&self) -> watch::Receiver<bool> {
         self.sends_clients_away.subscribe()
+    }
+
+    /// While this is set, calls for data fail and their streams end.
+    pub fn refuse_clients(&self, refuses: bool) {
+        self.refuses_clients.send_replace(refuses);
+        self.send_clients_away(refuses);
+    }
+
+    pub fn refuses_clients(&self) -> bool {
+        *self.refuses_clients.borrow()
+    }
+
+    pub fn watch_refuses_clients(&self) -> watch::Receiver<bool> {
+        self.refuses_clients.subscribe()
     }
 
     /// Records why the member cannot continue. Only the first reason is kept; returns whether this was the first.

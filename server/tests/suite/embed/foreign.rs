@@ -70,7 +70,7 @@ fn two_swapped_members_never_serve_although_they_are_a_majority() {
         // The members with each cluster's data: one at its own address, and two at addresses of the other cluster.
         let without_majority = |places: [usize; 3]| {
             let stopped = places.map(|place| members[place].core().lifecycle.failure().is_some());
-            stopped[0] || (stopped[1] && stopped[2])
+            stopped[0] || members[places[0]].core().lifecycle.refuses_clients() || (stopped[1] && stopped[2])
         };
         eventually(|| without_majority([0, 4, 5]) && without_majority([3, 1, 2])).await;
         members.iter().for_each(|member| member.core().stop());
