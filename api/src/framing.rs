@@ -104,7 +104,7 @@ impl Unframer {
 
     /// Reserves space for this many more bytes of a message that has begun, so that it is not moved as it grows.
     pub fn reserve(&mut self, bytes: usize) {
-        self.gathered.reserve(bytes);
+        self.gathered.reserve(self.piece.len() + bytes);
     }
 
     /// The number of bytes that have arrived and were not taken.

@@ -53,6 +53,7 @@ pub const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(5);
 /// | [`backoff`](Self::backoff) | 25 ms doubling to 1 s, ±10 % | 25 ms ±10 %, 100 times; connections 1 s to 120 s |
 /// | [`require_leader`](Self::require_leader) | on | off |
 /// | [`reject_old_cluster`](Self::reject_old_cluster) | off | off |
+/// | [`proxy_from_environment`](Self::proxy_from_environment) | off | on |
 ///
 /// ```
 /// use std::time::Duration;
@@ -78,6 +79,7 @@ pub struct Config {
     pub(crate) backoff_max: Duration,
     pub(crate) require_leader: bool,
     pub(crate) reject_old_cluster: bool,
+    pub(crate) proxy_from_environment: bool,
     pub(crate) credentials: Credentials,
     #[cfg(feature = "tls")]
     pub(crate) tls: Option<BuiltTls>,
@@ -123,6 +125,7 @@ impl Config {
             backoff_max: Duration::from_secs(1),
             require_leader: true,
             reject_old_cluster: false,
+            proxy_from_environment: false,
             credentials: Credentials::None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -155,8 +158,8 @@ impl Config {
         self
     }
 
-    /// Also sends keepalive pings while no call is in flight (clientv3's `PermitWithoutStream`). Off by default: a server
-    /// disconnects clients that ping an idle connection more than every two hours, unless it is configured otherwise.
+    /// Also sends keepalive pings while no call is in flight (clientv3's `PermitWithoutStream`). Off by default: a port
+    /// without TLS, or only for gRPC, disconnects clients that ping an idle connection more than every two hours.
     #[must_use]
     pub fn keepalive_when_idle(mut self, when_idle: bool) -> Self {
         self.keepalive_when_idle = when_idle;
@@ -207,6 +210,14 @@ impl Config {
     #[must_use]
     pub fn reject_old_cluster(mut self) -> Self {
         self.reject_old_cluster = true;
+        self
+    }
+
+    /// Connects through the HTTP proxy in the environment variable `HTTPS_PROXY` or `https_proxy`, with and without TLS,
+    /// as clientv3 does. Endpoints on this machine and those that `NO_PROXY` or `no_proxy` lists are reached directly.
+    #[must_use]
+    pub fn proxy_from_environment(mut self, use_proxy: bool) -> Self {
+        self.proxy_from_environment = use_proxy;
         self
     }
 

@@ -66,6 +66,10 @@ use crate::error::Error;
 pub use crate::error::{Failure, Sent};
 #[cfg(feature = "tls")]
 pub use crate::tls::Tls;
+#[doc(hidden)]
+pub use connect::{Socket, open_socket};
+#[doc(hidden)]
+pub use framing::admit_answers;
 pub use futures_util::future::BoxFuture;
 pub use pool::Http2;
 

@@ -5,8 +5,8 @@
 
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::{SocketAddr as LocalAddress, UnixListener};
@@ -14,6 +14,66 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with, sockopt};
+use tokio::net::TcpSocket;
+
+/// Connections that the kernel queues before they are accepted; it lowers this to its own maximum.
+const LISTEN_BACKLOG: i32 = 4096;
+
+/// How a TCP port is opened.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BindOptions {
+    /// Other processes may listen on the same port.
+    pub reuse_port: bool,
+    /// `0.0.0.0` means only the addresses of IPv4, because another socket has the port on an address of IPv6.
+    pub leaves_ipv6: bool,
+}
+
+/// The address to listen on, as in Go: without a host all addresses, and of a name the first one of IPv4. Blocks.
+pub fn listen_address(host: &str, port: u16) -> io::Result<SocketAddr> {
+    if host.is_empty() {
+        return Ok((Ipv6Addr::UNSPECIFIED, port).into());
+    }
+    let found: Vec<SocketAddr> = (host, port).to_socket_addrs()?.map(canonical).collect();
+    let address = found.iter().find(|address| address.is_ipv4()).or(found.first());
+    address.copied().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such host"))
+}
+
+/// Opens a TCP port that does not block. As in Go, `0.0.0.0` and `::` both mean all addresses of both families, whatever
+/// the system's default is, and those of IPv4 on a system without IPv6.
+pub fn bind_tcp(mut address: SocketAddr, options: BindOptions) -> io::Result<TcpListener> {
+    let is_wildcard = address.ip().is_unspecified();
+    let dual_stack = || {
+        let socket = TcpSocket::new_v6().ok()?;
+        sockopt::set_ipv6_v6only(&socket, false).ok().map(|()| socket)
+    };
+    let socket = match (is_wildcard && (address.is_ipv6() || !options.leaves_ipv6)).then(dual_stack).flatten() {
+        Some(socket) => {
+            address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            socket
+        }
+        None if is_wildcard => {
+            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+            TcpSocket::new_v4()?
+        }
+        None if address.is_ipv4() => TcpSocket::new_v4()?,
+        None => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    if options.reuse_port {
+        socket.set_reuseport(true)?;
+    }
+    socket.bind(address)?;
+    // Tokio's own `listen` would tie the port to the current runtime.
+    rustix::net::listen(&socket, LISTEN_BACKLOG)?;
+    Ok(socket.as_fd().try_clone_to_owned()?.into())
+}
+
+/// Turns `[::ffff:192.0.2.1]:1`, as which a socket of both families sees a client of IPv4, into `192.0.2.1:1`.
+#[must_use]
+pub fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}
 
 /// A bound port.
 pub enum Listener {
@@ -107,7 +167,7 @@ pub async fn connect_local(path: &str) -> io::Result<tokio::net::TcpStream> {
 
 /// The address of the other side. That of a socket in the file system is this machine.
 pub fn remote_address(socket: &tokio::net::TcpStream) -> io::Result<SocketAddr> {
-    if is_local(socket) { Ok((Ipv4Addr::LOCALHOST, 0).into()) } else { socket.peer_addr() }
+    if is_local(socket) { Ok((Ipv4Addr::LOCALHOST, 0).into()) } else { socket.peer_addr().map(canonical) }
 }
 
 /// Sends small writes at once. Sockets in the file system always do.

@@ -4,14 +4,19 @@
 //! threads and delay the runtime's end. Here each name has at most one lookup at a time, on a thread of its own that is
 //! never joined.
 
+mod dial;
+
 use std::collections::BTreeMap;
+use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::str::SplitWhitespace;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::net::TcpStream;
 use tokio::sync::watch;
+
+pub use dial::{connect, connect_from};
 
 /// Different names that one [`Lookups`] asks for at a time, and slow answers that it keeps. Further names wait.
 const NAMES_MAX: usize = 128;
@@ -24,25 +29,63 @@ const TURN_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_LOOKUP_MIN: Duration = Duration::from_millis(250);
 const SLOW_ANSWER_LIFE: Duration = Duration::from_secs(120);
 
-/// The addresses of a host, which may be an IP address itself. Callers must set a timeout.
+/// The addresses of a host, which may be an IP address itself, also with a zone (`fe80::1%eth0`). Callers must set a
+/// timeout.
 pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     static HOSTS: Lookups<String, Vec<SocketAddr>> = Lookups::new(resolve);
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![SocketAddr::new(address, port)]);
+    match without_zone(host).parse() {
+        // The system's resolver knows the interfaces. It refuses a zone where that has no meaning, which Go ignores.
+        Ok(IpAddr::V6(address)) if address.is_unicast_link_local() && host.contains('%') => {}
+        Ok(address) => return Ok(vec![SocketAddr::new(address.to_canonical(), port)]),
+        Err(_) => {}
     }
     let mut found = HOSTS.find(host.to_owned()).await?;
     found.iter_mut().for_each(|address| address.set_port(port));
     Ok(found)
 }
 
-/// Connects to the first address of a host that accepts. Callers must set a timeout.
-pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    TcpStream::connect(&addresses(host, port).await?[..]).await
+/// A host without the zone of an IPv6 address. Only this machine knows its zones, so certificates and headers have none.
+#[must_use]
+pub fn without_zone(host: &str) -> &str {
+    host.split_once('%').filter(|(address, _)| address.contains(':')).map_or(host, |(address, _)| address)
+}
+
+/// A port, given as a number or as the name of a TCP service in `/etc/services`.
+#[must_use]
+pub fn port(text: &str) -> Option<u16> {
+    text.parse().ok().or_else(|| listed_port(&fs::read_to_string("/etc/services").ok()?, text))
+}
+
+fn listed_port(services: &str, name: &str) -> Option<u16> {
+    rows(services).find_map(|mut words| {
+        let (service, port) = (words.next()?, words.next()?.strip_suffix("/tcp")?);
+        words.chain([service]).any(|listed| listed.eq_ignore_ascii_case(name)).then(|| port.parse().ok())?
+    })
 }
 
 /// Asks the system's resolver, and blocks.
 pub(crate) fn resolve(host: String) -> io::Result<Vec<SocketAddr>> {
+    // Go finds an absolute name in the hosts file, and the C library does not.
+    if let Some(name) = host.strip_suffix('.') {
+        let listed = listed_addresses(&fs::read_to_string("/etc/hosts").unwrap_or_default(), name);
+        if !listed.is_empty() {
+            return Ok(listed);
+        }
+    }
     (host, 0).to_socket_addrs().map(Iterator::collect)
+}
+
+fn listed_addresses(hosts: &str, name: &str) -> Vec<SocketAddr> {
+    let listed = rows(hosts).filter_map(|mut words| {
+        let address = SocketAddr::new(words.next()?.parse().ok()?, 0);
+        words.any(|listed| listed.eq_ignore_ascii_case(name)).then_some(address)
+    });
+    listed.collect()
+}
+
+/// The words of each line of a table in `/etc`, without comments.
+fn rows(table: &str) -> impl Iterator<Item = SplitWhitespace<'_>> {
+    table.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace())
 }
 
 /// Lookups of one kind, from names `N` to answers `A`.
@@ -118,6 +161,16 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    #[test]
+    fn names_are_found_in_the_tables_of_the_system() {
+        let services = "# etcd-client 1/tcp\netcd-client 2/udp\netcd-client\t2379/tcp etcd # alias\n";
+        let ports = ["etcd-client", "ETCD", "alias", ""].map(|name| listed_port(services, name));
+        assert_eq!(ports, [Some(2379), Some(2379), None, None]);
+        let hosts = "192.0.2.1 other db.test\n192.0.2.2 other # db.test\n::1 DB.test\n";
+        let found: Vec<_> = listed_addresses(hosts, "db.test").iter().map(|found| found.ip().to_string()).collect();
+        assert_eq!(found, ["192.0.2.1", "::1"]);
+    }
 
     /// The test's runtime also ends while the lookup is still blocked.
     #[tokio::test]

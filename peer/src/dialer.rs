@@ -1,7 +1,7 @@
 //! Connects to other members; no other module does.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use bytes::Bytes;
 use hyper::body::Body;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::listener::connect_local;
-use kvorum_net::lookup;
+use kvorum_net::lookup::{connect_from, without_zone};
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::{OutgoingTls, TlsOptions};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 
 use super::http_client::Connection;
 use super::idle_connections::IdleConnections;
@@ -58,7 +58,7 @@ impl Dialer {
         let connecting = tokio::time::timeout(dial_timeout, open_socket(url, self.local_address));
         let socket = connecting.await.map_err(|_| timed_out("dial"))??;
         let is_secure = matches!(url.scheme(), Scheme::Https | Scheme::Unixs);
-        let host = if url.host().is_empty() { "localhost" } else { url.host() };
+        let host = if url.host().is_empty() { "localhost" } else { without_zone(url.host()) };
         let stream = if is_secure { self.tls.connect(socket, host).await? } else { Stream::Plain(socket) };
         Ok(Timed::new(stream, write_timeout))
     }
@@ -73,27 +73,6 @@ async fn open_socket(url: &Url, local_address: Option<IpAddr>) -> io::Result<Tcp
     let socket = connect_from(local_address, url.host(), port).await?;
     socket.set_nodelay(true)?;
     Ok(socket)
-}
-
-async fn connect_from(local_address: Option<IpAddr>, host: &str, port: u16) -> io::Result<TcpStream> {
-    let Some(local_address) = local_address else { return lookup::connect(host, port).await };
-    let mut failure = io::Error::new(
-        io::ErrorKind::AddrNotAvailable,
-        format!("{host} has no address that can be reached from {local_address}"),
-    );
-    for address in lookup::addresses(host, port).await? {
-        let socket = match (address, local_address) {
-            (SocketAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
-            (SocketAddr::V6(_), IpAddr::V6(_)) => TcpSocket::new_v6()?,
-            _ => continue,
-        };
-        socket.bind(SocketAddr::new(local_address, 0))?;
-        match socket.connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
 }
 
 impl Default for Dialer {

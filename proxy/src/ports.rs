@@ -1,9 +1,9 @@
 //! The ports of both proxies.
 
-use std::net::SocketAddr;
-
 use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::split_host_port;
+use kvorum_net::listener::{BindOptions, bind_tcp, listen_address};
+use kvorum_net::lookup;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -14,12 +14,10 @@ use crate::limits::RESERVED_DESCRIPTORS;
 pub async fn listen(address: &str) -> Result<TcpListener, String> {
     let failed = |error: &str| format!("listen tcp {address}: {error}");
     let (host, port) = split_host_port(address).ok_or_else(|| failed("missing port in address"))?;
-    let port: u16 = port.parse().map_err(|_| failed("invalid port"))?;
-    if host.is_empty() {
-        let any = [SocketAddr::from(([0; 16], port)), SocketAddr::from(([0; 4], port))];
-        return TcpListener::bind(&any[..]).await.map_err(|error| failed(&format!("bind: {}", io_error_text(&error))));
-    }
-    TcpListener::bind((host, port)).await.map_err(|error| failed(&format!("bind: {}", io_error_text(&error))))
+    let port = if port.is_empty() { 0 } else { lookup::port(port).ok_or_else(|| failed("invalid port"))? };
+    let address = listen_address(host, port).map_err(|error| failed(&io_error_text(&error)))?;
+    let listener = bind_tcp(address, BindOptions::default()).and_then(TcpListener::from_std);
+    listener.map_err(|error| failed(&format!("bind: {}", io_error_text(&error))))
 }
 
 /// How many clients may be connected at once, if each needs this many file descriptors.

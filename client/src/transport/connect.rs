@@ -1,5 +1,7 @@
 //! Opens a socket to an endpoint, with TLS if the endpoint requires it. Callers must set a timeout.
 
+mod http_proxy;
+
 use std::io;
 
 use tokio::net::UnixStream;
@@ -7,12 +9,51 @@ use tokio::net::UnixStream;
 use super::endpoint::{Address, Endpoint};
 use super::io::Duplex;
 use crate::config::Config;
+use http_proxy::HttpProxy;
+
+/// A connection on which nothing was sent yet, for the HTTP pages of a member.
+pub struct Socket {
+    /// The bytes in both directions.
+    pub stream: Box<dyn Duplex>,
+    /// Whether the caller must begin TLS.
+    pub is_secure: bool,
+    /// The name that the member's certificate must be for.
+    pub host: String,
+    /// The value of the header `Host`.
+    pub authority: String,
+}
+
+/// Connects to an endpoint by the same route as calls with [`Config::proxy_from_environment`], but never begins TLS.
+/// `is_secure` applies to an endpoint without a scheme.
+///
+/// # Errors
+/// If the endpoint is invalid or cannot be reached.
+pub async fn open_socket(endpoint: &str, is_secure: bool) -> io::Result<Socket> {
+    let endpoint = Endpoint::parse(endpoint, is_secure).or_else(|_| Endpoint::parse(endpoint, true));
+    let endpoint = endpoint.map_err(io::Error::other)?;
+    let stream = open(&endpoint, true).await?;
+    Ok(Socket {
+        stream,
+        is_secure: endpoint.is_secure(),
+        host: endpoint.host().to_owned(),
+        authority: endpoint.authority().to_string(),
+    })
+}
 
 /// Connects. The error names what failed, not the endpoint.
 pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Duplex>> {
-    let stream: Box<dyn Duplex> = match endpoint.address() {
+    let stream = open(endpoint, config.proxy_from_environment).await?;
+    if endpoint.is_secure() { secure(stream, endpoint, config).await } else { Ok(stream) }
+}
+
+async fn open(endpoint: &Endpoint, may_use_proxy: bool) -> io::Result<Box<dyn Duplex>> {
+    Ok(match endpoint.address() {
         Address::Tcp(host, port) => {
-            let stream = kvorum_net::lookup::connect(host, *port).await?;
+            let proxy = if may_use_proxy { HttpProxy::from_environment(host, *port)? } else { None };
+            let stream = match proxy {
+                Some(proxy) => proxy.connect(host, *port).await?,
+                None => kvorum_net::lookup::connect(host, *port).await?,
+            };
             stream.set_nodelay(true)?;
             Box::new(stream)
         }
@@ -21,8 +62,7 @@ pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Du
             Some(name) => Box::new(UnixStream::connect(format!("\0{name}")).await?),
             None => Box::new(UnixStream::connect(path).await?),
         },
-    };
-    if endpoint.is_secure() { secure(stream, endpoint, config).await } else { Ok(stream) }
+    })
 }
 
 #[cfg(feature = "tls")]

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
+use kvorum_net::lookup;
 
 use crate::error::Error;
 
@@ -23,7 +24,7 @@ pub struct Endpoint {
 /// Where to connect to.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Address {
-    /// Host without brackets, and port.
+    /// Host without brackets, and port. The host may be empty, or have a zone.
     Tcp(String, u16),
     /// Path of a Unix socket.
     Unix(String),
@@ -47,25 +48,29 @@ impl Endpoint {
             }
         }
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
-        let secure = match scheme {
+        let secure = match &*scheme.to_ascii_lowercase() {
             "" => has_tls,
             "http" => false,
             "https" if has_tls => true,
             "https" => return Err(invalid(NO_TLS)),
             _ => return Err(invalid("the scheme must be http, https, unix or unixs")),
         };
-        let authority: Authority =
-            rest.trim_end_matches('/').parse().map_err(|_| invalid("not a valid host and port"))?;
-        let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
-        if host.is_empty() || authority.as_str().contains('@') {
-            return Err(invalid("not a valid host and port"));
-        }
-        let has_port = authority.as_str().len() > authority.host().len();
-        if has_port && authority.port_u16().is_none() {
-            return Err(invalid("the port is invalid"));
-        }
-        let port = authority.port_u16().unwrap_or(DEFAULT_PORT);
-        Ok(Self { name, address: Address::Tcp(host, port), authority, secure })
+        // Of a URL only host and port count, as in clientv3.
+        let host_port = if scheme.is_empty() {
+            rest.trim_end_matches('/').to_owned()
+        } else {
+            let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+            authority.rsplit('@').next().unwrap_or_default().replacen("%25", "%", 1)
+        };
+        let malformed = || invalid("not a valid host and port");
+        let (host, port) = split_host_port(&host_port).filter(|_| !host_port.is_empty()).ok_or_else(malformed)?;
+        let port = port.map_or(Some(DEFAULT_PORT), lookup::port).ok_or_else(|| invalid("the port is invalid"))?;
+        let authority = match server_name(host) {
+            name if name.contains(':') => format!("[{name}]:{port}"),
+            name => format!("{name}:{port}"),
+        };
+        let authority = authority.parse().ok().filter(|_| !host.contains('@')).ok_or_else(malformed)?;
+        Ok(Self { name, address: Address::Tcp(host.to_owned(), port), authority, secure })
     }
 
     /// The endpoint as written by the user.
@@ -75,6 +80,10 @@ impl Endpoint {
 
     pub fn address(&self) -> &Address {
         &self.address
+    }
+
+    pub fn authority(&self) -> &Authority {
+        &self.authority
     }
 
     /// The URI of a call, built without parsing or copying.
@@ -91,12 +100,28 @@ impl Endpoint {
     }
 
     /// The host name that the server's certificate must be for.
-    #[cfg(feature = "tls")]
     pub fn host(&self) -> &str {
         match &self.address {
-            Address::Tcp(host, _) => host,
+            Address::Tcp(host, _) => server_name(host),
             Address::Unix(_) => "localhost",
         }
+    }
+}
+
+/// What a server calls itself that is reached at this host.
+fn server_name(host: &str) -> &str {
+    if host.is_empty() { "localhost" } else { lookup::without_zone(host) }
+}
+
+/// Splits `host`, `host:port` or `[host]:port`, and removes the brackets.
+pub fn split_host_port(text: &str) -> Option<(&str, Option<&str>)> {
+    let (host, rest) = match text.strip_prefix('[') {
+        Some(inside) => inside.split_once(']')?,
+        None => text.split_at(text.find(':').unwrap_or(text.len())),
+    };
+    match rest {
+        "" => Some((host, None)),
+        _ => rest.strip_prefix(':').filter(|port| !port.contains(':')).map(|port| (host, Some(port))),
     }
 }
 
@@ -114,6 +139,11 @@ mod tests {
             ("http://10.0.0.1:1", tcp("10.0.0.1", 1), false),
             ("https://[::1]:23790/", tcp("::1", 23790), true),
             ("etcd.example", tcp("etcd.example", 2379), true),
+            (":1", tcp("", 1), true),
+            ("HTTP://user:password@host:1/path?query", tcp("host", 1), false),
+            ("[localhost]:1", tcp("localhost", 1), true),
+            ("[fe80::1%eth0]:1", tcp("fe80::1%eth0", 1), true),
+            ("http://[fe80::1%25eth0]:1", tcp("fe80::1%eth0", 1), false),
             ("unix:///run/etcd.sock", Address::Unix("/run/etcd.sock".to_owned()), false),
             ("unix:relative", Address::Unix("relative".to_owned()), false),
         ] {
@@ -121,7 +151,17 @@ mod tests {
             assert_eq!((endpoint.address(), endpoint.is_secure()), (&address, secure), "{text}");
         }
         assert!(!Endpoint::parse("localhost:2379", false).unwrap().is_secure());
-        for text in ["", "https://localhost:1", "ftp://localhost:1", "localhost:x", "a b", "http://user@host:1"] {
+        for text in [
+            "",
+            "https://localhost:1",
+            "ftp://localhost:1",
+            "localhost:x",
+            "a b",
+            "user@host:1",
+            "http://",
+            "::1",
+            "a/b:1",
+        ] {
             assert!(Endpoint::parse(text, false).is_err(), "{text}");
         }
     }

@@ -66,6 +66,19 @@ impl Buf for Frame {
     }
 }
 
+tokio::task_local! {
+    static ADMISSION: Box<dyn Fn(usize) -> bool + Send + Sync>;
+}
+
+/// Runs calls whose answers are received only if `admit` accepts their size. It is asked when an answer begins to arrive,
+/// and again with each piece. A call whose answer is refused fails, although it was executed.
+pub fn admit_answers<F: Future>(
+    admit: impl Fn(usize) -> bool + Send + Sync + 'static,
+    calls: F,
+) -> impl Future<Output = F::Output> {
+    ADMISSION.scope(Box::new(admit), calls)
+}
+
 /// Splits received data into messages, and refuses compressed and too large ones.
 #[derive(Debug)]
 pub struct Messages {
@@ -97,6 +110,10 @@ impl Messages {
         }
         if length > self.message_bytes_max {
             let text = format!("grpc: received message larger than max ({length} vs. {})", self.message_bytes_max);
+            return Err(Failure::new(Code::ResourceExhausted, text, Sent::Maybe));
+        }
+        if ADMISSION.try_with(|admit| admit(length)) == Ok(false) {
+            let text = format!("no room for an answer of {length} bytes");
             return Err(Failure::new(Code::ResourceExhausted, text, Sent::Maybe));
         }
         Ok(self.unframer.take())

@@ -226,7 +226,8 @@ impl Settings {
             return Err(Failure::new(EXIT_BAD_CONNECTION, "etcdclient: no available endpoints"));
         }
         let tls_for_all = tls.is_for_all();
-        let is_secure = |endpoint: &String| endpoint.starts_with("https://") || endpoint.starts_with("unixs:");
+        let is_secure =
+            |endpoint: &String| endpoint.to_ascii_lowercase().starts_with("https://") || endpoint.starts_with("unixs:");
         let needs_tls = tls_for_all || endpoints.iter().any(is_secure);
         let mut endpoints: Vec<String> = endpoints.iter().map(|endpoint| with_host(endpoint)).collect();
         if needs_tls && !tls_for_all {
@@ -235,6 +236,7 @@ impl Settings {
             endpoints.iter_mut().filter(has_no_scheme).for_each(|endpoint| endpoint.insert_str(0, "http://"));
         }
         let mut config = Config::new(endpoints)
+            .proxy_from_environment(true)
             .dial_timeout(self.dial_timeout)
             .request_timeout(self.command_timeout)
             .keepalive(self.parsed.duration(&KEEPALIVE_TIME), self.parsed.duration(&KEEPALIVE_TIMEOUT));

@@ -3,12 +3,12 @@
 use std::io;
 
 use kvorum_client::Error;
+use kvorum_client::transport::open_socket;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::global::{TlsFiles, with_host};
+use super::global::TlsFiles;
 use kvorum_base::golang;
 
 /// Returns the response with its headers. There is no timeout here; the caller sets one.
@@ -16,18 +16,13 @@ use kvorum_base::golang;
 /// # Errors
 /// The error text.
 pub async fn fetch(endpoint: &str, path: &str, tls: &TlsFiles) -> Result<String, String> {
-    let endpoint = with_host(endpoint);
-    let (is_secure, address) = match endpoint.split_once("://") {
-        Some((scheme, address)) => (scheme == "https", address),
-        None => (tls.is_for_all(), &*endpoint),
-    };
-    let socket = TcpStream::connect(address).await.map_err(|error| golang::io_error_text(&error))?;
-    if !is_secure {
+    let opened = open_socket(endpoint, tls.is_for_all()).await.map_err(|error| golang::io_error_text(&error))?;
+    let (socket, host, address) = (opened.stream, &opened.host, &opened.authority);
+    if !opened.is_secure {
         return get(socket, address, path).await;
     }
     let config =
         tls.load().map_err(|failure| failure.message)?.rustls_config().map_err(|error: Error| error.to_string())?;
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let host = if tls.server_name.is_empty() { host } else { &tls.server_name };
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
     let stream = TlsConnector::from(config).connect(name, socket).await.map_err(|error| error.to_string())?;

@@ -1,7 +1,7 @@
 //! Starts the connection threads, accepts connections and distributes them over the threads.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -29,23 +29,6 @@ pub struct WorkerOptions {
     /// Client connections that may be open at once, over all threads.
     pub connections_max: usize,
 }
-
-/// Opens a listening socket. A second server on the same port fails, unless `reuse_port` is set.
-pub fn bind(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
-    use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
-    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-    sockopt::set_socket_reuseaddr(&socket, true)?;
-    if reuse_port {
-        sockopt::set_socket_reuseport(&socket, true)?;
-    }
-    bind(&socket, &address)?;
-    listen(&socket, LISTEN_BACKLOG)?;
-    Ok(TcpListener::from(socket))
-}
-
-/// Connections that the kernel queues before they are accepted; it lowers this to its own maximum.
-const LISTEN_BACKLOG: i32 = 4096;
 
 /// Open ports and their sockets.
 pub type Listeners = Vec<(Arc<Port>, Listener)>;

@@ -254,6 +254,7 @@ fn client_config(service: &DiscoveryService) -> Result<ClientConfig, kvorum_clie
     let needs_tls = is_tls_for_all || endpoints.iter().any(is_secure);
     let size = |configured: u64| usize::try_from(configured).ok().filter(|bytes| *bytes > 0);
     let mut config = ClientConfig::new(endpoints)
+        .proxy_from_environment(true)
         .dial_timeout(service.dial_timeout)
         .request_timeout(service.dial_timeout.saturating_add(service.request_timeout))
         .keepalive(service.keepalive_time, service.keepalive_timeout)

@@ -1,18 +1,18 @@
 //! Opens the ports of a member: binds their sockets and sets up TLS. Serves no requests.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tracing::info;
 
 use crate::front::connection::PROTOCOLS;
 use crate::front::port::{Port, PortContent};
-use crate::front::worker_thread::{self, Listeners};
+use crate::front::worker_thread::Listeners;
 use crate::start::StartError;
 use crate::start::config::Config;
 use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::{Scheme, Url};
-use kvorum_net::listener::Listener;
+use kvorum_net::listener::{BindOptions, Listener, bind_tcp, listen_address};
 use kvorum_net::tls::{Checks, IncomingTls, TlsOptions, self_signed};
 use kvorum_peer::Dialer;
 
@@ -131,15 +131,15 @@ struct BoundPort {
     socket: Listener,
 }
 
-/// Binds every URL. As in Go, a host name resolves to its first IPv4 address. Two URLs that differ only in their scheme
-/// share a port, which then accepts both plain and TLS connections.
+/// Binds every URL. Two URLs with the same address share a port, which accepts both plain and TLS connections if their
+/// schemes differ.
 fn listen(urls: &[Url], config: &Config) -> Result<Vec<BoundPort>, StartError> {
     let mut listeners: Vec<BoundPort> = Vec::with_capacity(urls.len());
     for url in urls {
         let secure = matches!(url.scheme(), Scheme::Https | Scheme::Unixs);
-        let shared = listeners.iter_mut().find(|listener| {
-            url.port() != Some(0) && listener.urls.iter().any(|other| other.address() == url.address())
-        });
+        let shared = listeners
+            .iter_mut()
+            .find(|listener| url.port() != Some(0) && listener.urls.iter().any(|other| is_same_address(other, url)));
         if let Some(listener) = shared {
             listener.secure |= secure;
             listener.plain |= !secure;
@@ -152,6 +152,28 @@ fn listen(urls: &[Url], config: &Config) -> Result<Vec<BoundPort>, StartError> {
     Ok(listeners)
 }
 
+fn is_same_address(one: &Url, other: &Url) -> bool {
+    let is_wildcard = |url| ip_address(url).is_some_and(|address| address.is_unspecified());
+    one.address() == other.address() || (is_wildcard(one) && is_wildcard(other) && one.port() == other.port())
+}
+
+fn ip_address(url: &Url) -> Option<IpAddr> {
+    url.host().parse().ok().filter(|_| url.socket_path().is_none())
+}
+
+/// Whether some URL of the member has this port on a single address of IPv6.
+fn has_ipv6_listener(port: u16, config: &Config) -> bool {
+    let listen = &config.listen;
+    let lists = [
+        &listen.listen_client_urls,
+        &listen.listen_client_http_urls,
+        &listen.listen_peer_urls,
+        &listen.listen_metrics_urls,
+    ];
+    let urls = lists.into_iter().flatten().filter(|url| port != 0 && url.port() == Some(port));
+    urls.filter_map(ip_address).any(|address| address.is_ipv6() && !address.is_unspecified())
+}
+
 /// Opens the port of a URL. Returns the URL with the port that the system chose, if it was 0.
 fn bind(url: &Url, config: &Config) -> Result<(Url, Listener), StartError> {
     if let Some(path) = url.socket_path() {
@@ -161,13 +183,11 @@ fn bind(url: &Url, config: &Config) -> Result<(Url, Listener), StartError> {
         return Ok((url.clone(), listener));
     }
     let what = format!("listen tcp {}", url.host_port());
-    let addresses: Vec<SocketAddr> = (url.host().trim_matches(['[', ']']), url.port().unwrap_or(0))
-        .to_socket_addrs()
-        .map_err(|error| StartError::new(&what, error))?
-        .collect();
-    let address = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
-    let Some(address) = address else { return Err(StartError::new(&what, "no such host")) };
-    let listener = worker_thread::bind(*address, config.listen.socket_reuse_port)
+    let port = url.port().unwrap_or(0);
+    let address = listen_address(url.host(), port).map_err(|error| StartError::new(&what, error))?;
+    let options =
+        BindOptions { reuse_port: config.listen.socket_reuse_port, leaves_ipv6: has_ipv6_listener(port, config) };
+    let listener = bind_tcp(address, options)
         .map_err(|error| StartError::new(&what, format!("bind: {}", io_error_text(&error))))?;
     let port = listener.local_addr().map_err(|error| StartError::new(&what, error))?.port();
     Ok((url.with_port(port), listener.into()))

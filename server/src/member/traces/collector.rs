@@ -45,6 +45,7 @@ impl Collector {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         let options = Config::new(config.address.as_str()).require_leader(false).request_timeout(EXPORT_TIME_MAX);
+        let options = options.proxy_from_environment(true);
         let connection = {
             let _context = runtime.enter();
             Connection::lazy(options).map_err(|error| error.to_string())?
