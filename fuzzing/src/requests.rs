@@ -77,7 +77,8 @@ fn body(input: &mut Input<'_>) {
     assert_eq!(read(length), whole, "chunk boundaries make no difference");
     assert_eq!(read(1), whole, "single bytes make no difference");
     let taken: usize = whole.iter().flatten().map(|message| message.len() + 5).sum();
-    assert!(taken <= bytes.len() && whole.iter().flatten().all(|message| message.len() <= MESSAGE_BYTES_MAX));
+    assert!(taken <= bytes.len() || encoding.is_some_and(|name| name == "gzip"), "only inflated messages grow");
+    assert!(whole.iter().flatten().all(|message| message.len() <= MESSAGE_BYTES_MAX));
 }
 
 fn round_trip<M: Message + Default + PartialEq>(bytes: &[u8]) {

@@ -27,9 +27,9 @@ pub struct ClientSocket {
 }
 
 impl ClientSocket {
-    /// `ping_gap_min` is the shortest time between two pings of the client.
+    /// `ping_gap_min` is the shortest time between two pings of the client, if there is a limit.
     #[must_use]
-    pub fn new(stream: Stream, ping_gap_min: Duration) -> Self {
+    pub fn new(stream: Stream, ping_gap_min: Option<Duration>) -> Self {
         let repair = Some(Box::new(RepairedReader::default()));
         Self { stream, repair, pings: PingLimiter::new(ping_gap_min, Instant::now()), burst_frames: 0 }
     }
@@ -128,7 +128,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
             let stream = Stream::Plain(listener.accept().await.expect("accepted").0);
-            let mut socket = ClientSocket::new(stream, Duration::ZERO);
+            let mut socket = ClientSocket::new(stream, None);
             let mut frame = [0, 0, 4, kind, 0, 0, 0, 0, 1, 0, 0, 0, 8];
             let mut burst = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame.repeat(BURST_FRAMES_MAX)].concat();
             client.write_all(&[&burst[..], &frame].concat()).await.expect("written");

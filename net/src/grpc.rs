@@ -1,6 +1,8 @@
 //! What every gRPC server checks and writes, with the texts of grpc-go: the headers of a call, its messages, and the
 //! status at its end. The server and the gRPC proxy share it. Nothing here knows a method or does I/O.
 
+mod gzip;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -180,7 +182,14 @@ impl MessageFrames {
         Some(Err(status))
     }
 
-    /// The next complete message.
+    /// Whether [`Self::take_message`] would inflate a message, which costs far more than receiving it did.
+    #[inline]
+    pub fn has_compressed_message(&self) -> bool {
+        let is_complete = |length| self.waiting_bytes() - HEAD_BYTES >= length;
+        self.encoding.is_some() && self.unframer.head().is_some_and(|(flag, length)| flag == 1 && is_complete(length))
+    }
+
+    /// The next complete message. The limit of its size applies before and after it is inflated.
     #[inline]
     pub fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some((flag, length)) = self.unframer.head() else { return Ok(None) };
@@ -188,20 +197,23 @@ impl MessageFrames {
             return Err(Status::new(Code::Internal, format!("grpc: received unexpected payload format {flag}")));
         }
         if let Some(encoding) = &self.encoding
-            && (flag == 1 || encoding != "gzip")
+            && encoding != "gzip"
         {
             let name = String::from_utf8_lossy(encoding.as_bytes());
             let text = format!("grpc: Decompressor is not installed for grpc-encoding \"{name}\"");
             return Err(Status::new(Code::Unimplemented, text));
         }
-        if flag == 1 {
+        if flag == 1 && self.encoding.is_none() {
             let text = "grpc: compressed flag set with identity or empty encoding";
             return Err(Status::new(Code::Internal, text));
         }
         if length > self.message_bytes_max {
             return Err(Status::received_too_large(length, self.message_bytes_max));
         }
-        Ok(self.unframer.take())
+        match self.unframer.take() {
+            Some(compressed) if flag == 1 => gzip::inflate(&compressed, self.message_bytes_max).map(Some),
+            message => Ok(message),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Plain HTTP responses as Go's library and etcd write them, for the client port, the peer port and the proxy.
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode, Uri};
 use kvorum_base::golang::json::Object;
 
 pub const TEXT: &str = "text/plain; charset=utf-8";
@@ -10,7 +10,7 @@ pub const METRICS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8; escapi
 pub fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
-    response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(content_type));
+    response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -21,8 +21,32 @@ pub fn failure(status: StatusCode, text: &str) -> Response<Bytes> {
     response
 }
 
+/// The redirect with which Go answers a path that has `//`, `.` or `..` in it, such as that of an endpoint with a final
+/// slash and `/health`. `None` for other paths.
+pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Bytes>> {
+    let path = uri.path();
+    // Browsers read a backslash as a slash, so `/\host` would lead to another server.
+    if !(path.contains("//") || path.contains("/.")) || path.contains('\\') {
+        return None;
+    }
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            _ => segments.push(segment),
+        }
+    }
+    segments.extend(path.ends_with('/').then_some(""));
+    let clean = Some(format!("/{}", segments.join("/"))).filter(|clean| clean != path)?;
+    let location = uri.query().map_or_else(|| clean.clone(), |query| format!("{clean}?{query}"));
+    let mut response = answer(StatusCode::TEMPORARY_REDIRECT, TEXT, Bytes::new());
+    response.headers_mut().insert(http::header::LOCATION, HeaderValue::try_from(location).ok()?);
+    Some(response)
+}
+
 pub fn set_nosniff(response: &mut Response<Bytes>) {
-    let value = http::HeaderValue::from_static("nosniff");
+    let value = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, value);
 }
 

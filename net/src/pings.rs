@@ -119,7 +119,8 @@ impl FrameScanner {
 /// Limits how often one client may ping, by grpc-go's rules. A ping is a strike if it comes too soon after the previous
 /// one. Headers or data sent by the server between two pings clear all strikes.
 pub struct PingLimiter {
-    gap_min: Duration,
+    /// `None`: any number of pings is allowed.
+    gap_min: Option<Duration>,
     incoming: FrameScanner,
     outgoing: FrameScanner,
     /// Headers or data were sent since the last ping, which clears the strikes.
@@ -134,7 +135,7 @@ pub struct PingLimiter {
 }
 
 impl PingLimiter {
-    pub fn new(gap_min: Duration, now: Instant) -> Self {
+    pub fn new(gap_min: Option<Duration>, now: Instant) -> Self {
         Self {
             gap_min,
             incoming: FrameScanner::of_client(),
@@ -198,8 +199,10 @@ impl PingLimiter {
     /// Checks the pings received since the last call. Returns false if there were too many.
     pub fn check(&mut self, has_calls: bool) -> bool {
         let now = self.last_read;
-        let gap = if has_calls { self.gap_min } else { GAP_WITHOUT_CALLS };
-        for _ in 0..std::mem::take(&mut self.unchecked_pings) {
+        let pings = std::mem::take(&mut self.unchecked_pings);
+        let Some(gap_min) = self.gap_min else { return true };
+        let gap = if has_calls { gap_min } else { GAP_WITHOUT_CALLS };
+        for _ in 0..pings {
             let too_soon = self.last_ping.is_some_and(|last| now < last + gap);
             self.strikes += u32::from(too_soon);
             self.last_ping = Some(now);
@@ -291,7 +294,7 @@ mod tests {
     }
 
     fn begin(now: Instant) -> PingLimiter {
-        let mut limiter = PingLimiter::new(5 * SECOND, now);
+        let mut limiter = PingLimiter::new(Some(5 * SECOND), now);
         limiter.read(PREFACE, now);
         limiter
     }

@@ -57,6 +57,10 @@ pub struct PeerProgress {
     pub member_id: u64,
     /// The last entry that the member is known to have.
     pub matched: u64,
+    /// The next entry to send to it.
+    pub next: u64,
+    /// The leader is searching for the last entry that both have.
+    pub is_probed: bool,
     pub is_learner: bool,
     pub is_recently_active: bool,
     /// The last round of heartbeats that it has answered.
@@ -462,6 +466,8 @@ impl Consensus {
             .map(|(id, progress)| PeerProgress {
                 member_id: *id,
                 matched: progress.matched,
+                next: progress.next_idx,
+                is_probed: progress.state == ProgressState::Probe,
                 is_learner: learners.contains(id),
                 is_recently_active: *id == own || progress.recent_active,
                 answered_round: self.rounds.answered_by(*id),
@@ -499,6 +505,11 @@ impl Consensus {
     /// The member that leadership is being transferred to, 0 if none.
     pub fn transferee(&self) -> u64 {
         self.raw.raft.lead_transferee.unwrap_or(0)
+    }
+
+    /// The member that this one voted for in its term, or 0.
+    pub fn vote(&self) -> u64 {
+        self.raw.raft.vote
     }
 
     pub fn term(&self) -> u64 {

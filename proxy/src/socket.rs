@@ -23,7 +23,7 @@ pub struct Socket(Arc<Mutex<ClientSocket>>);
 impl Socket {
     /// `ping_gap_min` is the shortest time between two pings of the client.
     pub fn new(stream: Stream, ping_gap_min: Duration) -> Self {
-        Self(Arc::new(Mutex::new(ClientSocket::new(stream, ping_gap_min))))
+        Self(Arc::new(Mutex::new(ClientSocket::new(stream, Some(ping_gap_min)))))
     }
 
     /// See [`ClientSocket::resume`].

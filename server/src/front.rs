@@ -4,11 +4,12 @@
 //!   proposals, confirms linearizable reads together, and matches replies from the [`mailbox`](crate::member::mailbox) to their calls.
 //! - [`connection`] serves one client on a [`port`]. It uses [`socket`] (gathers writes into few system calls),
 //!   `authority` and `pings` of `kvorum-net` (where h2 differs from Go's server), [`grpc`] (responders) and
-//!   [`call_record`], [`ended_call`] (what the log and the member's records learn of a call), [`payload`] and [`buffered_bytes`] (limit how much memory a slow client can use).
+//!   [`call_record`], [`ended_call`] (what the log and the member's records learn of a call), [`payload`] and [`buffered_bytes`] (limit how much memory a slow client can use),
+//!   and [`inflate_turns`] (compressed requests).
 //! - [`services`] has one file for each gRPC service.
 //! - [`http`] answers plain HTTP requests: with one of the [`pages`], or through the JSON gateway, which calls the same
-//!   services over a [`reply_channel`]. [`member_health`] supplies the pages' data, [`browser_access`] decides which web
-//!   pages may make requests. [`console`] is the web page for people.
+//!   services over a [`reply_channel`]. [`member_health`] and [`variables`] supply the pages' data, [`browser_access`]
+//!   decides which web pages may make requests. [`console`] is the web page for people.
 
 pub mod browser_access;
 pub mod buffered_bytes;
@@ -18,6 +19,7 @@ pub mod console;
 pub mod ended_call;
 pub mod grpc;
 pub mod http;
+pub mod inflate_turns;
 pub mod member_health;
 pub mod pages;
 pub mod payload;
@@ -27,5 +29,6 @@ pub mod services;
 pub mod shared_answers;
 pub mod socket;
 pub mod stream_meter;
+pub mod variables;
 pub mod worker;
 pub mod worker_thread;

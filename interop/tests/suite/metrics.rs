@@ -30,7 +30,6 @@ const OTHERS: &[&str] = &[
     "etcd_debugging_mvcc_index_compaction",
     "etcd_debugging_mvcc_events_total",
     // Explained in docs/differences.md.
-    "etcd_server_client_requests_total",
     "etcd_debugging_server_watch_send_loop_",
     "etcd_debugging_snap_",
     "etcd_debugging_store_",

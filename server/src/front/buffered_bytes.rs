@@ -96,6 +96,11 @@ impl IncompleteMessage {
         Self { bytes: BufferedBytesGuard::new(buffered, 0), time_left: None }
     }
 
+    /// Whether the connection has reached its limit, so that [`Self::check`] fails.
+    pub fn is_full(&self) -> bool {
+        self.bytes.buffered.is_full()
+    }
+
     /// Call this before waiting for more of a message of which `bytes` have arrived. An error means that the client
     /// buffers too much, or sends a large message too slowly. Otherwise, the task is woken when the time is over.
     pub fn check(&mut self, bytes: usize, context: &mut Context<'_>) -> Result<(), Status> {

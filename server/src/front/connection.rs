@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
-use http::Request;
+use http::{HeaderValue, Request};
 use kvorum_net::bursts::{self, Bodies, Body};
 use kvorum_net::client_socket::ClientSocket;
-use kvorum_net::grpc::CallHeaders;
+use kvorum_net::grpc::{CallHeaders, MessageFrames};
 use kvorum_net::listener;
 use kvorum_net::stream::Stream;
 use tokio::net::TcpStream;
@@ -23,6 +23,7 @@ use crate::front::buffered_bytes::BufferedBytes;
 use crate::front::call_record::CallRecord;
 use crate::front::grpc::{MessageReader, Responder, Status};
 use crate::front::http::{HttpContext, http1, http2};
+use crate::front::inflate_turns::InflateTurns;
 use crate::front::payload::Payload;
 use crate::front::port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
 use crate::front::services::watch::WatchStreams;
@@ -47,6 +48,7 @@ struct ConnectionContext {
     info: Rc<ConnectionInfo>,
     buffered: Rc<BufferedBytes>,
     bodies: Bodies,
+    inflating: InflateTurns,
     watches: WatchStreams,
 }
 
@@ -59,7 +61,7 @@ pub async fn serve(worker: Rc<Worker>, stream: TcpStream, port: Arc<Port>, confi
     if listener::set_client_options(&stream, config.keepalive.timeout).is_err() {
         return;
     }
-    let remote = stream.peer_addr().ok();
+    let remote = stream.peer_addr().ok().map(listener::canonical);
     let preface = match &port.tls {
         Some(_) if !port.plain => Protocol::Tls,
         _ => match tokio::time::timeout(config.limits.preface_time, protocol::detect(&stream)).await {
@@ -104,7 +106,9 @@ async fn serve_tls(
 }
 
 async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionConfig>, info: Rc<ConnectionInfo>) {
-    let (socket, flusher) = gather(ClientSocket::new(stream, config.keepalive.gap_min));
+    // etcd serves a TLS port that has pages with Go's HTTP server, which allows any number of pings.
+    let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
+    let (socket, flusher) = gather(ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min)));
     let handshake = bursts::server_builder()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -137,6 +141,7 @@ async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionCo
         info,
         buffered,
         bodies: Bodies::default(),
+        inflating: InflateTurns::default(),
         watches: WatchStreams::default(),
     };
     let end = poll_fn(|context| {
@@ -210,7 +215,7 @@ fn begin_call(
     if bursts::is_canceled(&mut respond) {
         return;
     }
-    let ConnectionContext { worker, config, info, buffered, bodies, watches } = connection_context;
+    let ConnectionContext { worker, config, info, buffered, bodies, inflating, watches } = connection_context;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
     let answer_type = headers.answer_type();
@@ -242,12 +247,14 @@ fn begin_call(
     if headers.client_api_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
         return respond.fail(&EtcdError::InvalidClientAPIVersion.into());
     }
+    worker.core.metrics.client_requests.count(method, headers.client_api_version.map(HeaderValue::as_bytes));
     respond.set_trace(worker.begin_trace(method, &head.headers));
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let require_leader = headers.requires_leader();
     let streaming = method.is_streaming();
     let body = if streaming { bodies.add(body) } else { Body::read_without_pause(body) };
-    let mut messages = MessageReader::new(body, config.message_bytes_max, headers.encoding, !streaming, buffered);
+    let frames = MessageFrames::new(config.message_bytes_max, headers.encoding, !streaming);
+    let mut messages = MessageReader::new(body, frames, buffered, inflating);
     if buffered.is_full() {
         worker.finish(method, respond, Err(EtcdError::RequestTooManyRequests.into()));
         tokio::task::spawn_local(await_request_end(messages));
@@ -270,13 +277,16 @@ fn begin_call(
             }
         }
         Poll::Pending => {
-            let worker = Rc::clone(worker);
+            let (worker, has_encoding) = (Rc::clone(worker), headers.encoding.is_some());
             tokio::task::spawn_local(async move {
                 let message = tokio::select! {
                     message = poll_fn(|context| messages.poll_message(context)) => message,
                     () = services::deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
                 };
                 respond.restart_clock();
+                if let (true, Some(Ok(message))) = (has_encoding, &message) {
+                    respond.count_request(message.len());
+                }
                 services::begin_received(&worker, call, message, respond);
                 await_request_end(messages).await;
             });

@@ -20,8 +20,9 @@ pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
 use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 
-use crate::front::buffered_bytes::{BufferedBytes, IncompleteMessage};
+use crate::front::buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage};
 use crate::front::call_record::{CallRecord, add_wait};
+use crate::front::inflate_turns::{InflateTurns, Turn};
 use crate::front::payload::Payload;
 use crate::front::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use crate::front::stream_meter::StreamMeter;
@@ -58,6 +59,8 @@ pub struct Responder {
     record: Option<Box<CallRecord>>,
     /// Only for streaming calls.
     meter: Option<Box<StreamMeter>>,
+    /// See [`Self::count_request`].
+    request: Option<Box<BufferedBytesGuard>>,
 }
 
 /// Where the response to a unary call goes.
@@ -80,6 +83,7 @@ impl Responder {
             buffered: Rc::clone(buffered),
             record: Some(Box::new(record)),
             meter: None,
+            request: None,
         }
     }
 
@@ -93,7 +97,13 @@ impl Responder {
     pub fn for_part(buffered: &Rc<BufferedBytes>) -> (Self, ReplyReceiver) {
         let (sender, receiver) = reply_channel(buffered);
         (
-            Self { receiver: Receiver::Member(sender), buffered: Rc::clone(buffered), record: None, meter: None },
+            Self {
+                receiver: Receiver::Member(sender),
+                buffered: Rc::clone(buffered),
+                record: None,
+                meter: None,
+                request: None,
+            },
             receiver,
         )
     }
@@ -120,6 +130,11 @@ impl Responder {
         if let Some(record) = &mut self.record {
             record.note_request(message);
         }
+    }
+
+    /// Counts an inflated request as buffered until it is answered, because it has cost its client next to nothing.
+    pub fn count_request(&mut self, bytes: usize) {
+        self.request = Some(Box::new(BufferedBytesGuard::new(&self.buffered, bytes)));
     }
 
     /// Lets the call begin now. As in etcd, the time until a request has arrived does not count: any client could
@@ -372,17 +387,11 @@ enum MessageSource {
 }
 
 impl MessageReader {
-    /// `encoding` is the request's `grpc-encoding`. Bytes of an incomplete message count towards `buffered`.
-    pub fn new(
-        body: Body,
-        message_bytes_max: usize,
-        encoding: Option<&HeaderValue>,
-        unary: bool,
-        buffered: &Rc<BufferedBytes>,
-    ) -> Self {
-        let frames = MessageFrames::new(message_bytes_max, encoding, unary);
+    /// Bytes of an incomplete message count towards `buffered`.
+    pub fn new(body: Body, frames: MessageFrames, buffered: &Rc<BufferedBytes>, inflating: &InflateTurns) -> Self {
         let incomplete = IncompleteMessage::new(buffered);
-        Self { source: MessageSource::Connection(FramedBody { body, frames, ended: false, incomplete }), counted: None }
+        let body = FramedBody { body, frames, ended: false, incomplete, inflating: inflating.clone(), turn: None };
+        Self { source: MessageSource::Connection(body), counted: None }
     }
 
     /// For a call that the member makes itself.
@@ -431,6 +440,9 @@ struct FramedBody {
     frames: MessageFrames,
     ended: bool,
     incomplete: IncompleteMessage,
+    inflating: InflateTurns,
+    /// Set while a compressed message waits.
+    turn: Option<Turn>,
 }
 
 impl FramedBody {
@@ -453,6 +465,15 @@ impl FramedBody {
 
     fn poll_whole(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
+            if self.frames.has_compressed_message() {
+                // A connection that has reached its limit is refused by the caller.
+                if self.incomplete.is_full()
+                    || self.turn.get_or_insert_with(|| self.inflating.join()).poll(context).is_pending()
+                {
+                    return Poll::Pending;
+                }
+                self.turn = None;
+            }
             match self.frames.take_message() {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Ok(None) => {}

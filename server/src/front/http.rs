@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, StreamExt};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use kvorum_net::pages::failure;
+use kvorum_net::pages::{failure, redirect_to_clean_path};
 
 use crate::front::browser_access::allow_origin;
 use crate::front::buffered_bytes::BufferedBytes;
@@ -42,22 +42,30 @@ pub struct HttpContext {
 /// Answers one request.
 async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> Response<ResponseBody> {
     let HttpContext { worker, config, info, .. } = context;
+    let redirect = redirect_to_clean_path(&head.uri);
     if info.serves == PortContent::Metrics {
         discard(body);
         let source = MemberHealth::new(worker);
-        let page = pages::respond_to_metrics_port(&source, &worker.core.metrics, &head.method, target(head)).await;
+        let page = match redirect {
+            Some(redirect) => redirect,
+            None => pages::respond_to_metrics_port(&source, &worker.core.metrics, &head.method, target(head)).await,
+        };
         return page.map(|page| ResponseBody::whole(page, &context.buffered));
     }
     if let Some(refused) = refuse(context, head) {
         discard(body);
         return refused;
     }
-    let mut response = match gateway::route(head.uri.path()) {
+    let mut response = match (redirect, gateway::route(head.uri.path())) {
         _ if head.method == Method::OPTIONS => {
             discard(body);
             Response::new(ResponseBody::empty())
         }
-        Some(path) if config.gateway_calls.is_some() => gateway::serve(context, &path, head, body).await,
+        (Some(redirect), _) => {
+            discard(body);
+            redirect.map(|page| ResponseBody::whole(page, &context.buffered))
+        }
+        (_, Some(path)) if config.gateway_calls.is_some() => gateway::serve(context, &path, head, body).await,
         _ if config.has_console && console::has_page(head.uri.path()) => {
             discard(body);
             console::respond(head).map(|page| ResponseBody::whole(page, &context.buffered))

@@ -7,6 +7,7 @@ use kvorum_store::Reader;
 
 use crate::front::pages::{AlarmKind, HealthSource};
 use crate::front::services;
+use crate::front::variables;
 use crate::front::worker::Worker;
 use crate::member::metrics::{Labels, Metrics};
 use kvorum_base::ids::to_hex;
@@ -59,6 +60,10 @@ impl HealthSource for MemberHealth<'_> {
 
     fn storage_version(&self) -> Option<String> {
         self.reader().storage_version()
+    }
+
+    fn variables(&self) -> String {
+        variables::render(&self.worker.core)
     }
 
     fn metric_labels(&self) -> Labels {

@@ -1,6 +1,6 @@
-//! The plain HTTP pages of the client port: `/health`, `/livez`, `/readyz`, `/version`, `/metrics`. Bodies, status
-//! codes and headers are those of etcd 3.7.1. A page is a function of the request and a [`HealthSource`]; this module
-//! uses no sockets.
+//! The plain HTTP pages of the client port: `/health`, `/livez`, `/readyz`, `/version`, `/metrics`, `/debug/vars`.
+//! Bodies, status codes and headers are those of etcd 3.7.1. A page is a function of the request and a
+//! [`HealthSource`]; this module uses no sockets.
 //!
 //! The only state that pages change are the counters of health checks.
 
@@ -32,6 +32,8 @@ pub trait HealthSource {
     fn cluster_version(&self) -> Option<String>;
     /// The storage version such as `3.7.0`, once known.
     fn storage_version(&self) -> Option<String>;
+    /// The body of `/debug/vars`.
+    fn variables(&self) -> String;
     /// Label values for the metrics page.
     fn metric_labels(&self) -> Labels;
     /// Called before the metrics page is written, to update gauges that are only measured on request.
@@ -97,7 +99,7 @@ pub async fn respond_to_metrics_port(
     method: &Method,
     target: &str,
 ) -> Response<Bytes> {
-    if target.split('?').next() == Some("/version") {
+    if matches!(target.split('?').next(), Some("/version" | "/debug/vars")) {
         return failure(StatusCode::NOT_FOUND, "404 page not found");
     }
     respond(source, metrics, method, target).await
@@ -108,7 +110,7 @@ pub async fn respond_to_metrics_port(
 pub async fn respond(source: &impl HealthSource, metrics: &Metrics, method: &Method, target: &str) -> Response<Bytes> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let page = match path {
-        "/health" | "/version" => Page::Single,
+        "/health" | "/version" | "/debug/vars" => Page::Single,
         "/livez" => Page::Checks("livez", LIVEZ),
         "/readyz" => Page::Checks("readyz", READYZ),
         "/metrics" => {
@@ -128,6 +130,9 @@ pub async fn respond(source: &impl HealthSource, metrics: &Metrics, method: &Met
     let query = parse_query(query);
     match page {
         Page::Single if path == "/version" => version(source),
+        Page::Single if path == "/debug/vars" => {
+            answer(StatusCode::OK, "application/json; charset=utf-8", source.variables())
+        }
         Page::Single => health(source, metrics, &query).await,
         Page::Checks(kind, checks) => {
             let excluded: Vec<&str> = if path[1..] == *kind { excluded(&query).collect() } else { Vec::new() };

@@ -4,10 +4,12 @@
 //! Each member has its own `Metrics`, so several members in one process are counted separately. Nothing here reads a
 //! clock.
 
+mod client_requests;
 mod durations;
 mod grpc;
 pub mod process;
 
+use client_requests::ClientRequests;
 use durations::Durations;
 pub use durations::{RequestDurations, RequestType, is_proposal_failure};
 pub use grpc::{GrpcCode, GrpcMethod, GrpcMetrics};
@@ -76,6 +78,7 @@ macro_rules! metrics {
             $( $(#[doc = $help])+ pub $field: $kind, )+
             /// Calls by method and code.
             pub grpc: GrpcMetrics,
+            pub client_requests: ClientRequests,
             pub durations: Durations,
             /// Results of [`HEALTH_CHECKS`]: the last result, and the numbers of successes and failures.
             pub(crate) health_checks: [HealthCheckMetrics; HEALTH_CHECKS.len()],
@@ -91,6 +94,7 @@ macro_rules! metrics {
                 Metrics {
                     $( $field: $kind::new($($buckets)?), )+
                     grpc: GrpcMetrics::new(),
+                    client_requests: ClientRequests::default(),
                     durations: Durations::new(is_extensive),
                     health_checks: Default::default(),
                 }
@@ -258,6 +262,7 @@ impl Metrics {
         self.render_fields(&mut page);
         self.render_health_checks(&mut page);
         self.grpc.render(&mut page);
+        self.client_requests.render(&mut page);
         self.durations.render(&mut page);
         kvorum_peer::metrics::render(&mut page, &facts.server_id, &facts.peers);
         process::render(&mut page);

@@ -119,6 +119,8 @@ async fn begin(
             return Err(status);
         }
     };
+    let version = headers.get("grpc-metadata-client-api-version");
+    worker.core.metrics.client_requests.count(method, version.map(HeaderValue::as_bytes));
     let is_stream = method.is_streaming();
     let watches = WatchStreams::default();
     let (mut respond, replies) = Responder::for_member(buffered, CallRecord::new(Some(Rc::clone(info))));

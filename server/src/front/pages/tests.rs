@@ -55,6 +55,10 @@ impl HealthSource for Member {
         self.versions.clone()
     }
 
+    fn variables(&self) -> String {
+        "{}".to_owned()
+    }
+
     fn metric_labels(&self) -> Labels {
         Labels::default()
     }
