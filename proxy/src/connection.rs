@@ -1,5 +1,5 @@
 //! Serves one client connection: gRPC over HTTP/2, [pages](crate::pages) over HTTP/1.1. The first bytes tell them apart;
-//! with TLS, the negotiated protocol does.
+//! with TLS, the negotiated protocol does, if there is one.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -20,14 +20,16 @@ use kvorum_net::pings::KeepaliveConfig;
 use kvorum_net::protocol::{self, Protocol};
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::IncomingTls;
+use tokio::io::AsyncBufReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::grpc::{Reply, Requests, Unread};
+use crate::grpc::{Reply, Requests};
 use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, PREFACE_TIME, STREAM_WINDOW_BYTES};
 use crate::pages::{self, Pages};
 use crate::services::{Call, Services};
 use crate::socket::Socket;
+use crate::unread::Unread;
 use crate::upstream::Caller;
 
 /// The protocols offered to clients that speak TLS.
@@ -80,7 +82,15 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
     let (stream, is_http2) = match &port.tls {
         Some(tls) => {
             let Some(accepted) = tls.accept(socket).await else { return };
-            (accepted.stream, accepted.protocol.as_deref() == Some(HTTP2))
+            let mut stream = accepted.stream;
+            let is_http2 = match accepted.protocol {
+                Some(protocol) => protocol == HTTP2,
+                None => match tokio::time::timeout(PREFACE_TIME, begins_http2(&mut stream)).await {
+                    Ok(is_http2) => is_http2,
+                    Err(_) => return,
+                },
+            };
+            (stream, is_http2)
         }
         None => match tokio::time::timeout(PREFACE_TIME, protocol::detect(&socket)).await {
             Ok(Ok(protocol)) => (Stream::Plain(socket), protocol == Protocol::Http2),
@@ -91,6 +101,14 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
     match &port.services {
         Some(services) if is_http2 => serve_http2(stream, port, services).await,
         _ => pages::serve(stream, &port.pages, port.tls.is_some(), port.has_profiles).await,
+    }
+}
+
+/// For a client that negotiates no protocol with TLS. Leaves its first bytes to be read.
+async fn begins_http2(stream: &mut Stream) -> bool {
+    match stream {
+        Stream::Secured(stream) => stream.fill_buf().await.is_ok_and(|start| start.starts_with(b"PRI")),
+        Stream::Plain(_) => false,
     }
 }
 

@@ -27,7 +27,7 @@ pub const GATEWAY_FLAGS: &[Flag] =
 pub const AUTO_SYNC: Flag =
     Flag::duration("endpoints-auto-sync-interval", "update the endpoints from the cluster at this interval (0: never)");
 pub const DIAL_KEEPALIVE_TIME: Flag =
-    Flag::duration("dial-keepalive-time", "ping a silent member after this time, at least 5s (0: never)").or("10s");
+    Flag::duration("dial-keepalive-time", "ping a silent member after this time, at least 10s (0: never)").or("10s");
 pub const DIAL_KEEPALIVE_TIMEOUT: Flag =
     Flag::duration("dial-keepalive-timeout", "close the connection if a member does not answer within this time")
         .or("20s");

@@ -3,69 +3,21 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
 use http::{HeaderValue, StatusCode};
-use kvorum_api::framing::{HEAD_BYTES, head};
+use kvorum_api::EtcdError;
+use kvorum_api::framing::head;
 pub use kvorum_api::status::Status;
-use kvorum_api::{Code, EtcdError};
 use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 
-use crate::limits::{
-    CONNECTION_READS_MAX, CONNECTION_UNREAD_BYTES_FLOOR, CONNECTION_UNREAD_BYTES_MAX, COPIED_MESSAGE_BYTES_MAX,
-    REQUEST_BYTES_MAX, UNREAD_BYTES_MAX,
-};
-
-/// Counts the bytes of replies that a connection's client has not read yet, and of requests that it has not finished.
-pub struct Unread {
-    connection: AtomicUsize,
-    all: Arc<AtomicUsize>,
-    /// A reply counts only once it has arrived, so the number of those that are arriving is limited too.
-    arriving: Semaphore,
-}
-
-impl Unread {
-    /// For one connection; `all` is the sum of all connections.
-    pub fn new(all: &Arc<AtomicUsize>) -> Arc<Self> {
-        Arc::new(Self {
-            connection: AtomicUsize::new(0),
-            all: Arc::clone(all),
-            arriving: Semaphore::new(CONNECTION_READS_MAX),
-        })
-    }
-
-    /// Whether the client gets no further replies until it has read some.
-    pub fn is_full(&self) -> bool {
-        let own = self.connection.load(Ordering::Relaxed);
-        own > CONNECTION_UNREAD_BYTES_MAX
-            || (own > CONNECTION_UNREAD_BYTES_FLOOR && self.all.load(Ordering::Relaxed) > UNREAD_BYTES_MAX)
-    }
-
-    pub fn hold(self: &Arc<Self>, bytes: usize) -> UnreadGuard {
-        self.connection.fetch_add(bytes, Ordering::Relaxed);
-        self.all.fetch_add(bytes, Ordering::Relaxed);
-        UnreadGuard { unread: Arc::clone(self), bytes }
-    }
-}
-
-/// Bytes that count until this is dropped.
-pub struct UnreadGuard {
-    unread: Arc<Unread>,
-    bytes: usize,
-}
-
-impl Drop for UnreadGuard {
-    fn drop(&mut self) {
-        self.unread.connection.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.unread.all.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
+use crate::limits::{COPIED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, UNREAD_CALL_BYTES};
+use crate::unread::{Unread, UnreadGuard};
 
 /// The messages of a request.
 pub struct Requests {
@@ -73,23 +25,30 @@ pub struct Requests {
     frames: MessageFrames,
     /// Counts what `frames` holds, and the last message.
     unfinished: UnreadGuard,
+    unread: Arc<Unread>,
 }
 
 impl Requests {
     pub fn new(body: Body, encoding: Option<&HeaderValue>, unread: &Arc<Unread>) -> Self {
-        Self { body, frames: MessageFrames::new(REQUEST_BYTES_MAX, encoding, false), unfinished: unread.hold(0) }
+        let frames = MessageFrames::new(REQUEST_BYTES_MAX, encoding, false);
+        Self { body, frames, unfinished: unread.hold(0), unread: Arc::clone(unread) }
+    }
+
+    /// The count of the connection.
+    pub fn unread(&self) -> &Arc<Unread> {
+        &self.unread
     }
 
     /// The next message; None at the end. Dropping the future loses no message.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            let message = self.frames.take_message()?;
+            let message = self.take_message().await?;
             let bytes = self.frames.waiting_bytes() + message.as_ref().map_or(0, Bytes::len);
-            self.unfinished = self.unfinished.unread.hold(bytes);
+            self.unfinished = self.unread.hold(bytes);
             if message.is_some() {
                 return Ok(message);
             }
-            if self.frames.waiting_bytes() > 0 && self.unfinished.unread.is_full() {
+            if self.frames.waiting_bytes() > 0 && self.unread.is_full() {
                 return Err(EtcdError::RequestTooManyRequests.into());
             }
             match poll_fn(|context| self.body.poll_data(context)).await {
@@ -100,15 +59,25 @@ impl Requests {
         }
     }
 
-    /// Counts memory that a message takes until it is answered. Fails if the client has reached its limit.
-    pub fn hold(&self, bytes: usize) -> Result<UnreadGuard, Status> {
-        let unread = &self.unfinished.unread;
-        if unread.is_full() { Err(EtcdError::RequestTooManyRequests.into()) } else { Ok(unread.hold(bytes)) }
+    async fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
+        if !self.frames.has_compressed_message() {
+            return self.frames.take_message();
+        }
+        self.unfinished = self.unread.hold(self.frames.waiting_bytes());
+        let _turn = self.unread.inflating.acquire().await.expect("the semaphore is never closed");
+        tokio::task::yield_now().await;
+        if self.unread.is_full() { Err(EtcdError::RequestTooManyRequests.into()) } else { self.frames.take_message() }
     }
 
-    /// Waits until this client may ask for one more reply that can be large.
-    pub async fn turn(&self) -> SemaphorePermit<'_> {
-        self.unfinished.unread.arriving.acquire().await.expect("the semaphore is never closed")
+    /// Counts memory that a message takes until it is answered. Fails if the client has reached its limit.
+    pub fn hold(&self, bytes: usize) -> Result<UnreadGuard, Status> {
+        if self.unread.is_full() { Err(EtcdError::RequestTooManyRequests.into()) } else { Ok(self.unread.hold(bytes)) }
+    }
+
+    /// Waits until this client may ask for one more reply that can be large. Fails if it has reached its limit.
+    pub async fn turn(&self) -> Result<SemaphorePermit<'_>, Status> {
+        let turn = self.unread.reading.acquire().await.expect("the semaphore is never closed");
+        if self.unread.is_full() { Err(EtcdError::RequestTooManyRequests.into()) } else { Ok(turn) }
     }
 
     /// Waits for the end of the request for a while. h2 resets a stream whose request is dropped before its end, which
@@ -139,18 +108,15 @@ impl Reply {
         }
     }
 
-    /// Answers a unary call.
-    pub async fn finish(self, outcome: Result<Bytes, Status>) {
+    /// Answers a unary call, with a message that may be counted already.
+    pub async fn finish(self, outcome: Result<(Bytes, Option<UnreadGuard>), Status>) {
         match outcome {
             Err(status) => self.refuse(StatusCode::OK, &status),
-            // Not "too many requests", which says that nothing was executed.
-            Ok(message) if message.len() > COPIED_MESSAGE_BYTES_MAX && self.unread.is_full() => {
-                let text = "the proxy dropped the reply, because the client does not read earlier ones";
-                self.refuse(StatusCode::OK, &Status::new(Code::Unknown, text));
-            }
-            Ok(message) => {
+            Ok((message, held)) => {
                 let Some(mut stream) = self.stream() else { return };
-                if stream.send(message).await {
+                let _call = stream.unread.hold(UNREAD_CALL_BYTES);
+                let held = held.unwrap_or_else(|| stream.unread.hold(message.len()));
+                if stream.send_counted(message, Bytes::new(), held).await {
                     stream.finish(Ok(()));
                 }
             }
@@ -182,25 +148,22 @@ pub struct ReplyStream {
 impl ReplyStream {
     /// Sends a message as fast as the client reads it. False once the client has gone.
     pub async fn send(&mut self, message: Bytes) -> bool {
-        self.send_parts([message]).await
+        let held = self.unread.hold(message.len());
+        self.send_counted(message, Bytes::new(), held).await
     }
 
-    /// As [`Self::send`], for a message in several parts.
-    pub async fn send_parts<const N: usize>(&mut self, parts: [Bytes; N]) -> bool {
-        let length = parts.iter().map(Bytes::len).sum();
-        let _held = self.unread.hold(length);
+    /// As [`Self::send`], for a message that `held` counts, and a few bytes that belong at its end.
+    pub async fn send_counted(&mut self, message: Bytes, end: Bytes, held: UnreadGuard) -> bool {
+        let length = message.len() + end.len();
         let prefix = head(length);
         if length <= COPIED_MESSAGE_BYTES_MAX {
-            let mut frame = Vec::with_capacity(HEAD_BYTES + length);
-            frame.extend_from_slice(&prefix);
-            parts.iter().for_each(|part| frame.extend_from_slice(part));
-            return self.send_bytes(frame.into()).await;
+            let frame = [&prefix[..], &message, &end].concat();
+            drop(message);
+            return self.send_bytes(held.attach(frame.into())).await;
         }
-        let mut is_sent = self.send_bytes(Bytes::copy_from_slice(&prefix)).await;
-        for part in parts {
-            is_sent = is_sent && self.send_bytes(part).await;
-        }
-        is_sent
+        self.send_bytes(Bytes::copy_from_slice(&prefix)).await
+            && self.send_bytes(held.attach(message)).await
+            && self.send_bytes(end).await
     }
 
     async fn send_bytes(&mut self, mut bytes: Bytes) -> bool {
@@ -211,6 +174,9 @@ impl ReplyStream {
             let piece = bytes.split_to(capacity.min(bytes.len()));
             if !piece.is_empty() && self.stream.send_data(piece, false).is_err() {
                 return false;
+            }
+            if !bytes.is_empty() {
+                self.unread.note_progress();
             }
         }
         true
@@ -231,6 +197,7 @@ impl ReplyStream {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::CONNECTION_UNREAD_BYTES_MAX;
 
     #[tokio::test]
     async fn an_unfinished_request_counts_towards_the_limit() {
@@ -249,20 +216,5 @@ mod tests {
         let message = Requests::new(Body::read_without_pause(request.into_body()), None, &unread).next().await;
         assert_eq!(message, Err(EtcdError::RequestTooManyRequests.into()));
         assert!(!unread.is_full(), "a request that has ended no longer counts");
-    }
-
-    #[test]
-    fn a_client_that_reads_nothing_is_full_and_a_modest_one_stays_open() {
-        let all = Arc::default();
-        let (greedy, modest) = (Unread::new(&all), Unread::new(&all));
-        let held = greedy.hold(CONNECTION_UNREAD_BYTES_MAX + 1);
-        assert!(greedy.is_full() && !modest.is_full());
-        let _others = Unread::new(&all).hold(UNREAD_BYTES_MAX);
-        let small = modest.hold(CONNECTION_UNREAD_BYTES_FLOOR);
-        assert!(!modest.is_full());
-        let _more = modest.hold(1);
-        assert!(modest.is_full());
-        drop((held, small));
-        assert!(!greedy.is_full() && !modest.is_full());
     }
 }

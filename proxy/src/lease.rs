@@ -16,9 +16,10 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedSender, WeakSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::grpc::{Reply, Requests, Status, UnreadGuard};
+use crate::grpc::{Reply, Requests, Status};
 use crate::kv::{decode, encode};
 use crate::limits::{KEEP_ALIVE_BYTES, KEEP_ALIVE_PAUSE, KEEP_ALIVE_QUEUE_MAX, STREAM_KEEP_ALIVES_MAX};
+use crate::unread::UnreadGuard;
 use crate::upstream::{Caller, Upstream};
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -207,7 +208,7 @@ mod tests {
         let (answers, mut answered) = mpsc::unbounded_channel();
         let request = |lease_id, answers: &UnboundedSender<Answer>| {
             let permit = Arc::clone(&permits).try_acquire_owned().expect("there are enough permits");
-            let permit = (permit, crate::grpc::Unread::new(&Arc::default()).hold(0));
+            let permit = (permit, crate::unread::Unread::new(&Arc::default()).hold(0));
             Request { lease_id, answers: answers.clone(), permit }
         };
         assert!(waiting.add(request(1, &answers)) && !waiting.add(request(1, &answers)));

@@ -7,13 +7,15 @@
 //! - [`gateway`] passes on TCP connections.
 //! - [`start`] starts the gRPC proxy, with its [`flags`]. Its clients arrive at a [`connection`] (over a [`socket`]), and
 //!   [`services`] decides who answers a call: [`kv`] with its [`cache`] and [`ownership`], [`watch`], [`lease`], [`cluster`], or the members,
-//!   through [`upstream`]. [`grpc`] has what all calls have in common.
+//!   through [`upstream`]. [`grpc`] has what all calls have in common; [`unread`] and [`admission`] limit the memory for
+//!   a client that does not read.
 //! - [`pages`] shows health and [`metrics`].
 //! - [`discovery`] finds the members, [`ports`] opens ports, [`limits`] has every limit.
 //!
 //! Several clients share what the proxy holds, so each module must keep one client from delaying or reading what belongs
 //! to another. Nothing from the network may cause a panic.
 
+pub mod admission;
 pub mod cache;
 pub mod cluster;
 pub mod command;
@@ -32,5 +34,6 @@ pub mod ports;
 pub mod services;
 pub mod socket;
 pub mod start;
+pub mod unread;
 pub mod upstream;
 pub mod watch;

@@ -27,12 +27,27 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Largest request, as in etcd's proxy.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of unread replies and unfinished requests of one connection, and of all. Above the first
+/// Bytes of unread replies and events and of unfinished requests of one connection, and of all. Above the first
 /// limit, further calls of that connection are refused with "too many requests"; above the second, those of every
-/// connection that has more than [`CONNECTION_UNREAD_BYTES_FLOOR`] unread.
-pub const CONNECTION_UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// connection that has more than [`CONNECTION_UNREAD_BYTES_FLOOR`] unread. The first limit leaves room for what the
+/// client puts into the cache and for buffers: with these, it takes 256 MiB.
+pub const CONNECTION_UNREAD_BYTES_MAX: usize = 128 * 1024 * 1024;
 pub const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const CONNECTION_UNREAD_BYTES_FLOOR: usize = 4 * 1024 * 1024;
+
+/// The reply to a range may fill [`CONNECTION_UNREAD_BYTES_MAX`] only this far, which leaves room for replies to writes.
+/// A range waits for room, unless its client has read nothing for [`READER_SILENCE_MAX`].
+pub const CONNECTION_RANGE_BYTES_MAX: usize = 96 * 1024 * 1024;
+pub const READER_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// How often a range or a watch checks whether its connection has room again.
+pub const ROOM_PAUSE: Duration = Duration::from_millis(20);
+
+/// What a call counts besides its reply while that is unread: its task, and its stream in h2.
+pub const UNREAD_CALL_BYTES: usize = 3 * 1024;
+
+/// A reply up to this size is never refused for lack of room.
+pub const SMALL_REPLY_BYTES_MAX: usize = 1024;
 
 /// Ranges and transactions of one connection that wait for the cluster; further ones wait for their turn.
 pub const CONNECTION_READS_MAX: usize = 128;
@@ -71,6 +86,12 @@ pub const WATCH_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// [`WATCH_QUEUE_BYTES_FLOOR`] count as full.
 pub const WATCH_QUEUES_BYTES_MAX: usize = 512 * 1024 * 1024;
 pub const WATCH_QUEUE_BYTES_FLOOR: usize = 64 * 1024;
+
+/// Pauses between the attempts to answer a progress request, and the time after which it is ignored. The first pause is
+/// also the shortest time between two progress requests on a stream to the cluster, each of which wakes all its feeds.
+pub const PROGRESS_PAUSE_MIN: Duration = Duration::from_millis(5);
+pub const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(100);
+pub const PROGRESS_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Watches on the cluster that share one gRPC stream; members limit them.
 pub const FEEDS_PER_STREAM_MAX: usize = 10_000;

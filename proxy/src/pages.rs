@@ -12,9 +12,9 @@ use http_body_util::{BodyDataStream, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kvorum_base::urls::split_host_port;
+use kvorum_client::transport::open_socket;
 use kvorum_client::{Client, EtcdError, Tls};
-use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body};
+use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body, redirect_to_clean_path};
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
@@ -55,6 +55,9 @@ pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_prof
         let pages = Arc::clone(pages);
         async move {
             let (head, body) = request.into_parts();
+            if let Some(redirect) = redirect_to_clean_path(&head.uri) {
+                return Ok(redirect.map(Full::new));
+            }
             let path = head.uri.path();
             if has_profiles && kvorum_profiles::has_page(path) {
                 // When the client disconnects, hyper drops this future, which ends the profile.
@@ -141,14 +144,9 @@ fn health(checked: Result<(), String>) -> Response<Bytes> {
 
 /// Fetches a member's metrics. An endpoint without a scheme has that of the request, as in etcd.
 async fn fetch_metrics(endpoint: &str, is_secure: bool, tls: &Tls) -> Result<Vec<u8>, String> {
-    let (is_secure, address) = match endpoint.split_once("://") {
-        Some((scheme, address)) => (scheme == "https", address.trim_end_matches('/')),
-        None => (is_secure, endpoint),
-    };
-    let host_port = split_host_port(address).and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    let (host, port) = host_port.ok_or("invalid socket address")?;
-    let socket = kvorum_net::lookup::connect(host, port).await.map_err(|error| error.to_string())?;
-    if !is_secure {
+    let opened = open_socket(endpoint, is_secure).await.map_err(|error| error.to_string())?;
+    let (socket, host, address) = (opened.stream, &opened.host, &opened.authority);
+    if !opened.is_secure {
         return get(socket, address).await.map_err(|error| error.to_string());
     }
     let config = tls.rustls_config().map_err(|error| error.to_string())?;

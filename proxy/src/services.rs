@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kvorum_api::{Code, EtcdError, descriptors};
 use kvorum_client::Connection;
 
+use crate::admission;
 use crate::cluster::Proxies;
 use crate::grpc::{Reply, Requests, Status};
 use crate::kv::{Kv, encode};
@@ -71,18 +72,19 @@ impl Services {
             let (service, method) = path[1..].split_once('/').unwrap_or_default();
             tracing::info!("grpc.service" = service, "grpc.method" = method, "started call");
         }
+        // Streams are boxed, or each of the many unary calls would take as much memory as the largest of them.
         match path {
             "/etcdserverpb.Watch/Watch" => {
-                watch::serve(&self.feeds, &self.upstream, &caller, requests, reply).await;
+                Box::pin(watch::serve(&self.feeds, &self.upstream, &caller, requests, reply)).await;
             }
-            "/etcdserverpb.Lease/LeaseKeepAlive" => self.keep_alives.serve(&caller, requests, reply).await,
+            "/etcdserverpb.Lease/LeaseKeepAlive" => Box::pin(self.keep_alives.serve(&caller, requests, reply)).await,
             "/etcdserverpb.KV/RangeStream" => {
                 let text = "RangeStream is not supported by the gRPC proxy";
                 reply.refuse(http::StatusCode::OK, &Status::new(Code::Unimplemented, text));
             }
             "/etcdserverpb.Maintenance/Snapshot" | "/v3electionpb.Election/Observe" => {
                 let connection = self.upstream_for(path, client_number).connection(&caller);
-                forward_stream(path, &connection, timeout, requests, reply).await;
+                Box::pin(forward_stream(path, &connection, timeout, requests, reply)).await;
             }
             _ => {
                 let connection = self.upstream_for(path, client_number).connection(&caller);
@@ -122,11 +124,14 @@ impl Services {
             let message =
                 requests.next().await?.ok_or_else(|| Status::new(Code::Internal, "the request has no message"))?;
             let reads = matches!(path, "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/Txn");
-            let _turn = if reads { Some(requests.turn().await) } else { None };
-            self.answer(path, connection, caller, message).await
+            let _turn = if reads { Some(requests.turn().await?) } else { None };
+            let is_range = path == "/etcdserverpb.KV/Range";
+            // Boxed, so that a call that waits for its turn or for its client takes little memory.
+            let call = || self.answer(path, connection, caller, message.clone());
+            Box::pin(admission::answer(requests.unread(), is_range, call)).await
         };
         // If the client cancels the call, dropping the work cancels it in the cluster too.
-        let Some(outcome) = reply.unless_canceled(with_timeout(timeout, work)).await else { return };
+        let Some(outcome) = reply.unless_canceled(with_timeout(timeout, Box::pin(work))).await else { return };
         reply.finish(outcome).await;
         requests.end().await;
     }

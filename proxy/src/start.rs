@@ -32,6 +32,9 @@ use crate::watch::Feeds;
 /// Timeout of connections, and of the proxy's own calls.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The shortest interval between pings to members, as in Go's gRPC.
+const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+
 const CLIENT_CHECKS: Checks = Checks { endpoint: "client", addresses: false, protocols: PROTOCOLS };
 
 /// As in etcd, only here must a client's certificate match its address.
@@ -65,6 +68,9 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
     let upstream = Upstream::new(cluster_config(parsed, &cluster_tls, endpoints)?, auto_sync)
         .map_err(|error| error.to_string())?;
     let upstream = Arc::new(upstream);
+    if let Some(interval) = auto_sync {
+        tokio::spawn(Arc::clone(&upstream).log_new_endpoints(interval));
+    }
     let namespace: Bytes = parsed.value(&flags::NAMESPACE).to_owned().into();
     let own_connection = upstream.connection(&Caller::default()).with_timeout(DIAL_TIMEOUT);
     let own_client = Client::over(&own_connection).in_namespace(&namespace);
@@ -242,9 +248,14 @@ fn may_serve_calls(parsed: &Parsed) -> Result<bool, String> {
 
 fn cluster_config(parsed: &Parsed, tls: &Option<Tls>, endpoints: Vec<String>) -> Result<Config, String> {
     let bytes = |flag, default| usize::try_from(parsed.number(flag)).ok().filter(|bytes| *bytes > 0).unwrap_or(default);
+    let keepalive_time = match parsed.duration(&flags::DIAL_KEEPALIVE_TIME) {
+        Duration::ZERO => Duration::ZERO,
+        time => time.max(KEEPALIVE_TIME_MIN),
+    };
     let config = Config::new(endpoints)
+        .proxy_from_environment(true)
         .dial_timeout(DIAL_TIMEOUT)
-        .keepalive(parsed.duration(&flags::DIAL_KEEPALIVE_TIME), parsed.duration(&flags::DIAL_KEEPALIVE_TIMEOUT))
+        .keepalive(keepalive_time, parsed.duration(&flags::DIAL_KEEPALIVE_TIMEOUT))
         .keepalive_when_idle(parsed.is_set(&flags::PERMIT_WITHOUT_STREAM))
         .max_send_bytes(bytes(&flags::MAX_SEND_BYTES, kvorum_client::config::DEFAULT_MAX_SEND_BYTES))
         .max_receive_bytes(bytes(&flags::MAX_RECV_BYTES, kvorum_client::config::DEFAULT_MAX_RECEIVE_BYTES));

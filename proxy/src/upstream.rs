@@ -7,6 +7,9 @@ use std::time::Duration;
 use kvorum_client::transport::Http2;
 use kvorum_client::{Config, Connection, Result, Transport as _};
 
+/// Longest time until new endpoints are logged.
+const ENDPOINTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Who makes a call, as its headers say.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Caller {
@@ -58,6 +61,20 @@ impl Upstream {
     /// As [`Self::new`].
     pub fn separate(&self) -> Result<Self> {
         Self::new(self.config.clone(), self.auto_sync)
+    }
+
+    /// Logs each change of the endpoints, which are updated at this interval. Scripts for etcd's proxy wait for the first
+    /// words of the line, and for the address of a new member.
+    pub async fn log_new_endpoints(self: Arc<Self>, interval: Duration) {
+        let mut logged = self.endpoints();
+        loop {
+            tokio::time::sleep(interval.min(ENDPOINTS_CHECK_INTERVAL)).await;
+            let endpoints = self.endpoints();
+            if endpoints != logged {
+                tracing::info!(?endpoints, "Resolver state updated: the proxy uses new endpoints");
+                logged = endpoints;
+            }
+        }
     }
 
     /// The endpoints in use.

@@ -6,6 +6,7 @@
 
 mod feeds;
 mod outbox;
+mod progress;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,15 +22,13 @@ use kvorum_client::{Connection, namespace};
 
 use crate::grpc::{Reply, ReplyStream, Requests, Status};
 use crate::kv::{decode, encode};
-use crate::limits::STREAM_WATCHES_MAX;
+use crate::limits::{PROGRESS_TIME_MAX, STREAM_WATCHES_MAX};
 use crate::upstream::{Caller, Upstream};
 
 pub use feeds::Feeds;
 use feeds::{Membership, Range, Receiver};
-use outbox::Outbox;
-
-/// The watch id in an answer to a refused request.
-const NO_ID: i64 = -1;
+use outbox::{NO_ID, Outbox};
+use progress::ProgressRequest;
 
 /// The smallest key, and as an end "to the last key".
 const ZERO: Bytes = Bytes::from_static(&[0]);
@@ -37,7 +36,7 @@ const ZERO: Bytes = Bytes::from_static(&[0]);
 /// Serves one stream until the client ends it.
 pub async fn serve(feeds: &Arc<Feeds>, upstream: &Upstream, caller: &Caller, mut requests: Requests, reply: Reply) {
     let Some(mut reply) = reply.stream() else { return };
-    let outbox = Arc::new(Outbox::new(feeds.waiting_bytes()));
+    let outbox = Arc::new(Outbox::new(feeds.waiting_bytes(), requests.unread()));
     let mut stream = Stream {
         feeds,
         connection: upstream.connection(caller),
@@ -45,16 +44,23 @@ pub async fn serve(feeds: &Arc<Feeds>, upstream: &Upstream, caller: &Caller, mut
         outbox: Arc::clone(&outbox),
         watches: HashMap::new(),
         next_id: 0,
+        progress: None,
+        wants_progress: false,
     };
     let read = async {
-        while let Some(message) = requests.next().await? {
+        loop {
+            stream.begin_progress().await;
+            let message = tokio::select! {
+                message = requests.next() => message?,
+                () = stream.answer_progress() => continue,
+            };
+            let Some(message) = message else { return Ok(()) };
             // A client that does not read its answers gets no further ones.
             if outbox.is_full() {
                 outbox.wait_for_room().await;
             }
             stream.handle(decode(message)?).await;
         }
-        Ok(())
     };
     let outcome = tokio::select! {
         outcome = read => outcome,
@@ -70,7 +76,8 @@ async fn send_all(outbox: &Outbox, reply: &mut ReplyStream) {
             next = outbox.next() => next,
             () = reply.canceled() => return,
         };
-        if !reply.send_parts(next.parts()).await {
+        let (body, id, held) = next.parts();
+        if !reply.send_counted(body, id, held).await {
             return;
         }
     }
@@ -85,6 +92,9 @@ struct Stream<'a> {
     /// Leaving a feed is what dropping a membership does.
     watches: HashMap<i64, Membership>,
     next_id: i64,
+    progress: Option<ProgressRequest>,
+    /// There was a progress request after the one in `progress`. One answer serves all of them.
+    wants_progress: bool,
 }
 
 impl Stream<'_> {
@@ -111,8 +121,30 @@ impl Stream<'_> {
                     self.outbox.push_message(&answer);
                 }
             }
-            Some(RequestUnion::ProgressRequest(_)) | None => {
-                tracing::debug!("not supported request type by gRPC proxy");
+            Some(RequestUnion::ProgressRequest(_)) => self.wants_progress = true,
+            None => tracing::debug!("not supported request type by gRPC proxy"),
+        }
+    }
+
+    /// Learns the revision that the next answer to a progress request must reach. Without a leader there is no answer.
+    async fn begin_progress(&mut self) {
+        if self.progress.is_some() || !std::mem::take(&mut self.wants_progress) {
+            return;
+        }
+        let Some(watch) = self.watches.values().next() else { return };
+        let request = RangeRequest { key: watch.key().clone(), ..RangeRequest::default() };
+        let header = tokio::time::timeout(PROGRESS_TIME_MAX, self.read_header(request)).await;
+        self.progress = header.ok().and_then(Result::ok).map(ProgressRequest::new);
+    }
+
+    /// Completes when a progress request is done with; never if there is none. May be dropped and called again.
+    async fn answer_progress(&mut self) {
+        let Some(request) = &mut self.progress else { return std::future::pending().await };
+        loop {
+            request.due().await;
+            if request.attempt(&self.watches, &self.outbox) {
+                self.progress = None;
+                return;
             }
         }
     }
@@ -133,7 +165,10 @@ impl Stream<'_> {
         if !end.is_empty() && end != ZERO && end <= key {
             return refuse("mvcc: watcher range is empty");
         }
-        let header = match self.current(&key, &end).await {
+        // Checks that the client may read these keys. A watch without a start revision begins after the current one.
+        let keys =
+            RangeRequest { key: key.clone(), range_end: end.clone(), serializable: true, ..RangeRequest::default() };
+        let header = match self.read_header(keys).await {
             Ok(header) => header,
             Err(status) => return Err((ResponseHeader::default(), status.message.into_owned())),
         };
@@ -169,16 +204,13 @@ impl Stream<'_> {
         }
     }
 
-    /// Checks with the cluster that the client may read these keys, and learns the current revision: a watch without a
-    /// start revision begins after it.
-    async fn current(&self, key: &Bytes, end: &Bytes) -> Result<ResponseHeader, Status> {
-        let (mut key, mut range_end) = (key.clone(), end.clone());
+    /// The header of the cluster's reply to a range, which is only counted.
+    async fn read_header(&self, mut request: RangeRequest) -> Result<ResponseHeader, Status> {
         let namespace = self.feeds.namespace();
         if !namespace.is_empty() {
-            namespace::enter(namespace, &mut key, &mut range_end);
+            namespace::enter(namespace, &mut request.key, &mut request.range_end);
         }
-        let request =
-            RangeRequest { key, range_end, serializable: true, count_only: true, limit: 1, ..RangeRequest::default() };
+        (request.count_only, request.limit) = (true, 1);
         let reply = self.connection.forward("/etcdserverpb.KV/Range", encode(&request)).await?;
         let reply: RangeResponse = decode(reply)?;
         Ok(reply.header.unwrap_or_default())

@@ -212,6 +212,153 @@ fn clients_that_watch_the_same_keys_share_one_watch() {
     });
 }
 
+fn progress_request() -> pb::watch_request::RequestUnion {
+    pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
+}
+
+fn watch_key(key: &'static str, start_revision: i64) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest { key: key.into(), start_revision, ..pb::WatchCreateRequest::default() }
+}
+
+#[test]
+fn a_progress_request_is_answered_after_all_events_up_to_the_current_revision() {
+    run(async {
+        let member = member();
+        let proxy = grpc_proxy(&[member.url()], &["--namespace=ns/"]);
+        let direct = member.client();
+        let first = direct.put("ns/a", "1").await;
+        let mut asking = proxy.client().watch(watch_key("idle", 0)).await;
+        let mut other = proxy.client().watch(watch_key("idle", 0)).await;
+        let last = direct.put("elsewhere", "1").await;
+        // A member would ignore progress requests on a stream that has one of these watches.
+        let _next = proxy.client().watch(watch_key("b", 0)).await;
+        let _future = proxy.client().watch(watch_key("c", last + 1000)).await;
+        asking.create(watch_key("a", first));
+        asking.send(progress_request());
+        assert!(asking.next().await.created);
+        assert_eq!(asking.events().await.len(), 1);
+        // The second answer needs nothing new from the cluster.
+        for _ in 0..2 {
+            let answer = asking.next().await;
+            assert_eq!((answer.watch_id, answer.events.len(), answer.header.unwrap().revision), (-1, 0, last));
+            asking.send(progress_request());
+        }
+        direct.put("ns/idle", "1").await;
+        assert_eq!(other.events().await.len(), 1, "a client that has not asked gets no answer");
+    });
+}
+
+#[test]
+fn progress_never_contradicts_the_events_of_a_busy_watch() {
+    run(async {
+        let member = member();
+        let proxy = grpc_proxy(&[member.url()], &[]);
+        let writer = member.client();
+        let mut reached = writer.put("busy", "1").await;
+        let mut watch = proxy.client().watch(watch_key("busy", reached + 1)).await;
+        watch.create(watch_key("idle", 0));
+        assert!(watch.next().await.created);
+        // Each revision from here on is an event of the first watch.
+        let writing = tokio::spawn(async move {
+            loop {
+                writer.put("busy", "1").await;
+            }
+        });
+        for _ in 0..20 {
+            let current = member.client().status().await.header.unwrap().revision;
+            watch.send(progress_request());
+            loop {
+                let answer = watch.next().await;
+                if let Some(event) = answer.events.last() {
+                    reached = event.kv.as_ref().unwrap().mod_revision;
+                } else if answer.watch_id <= 0 {
+                    assert_eq!(answer.header.unwrap().revision, reached);
+                    assert!(reached >= current);
+                    break;
+                }
+            }
+        }
+        writing.abort();
+    });
+}
+
+#[test]
+fn new_endpoints_are_logged() {
+    run(async {
+        let program = Program::new("kvorum", &kvorum());
+        let cluster = Cluster::bootstrap(&[&program, &program], &[]).await;
+        let proxy = grpc_proxy(&[cluster.members[0].url()], &["--endpoints-auto-sync-interval=100ms"]);
+        let is_logged = |line: &str| line.contains("Resolver state updated") && line.contains(cluster.members[1].url());
+        kvorum_testkit::wait::eventually(|| proxy.log().lines().any(is_logged)).await;
+    });
+}
+
+/// Asks for `count` different ranges with the keys from 0 to `last_key`. The client has no window, so it receives only
+/// headers.
+async fn ranges_without_window(proxy: &Proxy, last_key: u8, count: usize) -> Vec<http::Response<h2::RecvStream>> {
+    let socket = tokio::net::TcpStream::connect(proxy.address()).await.unwrap();
+    let (sender, connection) = h2::client::Builder::new().initial_window_size(0).handshake(socket).await.unwrap();
+    tokio::spawn(connection);
+    let mut calls = Vec::new();
+    for number in 0..count {
+        let request =
+            http::Request::post("http://proxy/etcdserverpb.KV/Range").header("content-type", "application/grpc");
+        let mut sender = sender.clone().ready().await.unwrap();
+        let (response, mut body) = sender.send_request(request.body(()).unwrap(), false).unwrap();
+        let range = pb::RangeRequest { range_end: format!("{last_key}-{number}").into(), ..key_range("0") };
+        body.send_data(kvorum_api::framing::frame_of(&range), true).unwrap();
+        calls.push(response);
+    }
+    let mut responses = Vec::new();
+    for call in calls {
+        responses.push(call.await.unwrap());
+    }
+    responses
+}
+
+#[test]
+fn a_client_that_reads_nothing_takes_at_most_256_mib() {
+    run(async {
+        let member = member();
+        for key in 0..6 {
+            member.client().put(&key.to_string(), vec![b'x'; 1_000_000]).await;
+        }
+        let check = async |keys: u8, calls| {
+            let proxy = grpc_proxy(&[member.url()], &[]);
+            let memory = || kvorum_testkit::usage::memory(proxy.process_id()).unwrap();
+            assert_eq!(proxy.client().get("none").await, None);
+            let before = memory().resident_bytes;
+            let responses = ranges_without_window(&proxy, keys - 1, calls).await;
+            let grown = memory().peak_bytes - before;
+            assert!(grown <= 256 << 20, "{} MiB for replies of {keys} MB", grown >> 20);
+            let last = responses.iter().filter_map(|response| response.headers().get("grpc-message")).next_back();
+            assert_eq!(last.unwrap(), "etcdserver: too many requests");
+            assert!(proxy.client().get("0").await.is_some(), "other clients are served");
+        };
+        tokio::join!(check(1, 400), check(6, 150));
+    });
+}
+
+#[test]
+fn a_client_that_reads_gets_more_replies_than_fit_at_once() {
+    run(async {
+        let member = member();
+        for key in ["a", "b"] {
+            member.client().put(key, vec![b'x'; 1_000_000]).await;
+        }
+        let proxy = grpc_proxy(&[member.url()], &[]);
+        let client = proxy.client();
+        let mut calls = tokio::task::JoinSet::new();
+        for _ in 0..100 {
+            let mut kv = client.kv();
+            calls.spawn(async move {
+                kv.range(kvorum_testkit::client::whole_range()).await.unwrap().into_inner().kvs.len()
+            });
+        }
+        assert_eq!(calls.join_all().await, [2; 100]);
+    });
+}
+
 #[test]
 fn a_client_that_does_not_read_delays_no_other() {
     const EVENTS: usize = 64;

@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::WatchResponse as Message;
+use kvorum_api::etcdserverpb::{ResponseHeader, WatchResponse as Message};
 use kvorum_api::mvccpb::event::EventType;
 use kvorum_client::watcher::{WatchError, WatchResponse};
 use kvorum_client::{Event, Watcher};
@@ -15,8 +16,8 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::AbortHandle;
 
-use super::outbox::Outbox;
-use crate::limits::FEEDS_PER_STREAM_MAX;
+use super::outbox::{Outbox, progress_body};
+use crate::limits::{FEEDS_PER_STREAM_MAX, PROGRESS_PAUSE_MIN};
 use crate::metrics::Metrics;
 use crate::upstream::{Caller, Upstream};
 
@@ -48,10 +49,27 @@ pub struct Feeds {
     metrics: Arc<Metrics>,
     groups: Mutex<HashMap<Range, Arc<Group>>>,
     /// One gRPC stream for the feeds of each token.
-    watchers: Mutex<HashMap<Option<Arc<str>>, Weak<Watcher>>>,
+    watchers: Mutex<HashMap<Option<Arc<str>>, Weak<SharedWatcher>>>,
     next_number: AtomicU64,
     /// The bytes that wait for clients.
     waiting_bytes: Arc<AtomicUsize>,
+}
+
+/// A gRPC stream to the cluster.
+struct SharedWatcher {
+    watcher: Watcher,
+    progress_requested: Mutex<Option<Instant>>,
+}
+
+impl SharedWatcher {
+    /// Does nothing shortly after the last request.
+    fn request_progress(&self) {
+        let mut requested = self.progress_requested.lock();
+        if requested.is_none_or(|requested| requested.elapsed() >= PROGRESS_PAUSE_MIN) {
+            *requested = Some(Instant::now());
+            self.watcher.request_progress();
+        }
+    }
 }
 
 /// The feeds with the same range.
@@ -67,6 +85,8 @@ struct Feed {
     /// It waits for its only receiver.
     is_blocked: bool,
     receivers: HashMap<u64, Receiver>,
+    /// The stream that has its watch, once its task runs.
+    watcher: Weak<SharedWatcher>,
     task: AbortHandle,
 }
 
@@ -82,6 +102,47 @@ pub struct Membership {
     feeds: Arc<Feeds>,
     group: Arc<Group>,
     number: u64,
+    start_revision: i64,
+}
+
+impl Membership {
+    /// The first key of the watch, without the namespace.
+    pub fn key(&self) -> &Bytes {
+        &self.group.range.key
+    }
+
+    /// The first revision that the watch wanted.
+    pub fn start_revision(&self) -> i64 {
+        self.start_revision
+    }
+
+    /// The revision up to which the watch has all events in its outbox; None if it has ended. If that is before `wanted`,
+    /// asks the cluster for the progress of its feed.
+    pub fn catch_up(&self, wanted: i64) -> Option<i64> {
+        self.with_receiver(|feed, receiver| {
+            let reached = receiver.next_revision - 1;
+            if reached < wanted
+                && let Some(watcher) = feed.watcher.upgrade()
+            {
+                watcher.request_progress();
+            }
+            reached
+        })
+    }
+
+    /// Sends a progress notification for this watch alone.
+    pub fn report_progress(&self, header: ResponseHeader) {
+        self.with_receiver(|_, receiver| {
+            let revision = receiver.next_revision - 1;
+            receiver.outbox.push(receiver.watch_id, progress_body(ResponseHeader { revision, ..header }), revision);
+        });
+    }
+
+    fn with_receiver<T>(&self, work: impl FnOnce(&Feed, &Receiver) -> T) -> Option<T> {
+        let feeds = self.group.feeds.lock();
+        let (feed, receiver) = feeds.values().find_map(|feed| Some((feed, feed.receivers.get(&self.number)?)))?;
+        Some(work(feed, receiver))
+    }
 }
 
 /// What a feed does after a response.
@@ -126,7 +187,7 @@ impl Feeds {
 
     /// Adds a watch to a feed, or starts one. `current_revision` is one that the store has reached.
     pub fn join(self: &Arc<Self>, range: Range, receiver: Receiver, current_revision: i64) -> Membership {
-        let number = self.next_number();
+        let (number, start_revision) = (self.next_number(), receiver.next_revision);
         let mut groups = self.groups.lock();
         let group = groups
             .entry(range)
@@ -140,7 +201,7 @@ impl Feeds {
             None => self.start(&group, &mut feeds, (number, receiver), current_revision),
         }
         drop((feeds, groups));
-        Membership { feeds: Arc::clone(self), group, number }
+        Membership { feeds: Arc::clone(self), group, number, start_revision }
     }
 
     fn next_number(&self) -> u64 {
@@ -156,12 +217,17 @@ impl Feeds {
         started_revision: i64,
     ) {
         let (id, next_revision) = (self.next_number(), receiver.1.next_revision);
-        let task = tokio::spawn(follow(Arc::clone(self), Arc::clone(group), id, next_revision)).abort_handle();
+        let is_ahead = next_revision > started_revision;
+        let task =
+            tokio::spawn(follow(Arc::clone(self), Arc::clone(group), id, next_revision, is_ahead)).abort_handle();
         let receivers = HashMap::from([receiver]);
-        feeds.insert(id, Feed { next_revision, started_revision, is_blocked: false, receivers, task });
+        feeds.insert(
+            id,
+            Feed { next_revision, started_revision, is_blocked: false, receivers, watcher: Weak::new(), task },
+        );
     }
 
-    fn watcher(&self, token: Option<&Arc<str>>) -> Arc<Watcher> {
+    fn watcher(&self, token: Option<&Arc<str>>) -> Arc<SharedWatcher> {
         let mut watchers = self.watchers.lock();
         if let Some(watcher) = watchers.get(&token.cloned()).and_then(Weak::upgrade)
             && Arc::strong_count(&watcher) <= FEEDS_PER_STREAM_MAX
@@ -175,7 +241,7 @@ impl Feeds {
         if !self.namespace.is_empty() {
             watcher = watcher.in_namespace(&self.namespace);
         }
-        let watcher = Arc::new(watcher);
+        let watcher = Arc::new(SharedWatcher { watcher, progress_requested: Mutex::default() });
         watchers.insert(caller.token, Arc::downgrade(&watcher));
         watcher
     }
@@ -201,7 +267,7 @@ impl Feeds {
                     slow.push(number);
                     continue;
                 }
-                Some(body) => receiver.outbox.push(receiver.watch_id, body),
+                Some(body) => receiver.outbox.push(receiver.watch_id, body, encodings.next_revision - 1),
                 None => {}
             }
             receiver.next_revision = receiver.next_revision.max(encodings.next_revision);
@@ -256,15 +322,19 @@ impl Drop for Membership {
     }
 }
 
-/// The task of a feed: watches the cluster until nobody needs it.
-async fn follow(feeds: Arc<Feeds>, group: Arc<Group>, id: u64, mut from_revision: i64) {
+/// The task of a feed: watches the cluster until nobody needs it. `is_ahead` says that the store may not have reached
+/// `from_revision` yet.
+async fn follow(feeds: Arc<Feeds>, group: Arc<Group>, id: u64, mut from_revision: i64, mut is_ahead: bool) {
     let watcher = feeds.watcher(group.range.token.as_ref());
+    if let Some(feed) = group.feeds.lock().get_mut(&id) {
+        feed.watcher = Arc::downgrade(&watcher);
+    }
     loop {
-        match watch(&feeds, &group, id, &watcher, from_revision).await {
+        match watch(&feeds, &group, id, &watcher.watcher, from_revision, is_ahead).await {
             Ok(Next::Continue | Next::End) => return,
             Ok(Next::Wait(outbox, next_revision)) => {
                 outbox.wait_for_room().await;
-                from_revision = next_revision;
+                (from_revision, is_ahead) = (next_revision, true);
             }
             Err(error) => return feeds.end(&group, id, &error),
         }
@@ -279,13 +349,20 @@ async fn watch(
     id: u64,
     watcher: &Watcher,
     from_revision: i64,
+    is_ahead: bool,
 ) -> Result<Next, WatchError> {
     let Range { key, end, with_previous, .. } = &group.range;
-    let mut request = watcher.watch(key).to(end).from_revision(from_revision).with_progress();
+    let mut request = watcher.watch(key).to(end).with_progress();
     if *with_previous {
         request = request.with_previous();
     }
-    let mut watch = request.await?;
+    // While one watch of a stream begins at a revision that does not exist yet, a member ignores progress requests for
+    // all of them. Such a watch begins now instead; its receivers skip the events that they do not want.
+    let from_now = if is_ahead { Some(request.clone().await?) } else { None };
+    let mut watch = match from_now.filter(|watch| watch.created().revision < from_revision) {
+        Some(watch) => watch,
+        None => request.from_revision(from_revision).await?,
+    };
     while let Some(response) = watch.next().await {
         match feeds.deliver(group, id, &response?) {
             Next::Continue => {}
@@ -386,10 +463,11 @@ mod tests {
     use kvorum_api::mvccpb::KeyValue;
 
     use super::*;
+    use crate::unread::Unread;
 
     fn receiver(next_revision: i64) -> Receiver {
         Receiver {
-            outbox: Arc::new(Outbox::new(&Arc::default())),
+            outbox: Arc::new(Outbox::new(&Arc::default(), &Unread::new(&Arc::default()))),
             watch_id: 0,
             next_revision,
             wants_progress: false,
@@ -402,7 +480,14 @@ mod tests {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let receivers = (0..receivers).map(|_| (NEXT.fetch_add(1, Ordering::Relaxed), receiver(next_revision)));
         let task = tokio::spawn(std::future::pending::<()>()).abort_handle();
-        Feed { next_revision, started_revision, is_blocked: false, receivers: receivers.collect(), task }
+        Feed {
+            next_revision,
+            started_revision,
+            is_blocked: false,
+            receivers: receivers.collect(),
+            watcher: Weak::new(),
+            task,
+        }
     }
 
     /// Merges feed 0, which has delivered all events before revision 10, with another one.

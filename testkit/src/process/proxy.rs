@@ -66,6 +66,10 @@ impl Proxy {
         &self.address
     }
 
+    pub fn process_id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// A client with a connection of its own, in plain text.
     pub fn client(&self) -> Client {
         Client::new(&format!("http://{}", self.address))

@@ -1,0 +1,148 @@
+//! Counts the memory that the proxy spends on a connection: replies from their first byte that arrives from the cluster
+//! to the last one that is written to the client, events that wait, and requests that are not answered.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::limits::{
+    CONNECTION_READS_MAX, CONNECTION_UNREAD_BYTES_FLOOR, CONNECTION_UNREAD_BYTES_MAX, READER_SILENCE_MAX, ROOM_PAUSE,
+    UNREAD_BYTES_MAX,
+};
+
+/// The count of one connection.
+pub struct Unread {
+    connection: AtomicUsize,
+    all: Arc<AtomicUsize>,
+    /// When a part of a large reply last arrived from the cluster, or was read by the client.
+    last_progress: Mutex<Instant>,
+    /// Turns of the reads that wait for the cluster, whose connections all clients share.
+    pub reading: Semaphore,
+    /// A few bytes can inflate to megabytes, so compressed requests take turns, and let other tasks run.
+    pub inflating: Semaphore,
+}
+
+impl Unread {
+    /// For one connection; `all` is the sum of all connections.
+    pub fn new(all: &Arc<AtomicUsize>) -> Arc<Self> {
+        Arc::new(Self {
+            connection: AtomicUsize::new(0),
+            all: Arc::clone(all),
+            last_progress: Mutex::new(Instant::now()),
+            reading: Semaphore::new(CONNECTION_READS_MAX),
+            inflating: Semaphore::new(1),
+        })
+    }
+
+    /// Whether the client gets no further replies until it has read some.
+    pub fn is_full(&self) -> bool {
+        !self.has_room(self.connection.load(Ordering::Relaxed), 0, CONNECTION_UNREAD_BYTES_MAX)
+    }
+
+    /// A client that has read nearly everything gets a reply of any size.
+    fn has_room(&self, own: usize, bytes: usize, bytes_max: usize) -> bool {
+        own <= CONNECTION_UNREAD_BYTES_FLOOR
+            || (own + bytes <= bytes_max && self.all.load(Ordering::Relaxed) + bytes <= UNREAD_BYTES_MAX)
+    }
+
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> UnreadGuard {
+        self.connection.fetch_add(bytes, Ordering::Relaxed);
+        self.guard(bytes)
+    }
+
+    /// Like [`Self::hold`], unless the count would exceed `bytes_max`.
+    pub fn try_hold(self: &Arc<Self>, bytes: usize, bytes_max: usize) -> Option<UnreadGuard> {
+        let add = |own| self.has_room(own, bytes, bytes_max).then_some(own + bytes);
+        self.connection.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.note_progress();
+        Some(self.guard(bytes))
+    }
+
+    /// Like [`Self::try_hold`], but waits for room as long as the client reads.
+    pub async fn wait_for_room(self: &Arc<Self>, bytes: usize, bytes_max: usize) -> Option<UnreadGuard> {
+        loop {
+            let held = self.try_hold(bytes, bytes_max);
+            if held.is_some() || self.last_progress.lock().elapsed() > READER_SILENCE_MAX {
+                return held;
+            }
+            tokio::time::sleep(ROOM_PAUSE).await;
+        }
+    }
+
+    pub fn note_progress(&self) {
+        *self.last_progress.lock() = Instant::now();
+    }
+
+    fn guard(self: &Arc<Self>, bytes: usize) -> UnreadGuard {
+        self.all.fetch_add(bytes, Ordering::Relaxed);
+        UnreadGuard { unread: Arc::clone(self), bytes }
+    }
+}
+
+/// Bytes that count until this is dropped.
+pub struct UnreadGuard {
+    unread: Arc<Unread>,
+    bytes: usize,
+}
+
+impl UnreadGuard {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Counts until the last slice of `data` is dropped, which may wait in h2 long after its call has ended.
+    pub fn attach(self, data: Bytes) -> Bytes {
+        struct Counted {
+            data: Bytes,
+            _guard: UnreadGuard,
+        }
+        impl AsRef<[u8]> for Counted {
+            fn as_ref(&self) -> &[u8] {
+                &self.data
+            }
+        }
+        Bytes::from_owner(Counted { data, _guard: self })
+    }
+}
+
+impl Drop for UnreadGuard {
+    fn drop(&mut self) {
+        self.unread.connection.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.unread.all.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_reads_nothing_is_full_and_a_modest_one_stays_open() {
+        let all = Arc::default();
+        let (greedy, modest) = (Unread::new(&all), Unread::new(&all));
+        let held = greedy.hold(CONNECTION_UNREAD_BYTES_MAX + 1);
+        assert!(greedy.is_full() && !modest.is_full());
+        let _others = Unread::new(&all).hold(UNREAD_BYTES_MAX);
+        let small = modest.hold(CONNECTION_UNREAD_BYTES_FLOOR);
+        assert!(!modest.is_full());
+        let _more = modest.hold(1);
+        assert!(modest.is_full());
+        drop((held, small));
+        assert!(!greedy.is_full() && !modest.is_full());
+    }
+
+    #[test]
+    fn one_reply_may_exceed_the_limit_and_counts_until_its_last_slice_is_sent() {
+        const LIMIT: usize = CONNECTION_UNREAD_BYTES_MAX;
+        let unread = Unread::new(&Arc::default());
+        let slice = unread.try_hold(2 * LIMIT, LIMIT).expect("the first reply").attach("reply".into()).slice(3..);
+        assert!(unread.try_hold(1, LIMIT).is_none());
+        drop(slice);
+        let halves = [(); 3].map(|()| unread.try_hold(LIMIT / 2, LIMIT));
+        assert_eq!(halves.each_ref().map(Option::is_some), [true, true, false]);
+    }
+}
