@@ -18,7 +18,7 @@ mod leases;
 mod lost_data;
 mod pages;
 mod proposals;
-mod raw;
+pub mod raw;
 mod shrinking;
 mod snapshots;
 mod sockets;

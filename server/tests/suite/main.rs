@@ -4,5 +4,6 @@ mod audit;
 mod command_line;
 mod embed;
 mod failure;
+mod grpc_options;
 mod log_lines;
 mod tls;
