@@ -7,14 +7,16 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kvorum_net::trust::{AcceptAnyCertificate, ServerVerifier, Trusted};
+use kvorum_net::certificate::Purpose;
+use kvorum_net::identity::{IdentityError, certified_key};
+use kvorum_net::trust::{self, AcceptAnyCertificate, ServerVerifier, Trusted};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::aws_lc_rs;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, InvalidMessage};
 
 use crate::error::Error;
@@ -164,31 +166,29 @@ impl Tls {
     }
 
     fn client_config(&self) -> Result<ClientConfig, Error> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| tls_error("protocol versions", &error))?;
         let verifier: Arc<dyn ServerCertVerifier> = if self.insecure_skip_verify {
-            Arc::new(AcceptAnyCertificate(provider))
+            Arc::new(AcceptAnyCertificate)
         } else {
-            Arc::new(ServerVerifier::new(self.trusted()?, provider).map_err(|error| tls_error("the CA", &error))?)
+            Arc::new(ServerVerifier(self.trusted()?))
         };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let Some((certificate, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
-        let chain = certificates(certificate, "the client certificate")?;
-        let pem = key.read("the client key")?;
-        // The parser's own message may quote the line at which it stopped.
-        let parsed = PrivateKeyDer::from_pem_slice(&pem)
-            .map_err(|_| key.tls_error("the client key", &"no unencrypted private key in PEM format"))?;
-        let paired = builder.with_client_auth_cert(chain, parsed);
-        paired.map_err(|error| certificate.tls_error("the client certificate and its key", &error))
+        let identity = certified_key(&certificate.read("the client certificate")?, &key.read("the client key")?);
+        let identity = identity.map_err(|error| match error {
+            IdentityError::Certificate(_) => certificate.tls_error("the client certificate", &error),
+            IdentityError::Key(_) => key.tls_error("the client key", &error),
+            IdentityError::Mismatch { .. } => certificate.tls_error("the client certificate and its key", &error),
+        })?;
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
     }
 
     fn trusted(&self) -> Result<Trusted, Error> {
         match &self.authorities {
             Some(source) => {
-                let trusted = Trusted::these(certificates(source, "the CA")?);
-                trusted.map_err(|error| source.tls_error("the CA", &error))
+                Trusted::from_pem(&source.read("the CA")?).map_err(|error| source.tls_error("the CA", &error))
             }
             None => match Trusted::system() {
                 none if none.is_empty() => {
@@ -197,17 +197,6 @@ impl Tls {
                 trusted => Ok(trusted),
             },
         }
-    }
-}
-
-/// The certificates of a source; at least one.
-fn certificates(source: &Source, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let pem = source.read(what)?;
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match parsed {
-        Ok(certificates) if certificates.is_empty() => Err(source.tls_error(what, &"no certificate in PEM format")),
-        Ok(certificates) => Ok(certificates),
-        Err(error) => Err(source.tls_error(what, &error)),
     }
 }
 
@@ -242,21 +231,20 @@ where
     connector.connect(name, stream).await.map_err(explain)
 }
 
-/// Hint for a certificate from an unknown authority.
-const UNKNOWN_ISSUER: &str =
-    "no trusted authority signed the server's certificate: name the one that did (--cacert, `Tls::ca_file`)";
-
-/// Says what to change if rustls's text does not. Begins with Go's error text, which people search for.
+/// Says what to change if rustls's text does not. Includes Go's error text, which people search for.
 fn explain(error: io::Error) -> io::Error {
     let reason = match error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
-        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            format!("{error}; {UNKNOWN_ISSUER}")
-        }
-        // A certificate that signed itself, as with `--auto-tls`. rustls has no name for this case.
-        Some(rustls::Error::InvalidCertificate(CertificateError::Other(other)))
-            if format!("{other:?}").contains("CaUsedAsEndEntity") =>
-        {
-            format!("x509: certificate signed by unknown authority; {UNKNOWN_ISSUER}")
+        Some(rustls::Error::InvalidCertificate(refusal)) => {
+            let Some(text) = trust::explain(refusal, Purpose::Server, "--cacert or `Tls::ca_file`") else {
+                return error;
+            };
+            let summary = match refusal {
+                CertificateError::UnknownIssuer => "UnknownIssuer; ",
+                CertificateError::NotValidForNameContext { .. } => "certificate not valid for name; ",
+                CertificateError::ExpiredContext { .. } => "certificate expired; ",
+                _ => "",
+            };
+            format!("invalid peer certificate: {summary}{text}")
         }
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake: the server speaks plain http, use http://".to_owned()

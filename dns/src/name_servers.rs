@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout_at};
 
-use crate::records::{LookupError, Service, services};
+use crate::records::{LookupError, Service, pointer_name, pointers, services};
 
 const CONFIGURATION: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
@@ -85,12 +85,17 @@ impl NameServers {
         let deadline = Instant::now() + LOOKUP_TIME_MAX;
         let mut last = LookupError { name: String::new(), server: String::new(), reason: "no such host".to_owned() };
         for candidate in self.candidates(name) {
-            match self.query_all(&candidate, deadline).await {
+            match self.query_all(&candidate, TYPE::SRV, services, deadline).await {
                 Ok(services) => return Ok(services),
                 Err(error) => last = error,
             }
         }
         Err(LookupError { name: name.to_owned(), ..last })
+    }
+
+    /// The names in the PTR records of an address, without a dot at their end; never empty.
+    pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, LookupError> {
+        self.query_all(&pointer_name(address), TYPE::PTR, pointers, Instant::now() + LOOKUP_TIME_MAX).await
     }
 
     /// The complete names to try, in order.
@@ -105,17 +110,23 @@ impl NameServers {
     }
 
     /// Asks one name server after the other, until one knows whether the name has records.
-    async fn query_all(&self, name: &str, deadline: Instant) -> Result<Vec<Service>, LookupError> {
+    async fn query_all<R>(
+        &self,
+        name: &str,
+        kind: TYPE,
+        read: ReadRecords<R>,
+        deadline: Instant,
+    ) -> Result<Vec<R>, LookupError> {
         let failed = |server: String, reason: String| LookupError { name: name.to_owned(), server, reason };
         let mut last = failed(String::new(), "no name servers".to_owned());
-        let query = Query::new(name).map_err(|reason| failed(String::new(), reason))?;
+        let query = Query::new(name, kind).map_err(|reason| failed(String::new(), reason))?;
         for _ in 0..self.attempts {
             for server in &self.servers {
                 let until = deadline.min(Instant::now() + self.timeout);
                 let answered = timeout_at(until, query.ask(*server)).await;
                 let answered = answered.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")));
-                match answered.map_err(|error| system_text(&error)).and_then(|bytes| query.read(&bytes)) {
-                    Ok(Some(services)) => return Ok(services),
+                match answered.map_err(|error| system_text(&error)).and_then(|bytes| query.read(&bytes, read)) {
+                    Ok(Some(records)) => return Ok(records),
                     Ok(None) => return Err(failed(server.to_string(), "no such host".to_owned())),
                     Err(reason) => last = failed(server.to_string(), reason),
                 }
@@ -125,7 +136,10 @@ impl NameServers {
     }
 }
 
-/// A query for the SRV records of one name.
+/// Takes the records of one type from an answer.
+type ReadRecords<R> = fn(&Packet<'_>) -> Result<Vec<R>, String>;
+
+/// A query for one type of records of one name.
 struct Query {
     id: u16,
     name: Name<'static>,
@@ -133,14 +147,14 @@ struct Query {
 }
 
 impl Query {
-    fn new(name: &str) -> Result<Self, String> {
+    fn new(name: &str, kind: TYPE) -> Result<Self, String> {
         let name = Name::new(name).map_err(|_| "no such host".to_owned())?.into_owned();
         // Together with the system's random port, this keeps others from answering in place of the name server. The
         // standard library seeds this hash from the system's random numbers.
         let id = (RandomState::new().build_hasher().finish() & u64::from(u16::MAX)) as u16;
         let mut packet = Packet::new_query(id);
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
-        packet.questions.push(Question::new(name.clone(), QTYPE::TYPE(TYPE::SRV), QCLASS::CLASS(CLASS::IN), false));
+        packet.questions.push(Question::new(name.clone(), QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
         *packet.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0 });
         let bytes = packet.build_bytes_vec().map_err(|error| error.to_string())?;
         Ok(Self { id, name, bytes })
@@ -197,10 +211,10 @@ impl Query {
     }
 
     /// The records of an answer; `None` if there are none.
-    fn read(&self, bytes: &[u8]) -> Result<Option<Vec<Service>>, String> {
+    fn read<R>(&self, bytes: &[u8], read: ReadRecords<R>) -> Result<Option<Vec<R>>, String> {
         let answer = Packet::parse(bytes).map_err(|_| "cannot unmarshal DNS message".to_owned())?;
         match answer.rcode() {
-            RCODE::NoError => services(&answer).map(|services| (!services.is_empty()).then_some(services)),
+            RCODE::NoError => read(&answer).map(|records| (!records.is_empty()).then_some(records)),
             RCODE::NameError => Ok(None),
             _ => Err("server misbehaving".to_owned()),
         }

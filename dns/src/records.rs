@@ -1,6 +1,7 @@
-//! The names of etcd's SRV records, and what an answer contains. Opens no socket.
+//! The names of etcd's SRV records and of PTR records, and what an answer contains. Opens no socket.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use simple_dns::Packet;
 use simple_dns::rdata::RData;
@@ -70,6 +71,28 @@ pub(crate) fn services(answer: &Packet<'_>) -> Result<Vec<Service>, String> {
     }
     services.sort_by_key(|service| (service.priority, std::cmp::Reverse(service.weight)));
     Ok(services)
+}
+
+/// The domain name at which the PTR records of an address are.
+pub(crate) fn pointer_name(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => {
+            address.octets().iter().rev().map(|byte| format!("{byte}.")).collect::<String>() + "in-addr.arpa"
+        }
+        IpAddr::V6(address) => {
+            address.octets().iter().rev().map(|byte| format!("{:x}.{:x}.", byte & 0xf, byte >> 4)).collect::<String>()
+                + "ip6.arpa"
+        }
+    }
+}
+
+/// Reads the PTR records of an answer. As in Go, those that are no host name are skipped.
+pub(crate) fn pointers(answer: &Packet<'_>) -> Result<Vec<String>, String> {
+    let names = answer.answers.iter().filter_map(|record| match &record.rdata {
+        RData::PTR(pointer) => Some(pointer.0.to_string()),
+        _ => None,
+    });
+    Ok(names.filter(|name| is_host_name(name)).collect())
 }
 
 fn is_host_name(name: &str) -> bool {

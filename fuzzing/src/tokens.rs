@@ -4,7 +4,7 @@
 //! - 1: header and claims, which are signed here with the member's own key, so that the code behind the signature check
 //!   is reached;
 //! - 2: a PEM file for the method that the next byte chooses;
-//! - 3: DER: a key, a certificate, a revocation list;
+//! - 3: DER: a certificate, a revocation list;
 //! - 4: the options after `jwt`.
 //!
 //! Only signed tokens are accepted, and only if they use the operator's method. The accepted claims are those that were
@@ -15,8 +15,11 @@ use std::sync::OnceLock;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use kvorum_net::certificate::{CertificateFields, revoked_serials};
-use kvorum_server::fuzz_entry::tokens::{Jwt, SimpleTokens, first_block, private_key, public_key};
+use kvorum_net::certificate::{CertificateFields, Purpose, revoked_serials};
+use kvorum_net::pem::blocks;
+use kvorum_net::trust::Trusted;
+use kvorum_server::fuzz_entry::tokens::{Jwt, SimpleTokens};
+use tokio_rustls::rustls::pki_types::UnixTime;
 
 use crate::input::Input;
 
@@ -40,10 +43,11 @@ pub fn run(bytes: &[u8]) {
         }
         3 => {
             let der = input.rest();
-            let _ = (private_key(der).is_ok(), public_key(der).is_ok(), revoked_serials(der).is_ok());
+            let _ = revoked_serials(der).is_ok();
             if let Ok(fields) = CertificateFields::parse(der) {
                 assert!(fields.serial.len() + fields.common_name.len() <= 4 * der.len());
                 assert!(fields.dns_names.iter().map(String::len).sum::<usize>() <= 4 * der.len());
+                trusted_certificate(der, &fields);
             }
         }
         _ => {
@@ -51,6 +55,17 @@ pub fn run(bytes: &[u8]) {
             let options: Vec<(&str, &str)> = text.split(',').filter_map(|part| part.split_once('=')).collect();
             let _ = Jwt::from_options(&options, |_| Ok(SECRET.to_vec())).is_ok();
         }
+    }
+}
+
+/// A certificate that is itself trusted gets past the signatures, to the other checks of a chain.
+fn trusted_certificate(der: &[u8], fields: &CertificateFields) {
+    const NOW: u32 = 1_900_000_000;
+    let file = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(der));
+    let trusted = Trusted::from_pem(file.as_bytes()).expect("the certificate was just read");
+    let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(NOW.into()));
+    if trusted.verify(&der.into(), &[], Purpose::Client, now).is_ok() {
+        assert!(fields.is_valid_at(NOW.into()) && fields.may_be_used_for(Purpose::Client));
     }
 }
 
@@ -93,8 +108,7 @@ fn signed(input: &mut Input<'_>) {
 /// Reads the bytes as private and as public key, both unchanged and as the content of a PEM block.
 fn key_file(method: &str, bytes: &[u8]) {
     let block = format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----\n", STANDARD.encode(bytes));
-    assert_eq!(first_block(block.as_bytes()).as_deref(), Ok(bytes), "the content of the block");
-    let _ = first_block(bytes).is_ok();
+    assert_eq!(blocks(block.as_bytes())[0].content, bytes, "the content of the block");
     for name in ["priv-key", "pub-key"] {
         for file in [bytes, block.as_bytes()] {
             let made = Jwt::from_options(&[("sign-method", method), (name, "file")], |_| Ok(file.to_vec()));

@@ -1,30 +1,39 @@
-//! Reads the fields of X.509 certificates (RFC 5280) that webpki does not expose: names, validity, permitted uses,
-//! serial numbers. Also reads the serial numbers in certificate revocation lists.
+//! X.509 certificates (RFC 5280) as Go reads them. AWS-LC decodes them; this module refuses what Go's parser refuses
+//! beyond that. Also reads the serial numbers in certificate revocation lists.
 //!
-//! This module verifies nothing. Input comes from the network: parsing must never panic, nor copy more than it was
-//! given.
+//! This module verifies no chain. Input comes from the network: parsing must never panic.
+
+pub(crate) mod names;
 
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::fmt;
+use std::net::IpAddr;
 
-use kvorum_base::calendar::unix_seconds;
+use kvorum_base::golang::quote;
 
-use crate::der::{Der, INTEGER, Malformed, OBJECT, OCTET_STRING, SEQUENCE, SET, context};
+use crate::aws_lc::x509::{self, ExtensionValue, GeneralName, Name, NameConstraints, X509};
+use crate::keys::{Key, KeyError};
+use names::{attribute_text, is_domain, mailbox, matches_host, uri_host};
 
-const UTC_TIME: u8 = 0x17;
-const GENERAL_TIME: u8 = 0x18;
-const BMP_TEXT: u8 = 0x1e;
+const COMMON_NAME: &str = "2.5.4.3";
+const ANY_EXTENDED_KEY_USAGE: &str = "2.5.29.37.0";
 
-/// Context-specific tags: version and extensions of a certificate; DNS names and IP addresses in `subjectAltName`.
-const VERSION: u8 = context(0);
-const EXTENSIONS: u8 = context(3);
-const DNS_NAME: u8 = 0x82;
-const IP_ADDRESS: u8 = 0x87;
+const REISSUE: &str = "have the certificate issued again without this fault";
 
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
-const ANY_EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
+/// Characters of a name that an error text shows.
+const SHOWN_CHARACTERS_MAX: usize = 200;
+
+/// Why a certificate or a revocation list cannot be read, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Malformed(pub(crate) String);
+
+impl fmt::Display for Malformed {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Malformed {}
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,10 +43,18 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    fn object_identifier(self) -> &'static [u8] {
+    fn object_identifier(self) -> &'static str {
         match self {
-            Purpose::Server => &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01],
-            Purpose::Client => &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02],
+            Purpose::Server => "1.3.6.1.5.5.7.3.1",
+            Purpose::Client => "1.3.6.1.5.5.7.3.2",
+        }
+    }
+
+    /// OpenSSL's name of the extended key usage.
+    pub(crate) fn usage_name(self) -> &'static str {
+        match self {
+            Purpose::Server => "serverAuth",
+            Purpose::Client => "clientAuth",
         }
     }
 }
@@ -53,30 +70,13 @@ pub struct CertificateFields {
     pub ip_addresses: Vec<IpAddr>,
     /// Start and end of the validity in seconds since 1970, both inclusive.
     pub valid: (i64, i64),
-    /// Object identifiers in `extendedKeyUsage`; `None` allows every use.
-    pub extended_key_usages: Option<Vec<Vec<u8>>>,
+    /// Object identifiers in `extendedKeyUsage`; none allow every use.
+    pub extended_key_usages: Vec<String>,
 }
 
 impl CertificateFields {
     pub fn parse(der: &[u8]) -> Result<Self, Malformed> {
-        let mut outer = Der(der);
-        let mut certificate = outer.expect(SEQUENCE)?;
-        let mut body = certificate.expect(SEQUENCE)?;
-        body.optional(VERSION)?;
-        let mut fields = Self { serial: serial(body.expect(INTEGER)?.0), ..Self::default() };
-        body.expect(SEQUENCE)?; // algorithm of the signature
-        body.expect(SEQUENCE)?; // issuer
-        let mut validity = body.expect(SEQUENCE)?;
-        fields.valid = (time(validity.any()?)?, time(validity.any()?)?);
-        fields.common_name = common_name(body.expect(SEQUENCE)?)?;
-        body.expect(SEQUENCE)?; // key
-        while !body.0.is_empty() {
-            let (tag, content) = body.any()?;
-            if tag == EXTENSIONS {
-                fields.read_extensions(content)?;
-            }
-        }
-        Ok(fields)
+        Certificate::parse(der).map(|certificate| certificate.fields)
     }
 
     pub fn is_valid_at(&self, unix_seconds: i64) -> bool {
@@ -84,141 +84,210 @@ impl CertificateFields {
     }
 
     pub fn may_be_used_for(&self, purpose: Purpose) -> bool {
-        let permits = |usage: &Vec<u8>| usage == purpose.object_identifier() || usage == ANY_EXTENDED_KEY_USAGE;
-        self.extended_key_usages.as_ref().is_none_or(|usages| usages.iter().any(permits))
+        let permits = |usage: &String| usage == purpose.object_identifier() || usage == ANY_EXTENDED_KEY_USAGE;
+        self.extended_key_usages.is_empty() || self.extended_key_usages.iter().any(permits)
     }
 
-    fn read_extensions(&mut self, content: Der<'_>) -> Result<(), Malformed> {
-        let mut content = content;
-        let mut list = content.expect(SEQUENCE)?;
-        while !list.0.is_empty() {
-            let mut extension = list.expect(SEQUENCE)?;
-            let object = extension.expect(OBJECT)?.0;
-            // An optional `critical` flag may precede the value.
-            let value = loop {
-                let (tag, value) = extension.any()?;
-                if tag == OCTET_STRING {
-                    break value;
+    /// Whether the certificate is valid for a name or an IP address: Go's `VerifyHostname`.
+    pub fn is_for_host(&self, host: &str) -> bool {
+        let without_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        match without_brackets.parse::<IpAddr>() {
+            Ok(address) => self.ip_addresses.contains(&address.to_canonical()),
+            Err(_) => self.dns_names.iter().any(|pattern| matches_host(pattern, host)),
+        }
+    }
+}
+
+/// A certificate with all that the verification of a chain needs.
+pub(crate) struct Certificate {
+    pub der: Vec<u8>,
+    pub x509: X509,
+    pub fields: CertificateFields,
+    /// In DER, like `issuer`.
+    pub subject: Vec<u8>,
+    pub issuer: Vec<u8>,
+    /// A key of an unknown algorithm is an error only where it is used.
+    pub key: Result<Key, KeyError>,
+    pub alternative_names: Vec<GeneralName>,
+    pub constraints: Option<NameConstraints>,
+    /// The identifier of a critical extension that Go does not fully understand.
+    pub unhandled_extension: Option<String>,
+}
+
+impl Certificate {
+    pub fn parse(der: &[u8]) -> Result<Self, Malformed> {
+        let undecodable = || Malformed("x509: malformed certificate: it is not X.509 in DER; replace it".to_owned());
+        let x509 = X509::decode(der).ok_or_else(undecodable)?;
+        let (subject, issuer) = x509.subject().zip(x509.issuer()).ok_or_else(undecodable)?;
+        let (serial, is_serial_negative) = x509.serial();
+        let valid = x509.validity().ok_or_else(undecodable)?;
+        common_name(&issuer)?;
+        let fields = CertificateFields { serial, common_name: common_name(&subject)?, valid, ..Default::default() };
+        let mut certificate = Self {
+            der: der.to_vec(),
+            key: x509.key().map_err(KeyError::from),
+            x509,
+            fields,
+            subject: subject.der,
+            issuer: issuer.der,
+            alternative_names: Vec::new(),
+            constraints: None,
+            unhandled_extension: None,
+        };
+        let name = certificate.describe();
+        if let Err(error @ (KeyError::Malformed | KeyError::UnsupportedCurve)) = certificate.key {
+            return Err(Malformed(format!("x509: {name}: {error}")));
+        }
+        let read =
+            if is_serial_negative { Err("negative serial number".to_owned()) } else { certificate.read_extensions() };
+        read.map_err(|fault| Malformed(format!("x509: {fault} in {name}: {REISSUE}")))?;
+        Ok(certificate)
+    }
+
+    /// Names the certificate in an error text.
+    pub fn describe(&self) -> String {
+        if !self.fields.common_name.is_empty() {
+            return format!("certificate {}", shown(&self.fields.common_name));
+        }
+        let serial: String = self.fields.serial.iter().map(|byte| format!("{byte:02X}")).collect();
+        format!("the certificate with serial number {}", shown(&serial))
+    }
+
+    fn read_extensions(&mut self) -> Result<(), String> {
+        let mut seen = HashSet::new();
+        for extension in self.x509.extensions() {
+            let invalid = || format!("invalid extension {}", shown(&extension.id));
+            check_identifier(&extension.id)?;
+            if !seen.insert(extension.id.clone()) {
+                return Err(format!("duplicate extension {}", shown(&extension.id)));
+            }
+            let is_understood = match extension.value.ok_or_else(invalid)? {
+                ExtensionValue::AlternativeNames(names) => {
+                    names.iter().try_for_each(|name| self.read_alternative_name(name))?;
+                    self.alternative_names = names;
+                    self.alternative_names.iter().any(|name| *name != GeneralName::Other)
                 }
+                ExtensionValue::NameConstraints(constraints) => {
+                    let bases: Vec<_> = constraints.permitted.iter().chain(&constraints.excluded).collect();
+                    if bases.is_empty() || !bases.iter().all(|base| is_valid_constraint(base)) {
+                        return Err("invalid name constraint".to_owned());
+                    }
+                    let is_understood = !bases.contains(&&GeneralName::Other);
+                    self.constraints = Some(constraints);
+                    is_understood
+                }
+                ExtensionValue::ExtendedKeyUsages(usages) => {
+                    usages.iter().try_for_each(|id| check_identifier(id))?;
+                    self.fields.extended_key_usages = usages;
+                    true
+                }
+                ExtensionValue::Policies(ids) if ids.iter().collect::<HashSet<_>>().len() < ids.len() => {
+                    return Err("duplicate certificate policy".to_owned());
+                }
+                ExtensionValue::DistributionPoints { has_relative_name: true } => {
+                    return Err("CRL distribution point with a relative name".to_owned());
+                }
+                ExtensionValue::BasicConstraints { has_valid_path_length: false } => {
+                    return Err("invalid path length".to_owned());
+                }
+                ExtensionValue::IssuerHint if extension.is_critical => {
+                    return Err(format!("extension {} incorrectly marked critical", shown(&extension.id)));
+                }
+                ExtensionValue::Unknown => false,
+                _ => true,
             };
-            match object {
-                SUBJECT_ALT_NAME => self.read_names(value)?,
-                EXTENDED_KEY_USAGE => self.extended_key_usages = Some(object_identifiers(value)?),
-                _ => {}
+            if extension.is_critical && !is_understood {
+                self.unhandled_extension = Some(extension.id);
             }
         }
         Ok(())
     }
 
-    fn read_names(&mut self, value: Der<'_>) -> Result<(), Malformed> {
-        let mut value = value;
-        let mut names = value.expect(SEQUENCE)?;
-        while !names.0.is_empty() {
-            match names.any()? {
-                (DNS_NAME, name) => self.dns_names.push(String::from_utf8_lossy(name.0).into_owned()),
-                (IP_ADDRESS, address) => self.ip_addresses.push(ip_address(address.0)?),
-                _ => {}
+    fn read_alternative_name(&mut self, name: &GeneralName) -> Result<(), String> {
+        let invalid = |bytes: &[u8]| format!("invalid alternative name {}", shown(&String::from_utf8_lossy(bytes)));
+        match name {
+            GeneralName::Dns(bytes) => {
+                self.fields.dns_names.push(ascii(bytes).ok_or_else(|| invalid(bytes))?.to_owned())
             }
+            GeneralName::Email(bytes) if !bytes.is_ascii() => return Err(invalid(bytes)),
+            GeneralName::Uri(bytes) if ascii(bytes).and_then(uri_host).is_none() => return Err(invalid(bytes)),
+            GeneralName::Ip(bytes) => self.fields.ip_addresses.push(ip_address(bytes).ok_or_else(|| invalid(bytes))?),
+            _ => {}
         }
         Ok(())
+    }
+}
+
+impl fmt::Debug for Certificate {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.fields.fmt(formatter)
     }
 }
 
 /// The serial numbers in a certificate revocation list (DER), formatted like [`CertificateFields::serial`]. Neither
 /// signature nor dates are checked: like etcd, the server trusts the file that the operator configured.
 pub fn revoked_serials(der: &[u8]) -> Result<HashSet<Vec<u8>>, Malformed> {
-    let mut outer = Der(der);
-    let mut list = outer.expect(SEQUENCE)?;
-    let mut body = list.expect(SEQUENCE)?;
-    body.optional(INTEGER)?; // version
-    body.expect(SEQUENCE)?; // algorithm of the signature
-    body.expect(SEQUENCE)?; // issuer
-    let (tag, _) = body.any()?;
-    if !matches!(tag, UTC_TIME | GENERAL_TIME) {
-        return Err(Malformed);
+    let malformed = || Malformed("x509: malformed crl: the file must be a revocation list in DER or PEM".to_owned());
+    x509::revoked_serials(der).map(HashSet::from_iter).ok_or_else(malformed)
+}
+
+/// Quotes text from a certificate for an error.
+pub(crate) fn shown(text: &str) -> String {
+    quote(text.chars().take(SHOWN_CHARACTERS_MAX).collect::<String>())
+}
+
+pub(crate) fn ascii(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| text.is_ascii())
+}
+
+/// An IPv4 address in the form of IPv6 becomes the former.
+pub(crate) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    let address =
+        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+    Some(address.ok()?.to_canonical())
+}
+
+fn check_identifier(id: &str) -> Result<(), String> {
+    match id.split('.').all(|number| number.parse::<i32>().is_ok()) {
+        true => Ok(()),
+        false => Err("object identifier with a number beyond 31 bits, such as a UUID,".to_owned()),
     }
-    if matches!(body.0.first(), Some(&(UTC_TIME | GENERAL_TIME))) {
-        body.any()?; // next update
-    }
-    let mut serials = HashSet::new();
-    if let Some(mut entries) = body.optional(SEQUENCE)? {
-        while !entries.0.is_empty() {
-            let mut entry = entries.expect(SEQUENCE)?;
-            serials.insert(serial(entry.expect(INTEGER)?.0));
+}
+
+/// Checks all attributes of a name, and returns the last common name.
+fn common_name(name: &Name) -> Result<String, Malformed> {
+    let mut common_name = String::new();
+    for attribute in &name.attributes {
+        check_identifier(&attribute.id)
+            .map_err(|fault| Malformed(format!("x509: {fault} in a subject or issuer: {REISSUE}")))?;
+        let text = attribute_text(attribute.tag, &attribute.value).ok_or_else(|| {
+            Malformed(format!(
+                "x509: invalid RDNSequence: {} in a certificate's subject or issuer has an unsupported string type, or \
+                 characters that its type forbids: have it issued again with UTF8String",
+                shown(&String::from_utf8_lossy(&attribute.value))
+            ))
+        })?;
+        if attribute.id == COMMON_NAME {
+            common_name = text;
         }
     }
-    Ok(serials)
+    Ok(common_name)
 }
 
-fn serial(bytes: &[u8]) -> Vec<u8> {
-    let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
-    bytes[zeros..].to_vec()
-}
-
-fn common_name(subject: Der<'_>) -> Result<String, Malformed> {
-    let mut subject = subject;
-    let mut name = String::new();
-    while !subject.0.is_empty() {
-        let mut set = subject.expect(SET)?;
-        while !set.0.is_empty() {
-            let mut attribute = set.expect(SEQUENCE)?;
-            let is_common_name = attribute.expect(OBJECT)?.0 == COMMON_NAME;
-            let (tag, value) = attribute.any()?;
-            if is_common_name {
-                name = text(tag, value.0);
-            }
+fn is_valid_constraint(base: &GeneralName) -> bool {
+    let is_suffix = |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
+    match base {
+        GeneralName::Dns(bytes) => ascii(bytes).is_some_and(is_suffix),
+        GeneralName::Email(bytes) if bytes.contains(&b'@') => ascii(bytes).and_then(mailbox).is_some(),
+        GeneralName::Email(bytes) => ascii(bytes).is_some_and(is_suffix),
+        GeneralName::Uri(bytes) => ascii(bytes).is_some_and(|text| is_suffix(text) && text.parse::<IpAddr>().is_err()),
+        GeneralName::Ip(bytes) if matches!(bytes.len(), 8 | 32) => {
+            let mask = bytes[bytes.len() / 2..].iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1));
+            mask.is_sorted_by(|left, right| left >= right)
         }
+        GeneralName::Ip(_) => false,
+        GeneralName::Other => true,
     }
-    Ok(name)
-}
-
-/// Decodes a name. Invalid characters become replacement characters, so that the result cannot equal a configured name.
-fn text(tag: u8, bytes: &[u8]) -> String {
-    if tag == BMP_TEXT {
-        let units = bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
-        return char::decode_utf16(units).map(|unit| unit.unwrap_or(char::REPLACEMENT_CHARACTER)).collect();
-    }
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
-fn object_identifiers(value: Der<'_>) -> Result<Vec<Vec<u8>>, Malformed> {
-    let mut value = value;
-    let mut list = value.expect(SEQUENCE)?;
-    let mut objects = Vec::new();
-    while !list.0.is_empty() {
-        objects.push(list.expect(OBJECT)?.0.to_vec());
-    }
-    Ok(objects)
-}
-
-fn ip_address(bytes: &[u8]) -> Result<IpAddr, Malformed> {
-    if let Ok(bytes) = <[u8; 4]>::try_from(bytes) {
-        return Ok(Ipv4Addr::from(bytes).into());
-    }
-    let bytes = <[u8; 16]>::try_from(bytes).map_err(|_| Malformed)?;
-    Ok(Ipv6Addr::from(bytes).into())
-}
-
-/// Converts `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ` to seconds since 1970.
-fn time((tag, value): (u8, Der<'_>)) -> Result<i64, Malformed> {
-    let digits = value.0.strip_suffix(b"Z").ok_or(Malformed)?;
-    if !digits.iter().all(u8::is_ascii_digit) {
-        return Err(Malformed);
-    }
-    let two_digits = |from: usize| match digits.get(from..from + 2) {
-        Some(pair) => Ok((pair[0] - b'0') * 10 + pair[1] - b'0'),
-        None => Err(Malformed),
-    };
-    let (year, rest) = match (tag, digits.len()) {
-        // Two-digit years: RFC 5280, 4.1.2.5.1.
-        (UTC_TIME, 12) => {
-            (two_digits(0).map(|year| if year < 50 { 2000 + i32::from(year) } else { 1900 + i32::from(year) })?, 2)
-        }
-        (GENERAL_TIME, 14) => (i32::from(two_digits(0)?) * 100 + i32::from(two_digits(2)?), 4),
-        _ => return Err(Malformed),
-    };
-    let time_of_day = (two_digits(rest + 4)?, two_digits(rest + 6)?, two_digits(rest + 8)?);
-    unix_seconds(year, two_digits(rest)?, two_digits(rest + 2)?, time_of_day).ok_or(Malformed)
 }
 
 #[cfg(test)]

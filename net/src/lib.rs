@@ -3,42 +3,51 @@
 //!
 //! In reading order: name lookups ([`lookup`]), write batching ([`gathering`]) and
 //! header compression ([`hpack`]). With the feature `tls`:
-//! certificate fields (`certificate`, over `der`), certificate verification (`trust`), and a byte stream with or
+//! files of certificates and keys (`pem`, `keys`, `certificate`, `identity`) and their verification (`trust`,
+//! `signatures`), all over calls to AWS-LC (`aws_lc`), and a byte stream with or
 //! without TLS (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others
 //! connect to: the ports themselves (`listener`), which protocol a client speaks (`protocol`), where h2
 //! differs from Go's server (`authority`, `bursts`, `pings`, `pinger`), a client's socket with all of that (`client_socket`),
 //! TLS for them and for connections to other members (`tls`), and what all their answers have in common (`grpc`, `pages`).
 //!
 //! This crate connects only to addresses that its callers name, and opens no files except those that the TLS options
-//! name. It knows no service or method. All its input comes from the network, so it must never panic.
+//! name and the system's for authorities and host names. It knows no service or method. All its input comes from the network, so it must never panic.
 
 #[cfg(feature = "tls")]
 pub mod alerts;
 #[cfg(feature = "member")]
 pub mod authority;
+#[cfg(feature = "tls")]
+mod aws_lc;
 #[cfg(feature = "member")]
 pub mod bursts;
 #[cfg(feature = "tls")]
 pub mod certificate;
 #[cfg(feature = "member")]
 pub mod client_socket;
-#[cfg(feature = "tls")]
-pub mod der;
 pub mod gathering;
 #[cfg(feature = "member")]
 pub mod grpc;
 pub mod hpack;
+#[cfg(feature = "tls")]
+pub mod identity;
+#[cfg(feature = "tls")]
+pub mod keys;
 #[cfg(feature = "member")]
 pub mod listener;
 pub mod lookup;
 #[cfg(feature = "member")]
 pub mod pages;
+#[cfg(feature = "tls")]
+pub mod pem;
 #[cfg(feature = "member")]
 pub mod pinger;
 #[cfg(feature = "member")]
 pub mod pings;
 #[cfg(feature = "member")]
 pub mod protocol;
+#[cfg(feature = "tls")]
+mod signatures;
 #[cfg(feature = "tls")]
 pub mod stream;
 #[cfg(feature = "member")]

@@ -1,121 +1,132 @@
-//! Certificate verification. webpki verifies certificate chains; this module adds the one thing that Go's verifier
-//! accepts beyond them, for servers and clients alike: a certificate that is itself listed as trusted.
+//! Decides whether to trust a certificate, for servers and clients alike. The verdict is Go's, and so etcd's:
+//! `interop/tests/suite/certificates/verdicts.rs` compares them.
+//!
+//! In reading order: paths to a trusted authority (`chain`), name constraints (`constraints`), and the texts of refusals
+//! (`refusal`).
+
+mod chain;
+mod constraints;
+mod refusal;
 
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{DigitallySignedStruct, Error as TlsError, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, ProtocolVersion, SignatureScheme,
+};
 
-use crate::certificate::{CertificateFields, Purpose};
+use crate::certificate::{Certificate, CertificateFields, Malformed, Purpose};
+use crate::keys::{self, Key, KeyError};
+use crate::pem::{blocks, diagnose};
+use crate::signatures;
+pub use refusal::explain;
+pub(crate) use refusal::refusal;
 
-/// Forwards the signature methods of a certificate verifier to `self.inner`. rustls requires them in each trait.
-macro_rules! forward_signature_checks {
+/// The signature methods of a certificate verifier. rustls requires them in each trait.
+macro_rules! signature_checks {
     () => {
         fn verify_tls12_signature(
             &self,
             message: &[u8],
             certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
+            signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, TlsError> {
-            self.inner.verify_tls12_signature(message, certificate, signature)
+            $crate::trust::verify_handshake(certificate, ProtocolVersion::TLSv1_2, message, signed)
         }
 
         fn verify_tls13_signature(
             &self,
             message: &[u8],
             certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
+            signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, TlsError> {
-            self.inner.verify_tls13_signature(message, certificate, signature)
+            $crate::trust::verify_handshake(certificate, ProtocolVersion::TLSv1_3, message, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.inner.supported_verify_schemes()
+            $crate::signatures::schemes()
         }
     };
 }
 #[cfg(feature = "member")]
-pub(crate) use forward_signature_checks;
+pub(crate) use signature_checks;
 
-/// Trusted certificate authorities, and the certificates they were read from.
+/// Trusted certificates: authorities, or the peers' own.
 #[derive(Clone, Debug)]
-pub struct Trusted {
-    roots: Arc<RootCertStore>,
-    certificates: Vec<CertificateDer<'static>>,
-}
+pub struct Trusted(Arc<[Certificate]>);
 
 impl Trusted {
-    /// Trusts these certificates, both as authorities and as peers' own certificates.
+    /// Trusts the certificates in a PEM file. Keys and other blocks in it are skipped.
     ///
     /// # Errors
-    /// If one of them is not a valid certificate.
-    pub fn these(certificates: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
-        let mut roots = RootCertStore::empty();
-        certificates.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-        Ok(Self { roots: Arc::new(roots), certificates })
+    /// If there is no certificate, or a malformed one.
+    pub fn from_pem(file: &[u8]) -> Result<Self, Malformed> {
+        let mut certificates = Vec::new();
+        for (index, block) in blocks(file).iter().enumerate() {
+            match Certificate::parse(&block.content) {
+                Ok(certificate) => certificates.push(certificate),
+                Err(error) if block.label == "CERTIFICATE" => {
+                    return Err(Malformed(format!("cannot read certificates: block {}: {error}", index + 1)));
+                }
+                Err(_) => {}
+            }
+        }
+        if certificates.is_empty() {
+            return Err(Malformed(format!("holds no certificate in PEM format{}", diagnose(file))));
+        }
+        Ok(Self(certificates.into()))
     }
 
     /// Trusts the operating system's certificate authorities; there may be none.
     #[must_use]
     pub fn system() -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Self { roots: Arc::new(roots), certificates: Vec::new() }
+        Self(rustls_native_certs::load_native_certs().certs.iter().flat_map(|der| Certificate::parse(der)).collect())
     }
 
     /// Whether there are no trusted authorities.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.roots.is_empty()
+        self.0.is_empty()
     }
 
+    /// The subjects, by which a client can choose among its certificates.
     #[must_use]
-    pub fn roots(&self) -> &Arc<RootCertStore> {
-        &self.roots
+    pub fn subjects(&self) -> Vec<DistinguishedName> {
+        self.0.iter().map(|certificate| certificate.subject.clone().into()).collect()
     }
 
-    /// Whether this very certificate is listed as trusted, and valid at `now` for `purpose`. As in Go, such a
-    /// certificate needs no chain. webpki accepts only certificates issued by an authority, and would reject those that
-    /// `openssl req -x509` and `--auto-tls` create.
-    #[must_use]
-    pub fn trusts_directly(&self, certificate: &CertificateDer<'_>, now: UnixTime, purpose: Purpose) -> bool {
-        self.certificates.iter().any(|trusted| trusted == certificate)
-            && CertificateFields::parse(certificate).is_ok_and(|fields| {
-                let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-                fields.is_valid_at(now) && fields.may_be_used_for(purpose)
-            })
+    /// Verifies the certificates that the other side of a handshake sent, and returns the fields of its own.
+    ///
+    /// # Errors
+    /// If Go would refuse them. [`explain`] says why.
+    pub fn verify(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<CertificateFields, CertificateError> {
+        let leaf = parse_received(end_entity)?;
+        handshake_key(&leaf)?;
+        let intermediates = intermediates.iter().map(parse_received).collect::<Result<Vec<_>, _>>()?;
+        chain::verify(&leaf, &intermediates, &self.0, purpose, now)?;
+        Ok(leaf.fields)
     }
 }
 
-/// Whether a certificate is valid for a host, wildcards included. `host` is a name or an IP address.
-#[must_use]
-pub fn is_for_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    ServerName::try_from(host).is_ok_and(|name| is_for_server_name(certificate, &name))
-}
-
-fn is_for_server_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
-    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, name).is_ok())
+/// Checks that a server's certificate is valid for the name or address that this side connects to.
+pub(crate) fn check_server_name(fields: &CertificateFields, name: &ServerName<'_>) -> Result<(), CertificateError> {
+    if fields.is_for_host(&name.to_str()) {
+        return Ok(());
+    }
+    let presented = fields.dns_names.iter().cloned().chain(fields.ip_addresses.iter().map(ToString::to_string));
+    Err(CertificateError::NotValidForNameContext { expected: name.to_owned(), presented: presented.collect() })
 }
 
 /// Verifies the certificate of the server that this side connects to.
 #[derive(Debug)]
-pub struct ServerVerifier {
-    inner: Arc<WebPkiServerVerifier>,
-    trusted: Trusted,
-}
-
-impl ServerVerifier {
-    /// # Errors
-    /// If there are no trusted authorities.
-    pub fn new(trusted: Trusted, provider: Arc<CryptoProvider>) -> Result<Self, VerifierBuilderError> {
-        let inner = WebPkiServerVerifier::builder_with_provider(Arc::clone(&trusted.roots), provider).build()?;
-        Ok(Self { inner, trusted })
-    }
-}
+pub struct ServerVerifier(pub Trusted);
 
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
@@ -123,25 +134,19 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
-        let chain_result = self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        if chain_result.is_err()
-            && self.trusted.trusts_directly(end_entity, now, Purpose::Server)
-            && is_for_server_name(end_entity, server_name)
-        {
-            return Ok(ServerCertVerified::assertion());
-        }
-        chain_result
+        check_server_name(&self.0.verify(end_entity, intermediates, Purpose::Server, now)?, server_name)?;
+        Ok(ServerCertVerified::assertion())
     }
 
-    forward_signature_checks!();
+    signature_checks!();
 }
 
 /// Accepts every certificate, but still verifies that the other side holds its private key.
 #[derive(Debug)]
-pub struct AcceptAnyCertificate(pub Arc<CryptoProvider>);
+pub struct AcceptAnyCertificate;
 
 impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
@@ -155,25 +160,30 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, TlsError> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
+    signature_checks!();
+}
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, TlsError> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
+pub(crate) fn verify_handshake(
+    certificate: &CertificateDer<'_>,
+    version: ProtocolVersion,
+    message: &[u8],
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, TlsError> {
+    signatures::verify(handshake_key(&parse_received(certificate)?)?, version, message, signed)?;
+    Ok(HandshakeSignatureValid::assertion())
+}
 
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+fn parse_received(der: &CertificateDer<'_>) -> Result<Certificate, CertificateError> {
+    let certificate = Certificate::parse(der).map_err(refusal)?;
+    certificate.key.iter().try_for_each(keys::check_tls_length).map_err(|error| key_refusal(&certificate, error))?;
+    Ok(certificate)
+}
+
+fn handshake_key(certificate: &Certificate) -> Result<&Key, CertificateError> {
+    let key = certificate.key.as_ref().map_err(|error| *error);
+    key.and_then(|key| keys::check_for_handshakes(key).map(|()| key)).map_err(|error| key_refusal(certificate, error))
+}
+
+fn key_refusal(certificate: &Certificate, error: KeyError) -> CertificateError {
+    refusal(format!("tls: {}: {error}", certificate.describe()))
 }

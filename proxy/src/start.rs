@@ -13,8 +13,6 @@ use kvorum_net::certificate::CertificateFields;
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_net::tls::{Checks, IncomingTls, TlsOptions, TlsVersion, Versions, self_signed};
 use tokio::sync::Semaphore;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
 use crate::cluster::{Proxies, Registration};
 use crate::connection::{PAGE_PROTOCOLS, PROTOCOLS, Port, accept};
@@ -225,8 +223,8 @@ fn may_serve_calls(parsed: &Parsed) -> Result<bool, String> {
     let Some(file) = &optional::<PathBuf>(parsed, &flags::CERT) else { return Ok(true) };
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
     let pem = std::fs::read(file).map_err(|error| failed(&error))?;
-    let certificate = CertificateDer::from_pem_slice(&pem).map_err(|_| failed(&"no certificate in PEM format"))?;
-    let name = CertificateFields::parse(&certificate).map_err(|error| failed(&error))?.common_name;
+    let chain = kvorum_net::identity::chain(&pem).map_err(|error| failed(&error))?;
+    let name = CertificateFields::parse(&chain[0]).map_err(|error| failed(&error))?.common_name;
     match name.is_empty() {
         true => Ok(true),
         false if parsed.is_given(&flags::METRICS_ADDR) => {

@@ -11,7 +11,6 @@ pub mod requests {
 /// Tokens, and the keys that sign them.
 pub mod tokens {
     pub use crate::member::authentication::jwt::Jwt;
-    pub use crate::member::authentication::keys::{first_block, private_key, public_key};
     pub use crate::member::authentication::tokens::SimpleTokens;
 }
 

@@ -37,6 +37,11 @@ fn check_lock(lock: &str) -> Result<(), String> {
     if let Some((name, reason)) = REFUSED.iter().find(|(name, _)| names.contains(name)) {
         return Err(format!("{name} is refused: {reason}"));
     }
+    if names.iter().filter(|name| **name == "aws-lc-sys").count() > 1 {
+        return Err(
+            "AWS-LC would be built twice: give aws-lc-sys in Cargo.toml the version that aws-lc-rs uses".to_owned()
+        );
+    }
     let sources = lock.lines().filter_map(|line| line.strip_prefix("source = \""));
     if let Some(source) = sources.into_iter().find(|source| !source.starts_with("registry+")) {
         return Err(format!("{source}: dependencies come from the registry only"));
@@ -70,6 +75,9 @@ mod tests {
         assert!(check_lock(GOOD).is_ok());
         assert!(check_lock(&format!("{GOOD}name = \"openssl-sys\"\n")).is_err());
         assert!(check_lock(&format!("{GOOD}source = \"git+https://example.org/x\"\n")).is_err());
+        let aws_lc = "name = \"aws-lc-sys\"\n";
+        assert!(check_lock(&format!("{GOOD}{aws_lc}")).is_ok());
+        assert!(check_lock(&format!("{GOOD}{aws_lc}{aws_lc}")).is_err());
         assert!(check_lock("name = \"fxhash\"\n").is_err());
         let client = |uses: &str| {
             format!("{GOOD}[[package]]\nname = \"kvorum-client\"\ndependencies = [\n \"bytes\",\n \"{uses}\",\n]\n")

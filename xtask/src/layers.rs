@@ -23,7 +23,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("profiles", &[]),
     ("watch", &["api", "base", "store"]),
     ("cluster", &["api", "base", "node", "store"]),
-    ("net", &["api", "base"]),
+    ("net", &["api", "base", "dns"]),
     ("peer", &["api", "base", "cluster", "disk", "net", "node", "store"]),
     ("client", &["api", "net"]),
     ("proxy", &["api", "base", "client", "dns", "net", "profiles"]),

@@ -96,6 +96,7 @@ fn certificate_errors_are_explained() {
         ("--cacert @/ca.crt", "CertificateRequired"),
         ("--cacert @/ca.crt --cert @/stranger.crt --key @/stranger.key", "UnknownCA"),
         ("--cert @/client.crt --key @/client.key", "ertificate"),
+        ("--cacert @/stranger.crt", "x509: certificate signed by unknown authority"),
         ("--insecure-skip-tls-verify", "CertificateRequired"),
     ] {
         let outcome = secured.run(&format!("get a {line} {HANDSHAKE_TIMEOUTS}"), &[]);

@@ -114,3 +114,26 @@ async fn broken_answers_are_not_believed() {
         both.services("a.org").await.expect_err("no good answer");
     }
 }
+
+#[tokio::test]
+async fn all_pointer_records_of_an_address_are_read() {
+    use simple_dns::ResourceRecord;
+    use simple_dns::rdata::{PTR, RData};
+    let server = NameServer::answer_with(|query| {
+        let mut answer = Packet::parse(query).expect("a valid query").into_reply();
+        *answer.opt_mut() = None;
+        let question = answer.questions[0].clone();
+        let known = ["1.2.0.192.in-addr.arpa".to_owned(), format!("b.a.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(22))];
+        if question.qtype == QTYPE::TYPE(TYPE::PTR) && known.contains(&question.qname.to_string()) {
+            answer.answers.extend(["first.example", "no name", "m1.etcd"].map(|name| {
+                ResourceRecord::new(question.qname.clone(), CLASS::IN, 60, RData::PTR(PTR(Name::new_unchecked(name))))
+            }));
+        }
+        answer.build_bytes_vec().expect("the answer can be encoded")
+    });
+    let names = async |address: &str| servers(&[&server]).names(address.parse().expect("an address")).await;
+    for address in ["192.0.2.1", "2001:db8::ab"] {
+        assert_eq!(names(address).await.expect("records exist"), ["first.example", "m1.etcd"]);
+    }
+    assert!(names("192.0.2.2").await.is_err());
+}

@@ -11,8 +11,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// Coarsest resolution of file times: some file systems store them in steps of two seconds.
 const TIME_GRANULARITY: Duration = Duration::from_secs(2);
@@ -87,27 +85,6 @@ impl FileReader {
         }
         self.versions.push(FileVersion::of(path, &metadata));
         Ok(content)
-    }
-
-    /// Reads the certificates in a PEM file; at least one.
-    pub fn certificates(&mut self, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
-        let content = self.read(path)?;
-        let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
-        match certificates {
-            Ok(certificates) if certificates.is_empty() => {
-                Err(FileError::new(path, "holds no certificate in PEM format"))
-            }
-            Ok(certificates) => Ok(certificates),
-            Err(error) => Err(FileError::new(path, format!("cannot read certificates: {error}"))),
-        }
-    }
-
-    /// Reads the first private key in a PEM file.
-    pub fn key(&mut self, path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
-        let content = self.read(path)?;
-        // The parser's message may quote the line where it failed, so it is not passed on.
-        PrivateKeyDer::from_pem_slice(&content)
-            .map_err(|_| FileError::new(path, "holds no private key in PEM format, or only an encrypted one"))
     }
 }
 

@@ -6,9 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::alerts::received;
-use crate::certificate::CertificateFields;
+use crate::certificate::{CertificateFields, Purpose};
+use crate::identity::{IdentityError, certified_key};
 use crate::listener::remote_address;
 use crate::stream::{ReadAhead, Stream};
+use crate::trust::explain;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
@@ -19,7 +21,7 @@ use super::HANDSHAKE_TIMEOUT;
 use super::files::{Cached, FileReader};
 use super::names::check_address;
 use super::options::TlsOptions;
-use super::verify::{ClientVerifier, NAME_NOT_ALLOWED, RevocationList, load_trusted};
+use super::verify::{ClientVerifier, RevocationList, load_trusted, name_not_allowed};
 use kvorum_base::repeats::RepeatLimits;
 
 /// Settings that differ between ports.
@@ -72,7 +74,7 @@ impl IncomingTls {
         tls.current()?;
         if let Some(files) = tls.options.client_certificate_files()? {
             let mut reader = FileReader::default();
-            load_certified_key(&mut reader, files, &tls.options)?;
+            load_certified_key(&mut reader, files)?;
         }
         Ok(tls)
     }
@@ -88,16 +90,14 @@ impl IncomingTls {
 
     fn load(&self, reader: &mut FileReader) -> Result<ServerConfig, String> {
         let options = &self.options;
-        let provider = options.versions.provider();
-        let certificate = load_certified_key(reader, options.server_certificate_files()?, options)?;
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let certificate = load_certified_key(reader, options.server_certificate_files()?)?;
+        let builder = ServerConfig::builder_with_provider(options.versions.provider())
             .with_protocol_versions(&options.versions.protocols())
             .map_err(|error| error.to_string())?;
         let builder = if options.demands_certificates() {
             let trusted =
                 load_trusted(reader, options.trusted_ca_file.as_deref()).map_err(|error| error.to_string())?;
-            let verifier =
-                ClientVerifier::new(trusted, options.allowed_names(), self.revocation_list.clone(), provider)?;
+            let verifier = ClientVerifier::new(trusted, options.allowed_names(), self.revocation_list.clone());
             builder.with_client_cert_verifier(Arc::new(verifier))
         } else {
             builder.with_no_client_auth()
@@ -154,7 +154,9 @@ impl IncomingTls {
         if rejection.error.kind() == io::ErrorKind::UnexpectedEof {
             return tracing::debug!("remote-addr" = address, error, "rejected connection on {endpoint} endpoint");
         }
-        self.rejection_log_limits.report(&format!("{host} {error}"), |repeated| match &rejection.certificate {
+        // Quoted names, which the client chooses, and the time must not make a repeated rejection a new one.
+        let cause = error.split('"').next().and_then(|text| text.split("current time").next()).unwrap_or_default();
+        self.rejection_log_limits.report(&format!("{host} {cause}"), |repeated| match &rejection.certificate {
             None => {
                 tracing::warn!("remote-addr" = address, error, repeated, "rejected connection on {endpoint} endpoint");
             }
@@ -183,10 +185,14 @@ fn explain_handshake_error(error: &io::Error, endpoint: &str) -> Option<String> 
         TlsError::NoCertificatesPresented => {
             format!("tls: client didn't provide a certificate: this port asks for one that is signed by {authorities}")
         }
-        TlsError::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            format!("x509: certificate signed by unknown authority: the client's is not signed by one in {authorities}")
+        TlsError::InvalidCertificate(CertificateError::NotValidForName) => name_not_allowed(endpoint),
+        TlsError::InvalidCertificate(CertificateError::Revoked) => {
+            let list = if endpoint == "peer" { "--peer-crl-file" } else { "--client-crl-file" };
+            format!(
+                "transport: certificate revoked: {list} lists a serial number of its chain; issue a new certificate"
+            )
         }
-        TlsError::InvalidCertificate(CertificateError::NotValidForName) => NAME_NOT_ALLOWED.to_owned(),
+        TlsError::InvalidCertificate(error) => explain(error, Purpose::Client, authorities)?,
         TlsError::AlertReceived(alert) => {
             let reason = match alert {
                 AlertDescription::BadCertificate => ": the client does not accept this server's certificate",
@@ -219,11 +225,13 @@ impl fmt::Display for Rejection {
 pub fn load_certified_key(
     reader: &mut FileReader,
     (certificate_file, key_file): (&std::path::Path, &std::path::Path),
-    options: &TlsOptions,
 ) -> Result<CertifiedKey, String> {
-    let chain = reader.certificates(certificate_file).map_err(|error| error.to_string())?;
-    let key = reader.key(key_file).map_err(|error| error.to_string())?;
-    CertifiedKey::from_der(chain, key, &options.versions.provider()).map_err(|error| {
-        format!("{} and {} cannot be used together: {error}", certificate_file.display(), key_file.display())
+    let mut read = |path| reader.read(path).map_err(|error| error.to_string());
+    certified_key(&read(certificate_file)?, &read(key_file)?).map_err(|error| match error {
+        IdentityError::Certificate(_) => format!("{}: {error}", certificate_file.display()),
+        IdentityError::Key(_) => format!("{}: {error}", key_file.display()),
+        IdentityError::Mismatch { .. } => {
+            format!("{} and {} cannot be used together: {error}", certificate_file.display(), key_file.display())
+        }
     })
 }

@@ -1,14 +1,11 @@
 //! Checks whether a certificate has an allowed name, and whether it matches the address its owner connects from: etcd's
 //! `AllowedCN`, `AllowedHostname` and `checkCertSAN`.
 
-use std::ffi::CStr;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::certificate::CertificateFields;
 use crate::lookup::{Lookups, resolve};
-use crate::trust::is_for_host;
 use tokio::task::JoinSet;
-use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use kvorum_base::golang::quote;
 
@@ -21,32 +18,29 @@ pub enum AllowedNames {
 }
 
 impl AllowedNames {
-    pub fn allows(&self, certificate: &CertificateDer<'_>) -> bool {
+    pub fn allows(&self, certificate: &CertificateFields) -> bool {
         match self {
             AllowedNames::Any => true,
-            AllowedNames::CommonNames(names) => {
-                CertificateFields::parse(certificate).is_ok_and(|fields| names.contains(&fields.common_name))
-            }
-            AllowedNames::Hostnames(names) => names.iter().any(|name| is_for_host(certificate, name)),
+            AllowedNames::CommonNames(names) => names.contains(&certificate.common_name),
+            AllowedNames::Hostnames(names) => names.iter().any(|name| certificate.is_for_host(name)),
         }
     }
 }
 
 /// The lookups for certificates. Others choose these names, so they share no limit with those that we connect to.
 struct Resolver {
-    hosts: Lookups<IpAddr, Option<String>>,
+    hosts: Lookups<IpAddr, Vec<String>>,
     addresses: Lookups<String, Vec<SocketAddr>>,
 }
 
-static SYSTEM: Resolver =
-    Resolver { hosts: Lookups::new(|address| Ok(reverse_lookup(address))), addresses: Lookups::new(resolve) };
+static SYSTEM: Resolver = Resolver { hosts: Lookups::new(reverse_lookup), addresses: Lookups::new(resolve) };
 
 /// Concurrent lookups for one certificate; its further names wait.
 const CERTIFICATE_LOOKUPS_MAX: usize = 32;
 
 /// Checks whether a certificate matches the address its owner connects from. A certificate without IP addresses and DNS
-/// names matches every address. DNS names are checked with a reverse lookup of the address, and with lookups of the
-/// names. The error text is etcd's.
+/// names matches every address. DNS names are compared with all names of the address, and looked up
+/// themselves. The error text is etcd's.
 pub async fn check_address(fields: &CertificateFields, address: IpAddr) -> Result<(), String> {
     let address = address.to_canonical();
     if fields.ip_addresses.contains(&address) || (fields.ip_addresses.is_empty() && fields.dns_names.is_empty()) {
@@ -68,9 +62,10 @@ async fn do_names_match_address(resolver: &'static Resolver, address: IpAddr, na
     let mut checks = JoinSet::new();
     let patterns = names.to_vec();
     checks.spawn(async move {
-        let Ok(Some(host)) = resolver.hosts.find(address).await else { return false };
-        let host = host.strip_suffix('.').unwrap_or(&host);
-        patterns.iter().any(|name| if name.starts_with("*.") { host.ends_with(&name[1..]) } else { name == host })
+        let matches = |host: &String| {
+            patterns.iter().any(|name| if name.starts_with("*.") { host.ends_with(&name[1..]) } else { name == host })
+        };
+        resolver.hosts.find(address).await.is_ok_and(|hosts| hosts.iter().any(matches))
     });
     let mut names = names.iter().filter(|name| !name.starts_with("*.")).cloned();
     loop {
@@ -88,38 +83,10 @@ async fn do_names_match_address(resolver: &'static Resolver, address: IpAddr, na
     }
 }
 
-/// Finds the host name of an address (reverse lookup).
-#[allow(unsafe_code)]
-fn reverse_lookup(address: IpAddr) -> Option<String> {
-    let mut host = [0; libc::NI_MAXHOST as usize];
-    let host_length = host.len() as libc::socklen_t;
-    let get_name_info = |address: *const libc::sockaddr, length: usize, host: *mut libc::c_char| {
-        // SAFETY: `length` is the size of the caller's address, `host_length` that of the buffer (longer names fail),
-        // and no service name is requested.
-        unsafe {
-            let length = length as libc::socklen_t;
-            libc::getnameinfo(address, length, host, host_length, std::ptr::null_mut(), 0, libc::NI_NAMEREQD) == 0
-        }
-    };
-    let found = match SocketAddr::new(address, 0) {
-        SocketAddr::V4(address) => {
-            // SAFETY: all fields are integers, for which zero is valid.
-            let mut raw: libc::sockaddr_in = unsafe { std::mem::zeroed() };
-            raw.sin_family = libc::AF_INET as libc::sa_family_t;
-            raw.sin_addr.s_addr = u32::from_ne_bytes(address.ip().octets());
-            get_name_info((&raw const raw).cast(), size_of_val(&raw), host.as_mut_ptr())
-        }
-        SocketAddr::V6(address) => {
-            // SAFETY: as above.
-            let mut raw: libc::sockaddr_in6 = unsafe { std::mem::zeroed() };
-            raw.sin6_family = libc::AF_INET6 as libc::sa_family_t;
-            raw.sin6_addr.s6_addr = address.ip().octets();
-            get_name_info((&raw const raw).cast(), size_of_val(&raw), host.as_mut_ptr())
-        }
-    };
-    let bytes = host.map(|byte| byte.cast_unsigned());
-    let name = CStr::from_bytes_until_nul(&bytes).ok()?.to_str().ok()?.to_owned();
-    found.then_some(name)
+/// Finds all names of an address, and blocks. The C library would return only the first.
+fn reverse_lookup(address: IpAddr) -> std::io::Result<Vec<String>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(kvorum_dns::names_of(address)))
 }
 
 #[cfg(test)]
@@ -156,6 +123,17 @@ mod tests {
         }
         let mapped = IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0x7f00, 1]);
         assert_eq!(check_address(&fields(&[], &[[127, 0, 0, 1]]), mapped).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_wildcard_may_match_any_name_of_an_address() {
+        static RESOLVER: Resolver = Resolver {
+            hosts: Lookups::new(|_| Ok(vec!["localhost".to_owned(), "m1.members".to_owned()])),
+            addresses: Lookups::new(|_| Ok(Vec::new())),
+        };
+        for (name, matches) in [("*.members", true), ("m1.members", true), ("*.embers", false), ("*.others", false)] {
+            assert_eq!(do_names_match_address(&RESOLVER, [127, 0, 0, 1].into(), &[name.to_owned()]).await, matches);
+        }
     }
 
     #[tokio::test]

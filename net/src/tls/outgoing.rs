@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Arc;
 
 use crate::alerts::in_go_words;
+use crate::certificate::Purpose;
 use crate::stream::{ReadAhead, Stream};
-use crate::trust::AcceptAnyCertificate;
+use crate::trust::{AcceptAnyCertificate, explain};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::{ResolvesClientCert, Resumption};
@@ -17,7 +18,7 @@ use super::HANDSHAKE_TIMEOUT;
 use super::files::{Cached, FileReader};
 use super::incoming::load_certified_key;
 use super::options::TlsOptions;
-use super::verify::{AllowedServerVerifier, NAME_NOT_ALLOWED, load_trusted};
+use super::verify::{AllowedServerVerifier, load_trusted, name_not_allowed};
 
 /// TLS for connections to members with `https://` peer URLs. It exists even if no certificate is configured: then this
 /// member presents none, and trusts the system's authorities.
@@ -42,18 +43,16 @@ impl OutgoingTls {
 
     fn load(&self, reader: &mut FileReader) -> Result<ClientConfig, String> {
         let options = &self.options;
-        let provider = options.versions.provider();
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let builder = ClientConfig::builder_with_provider(options.versions.provider())
             .with_protocol_versions(&options.versions.protocols())
             .map_err(|error| error.to_string())?;
         let builder = builder.dangerous();
         let builder = if options.self_signed {
-            builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
+            builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         } else {
             let trusted =
                 load_trusted(reader, options.trusted_ca_file.as_deref()).map_err(|error| error.to_string())?;
-            let verifier =
-                AllowedServerVerifier::new(trusted, options.allowed_names(), options.domain.as_deref(), provider)?;
+            let verifier = AllowedServerVerifier::new(trusted, options.allowed_names(), options.domain.as_deref())?;
             builder.with_custom_certificate_verifier(Arc::new(verifier))
         };
         let mut config = if options.is_empty() {
@@ -61,7 +60,7 @@ impl OutgoingTls {
         } else {
             let own = options.server_certificate_files()?;
             let files = options.client_certificate_files()?.unwrap_or(own);
-            let certificate = load_certified_key(reader, files, options)?;
+            let certificate = load_certified_key(reader, files)?;
             builder.with_client_cert_resolver(Arc::new(FixedCertificate(Arc::new(certificate))))
         };
         config.resumption = Resumption::disabled();
@@ -86,15 +85,16 @@ impl OutgoingTls {
 fn explain_handshake_error(error: io::Error) -> io::Error {
     let reason = match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(TlsError::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            "the member speaks plain http, but its peer URL says https"
+            Some("the member speaks plain http, but its peer URL says https".to_owned())
         }
-        Some(TlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "the member's certificate is not signed by an authority in --peer-trusted-ca-file"
-        }
-        Some(TlsError::InvalidCertificate(CertificateError::NotValidForName)) => NAME_NOT_ALLOWED,
-        _ => return in_go_words(error),
+        Some(TlsError::InvalidCertificate(CertificateError::NotValidForName)) => Some(name_not_allowed("peer")),
+        Some(TlsError::InvalidCertificate(error)) => explain(error, Purpose::Server, "--peer-trusted-ca-file"),
+        _ => None,
     };
-    io::Error::new(error.kind(), reason)
+    match reason {
+        Some(reason) => io::Error::new(error.kind(), reason),
+        None => in_go_words(error),
+    }
 }
 
 /// Presents the same certificate to every server that asks for one, no matter which authorities the server names, as

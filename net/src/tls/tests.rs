@@ -244,7 +244,7 @@ fn unusable_files_fail_the_start_and_are_named() {
     );
     assert_eq!(
         fails(&|options| options.key_file = pki.file("ca.crt")),
-        "/ca.crt: holds no private key in PEM format, or only an encrypted one"
+        "/ca.crt: holds no private key in PEM format, but a certificate: certificate and key may have been switched"
     );
     assert_eq!(
         fails(&|options| options.key_file = None),

@@ -7,31 +7,33 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::certificate::{CertificateFields, Purpose, revoked_serials};
-use crate::trust::{ServerVerifier, Trusted, forward_signature_checks};
+use crate::pem::blocks;
+use crate::trust::{Trusted, check_server_name, refusal, signature_checks};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, OtherError, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, ProtocolVersion, SignatureScheme,
 };
 
 use super::files::{Cached, FileError, FileReader};
 use super::names::AllowedNames;
 
-/// etcd's text for a certificate without an allowed name. The verifiers here report it as
+/// The text for a certificate without an allowed name, which begins with etcd's.
+/// The verifiers here report it as
 /// [`CertificateError::NotValidForName`], for which rustls sends the same alert as Go: `bad_certificate`.
-pub const NAME_NOT_ALLOWED: &str = "client certificate authentication failed";
+pub fn name_not_allowed(endpoint: &str) -> String {
+    let flags = match endpoint {
+        "peer" => "--peer-cert-allowed-cn or --peer-cert-allowed-hostname",
+        _ => "--client-cert-allowed-hostname",
+    };
+    format!("client certificate authentication failed: the certificate has none of the names in {flags}")
+}
 
 /// Loads the trusted authorities from a file, or the system's if no file is configured.
 pub fn load_trusted(reader: &mut FileReader, file: Option<&Path>) -> Result<Trusted, FileError> {
     let trusted = match file {
-        Some(path) => {
-            let unusable = |error| FileError::new(path, format!("cannot read certificates: {error}"));
-            Trusted::these(reader.certificates(path)?).map_err(unusable)?
-        }
+        Some(path) => Trusted::from_pem(&reader.read(path)?).map_err(|error| FileError::new(path, error))?,
         None => Trusted::system(),
     };
     if trusted.is_empty() {
@@ -59,23 +61,30 @@ impl RevocationList {
         self.serials.get(|reader| {
             let content = reader.read(&self.path)?;
             let malformed = |error: &dyn fmt::Display| FileError::new(&self.path, error);
-            if !content.trim_ascii_start().starts_with(b"-----BEGIN") {
+            let blocks = blocks(&content);
+            if blocks.is_empty() {
                 return revoked_serials(&content).map_err(|error| malformed(&error));
             }
-            let mut serials = HashSet::new();
-            let mut lists = 0;
-            for list in CertificateRevocationListDer::pem_slice_iter(&content) {
-                let list = list.map_err(|error| malformed(&error))?;
-                serials.extend(revoked_serials(&list).map_err(|error| malformed(&error))?);
-                lists += 1;
+            // A damaged list must not be skipped: its certificates would be accepted again.
+            let lists: Vec<_> = blocks.iter().filter(|block| block.label == "X509 CRL").collect();
+            if lists.len() != String::from_utf8_lossy(&content).matches("-----BEGIN X509 CRL").count() {
+                return Err(malformed(&"a certificate revocation list in it is damaged"));
             }
-            if lists == 0 { Err(malformed(&"holds no certificate revocation list in PEM format")) } else { Ok(serials) }
+            let mut serials = HashSet::new();
+            for list in &lists {
+                serials.extend(revoked_serials(&list.content).map_err(|error| malformed(&error))?);
+            }
+            if lists.is_empty() {
+                Err(malformed(&"holds no certificate revocation list in PEM format"))
+            } else {
+                Ok(serials)
+            }
         })
     }
 
     /// Rejects a chain that contains a revoked certificate, and every chain while the list cannot be read.
     fn check<'a>(&self, chain: impl Iterator<Item = &'a CertificateDer<'a>>) -> Result<(), TlsError> {
-        let serials = self.serials().map_err(|error| custom_error(error.to_string()))?;
+        let serials = self.serials().map_err(refusal)?;
         for certificate in chain {
             let fields = CertificateFields::parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
             if serials.contains(&fields.serial) {
@@ -88,22 +97,15 @@ impl RevocationList {
 
 /// Verifies the certificates of connecting clients and members.
 pub struct ClientVerifier {
-    inner: Arc<dyn ClientCertVerifier>,
     trusted: Trusted,
+    subjects: Vec<DistinguishedName>,
     allowed: AllowedNames,
     revocation_list: Option<Arc<RevocationList>>,
 }
 
 impl ClientVerifier {
-    pub fn new(
-        trusted: Trusted,
-        allowed: AllowedNames,
-        revocation_list: Option<Arc<RevocationList>>,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(trusted.roots()), provider);
-        let inner = builder.build().map_err(|error| error.to_string())?;
-        Ok(Self { inner, trusted, allowed, revocation_list })
+    pub fn new(trusted: Trusted, allowed: AllowedNames, revocation_list: Option<Arc<RevocationList>>) -> Self {
+        Self { subjects: trusted.subjects(), trusted, allowed, revocation_list }
     }
 }
 
@@ -115,7 +117,7 @@ impl fmt::Debug for ClientVerifier {
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -124,12 +126,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, TlsError> {
-        if let Err(error) = self.inner.verify_client_cert(end_entity, intermediates, now)
-            && !self.trusted.trusts_directly(end_entity, now, Purpose::Client)
-        {
-            return Err(error);
-        }
-        if !self.allowed.allows(end_entity) {
+        if !self.allowed.allows(&self.trusted.verify(end_entity, intermediates, Purpose::Client, now)?) {
             return Err(CertificateError::NotValidForName.into());
         }
         if let Some(revocation_list) = &self.revocation_list {
@@ -138,28 +135,22 @@ impl ClientCertVerifier for ClientVerifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    forward_signature_checks!();
+    signature_checks!();
 }
 
 /// Verifies the certificates of members that this one connects to. As in etcd, allowed names apply here too.
 #[derive(Debug)]
 pub struct AllowedServerVerifier {
-    inner: ServerVerifier,
+    trusted: Trusted,
     allowed: AllowedNames,
     /// A name that certificates may have instead of the member's host.
     domain: Option<ServerName<'static>>,
 }
 
 impl AllowedServerVerifier {
-    pub fn new(
-        trusted: Trusted,
-        allowed: AllowedNames,
-        domain: Option<&str>,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
-        let inner = ServerVerifier::new(trusted, provider).map_err(|error| error.to_string())?;
+    pub fn new(trusted: Trusted, allowed: AllowedNames, domain: Option<&str>) -> Result<Self, String> {
         let domain = domain.map(|name| ServerName::try_from(name.to_owned())).transpose();
-        Ok(Self { inner, allowed, domain: domain.map_err(|error| error.to_string())? })
+        Ok(Self { trusted, allowed, domain: domain.map_err(|error| error.to_string())? })
     }
 }
 
@@ -169,40 +160,18 @@ impl ServerCertVerifier for AllowedServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
-        let verify = |name| self.inner.verify_server_cert(end_entity, intermediates, name, ocsp_response, now);
-        let verified = match (verify(server_name), &self.domain) {
-            (Err(_), Some(domain)) => verify(domain)?,
-            (verified, _) => verified?,
-        };
-        if !self.allowed.allows(end_entity) {
+        let fields = self.trusted.verify(end_entity, intermediates, Purpose::Server, now)?;
+        if self.domain.as_ref().is_none_or(|domain| check_server_name(&fields, domain).is_err()) {
+            check_server_name(&fields, server_name)?;
+        }
+        if !self.allowed.allows(&fields) {
             return Err(CertificateError::NotValidForName.into());
         }
-        Ok(verified)
+        Ok(ServerCertVerified::assertion())
     }
 
-    forward_signature_checks!();
+    signature_checks!();
 }
-
-/// Wraps an error text of ours in a rustls error.
-fn custom_error(reason: String) -> TlsError {
-    CertificateError::Other(OtherError(Arc::new(Reason(reason)))).into()
-}
-
-struct Reason(String);
-
-impl fmt::Debug for Reason {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Reason {}

@@ -3,7 +3,6 @@
 //!
 //! Passwords are never stored or logged, and tokens are never logged.
 
-pub mod keys;
 pub mod matrix;
 pub mod passwords;
 pub mod tokens;

@@ -84,14 +84,13 @@ impl Caller {
     async fn connect(&self, address: SocketAddr) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
         let mut provider = aws_lc_rs::default_provider();
         provider.cipher_suites.retain(|suite| self.suite.is_none_or(|wanted| suite.suite() == wanted));
-        let provider = Arc::new(provider);
         let versions =
             if self.versions.is_empty() { vec![&version::TLS13, &version::TLS12] } else { self.versions.clone() };
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&versions)
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)));
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate));
         let mut config = match &self.certificate {
             None => builder.with_no_client_auth(),
             Some(issued) => {

@@ -6,25 +6,19 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::error::KeyRejected;
-use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::signature::{KeyPair, ParsedPublicKey};
-use aws_lc_rs::{hmac, signature};
+use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
-use super::keys::{self, Curve, KeyKind, PrivateKey, PublicKey};
 use kvorum_base::golang::parse_duration;
+use kvorum_net::keys::{Curve, Hash, Key, KeyKind, Signing, private_key, public_key};
 
 /// etcd's default for `ttl`.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);
 
 /// Longer tokens are refused at once, since any request may carry one.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
-
-const RSA_BITS_MIN: usize = 2048;
-const RSA_TOO_SHORT: &str = "an RSA key must have 2048 bits or more";
 
 /// The content of a valid token.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,43 +59,36 @@ enum Family {
 struct Method {
     name: &'static str,
     family: Family,
-    /// Length of the hash.
-    bits: u16,
+    hash: Hash,
 }
 
 const METHODS: [Method; 13] = [
-    Method { name: "HS256", family: Family::Hmac, bits: 256 },
-    Method { name: "HS384", family: Family::Hmac, bits: 384 },
-    Method { name: "HS512", family: Family::Hmac, bits: 512 },
-    Method { name: "RS256", family: Family::RsaPkcs1, bits: 256 },
-    Method { name: "RS384", family: Family::RsaPkcs1, bits: 384 },
-    Method { name: "RS512", family: Family::RsaPkcs1, bits: 512 },
-    Method { name: "PS256", family: Family::RsaPss, bits: 256 },
-    Method { name: "PS384", family: Family::RsaPss, bits: 384 },
-    Method { name: "PS512", family: Family::RsaPss, bits: 512 },
-    Method { name: "ES256", family: Family::Elliptic(Curve::P256), bits: 256 },
-    Method { name: "ES384", family: Family::Elliptic(Curve::P384), bits: 384 },
-    Method { name: "ES512", family: Family::Elliptic(Curve::P521), bits: 512 },
-    Method { name: "EdDSA", family: Family::Ed25519, bits: 512 },
+    Method { name: "HS256", family: Family::Hmac, hash: Hash::Sha256 },
+    Method { name: "HS384", family: Family::Hmac, hash: Hash::Sha384 },
+    Method { name: "HS512", family: Family::Hmac, hash: Hash::Sha512 },
+    Method { name: "RS256", family: Family::RsaPkcs1, hash: Hash::Sha256 },
+    Method { name: "RS384", family: Family::RsaPkcs1, hash: Hash::Sha384 },
+    Method { name: "RS512", family: Family::RsaPkcs1, hash: Hash::Sha512 },
+    Method { name: "PS256", family: Family::RsaPss, hash: Hash::Sha256 },
+    Method { name: "PS384", family: Family::RsaPss, hash: Hash::Sha384 },
+    Method { name: "PS512", family: Family::RsaPss, hash: Hash::Sha512 },
+    Method { name: "ES256", family: Family::Elliptic(Curve::P256), hash: Hash::Sha256 },
+    Method { name: "ES384", family: Family::Elliptic(Curve::P384), hash: Hash::Sha384 },
+    Method { name: "ES512", family: Family::Elliptic(Curve::P521), hash: Hash::Sha512 },
+    Method { name: "EdDSA", family: Family::Ed25519, hash: Hash::Sha512 },
 ];
 
-enum SigningKey {
-    Hmac(hmac::Key),
-    Rsa(Box<signature::RsaKeyPair>, &'static dyn signature::RsaEncoding),
-    Elliptic(signature::EcdsaKeyPair),
-    Ed25519(signature::Ed25519KeyPair),
-}
-
-enum VerifyingKey {
-    Hmac(hmac::Key),
-    Public(Box<ParsedPublicKey>),
+enum TokenKey {
+    Hmac(Box<hmac::Key>),
+    Private(Key, Signing),
+    /// Can only verify.
+    Public(Key, Signing),
 }
 
 pub struct Jwt {
     method: &'static Method,
     ttl: Duration,
-    signing: Option<SigningKey>,
-    verifying: VerifyingKey,
+    key: TokenKey,
 }
 
 impl Jwt {
@@ -137,19 +124,18 @@ impl Jwt {
             option(name).map(|(_, path)| load(path)).transpose()
         };
         let (public, private) = (file("pub-key")?, file("priv-key")?);
-        let (signing, verifying) = read_keys(method, public.as_deref(), private.as_deref())?;
-        Ok(Self { method, ttl, signing, verifying })
+        let key = read_keys(method, public.as_deref(), private.as_deref())?;
+        Ok(Self { method, ttl, key })
     }
 
     /// Signs a token for a user who was authenticated at an auth revision.
     pub fn sign(&self, user: &str, revision: u64) -> Result<String, SignError> {
-        let key = self.signing.as_ref().ok_or(SignError::VerifyOnly)?;
         let expires = now().saturating_add(self.ttl).as_secs();
         let header = format!(r#"{{"alg":"{}","typ":"JWT"}}"#, self.method.name);
         let user = Value::from(user);
         let claims = format!(r#"{{"exp":{expires},"revision":{revision},"username":{user}}}"#);
         let mut token = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
-        let signature = key.sign(token.as_bytes()).ok_or(SignError::Failed)?;
+        let signature = self.key.sign(token.as_bytes())?;
         token.push('.');
         token.push_str(&URL_SAFE_NO_PAD.encode(signature));
         Ok(token)
@@ -171,7 +157,7 @@ impl Jwt {
         if header.get("alg")?.as_str()? != self.method.name {
             return None;
         }
-        if !self.verifying.verify(signed.as_bytes(), &decode(signature)?) {
+        if !self.key.verify(signed.as_bytes(), &decode(signature)?) {
             return None;
         }
         let claims: Value = serde_json::from_slice(&decode(claims)?).ok()?;
@@ -208,143 +194,58 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-fn read_keys(
-    method: &Method,
-    public: Option<&[u8]>,
-    private: Option<&[u8]>,
-) -> Result<(Option<SigningKey>, VerifyingKey), String> {
-    let name = method.name;
-    if method.family == Family::Hmac {
-        let secret = private.filter(|secret| !secret.is_empty()).ok_or("auth: missing key data (priv-key)")?;
-        let key = hmac::Key::new(hmac_algorithm(method.bits), secret);
-        return Ok((Some(SigningKey::Hmac(key.clone())), VerifyingKey::Hmac(key)));
-    }
-    let kind = match method.family {
-        Family::Elliptic(curve) => KeyKind::Elliptic(curve),
-        Family::Ed25519 => KeyKind::Ed25519,
-        _ => KeyKind::Rsa,
+fn read_keys(method: &Method, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<TokenKey, String> {
+    let (kind, signing) = match method.family {
+        Family::Hmac => {
+            let secret = private.filter(|secret| !secret.is_empty()).ok_or("auth: missing key data (priv-key)")?;
+            return Ok(TokenKey::Hmac(Box::new(hmac::Key::new(hmac_algorithm(method.hash), secret))));
+        }
+        Family::RsaPkcs1 => (KeyKind::Rsa, Signing::RsaPkcs1(method.hash)),
+        Family::RsaPss => (KeyKind::Rsa, Signing::RsaPssAnySalt(method.hash)),
+        Family::Elliptic(curve) => (KeyKind::Elliptic(curve), Signing::EcdsaFixed(method.hash)),
+        Family::Ed25519 => (KeyKind::Ed25519, Signing::Ed25519),
     };
-    let wrong = |found: KeyKind| format!("{name} needs another kind of key than {found:?}");
-    let public = public.map(|text| keys::public_key(&keys::first_block(text)?)).transpose();
-    let public = public.map_err(|error| format!("pub-key: {error}"))?;
-    if let Some(public) = public.as_ref().filter(|public| public.kind != kind) {
-        return Err(format!("pub-key: {}", wrong(public.kind)));
-    }
+    let suitable = |option: &str, key: Result<Key, _>| match key {
+        Ok(key) if key.kind() == kind => Ok(key),
+        Ok(key) => Err(format!("{option}: {} needs another kind of key than {:?}", method.name, key.kind())),
+        Err(error) => Err(format!("{option}: {error}")),
+    };
+    let public = public.map(|file| suitable("pub-key", public_key(file))).transpose()?;
     let Some(private) = private else {
-        let public = public.ok_or("auth: missing key data (priv-key or pub-key)")?;
-        let verifying = verifying_key(method, &public).map_err(|error| format!("pub-key: {error}"))?;
-        return Ok((None, verifying));
+        return Ok(TokenKey::Public(public.ok_or("auth: missing key data (priv-key or pub-key)")?, signing));
     };
-    let private = keys::private_key(&keys::first_block(private).map_err(|error| format!("priv-key: {error}"))?)
-        .map_err(|error| format!("priv-key: {error}"))?;
-    if private.kind != kind {
-        return Err(format!("priv-key: {}", wrong(private.kind)));
-    }
-    let (signing, own_public) = signing_key(method, &private).map_err(|error| format!("priv-key: {error}"))?;
-    let own_public = PublicKey { kind, bytes: own_public };
-    if public.is_some_and(|public| public != own_public) {
+    let private = suitable("priv-key", private_key(private))?;
+    if public.is_some_and(|public| !public.matches(&private)) {
         return Err("auth: public and private keys don't match".to_owned());
     }
-    Ok((Some(signing), verifying_key(method, &own_public)?))
+    if private.sign(signing, b"").is_none() {
+        let (name, bits) = (method.name, private.bits());
+        return Err(format!("priv-key: {name} cannot sign with this key of {bits} bits: use a longer one"));
+    }
+    Ok(TokenKey::Private(private, signing))
 }
 
-/// The signing key and its public key.
-fn signing_key(method: &Method, private: &PrivateKey) -> Result<(SigningKey, Vec<u8>), String> {
-    match method.family {
-        Family::Hmac => unreachable!("an HMAC key is not a key pair"),
-        Family::RsaPkcs1 | Family::RsaPss => {
-            let key = signature::RsaKeyPair::from_der(&private.bytes).map_err(refusal)?;
-            let public = key.public_key().as_ref().to_vec();
-            Ok((SigningKey::Rsa(Box::new(key), rsa_encoding(method)), public))
-        }
-        Family::Elliptic(curve) => {
-            let algorithm = match curve {
-                Curve::P256 => &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
-                Curve::P384 => &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
-                Curve::P521 => &signature::ECDSA_P521_SHA512_FIXED_SIGNING,
-            };
-            let number = keys::sec1_of(&private.bytes).ok_or("not a private key of this curve")?;
-            let key = signature::EcdsaKeyPair::from_private_key_der(algorithm, &number).map_err(refusal)?;
-            let public = key.public_key().as_ref().to_vec();
-            Ok((SigningKey::Elliptic(key), public))
-        }
-        Family::Ed25519 => {
-            let key = signature::Ed25519KeyPair::from_seed_unchecked(&private.bytes).map_err(refusal)?;
-            let public = key.public_key().as_ref().to_vec();
-            Ok((SigningKey::Ed25519(key), public))
-        }
+fn hmac_algorithm(hash: Hash) -> hmac::Algorithm {
+    match hash {
+        Hash::Sha256 => hmac::HMAC_SHA256,
+        Hash::Sha384 => hmac::HMAC_SHA384,
+        Hash::Sha512 => hmac::HMAC_SHA512,
     }
 }
 
-fn verifying_key(method: &Method, public: &PublicKey) -> Result<VerifyingKey, String> {
-    let algorithm: &'static dyn signature::VerificationAlgorithm = match (method.family, method.bits) {
-        (Family::RsaPkcs1, 256) => &signature::RSA_PKCS1_2048_8192_SHA256,
-        (Family::RsaPkcs1, 384) => &signature::RSA_PKCS1_2048_8192_SHA384,
-        (Family::RsaPkcs1, _) => &signature::RSA_PKCS1_2048_8192_SHA512,
-        (Family::RsaPss, 256) => &signature::RSA_PSS_2048_8192_SHA256,
-        (Family::RsaPss, 384) => &signature::RSA_PSS_2048_8192_SHA384,
-        (Family::RsaPss, _) => &signature::RSA_PSS_2048_8192_SHA512,
-        (Family::Elliptic(Curve::P256), _) => &signature::ECDSA_P256_SHA256_FIXED,
-        (Family::Elliptic(Curve::P384), _) => &signature::ECDSA_P384_SHA384_FIXED,
-        (Family::Elliptic(Curve::P521), _) => &signature::ECDSA_P521_SHA512_FIXED,
-        (Family::Ed25519, _) => &signature::ED25519,
-        (Family::Hmac, _) => unreachable!("an HMAC key is not a key pair"),
-    };
-    // The library only checks the key length when it verifies a signature.
-    if public.kind == KeyKind::Rsa && keys::rsa_bits(&public.bytes).is_none_or(|bits| bits < RSA_BITS_MIN) {
-        return Err(RSA_TOO_SHORT.to_owned());
-    }
-    let key = ParsedPublicKey::new(algorithm, &public.bytes).map_err(refusal)?;
-    Ok(VerifyingKey::Public(Box::new(key)))
-}
-
-fn refusal(error: KeyRejected) -> String {
-    match error.to_string().as_str() {
-        "TooSmall" => RSA_TOO_SHORT.to_owned(),
-        reason => format!("the key is refused: {reason}"),
-    }
-}
-
-fn hmac_algorithm(bits: u16) -> hmac::Algorithm {
-    match bits {
-        256 => hmac::HMAC_SHA256,
-        384 => hmac::HMAC_SHA384,
-        _ => hmac::HMAC_SHA512,
-    }
-}
-
-fn rsa_encoding(method: &Method) -> &'static dyn signature::RsaEncoding {
-    match (method.family, method.bits) {
-        (Family::RsaPkcs1, 256) => &signature::RSA_PKCS1_SHA256,
-        (Family::RsaPkcs1, 384) => &signature::RSA_PKCS1_SHA384,
-        (Family::RsaPkcs1, _) => &signature::RSA_PKCS1_SHA512,
-        (_, 256) => &signature::RSA_PSS_SHA256,
-        (_, 384) => &signature::RSA_PSS_SHA384,
-        _ => &signature::RSA_PSS_SHA512,
-    }
-}
-
-impl SigningKey {
-    fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
-        let random = SystemRandom::new();
+impl TokenKey {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, SignError> {
         match self {
-            Self::Hmac(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
-            Self::Rsa(key, encoding) => {
-                let mut signature = vec![0; key.public_modulus_len()];
-                key.sign(*encoding, &random, message, &mut signature).ok()?;
-                Some(signature)
-            }
-            Self::Elliptic(key) => Some(key.sign(&random, message).ok()?.as_ref().to_vec()),
-            Self::Ed25519(key) => Some(key.try_sign(message).ok()?.as_ref().to_vec()),
+            Self::Hmac(key) => Ok(hmac::sign(key, message).as_ref().to_vec()),
+            Self::Private(key, signing) => key.sign(*signing, message).ok_or(SignError::Failed),
+            Self::Public(..) => Err(SignError::VerifyOnly),
         }
     }
-}
 
-impl VerifyingKey {
     fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         match self {
             Self::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
-            Self::Public(key) => key.verify_sig(message, signature).is_ok(),
+            Self::Private(key, signing) | Self::Public(key, signing) => key.verify(*signing, message, signature),
         }
     }
 }

@@ -62,7 +62,7 @@ fn etcd_3_5_8_claims_must_be_there_and_of_their_kind() {
     let jwt = hmac_with("secret");
     let token = |header: &str, claims: &str| {
         let text = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
-        let signature = jwt.signing.as_ref().expect("a key").sign(text.as_bytes()).expect("signed");
+        let signature = jwt.key.sign(text.as_bytes()).expect("signed");
         format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
     };
     let header = r#"{"alg":"HS384"}"#;
@@ -123,16 +123,34 @@ fn unsuitable_keys_are_refused_with_a_reason() {
         ("HS256", None, Some("rsa-public"), "missing key data"),
         ("RS256", Some("rsa-pkcs1"), Some("rsa-public-other"), "don't match"),
         ("ES512", Some("p521-sec1"), Some("p521-public-other"), "don't match"),
-        ("RS256", Some("rsa-1024"), None, "2048"),
-        ("PS256", None, Some("rsa-1024-public"), "pub-key: an RSA key must have 2048 bits"),
-        ("RS256", Some("rsa-public"), None, "not a private key"),
-        ("RS256", None, Some("p256-sec1"), "not a public key"),
+        ("PS512", Some("rsa-1024"), None, "priv-key: PS512 cannot sign with this key of 1024 bits"),
+        ("RS256", Some("rsa-public"), None, "holds no private key in PEM format, but a public key"),
+        ("RS256", None, Some("p256-sec1"), "holds no public key"),
         ("RS256", Some("encrypted"), None, "encrypted"),
         ("RS256", Some("../suite/mod.rs"), None, "No such file"),
     ] {
         let found = refusal(method, private, public);
         assert!(found.contains(text), "{method} {private:?} {public:?}: {found}");
     }
+}
+
+#[test]
+fn rsa_keys_of_1024_bits_work_as_in_etcd() {
+    for method in ["RS256", "RS512", "PS256", "PS384"] {
+        let signer = from(&[("sign-method", method), ("priv-key", &pem("rsa-1024"))]).expect("a key");
+        let verifier = from(&[("sign-method", method), ("pub-key", &pem("rsa-1024-public"))]).expect("a key");
+        assert!(verifier.verify(&signer.sign("alice", 7).expect("a token")).is_some(), "{method}");
+    }
+}
+
+/// The content of a key file's last block.
+fn content(name: &str) -> Vec<u8> {
+    kvorum_net::pem::blocks(&std::fs::read(pem(name)).expect("a file")).pop().expect("a block").content
+}
+
+fn in_pem(der: &[u8]) -> String {
+    let text = base64::engine::general_purpose::STANDARD.encode(der);
+    format!("-----BEGIN PRIVATE KEY-----\n{text}\n-----END PRIVATE KEY-----\n")
 }
 
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
@@ -144,10 +162,8 @@ fn file_without_public_key(number: &[u8], curve: &[u8]) -> tempfile::NamedTempFi
     let algorithm = [der(0x06, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01]), der(0x06, curve)].concat();
     let key = der(0x30, &[der(0x02, &[1]), der(0x04, number)].concat());
     let info = der(0x30, &[der(0x02, &[0]), der(0x30, &algorithm), der(0x04, &key)].concat());
-    let text = base64::engine::general_purpose::STANDARD.encode(info);
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(file.path(), format!("-----BEGIN PRIVATE KEY-----\n{text}\n-----END PRIVATE KEY-----\n"))
-        .expect("the file can be written");
+    std::fs::write(file.path(), in_pem(&info)).expect("the file can be written");
     file
 }
 
@@ -160,8 +176,10 @@ fn elliptic_curve_keys_may_omit_the_public_key() {
         ("ES384", "p384-sec1", "p384-public", &[0x2b, 0x81, 0x04, 0x00, 0x22]),
         ("ES512", "p521-sec1", "p521-public", P521),
     ] {
-        let whole = keys::first_block(&std::fs::read(pem(private)).expect("a file")).expect("PEM");
-        let number = keys::private_key(&whole).expect("a key").bytes;
+        // After the version come the tag and the length of the number.
+        let whole = content(private);
+        let start = whole.windows(4).position(|bytes| bytes == [0x02, 1, 1, 0x04]).expect("SEC 1") + 5;
+        let number = whole[start..][..usize::from(whole[start - 1])].to_vec();
         let short = number.iter().copied().skip_while(|byte| *byte == 0).collect::<Vec<u8>>();
         for number in [&number[..], &short, &[&[0, 0], &number[..]].concat()] {
             let file = file_without_public_key(number, curve);
@@ -183,26 +201,24 @@ fn elliptic_curve_keys_may_omit_the_public_key() {
 #[test]
 fn damaged_keys_are_refused_and_never_panic() {
     for (name, private, public) in PAIRS {
-        let method = METHODS.iter().find(|method| method.name == name).expect("a method");
-        let private = keys::first_block(&std::fs::read(pem(private)).expect("a file")).expect("PEM");
-        let public = keys::first_block(&std::fs::read(pem(public)).expect("a file")).expect("PEM");
+        let read = |option, der: &[u8]| {
+            Jwt::from_options(&[("sign-method", name), (option, "file")], |_| Ok(in_pem(der).into()))
+        };
+        let (private, public) = (content(private), content(public));
         for length in 0..private.len() {
-            assert!(keys::private_key(&private[..length]).is_err());
+            assert!(read("priv-key", &private[..length]).is_err());
         }
         for length in 0..public.len().min(400) {
-            drop(keys::public_key(&public[..length]));
+            assert!(read("pub-key", &public[..length]).is_err());
         }
         for position in 0..private.len().min(200) {
             let mut damaged = private.clone();
             damaged[position] ^= 0x41;
-            drop(keys::private_key(&damaged).map(|key| signing_key(method, &key)));
+            drop(read("priv-key", &damaged));
             let mut damaged = public.clone();
             let position = position % damaged.len();
             damaged[position] ^= 0x41;
-            drop(keys::public_key(&damaged).map(|key| verifying_key(method, &key)));
+            drop(read("pub-key", &damaged));
         }
-    }
-    for text in [&b""[..], b"\xff", b"-----BEGIN X-----", b"-----BEGIN X-----\n!\n-----END X-----"] {
-        assert!(keys::first_block(text).is_err());
     }
 }
