@@ -3,10 +3,8 @@
 use std::io;
 
 use rustix::net::RecvFlags;
-use tokio::io::{AsyncBufReadExt, Interest};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
-
-use crate::stream::Stream;
 
 /// The protocol that a connection's first bytes indicate.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,16 +34,6 @@ pub async fn detect(stream: &TcpStream) -> io::Result<Protocol> {
             Ok(()) => return Ok(Protocol::Http1),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && !ready.is_read_closed() => {}
             Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Detects the protocol inside TLS, for a client that has negotiated none. Judges by the first record.
-pub async fn detect_inside(stream: &mut Stream) -> io::Result<Protocol> {
-    match stream {
-        Stream::Plain(socket) => detect(socket).await,
-        Stream::Secured(stream) => {
-            Ok(if stream.fill_buf().await?.starts_with(b"PRI") { Protocol::Http2 } else { Protocol::Http1 })
         }
     }
 }

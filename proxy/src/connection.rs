@@ -1,5 +1,5 @@
 //! Serves one client connection: gRPC over HTTP/2, [pages](crate::pages) over HTTP/1.1. The first bytes tell them apart;
-//! with TLS, the negotiated protocol does, if there is one.
+//! with TLS, the negotiated protocol does.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -79,15 +79,8 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
     }
     let (stream, is_http2) = match &port.tls {
         Some(tls) => {
-            let Some(mut accepted) = tls.accept(socket).await else { return };
-            let is_http2 = match &accepted.protocol {
-                Some(negotiated) => negotiated == HTTP2,
-                None => match tokio::time::timeout(PREFACE_TIME, protocol::detect_inside(&mut accepted.stream)).await {
-                    Ok(Ok(protocol)) => protocol == Protocol::Http2,
-                    Ok(Err(_)) | Err(_) => return,
-                },
-            };
-            (accepted.stream, is_http2)
+            let Some(accepted) = tls.accept(socket).await else { return };
+            (accepted.stream, accepted.protocol.as_deref() == Some(HTTP2))
         }
         None => match tokio::time::timeout(PREFACE_TIME, protocol::detect(&socket)).await {
             Ok(Ok(protocol)) => (Stream::Plain(socket), protocol == Protocol::Http2),

@@ -257,6 +257,62 @@ fn unusable_files_fail_the_start_and_are_named() {
     assert!(alone.starts_with("ClientKeyFile and ClientCertFile must both be present or both absent"), "{alone}");
 }
 
+/// Certificates are public, so a handshake must fail if one is shown without its key.
+#[tokio::test]
+async fn a_certificate_is_refused_without_its_key() {
+    use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+    use tokio_rustls::rustls::{ClientConfig, ServerConfig};
+    let pki = TestPki::new();
+    let load = |issued: &Issued| {
+        crate::identity::certified_key(issued.certificate.as_bytes(), issued.key.as_bytes()).expect("a pair")
+    };
+    let (own, other) = (load(&pki.issue("own", &["127.0.0.1"])), load(&pki.issue("other", &[])));
+    let sockets = async || {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
+        let socket = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+        (listener.accept().await.expect("accepted").0, socket)
+    };
+    let incoming = IncomingTls::new(pki.options(), CHECKS).expect("usable TLS files");
+    for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
+        let versions = Versions { min: Some(version), max: Some(version), cipher_suites: Vec::new() };
+        for (key, is_accepted) in [(&own.key, true), (&other.key, false)] {
+            let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(own.cert.clone(), Arc::clone(key))));
+            let client =
+                ClientConfig::builder_with_provider(versions.provider()).with_protocol_versions(&versions.protocols());
+            let client = client
+                .expect("supported")
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(crate::trust::AcceptAnyCertificate));
+            let client = tokio_rustls::TlsConnector::from(Arc::new(client.with_client_cert_resolver(shown.clone())));
+            let (server_end, client_end) = sockets().await;
+            let name = "127.0.0.1".try_into().expect("an address");
+            let (accepted, _) = tokio::join!(incoming.accept(server_end), client.connect(name, client_end));
+            assert_eq!(accepted.is_some(), is_accepted, "a client with {version:?}");
+
+            let server =
+                ServerConfig::builder_with_provider(versions.provider()).with_protocol_versions(&versions.protocols());
+            let server = server.expect("supported").with_no_client_auth().with_cert_resolver(shown);
+            let server = tokio_rustls::TlsAcceptor::from(Arc::new(server));
+            for self_signed in [false, true] {
+                let outgoing = outgoing(TlsOptions { self_signed, ..pki.options() });
+                let (server_end, client_end) = sockets().await;
+                let (_, connected) = tokio::join!(server.accept(server_end), outgoing.connect(client_end, "127.0.0.1"));
+                assert_eq!(connected.is_ok(), is_accepted, "a server with {version:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_damaged_revocation_list_is_not_skipped() {
+    let pki = TestPki::new();
+    let (first, second) = (pki.authority.revoke(&[1]).1, pki.authority.revoke(&[2]).1);
+    let serials = |text: String| verify::RevocationList::new(&write(pki.folder.path(), "crl", text)).serials();
+    assert_eq!(serials(format!("Issuer: authority\n{first}{second}")).expect("two lists").len(), 2);
+    let error = serials(format!("{first}{}", &second[..100])).expect_err("the second one is cut");
+    assert!(error.to_string().ends_with("a certificate revocation list in it is damaged"), "{error}");
+}
+
 /// etcd's automatic certificates use P-521.
 #[tokio::test]
 async fn p521_works_in_both_tls_versions() {

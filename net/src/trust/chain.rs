@@ -69,7 +69,8 @@ impl<'a> Search<'a> {
                 }
                 self.issuers_tried += 1;
                 path.push(issuer);
-                if if is_trusted { self.accepts(path) } else { self.extend(path) } {
+                let is_valid = if is_trusted { self.accepts(path) } else { self.extend(path) };
+                if is_valid {
                     return true;
                 }
                 path.pop();

@@ -1,8 +1,9 @@
-//! Members, the proxy and the tools with certificates that OpenSSL makes.
+//! Members, the proxy and the tools with certificates and keys that OpenSSL makes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kvorum_interop::http;
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::{OutgoingTls, TlsOptions};
 use kvorum_testkit::process::{Member, Proxy};
@@ -76,7 +77,7 @@ impl Company {
         tools::run(Command::new(tool).current_dir(self.folder.path()).args(line.split(' ')))
     }
 
-    /// Connects as a member would, which negotiates no protocol.
+    /// Connects as a member would.
     async fn connect(&self, url: &str, host: &str, name: &str) -> std::io::Result<Stream> {
         let file = |name: String| Some(self.folder.join(name));
         let tls = OutgoingTls::new(TlsOptions {
@@ -186,9 +187,8 @@ async fn exchange(stream: &mut Stream, request: &[u8]) -> std::io::Result<[u8; 1
     stream.read_exact(&mut answer).await.map(|_| answer)
 }
 
-#[tokio::test]
-async fn the_proxy_accepts_version_1_and_serves_grpc_without_alpn() {
-    const SETTINGS_FRAME: u8 = 4;
+#[test]
+fn the_proxy_accepts_version_1() {
     let (Some(company), Some(server)) = (Company::new(), tools::or_skip(tools::server_under_test())) else { return };
     company.issue("app", CURVE, "", "");
     let member = Member::start(&server, &[]).expect("the server must start");
@@ -197,10 +197,31 @@ async fn the_proxy_accepts_version_1_and_serves_grpc_without_alpn() {
     let proxy = Proxy::start(&server, "grpc-proxy", &[member.url()], &flags).expect("the proxy must start");
     let address = proxy.address();
     assert_eq!(company.put(&tools::kvorumctl(), &format!("https://{address}"), "app").as_deref(), Ok("OK\n"));
-    let ask = async |request: &[u8]| {
-        let mut stream = company.connect(address, "127.0.0.1", "app").await.expect("a handshake");
-        exchange(&mut stream, request).await.expect("an answer")
+}
+
+#[test]
+fn either_server_accepts_the_tokens_that_the_other_signs() {
+    let Some([(kvorum, _), (etcd, etcdctl)]) = programs() else { return };
+    let run = |member: &Member, line: &str| {
+        let flags = ["--dial-timeout=30s", "--command-timeout=30s", "--endpoints", member.url()];
+        tools::run(Command::new(&etcdctl).args(flags).args(line.split(' ')))
     };
-    assert_eq!(ask(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await[3], SETTINGS_FRAME);
-    assert_eq!(&ask(b"GET /proxy/metrics HTTP/1.1\r\nHost: proxy\r\n\r\n").await, b"HTTP/1.1 200");
+    for (method, key) in [("ES512", "p521-sec1"), ("PS256", "rsa-1024")] {
+        let key = tools::workspace_root().join(format!("server/tests/keys/{key}.pem"));
+        let tokens = format!("--auth-token=jwt,sign-method={method},priv-key={},ttl=1h", key.display());
+        let members = [&kvorum, &etcd]
+            .map(|server| Member::start(server, &[&tokens, "--bcrypt-cost=4"]).expect("the server must start"));
+        for member in &members {
+            for line in ["user add root:secret", "auth enable"] {
+                run(member, line).expect(line);
+            }
+        }
+        for (signer, verifier) in [(&members[0], &members[1]), (&members[1], &members[0])] {
+            let (_, answer) =
+                http::post(signer.url(), "/v3/auth/authenticate", r#"{"name":"root","password":"secret"}"#);
+            let answer: serde_json::Value = serde_json::from_str(&answer).expect("JSON");
+            let token = answer["token"].as_str().expect("a token");
+            assert_eq!(run(verifier, &format!("--auth-jwt-token={token} put a b")).as_deref(), Ok("OK\n"), "{method}");
+        }
+    }
 }

@@ -210,11 +210,11 @@ fn read_keys(method: &Method, public: Option<&[u8]>, private: Option<&[u8]>) -> 
         Ok(key) => Err(format!("{option}: {} needs another kind of key than {:?}", method.name, key.kind())),
         Err(error) => Err(format!("{option}: {error}")),
     };
-    let public = public.map(|file| suitable("pub-key", public_key(file))).transpose()?;
+    let public = public.map(|file| suitable("pub-key", public_key(&unindented(file)))).transpose()?;
     let Some(private) = private else {
         return Ok(TokenKey::Public(public.ok_or("auth: missing key data (priv-key or pub-key)")?, signing));
     };
-    let private = suitable("priv-key", private_key(private))?;
+    let private = suitable("priv-key", private_key(&unindented(private)))?;
     if public.is_some_and(|public| !public.matches(&private)) {
         return Err("auth: public and private keys don't match".to_owned());
     }
@@ -223,6 +223,11 @@ fn read_keys(method: &Method, public: Option<&[u8]>, private: Option<&[u8]>) -> 
         return Err(format!("priv-key: {name} cannot sign with this key of {bits} bits: use a longer one"));
     }
     Ok(TokenKey::Private(private, signing))
+}
+
+/// A key that was pasted from YAML may still be indented.
+fn unindented(file: &[u8]) -> Vec<u8> {
+    file.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start).collect::<Vec<_>>().join(&b'\n')
 }
 
 fn hmac_algorithm(hash: Hash) -> hmac::Algorithm {

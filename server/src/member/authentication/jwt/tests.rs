@@ -143,6 +143,14 @@ fn rsa_keys_of_1024_bits_work_as_in_etcd() {
     }
 }
 
+#[test]
+fn key_files_may_be_indented() {
+    let indented =
+        |path: &str| Ok(format!("\n{}", std::fs::read_to_string(path).expect("a file")).replace('\n', "\n  ").into());
+    let options = [("sign-method", "ES256"), ("priv-key", &pem("p256-sec1")), ("pub-key", &pem("p256-public"))];
+    assert_eq!(Jwt::from_options(&options, indented).err(), None);
+}
+
 /// The content of a key file's last block.
 fn content(name: &str) -> Vec<u8> {
     kvorum_net::pem::blocks(&std::fs::read(pem(name)).expect("a file")).pop().expect("a block").content
