@@ -1,9 +1,11 @@
 //! The configuration of a member, read from the command line and `ETCD_*` variables, or from a file. Flags, defaults,
 //! checks and messages are those of etcd 3.7.1.
 //!
-//! This module starts nothing and opens no socket. The only file it opens is that of `--config-file`.
+//! This module starts nothing and opens no socket. It reads only the file of `--config-file`, and the machine's address
+//! if a default depends on it.
 
 mod arguments;
+mod default_host;
 mod describe;
 mod discovery;
 mod file;
@@ -17,15 +19,17 @@ mod tls;
 mod yaml;
 
 use std::fmt;
+use std::io::Read;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use crate::limits::{BufferLimits, ConnectionLimits, CopyLimits, ProposalLimits};
-pub use arguments::without_secrets;
+pub use arguments::{is_variable, without_secrets};
 pub use discovery::{DiscoveryConfig, DiscoveryService, DiscoveryTls};
 pub use gates::FeatureGates;
 pub use help::{USAGE, flags_text, manual_page, version_text};
+pub(super) use tls::is_secure;
 
 use kvorum_disk::directory::MemberPaths;
 use kvorum_node::lease_timers::CHECKPOINT_INTERVAL_MILLISECONDS;
@@ -46,10 +50,13 @@ use kvorum_replica::request_timeout_milliseconds;
 /// The longest election timeout that etcd accepts.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(50_000);
 const DEFAULT_NAME: &str = "default";
+const DEFAULT_INITIAL_CLUSTER: &str = "default=http://localhost:2380";
 const DEFAULT_SNAPSHOT_COUNT: u64 = 10_000;
 const DEFAULT_CATCHUP_ENTRIES: u64 = 5_000;
 const DEFAULT_QUOTA_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Largest configuration file. Anything larger is another file, such as a snapshot.
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// All settings of a member. The values are effective ones: "0 means the default" is already resolved.
 /// `Config::default()` is what etcd uses without flags. A program that embeds a member changes fields and then calls
@@ -303,21 +310,26 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<C
         !special
     });
     values.read_environment(&environment, &mut notices)?;
-    finish(&values, file::FileOnlySettings::default(), notices)
+    finish(values, &file::FileOnlySettings::default(), notices)
 }
 
 /// Reads all settings from a configuration file.
 fn parse_file(path: &str, notices: Vec<Notice>) -> Result<Command, Failure> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => parse_text(path, &text, notices),
+    let mut bytes = Vec::new();
+    match std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+        Ok(length) if length as u64 > FILE_BYTES_MAX => {
+            let message = format!("{path}: larger than {FILE_BYTES_MAX} bytes, so it is no configuration file");
+            Err(Failure::refused(message, notices))
+        }
+        Ok(_) => parse_text(path, bytes, notices),
         Err(error) => Err(Failure::refused(format!("{path}: {error}"), notices)),
     }
 }
 
-/// Parses the text of a configuration file; `path` is only used in messages.
-pub fn parse_text(path: &str, text: &str, mut notices: Vec<Notice>) -> Result<Command, Failure> {
+/// Parses the content of a configuration file; `path` is only used in messages.
+pub fn parse_text(path: &str, text: impl AsRef<[u8]>, mut notices: Vec<Notice>) -> Result<Command, Failure> {
     let mut values = Values::defaults();
-    let extras = match file::read(text, &mut values, &mut notices) {
+    let extras = match file::read(text.as_ref(), &mut values, &mut notices) {
         Ok(extras) => extras,
         Err(reason) => return Err(Failure::refused(format!("{path}: {reason}"), notices)),
     };
@@ -327,33 +339,55 @@ pub fn parse_text(path: &str, text: &str, mut notices: Vec<Notice>) -> Result<Co
          if provided",
         vec![("path", LogValue::text(path))],
     ));
-    finish(&values, extras, notices)
+    finish(values, &extras, notices)
 }
 
-fn finish(values: &Values, extras: file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Failure> {
+fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Failure> {
+    notices.extend(notices::deprecations(&values));
+    notices.extend(apply_leftovers(&mut values, extras));
     let mut log = LogConfig::default();
-    let checked = logging::config(values).and_then(|configured| {
+    let checked = logging::config(&values).and_then(|configured| {
         log = configured;
-        Config::from_values(values, extras, log.clone())
+        Config::from_values(&values, extras, log.clone())
     });
-    notices.extend(notices::deprecations(values));
     match checked {
-        Ok(config) => {
-            notices.extend(config.notices(values));
-            notices.extend(logging::notices(values, &config.log));
+        Ok(mut config) => {
+            notices.extend(config.advertise_default_host(&values.text("initial-cluster"), default_host::find));
+            notices.extend(config.notices(&values));
+            notices.extend(logging::notices(&values, &config.log));
             Ok(Command::Serve { config: Box::new(config), notices })
         }
         Err(failure) => Err(Failure::Refused { message: failure.0, notices, log }),
     }
 }
 
-/// A duration that must not be negative; 0 is replaced by `zero_means`.
-fn duration(values: &Values, name: &str, zero_means: Duration) -> Result<Duration, ConfigError> {
-    match u64::try_from(values.signed(name)) {
-        Ok(0) => Ok(zero_means),
-        Ok(nanoseconds) => Ok(Duration::from_nanos(nanoseconds)),
-        Err(_) => error(format!("--{name} must not be negative")),
-    }
+/// Applies variables and settings of files that have names of an older etcd. etcd 3.7 ignores them, so none of them
+/// prevents a start: one that would is ignored here too.
+fn apply_leftovers(values: &mut Values, extras: &file::FileOnlySettings) -> Vec<Notice> {
+    let check = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
+    let leftovers = std::mem::take(&mut values.leftovers);
+    let apply = |(old, text): (old_names::OldName, String)| {
+        let mut changed = values.clone();
+        let applied = changed.apply_leftover(old, &text).and_then(|()| match check(&changed) {
+            Err(ConfigError(reason)) if check(values).is_ok() => Err(reason),
+            _ => Ok(()),
+        });
+        if applied.is_ok() {
+            *values = changed;
+        }
+        notices::old_name(old, applied.err().as_deref())
+    };
+    leftovers.into_iter().map(apply).collect()
+}
+
+/// A duration for which 0 and negative values mean the same.
+fn duration(values: &Values, name: &str, otherwise: Duration) -> Duration {
+    u64::try_from(values.signed(name)).ok().filter(|value| *value > 0).map_or(otherwise, Duration::from_nanos)
+}
+
+/// A time to wait for which 0 is replaced by `zero_means`. A negative one is over at once.
+fn delay(values: &Values, name: &str, zero_means: Duration) -> Duration {
+    if values.signed(name) < 0 { Duration::ZERO } else { duration(values, name, zero_means) }
 }
 
 /// A duration that is raised to a minimum, as in etcd.
@@ -361,13 +395,9 @@ fn at_least(values: &Values, name: &str, minimum: Duration) -> Duration {
     Duration::from_nanos(u64::try_from(values.signed(name)).unwrap_or(0)).max(minimum)
 }
 
-/// A count that must not be negative; 0 is replaced by `zero_means`.
-fn count(values: &Values, name: &str, zero_means: u64) -> Result<u64, ConfigError> {
-    match u64::try_from(values.signed(name)) {
-        Ok(0) => Ok(zero_means),
-        Ok(count) => Ok(count),
-        Err(_) => error(format!("--{name} must not be negative")),
-    }
+/// A count for which 0 and negative values have meanings of their own.
+fn count(values: &Values, name: &str, zero_means: u64, negative_means: u64) -> u64 {
+    u64::try_from(values.signed(name)).map_or(negative_means, |count| nonzero_or(count, zero_means))
 }
 
 /// Parses the retention as etcd does. A plain number means hours in periodic mode and revisions in revision mode.
@@ -381,20 +411,20 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, Config
     };
     let retention = if retention.is_empty() { "0" } else { retention };
     let parsed = match retention.parse::<i64>() {
-        Ok(hours) if is_periodic && hours >= 0 => hours.checked_mul(3_600_000_000_000),
-        Ok(revisions) if revisions >= 0 => Some(revisions),
+        Ok(hours) if is_periodic && hours >= 0 => hours.saturating_mul(3_600_000_000_000),
+        Ok(revisions) if revisions >= 0 => revisions,
         _ => match golang::parse_duration(retention) {
-            Ok(nanoseconds) => Some(nanoseconds),
+            Ok(nanoseconds) => nanoseconds,
             Err(reason) => return error(format!("error parsing CompactionRetention: {reason}")),
         },
     };
     match parsed {
-        Some(0) => Ok(AutoCompaction::Off),
-        Some(number) if number > 0 && is_periodic => {
+        0 => Ok(AutoCompaction::Off),
+        number if number > 0 && is_periodic => {
             Ok(AutoCompaction::Periodic(Duration::from_nanos(number.unsigned_abs())))
         }
-        Some(number) if number > 0 => Ok(AutoCompaction::Revision(number)),
-        _ => error(format!("--auto-compaction-retention {} is out of range", quote(retention))),
+        number if number > 0 => Ok(AutoCompaction::Revision(number)),
+        _ => error(format!("--auto-compaction-retention {} is negative; 0 turns it off", quote(retention))),
     }
 }
 
@@ -403,22 +433,29 @@ fn refuse_unsupported(values: &Values) -> Result<(), ConfigError> {
     if values.text("discovery-fallback") == "proxy" {
         return error(r#"v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy""#);
     }
-    let hash_check = values.signed("compact-hash-check-time");
-    if hash_check == 0 {
-        return error("--compact-hash-check-time must be >0 (set to 0s)");
+    let negative = |name| {
+        let nanoseconds = Some(values.signed(name)).filter(|nanoseconds| *nanoseconds < 0)?;
+        Some(format!("-{}", golang::duration_text(Duration::from_nanos(nanoseconds.unsigned_abs()))))
+    };
+    if values.signed("compact-hash-check-time") <= 0 {
+        let given = negative("compact-hash-check-time").unwrap_or_else(|| "0s".to_owned());
+        return error(format!("--compact-hash-check-time must be >0 (set to {given})"));
+    }
+    if let Some(given) = negative("corrupt-check-time") {
+        return error(format!("--corrupt-check-time must not be negative (set to {given}); 0 turns the check off"));
     }
     Ok(())
 }
 
 impl Default for Config {
     fn default() -> Config {
-        Config::from_values(&Values::defaults(), file::FileOnlySettings::default(), LogConfig::default())
+        Config::from_values(&Values::defaults(), &file::FileOnlySettings::default(), LogConfig::default())
             .expect("the defaults are valid; a test checks them")
     }
 }
 
 impl Config {
-    fn from_values(values: &Values, extras: file::FileOnlySettings, log: LogConfig) -> Result<Config, ConfigError> {
+    fn from_values(values: &Values, extras: &file::FileOnlySettings, log: LogConfig) -> Result<Config, ConfigError> {
         let seconds = Duration::from_secs;
         let milliseconds = Duration::from_millis;
         let name = values.text("name");
@@ -435,7 +472,7 @@ impl Config {
             initial_cluster.clear();
         }
         // If only the name was changed, the initial cluster gets that name, with the advertised URLs.
-        if name != DEFAULT_NAME && initial_cluster == "default=http://localhost:2380" {
+        if name != DEFAULT_NAME && initial_cluster == DEFAULT_INITIAL_CLUSTER {
             let member = if name.is_empty() { DEFAULT_NAME } else { &name };
             let members: Vec<String> =
                 initial_advertise_peer_urls.iter().map(|url| format!("{member}={url}")).collect();
@@ -449,7 +486,8 @@ impl Config {
             bytes => Some(bytes.unsigned_abs()),
         };
         let mut client_tls = tls::options(values, "")?;
-        let discovery = DiscoveryConfig::from_values(values, extras.apply(&mut client_tls))?;
+        extras.apply(&mut client_tls);
+        let discovery = DiscoveryConfig::from_values(values, extras.discovery.clone());
         let mut config = Config {
             files: FilesConfig {
                 data_dir: PathBuf::from(data_dir),
@@ -497,19 +535,23 @@ impl Config {
                 pre_vote: values.bool("pre-vote"),
                 raft_read_timeout: at_least(values, "raft-read-timeout", READ_TIMEOUT_MIN),
                 raft_write_timeout: at_least(values, "raft-write-timeout", WRITE_TIMEOUT_MIN),
-                corrupt_check_time: duration(values, "corrupt-check-time", Duration::ZERO)?,
-                compact_hash_check_time: duration(values, "compact-hash-check-time", Duration::ZERO)?,
-                downgrade_check_time: duration(values, "downgrade-check-time", Duration::ZERO)?,
+                corrupt_check_time: duration(values, "corrupt-check-time", Duration::ZERO),
+                compact_hash_check_time: duration(values, "compact-hash-check-time", Duration::ZERO),
+                downgrade_check_time: match values.signed("downgrade-check-time") {
+                    // etcd checks without a pause then.
+                    ..0 => milliseconds(values.unsigned("heartbeat-interval")),
+                    _ => duration(values, "downgrade-check-time", Duration::ZERO),
+                },
             },
             discovery,
             store: StoreConfig {
                 quota_backend_bytes: quota,
                 value_budget_bytes: values.unsigned("value-budget-bytes"),
                 auto_compaction: AutoCompaction::Off,
-                compaction_batch_limit: count(values, "compaction-batch-limit", 1000)?,
-                compaction_sleep_interval: duration(values, "compaction-sleep-interval", milliseconds(10))?,
-                backend_batch_interval: duration(values, "backend-batch-interval", milliseconds(100))?,
-                backend_batch_limit: count(values, "backend-batch-limit", 10_000)?,
+                compaction_batch_limit: count(values, "compaction-batch-limit", 1000, 1000),
+                compaction_sleep_interval: delay(values, "compaction-sleep-interval", milliseconds(10)),
+                backend_batch_interval: delay(values, "backend-batch-interval", milliseconds(100)).max(milliseconds(1)),
+                backend_batch_limit: count(values, "backend-batch-limit", 10_000, 1),
                 memory_mlock: values.bool("memory-mlock"),
                 lease_checkpoint_interval: Duration::from_millis(CHECKPOINT_INTERVAL_MILLISECONDS),
             },
@@ -521,14 +563,15 @@ impl Config {
             requests: RequestsConfig {
                 max_txn_ops: values.unsigned("max-txn-ops"),
                 max_request_bytes: values.unsigned("max-request-bytes"),
-                max_concurrent_streams: u32::try_from(values.unsigned("max-concurrent-streams")).unwrap_or(u32::MAX),
-                grpc_keepalive_min_time: duration(values, "grpc-keepalive-min-time", Duration::ZERO)?,
-                grpc_keepalive_interval: duration(values, "grpc-keepalive-interval", Duration::ZERO)?,
-                grpc_keepalive_timeout: duration(values, "grpc-keepalive-timeout", Duration::ZERO)?,
-                watch_progress_notify_interval: duration(values, "watch-progress-notify-interval", seconds(600))?
+                max_concurrent_streams: u32::try_from(nonzero_or(values.unsigned("max-concurrent-streams"), u64::MAX))
+                    .unwrap_or(u32::MAX),
+                grpc_keepalive_min_time: duration(values, "grpc-keepalive-min-time", Duration::ZERO),
+                grpc_keepalive_interval: duration(values, "grpc-keepalive-interval", Duration::ZERO),
+                grpc_keepalive_timeout: duration(values, "grpc-keepalive-timeout", Duration::ZERO),
+                watch_progress_notify_interval: duration(values, "watch-progress-notify-interval", seconds(600))
                     .max(WATCH_PROGRESS_INTERVAL_MIN),
-                warning_apply_duration: duration(values, "warning-apply-duration", Duration::ZERO)?,
-                warning_unary_request_duration: duration(values, "warning-unary-request-duration", milliseconds(300))?,
+                warning_apply_duration: duration(values, "warning-apply-duration", Duration::ZERO),
+                warning_unary_request_duration: delay(values, "warning-unary-request-duration", milliseconds(300)),
                 enable_grpc_gateway: values.bool("enable-grpc-gateway"),
                 console: values.bool("console"),
                 enable_pprof: values.bool("enable-pprof"),
@@ -554,6 +597,7 @@ impl Config {
         refuse_unsupported(values)?;
         // etcd checks URLs and times before the retention, so errors are reported in that order.
         config.validate()?;
+        extras.misplaced.iter().try_for_each(|setting| setting.check(&config))?;
         config.store.auto_compaction =
             auto_compaction(&values.text("auto-compaction-mode"), &values.text("auto-compaction-retention"))?;
         Ok(config)
@@ -626,8 +670,7 @@ impl Config {
                 "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
             );
         }
-        self.validate_tls()?;
-        self.initial_cluster().named_members().map(|_| ()).map_err(|reason| ConfigError(reason.to_string()))
+        self.validate_tls()
     }
 
     /// The settings that matter at a member's first start.

@@ -602,6 +602,7 @@ async fn one_port_serves_http_and_https() {
 fn invalid_tls_flags_are_refused() {
     let world = World::new();
     let https = "--listen-client-urls https://127.0.0.1:2379 --advertise-client-urls https://127.0.0.1:2379";
+    let peers = "--listen-peer-urls https://127.0.0.1:2380";
     for (flags, expected) in [
         (
             https.to_owned(),
@@ -637,27 +638,28 @@ fn invalid_tls_flags_are_refused() {
             "none of the cipher suites [TLS_RSA_WITH_RC4_128_SHA] is supported by Kvorum",
         ),
         (
-            "--peer-trusted-ca-file a --peer-cert-allowed-cn a --peer-cert-allowed-hostname b".to_owned(),
+            format!("{peers} --peer-trusted-ca-file a --peer-cert-allowed-cn a --peer-cert-allowed-hostname b"),
             r#"AllowedCNs and AllowedHostnames are mutually exclusive (cns=["a"], hostnames=["b"])"#,
         ),
         (
-            "--peer-cert-allowed-cn a".to_owned(),
+            format!("{peers} --peer-cert-allowed-cn a"),
             "--peer-cert-allowed-cn needs --peer-trusted-ca-file or --peer-client-cert-auth: without them no certificate is asked for",
         ),
         (
-            "--client-cert-allowed-hostname a".to_owned(),
+            format!("{https} --client-cert-allowed-hostname a"),
             "--client-cert-allowed-hostname needs --trusted-ca-file or --client-cert-auth: without them no certificate is asked for",
         ),
         (
-            "--client-crl-file a".to_owned(),
+            format!("{https} --client-crl-file a"),
             "--client-crl-file needs --trusted-ca-file or --client-cert-auth: without them no certificate is asked for",
         ),
         (
-            "--auto-tls --client-cert-auth".to_owned(),
-            "--auto-tls does not ask for certificates: it cannot be used with --trusted-ca-file or --client-cert-auth",
+            format!("{https} --auto-tls --client-cert-auth"),
+            "--auto-tls does not ask for certificates: it cannot be used with --trusted-ca-file or --client-cert-auth. Remove \
+             these, or give --cert-file and --key-file",
         ),
         (
-            "--peer-client-cert-file a --peer-client-key-file b".to_owned(),
+            format!("{peers} --peer-client-cert-file a --peer-client-key-file b"),
             "--peer-client-cert-file and --peer-client-key-file need --peer-cert-file and --peer-key-file",
         ),
     ] {

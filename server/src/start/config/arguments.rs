@@ -47,11 +47,14 @@ pub fn without_secrets(arguments: &[String]) -> Vec<String> {
 const HIDDEN: &str = "***";
 
 /// One value per flag, and the set of flags that were given explicitly.
+#[derive(Clone)]
 pub(super) struct Values {
     values: BTreeMap<&'static str, Value>,
     given: BTreeSet<&'static str>,
     /// Flags that were given by a name from an older etcd.
     pub old_names: Vec<OldName>,
+    /// Variables and settings of a file with such a name, and their values. They are not applied yet.
+    pub leftovers: Vec<(OldName, String)>,
     /// The first argument that is not a flag, if any.
     pub stray: Option<String>,
 }
@@ -60,7 +63,7 @@ impl Values {
     /// All flags at their defaults.
     pub fn defaults() -> Values {
         let values = FLAGS.iter().map(|flag| (flag.name, default_of(flag))).collect();
-        Values { values, given: BTreeSet::new(), old_names: Vec::new(), stray: None }
+        Values { values, given: BTreeSet::new(), old_names: Vec::new(), leftovers: Vec::new(), stray: None }
     }
 
     /// Parses a command line without the program name. The error is the text of a usage error, or `None` if help was
@@ -147,24 +150,7 @@ impl Values {
                 continue;
             };
             used.insert(variable.clone());
-            // A flag has precedence, by either name.
-            let is_shadowed = match old.translate(value) {
-                Ok(Some((flag, setting))) => {
-                    match setting.split_once('=').filter(|_| matches!(old.now, Now::Gate(_))) {
-                        Some((gate, _)) => self.gates(flag.name).is_set(gate),
-                        None => self.is_given(flag.name),
-                    }
-                }
-                Ok(None) => false,
-                // etcd ignores variables that it does not know, whatever their values.
-                Err(_) => {
-                    self.old_names.push(old);
-                    continue;
-                }
-            };
-            if !is_shadowed && let Err(reason) = self.set_by_name(old.name, value) {
-                invalid = Some(format!("invalid value {} for {variable}: {reason}", quote(value)));
-            }
+            self.leftovers.push((old, value.clone()));
         }
         for (name, value) in environment.iter().filter(|(name, _)| !used.contains(name)) {
             if shadowed.contains(name) {
@@ -182,6 +168,29 @@ impl Values {
         match invalid {
             Some(message) => Err(Failure::refused(message, std::mem::take(notices))),
             None => Ok(()),
+        }
+    }
+
+    /// Applies a leftover, unless the flag that replaces it is given. The error says why its value has no effect.
+    pub fn apply_leftover(&mut self, old: OldName, text: &str) -> Result<(), String> {
+        let Some((flag, text)) = old.translate(text)? else { return Ok(()) };
+        let is_shadowed = match old.now {
+            Now::Gate(gate) => self.gates(flag.name).is_set(gate),
+            _ => self.is_given(flag.name),
+        };
+        if is_shadowed { Err(format!("--{} has precedence", flag.name)) } else { self.set(flag, &text) }
+    }
+
+    /// Where etcd treats a file differently from the same flags.
+    pub fn apply_rules_of_files(&mut self) {
+        // On the command line, --listen-client-urls requires this flag. In a file, the default remains valid.
+        self.keep_default("advertise-client-urls");
+        // Discovery replaces the default initial cluster even if the file spells it out. A service name alone does not.
+        let finds_members = !self.text("discovery-srv").is_empty() || !self.texts("discovery-endpoints").is_empty();
+        if finds_members && self.text("initial-cluster") == super::DEFAULT_INITIAL_CLUSTER {
+            self.given.remove("initial-cluster");
+        } else {
+            self.keep_default("initial-cluster");
         }
     }
 
@@ -261,6 +270,14 @@ impl Values {
         old.translate(text)?.map_or(Ok(()), |(flag, text)| self.set(flag, &text))
     }
 
+    /// Sets a list whose items may contain commas.
+    pub fn set_texts(&mut self, flag: &'static Flag, mut texts: Vec<String>) {
+        texts.sort();
+        texts.dedup();
+        self.values.insert(flag.name, if texts.is_empty() { default_of(flag) } else { Value::Texts(texts) });
+        self.given.insert(flag.name);
+    }
+
     pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), String> {
         let old = self.values.get(flag.name).expect("defaults cover the table");
         let value = parse_value(flag, text, old)?;
@@ -273,6 +290,11 @@ impl Values {
 /// The variable for a flag: `--foo-bar` becomes `ETCD_FOO_BAR`.
 pub(super) fn variable_of(flag_name: &str) -> String {
     format!("ETCD_{}", flag_name.replace('-', "_").to_ascii_uppercase())
+}
+
+/// Whether an environment variable sets a flag.
+pub fn is_variable(name: &str) -> bool {
+    FLAGS.iter().any(|flag| variable_of(flag.name) == name)
 }
 
 fn wrong_kind(name: &str, value: &Value) -> ! {
@@ -313,6 +335,10 @@ fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, String> {
         Kind::Urls => Value::Urls(urls::parse_list(text).map_err(|error| error.to_string())?),
         Kind::TextSet => {
             let mut texts: Vec<String> = text.split(',').map(str::to_owned).collect();
+            // Origins are URLs, which may have spaces around them.
+            if flag.name == "cors" {
+                texts = texts.iter().map(|origin| origin.trim().to_owned()).collect();
+            }
             texts.sort();
             texts.dedup();
             // An empty value is the same as none, except for these flags, where etcd reports an error.

@@ -69,19 +69,19 @@ impl std::fmt::Debug for DiscoveryService {
 }
 
 impl DiscoveryConfig {
-    pub(super) fn from_values(values: &Values, extras: FileOnlyDiscovery) -> Result<Self, ConfigError> {
+    pub(super) fn from_values(values: &Values, extras: FileOnlyDiscovery) -> Self {
         let path = |name| Some(values.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
-        Ok(Self {
+        Self {
             srv_domain: values.text("discovery-srv"),
             srv_name: values.text("discovery-srv-name"),
             name_servers: None,
             service: DiscoveryService {
                 endpoints: values.texts("discovery-endpoints"),
                 token: values.text("discovery-token"),
-                dial_timeout: duration(values, "discovery-dial-timeout", Duration::ZERO)?,
-                request_timeout: duration(values, "discovery-request-timeout", Duration::ZERO)?,
-                keepalive_time: duration(values, "discovery-keepalive-time", Duration::ZERO)?,
-                keepalive_timeout: duration(values, "discovery-keepalive-timeout", Duration::ZERO)?,
+                dial_timeout: duration(values, "discovery-dial-timeout", Duration::ZERO),
+                request_timeout: duration(values, "discovery-request-timeout", Duration::ZERO),
+                keepalive_time: duration(values, "discovery-keepalive-time", Duration::ZERO),
+                keepalive_timeout: duration(values, "discovery-keepalive-timeout", Duration::ZERO),
                 max_request_bytes: extras.max_request_bytes,
                 max_recv_bytes: extras.max_recv_bytes,
                 tls: DiscoveryTls {
@@ -96,7 +96,7 @@ impl DiscoveryConfig {
                 password: values.text("discovery-password"),
                 auth_token: extras.auth_token,
             },
-        })
+        }
     }
 
     /// Checks that there is one source of members, with all its settings.
@@ -120,7 +120,7 @@ impl DiscoveryConfig {
 }
 
 /// Settings of a discovery service that exist only in configuration files.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct FileOnlyDiscovery {
     pub max_request_bytes: u64,
     pub max_recv_bytes: u64,

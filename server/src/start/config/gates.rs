@@ -104,6 +104,12 @@ impl GateSettings {
 }
 
 impl FeatureGates {
+    /// The gates that differ from their defaults, in the form of `--feature-gates`.
+    pub(super) fn changes(mut self) -> String {
+        let changed = GATES.iter().filter(|gate| *(gate.field)(&mut self) != gate.default);
+        changed.map(|gate| format!("{}={}", gate.name, !gate.default)).collect::<Vec<_>>().join(",")
+    }
+
     /// Every gate with its stage (`ALPHA`, `BETA`) and state, as listed in the metric `etcd_server_feature_enabled`.
     pub fn listed(mut self) -> impl Iterator<Item = (&'static str, &'static str, bool)> {
         let stages = STAGES.iter().map(|&(name, stage)| (name, stage, false));

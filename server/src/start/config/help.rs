@@ -12,6 +12,9 @@ Usage:
   kvorum [flags]
     Start a server: a member of a new cluster, or of the one that its data directory belongs to.
 
+  kvorum --check [flags]
+    Report what a start with these flags would refuse, or do differently from etcd. Changes nothing; etcd may be running.
+
   kvorum grpc-proxy start
     Start a gRPC proxy in front of a cluster. With --help it explains its own flags.
 
@@ -94,7 +97,7 @@ fn description(flag: &Flag) -> String {
 /// The output of `--version`. Tools parse the first line; the other lines have etcd's format.
 pub fn version_text() -> String {
     let (system, machine) = (std::env::consts::OS, go_architecture(std::env::consts::ARCH));
-    let revision = option_env!("KVORUM_GIT_SHA").unwrap_or("unknown");
+    let revision = git_revision();
     let rust = env!("KVORUM_RUSTC_VERSION");
     format!(
         "etcd Version: {ETCD_VERSION}\nKvorum Version: {KVORUM_VERSION}\nGit SHA: {revision}\nRust Version: {rust}\n\
@@ -102,7 +105,11 @@ pub fn version_text() -> String {
     )
 }
 
-fn go_architecture(rust_name: &str) -> &str {
+pub(super) fn git_revision() -> &'static str {
+    option_env!("KVORUM_GIT_SHA").unwrap_or("unknown")
+}
+
+pub(super) fn go_architecture(rust_name: &str) -> &str {
     match rust_name {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

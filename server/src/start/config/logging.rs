@@ -24,14 +24,18 @@ pub(super) fn config(values: &Values) -> Result<LogConfig, ConfigError> {
     if outputs.len() > 1 && outputs.iter().any(|output| output == "default") {
         return error(r#"multi logoutput for "default" is not supported yet"#);
     }
-    let outputs = outputs
+    let mut outputs = outputs
         .into_iter()
         .map(|output| match output.as_str() {
             "default" | "stderr" => Ok(LogOutput::Stderr),
             "stdout" => Ok(LogOutput::Stdout),
             "systemd/journal" => Ok(LogOutput::Journal),
             "" => error(r#"open sink "": open : no such file or directory"#),
-            path => Ok(LogOutput::File(PathBuf::from(path))),
+            // zap also takes the URL of a file.
+            output => {
+                let rest = ["file://localhost", "file://"].iter().find_map(|prefix| output.strip_prefix(prefix));
+                Ok(LogOutput::File(PathBuf::from(rest.filter(|path| path.starts_with('/')).unwrap_or(output))))
+            }
         })
         .collect::<Result<Vec<_>, _>>()?;
     if outputs.len() > 1 && outputs.contains(&LogOutput::Journal) {
@@ -43,11 +47,17 @@ pub(super) fn config(values: &Values) -> Result<LogConfig, ConfigError> {
         ));
     }
     let rotation = values.bool("enable-log-rotation").then(|| rotation(values, &outputs)).transpose()?;
+    // As in etcd, this output discards the log for all others too.
+    let discard = LogOutput::File(PathBuf::from("/dev/null"));
+    if rotation.is_none() && outputs.contains(&discard) {
+        outputs = vec![discard];
+    }
     let level_text = values.text("log-level");
     let Some(level) = Level::parse(&level_text) else {
         return error(format!("unrecognized level: {}", quote(&level_text)));
     };
     let format = match values.text("log-format").as_str() {
+        "" => LogFormat::Automatic,
         "json" if !values.is_given("log-format") => LogFormat::Automatic,
         "json" => LogFormat::Json,
         "console" => LogFormat::Console,

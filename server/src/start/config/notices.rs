@@ -1,8 +1,12 @@
 //! What a member logs about its settings when it starts.
 
+use std::time::Duration;
+
 use super::arguments::Values;
 use super::flags::{FLAGS, Support};
-use super::{Config, DEFAULT_NAME, FeatureGates, Notice};
+use super::old_names::OldName;
+use super::{Config, DEFAULT_CATCHUP_ENTRIES, DEFAULT_NAME, DEFAULT_SNAPSHOT_COUNT, FeatureGates, Notice};
+use super::{WATCH_PROGRESS_INTERVAL_MIN, duration};
 use crate::start::log::{Level, Value as LogValue};
 use kvorum_base::golang;
 use kvorum_peer::{READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN};
@@ -20,11 +24,15 @@ pub(super) fn deprecations(values: &Values) -> Vec<Notice> {
     .into_iter()
     .filter(|(name, _)| values.is_given(name))
     .map(|(_, message)| Notice::new(Level::Warn, message, Vec::new()))
-    .chain(values.old_names.iter().map(|old| {
-        let fields = vec![("flag", LogValue::text(old.name)), ("advice", LogValue::text(&old.advice()))];
-        Notice::new(Level::Warn, "this flag is from an older etcd", fields)
-    }))
+    .chain(values.old_names.iter().map(|old| old_name(*old, None)))
     .collect()
+}
+
+/// The warning about a flag of an older etcd, with the reason if its value has no effect.
+pub(super) fn old_name(old: OldName, ignored: Option<&str>) -> Notice {
+    let mut fields = vec![("flag", LogValue::text(old.name)), ("advice", LogValue::text(&old.advice()))];
+    fields.extend(ignored.map(|reason| ("ignored-because", LogValue::text(reason))));
+    Notice::new(Level::Warn, "this flag is from an older etcd", fields)
 }
 
 impl Config {
@@ -55,6 +63,7 @@ impl Config {
                 notices.push(Notice::new(Level::Info, &message, Vec::new()));
             }
         }
+        notices.extend(adjustments(values));
         if self.requests.enable_pprof {
             notices.push(Notice::new(Level::Info, "pprof is enabled", vec![("path", LogValue::text("/debug/pprof"))]));
         }
@@ -75,6 +84,34 @@ impl Config {
         notices.extend(meaningless(values, &self.feature_gates));
         notices
     }
+}
+
+/// etcd's lines about values that it replaces, or that replace its defaults.
+fn adjustments(values: &Values) -> Vec<Notice> {
+    let mut notices = Vec::new();
+    let mut add = |level, message, fields| notices.push(Notice::new(level, message, fields));
+    let counts = |given, updated, default| vec![(given, LogValue::Unsigned(0)), (updated, LogValue::Unsigned(default))];
+    if values.unsigned("snapshot-count") == 0 {
+        let fields = counts("given-snapshot-count", "updated-snapshot-count", DEFAULT_SNAPSHOT_COUNT);
+        add(Level::Info, "updating snapshot-count to default", fields);
+    }
+    if values.unsigned("snapshot-catchup-entries") == 0 {
+        let fields =
+            counts("given-snapshot-catchup-entries", "updated-snapshot-catchup-entries", DEFAULT_CATCHUP_ENTRIES);
+        add(Level::Info, "updating snapshot catch-up entries to default", fields);
+    }
+    if let limit @ 1.. = values.signed("backend-batch-limit") {
+        add(Level::Info, "setting backend batch limit", vec![("batch limit", LogValue::Signed(limit))]);
+    }
+    let positive = |name| Some(duration(values, name, Duration::ZERO)).filter(|duration| !duration.is_zero());
+    if let Some(interval) = positive("backend-batch-interval") {
+        add(Level::Info, "setting backend batch interval", vec![("batch interval", LogValue::Duration(interval))]);
+    }
+    if positive("watch-progress-notify-interval").is_some_and(|interval| interval < WATCH_PROGRESS_INTERVAL_MIN) {
+        let fields = vec![("min-watch-progress-notify-interval", LogValue::Duration(WATCH_PROGRESS_INTERVAL_MIN))];
+        add(Level::Warn, "adjusting watch progress notify interval to minimum period", fields);
+    }
+    notices
 }
 
 /// Warnings about settings that concern something that Kvorum does not have.

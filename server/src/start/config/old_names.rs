@@ -97,6 +97,10 @@ impl OldName {
         }
     }
 
+    pub fn is_duration(self) -> bool {
+        self.successor().is_some_and(|(flag, _)| flag.kind == Kind::Duration)
+    }
+
     /// The flag that replaces this one, and how a value for it begins.
     fn successor(self) -> Option<(&'static Flag, String)> {
         let found = |name| flags::find(name).expect("the new names are in the table");
@@ -111,8 +115,10 @@ impl OldName {
     /// Translates a value: to the flag that replaces this one with its value, or to nothing. The error says why the
     /// value is no longer accepted.
     pub fn translate(self, value: &str) -> Result<Option<(&'static Flag, String)>, String> {
-        let is_off = matches!(value, "0" | "f" | "F" | "false" | "FALSE" | "False");
+        let switch = kvorum_base::golang::parse_bool(value);
+        let is_off = matches!(switch, Ok(false));
         match self.now {
+            Now::LogLevel if switch.is_err() => Err("parse error".to_owned()),
             Now::LogLevel if is_off => Ok(None),
             Now::LogLevel => Ok(self.successor().map(|(flag, _)| (flag, "debug".to_owned()))),
             Now::NoSwitch(_) if is_off => Ok(None),

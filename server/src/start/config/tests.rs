@@ -205,6 +205,16 @@ fn old_variables_and_settings_do_not_prevent_a_start() {
     let (config, _) = with("--feature-gates LeaseCheckpoint=false");
     assert!(config.feature_gates.initial_corrupt_check && !config.feature_gates.lease_checkpoint);
 
+    for invalid in [
+        ("ETCD_DEBUG", "no"),
+        ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "x"),
+        ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_TIME", "0"),
+    ] {
+        let Ok(Command::Serve { config, notices }) = parse(&[], &pairs(&[invalid])) else { panic!("{invalid:?}") };
+        assert_eq!(*config, Config::default(), "{invalid:?}");
+        assert_eq!(notices[0].fields[2].0, "ignored-because", "{invalid:?}");
+    }
+
     let file = "enable-v2: true\nproxy: 'on'\nlog-package-levels: debug\nexperimental-snapshot-catch-up-entries: 7\n";
     let (config, _) = from_file(file).expect("etcd 3.7 accepts it");
     assert_eq!(config.files.snapshot_catchup_entries, 7);
@@ -282,14 +292,6 @@ fn failures_have_the_texts_of_etcd() {
             "--initial-advertise-peer-urls http://:2380",
             r#"1: --initial-advertise-peer-urls "http://:2380" must be "host:port" (unexpected empty host (http://:2380))"#,
         ),
-        (
-            "--initial-cluster default",
-            "1: error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ",
-        ),
-        (
-            "--initial-cluster default=bad",
-            "1: error setting up initial cluster: URL scheme must be http, https, unix, or unixs: bad",
-        ),
         ("--auto-compaction-mode foo", r#"1: unknown auto-compaction-mode "foo""#),
         ("--auto-compaction-mode=", "1: undefined auto-compaction-mode"),
         ("--auto-compaction-retention foo", r#"1: error parsing CompactionRetention: time: invalid duration "foo""#),
@@ -318,6 +320,7 @@ fn failures_have_the_texts_of_etcd() {
         ("--logger foo", r#"1: unknown logger option "foo""#),
         ("--log-outputs=", r#"1: open sink "": open : no such file or directory"#),
         ("--log-outputs default,/x", r#"1: multi logoutput for "default" is not supported yet"#),
+        ("--compact-hash-check-time -1m", "1: --compact-hash-check-time must be >0 (set to -1m0s)"),
         ("--compact-hash-check-time 0", "1: --compact-hash-check-time must be >0 (set to 0s)"),
         (
             "--discovery-fallback proxy",
@@ -390,16 +393,38 @@ fn connections_between_members() {
 }
 
 #[test]
-fn negative_durations_and_counts_are_refused() {
-    for flag in [
-        "backend-batch-interval=-1s",
-        "warning-apply-duration=-1s",
-        "backend-batch-limit=-1",
-        "compaction-batch-limit=-1",
+fn special_values_mean_what_they_mean_in_etcd() {
+    for (special, same) in [
+        ("--max-concurrent-streams=0", ""),
+        ("--log-format=", ""),
+        ("--watch-progress-notify-interval=-1s", ""),
+        ("--compaction-batch-limit=-1", ""),
+        ("--grpc-keepalive-min-time=-1s", "--grpc-keepalive-min-time=0"),
+        ("--grpc-keepalive-interval=-1s", "--grpc-keepalive-interval=0"),
+        ("--grpc-keepalive-timeout=-1s", "--grpc-keepalive-timeout=0"),
+        ("--warning-apply-duration=-1s", "--warning-apply-duration=0"),
+        ("--discovery-keepalive-time=-1s", "--discovery-keepalive-time=0"),
+        ("--backend-batch-limit=-1", "--backend-batch-limit=1"),
+        ("--backend-batch-interval=-1s", "--backend-batch-interval=1ms"),
+        ("--downgrade-check-time=-1s", "--downgrade-check-time=100ms"),
+        ("--log-outputs=stderr,/dev/null", "--log-outputs=/dev/null"),
+        ("--log-outputs=file:///var/log/a", "--log-outputs=/var/log/a"),
     ] {
-        let name = flag.split('=').next().expect("a name");
-        assert_eq!(failure_of(&[format!("--{flag}")], &[]), format!("1: --{name} must not be negative"));
+        assert_eq!(config(special), config(same), "{special}");
     }
+    let at_once = config("--compaction-sleep-interval=-1s --warning-unary-request-duration=-1s");
+    assert!(
+        at_once.store.compaction_sleep_interval.is_zero() && at_once.requests.warning_unary_request_duration.is_zero()
+    );
+    // etcd panics.
+    assert!(failure_of(&words("--corrupt-check-time=-1s"), &[]).starts_with("1: --corrupt-check-time must not be"));
+}
+
+#[test]
+fn tls_flags_without_a_port_with_tls_prevent_no_start() {
+    let line = "--auto-tls --client-cert-auth --client-crl-file a --peer-cert-allowed-cn b --peer-client-cert-file c";
+    let Ok(Command::Serve { notices, .. }) = parse(&words(line), &[]) else { panic!("etcd starts") };
+    assert!(notices.iter().any(|notice| notice.message.starts_with("--client-crl-file has no effect")), "{notices:?}");
 }
 
 #[test]
@@ -416,7 +441,10 @@ fn auto_compaction_retention() {
     ] {
         assert_eq!(auto_compaction(mode, retention), Ok(expected), "{mode} {retention}");
     }
-    assert!(auto_compaction("periodic", "9999999").is_err());
+    assert_eq!(
+        auto_compaction("periodic", "9999999"),
+        Ok(AutoCompaction::Periodic(Duration::from_nanos(u64::MAX / 2)))
+    );
     assert!(auto_compaction("periodic", "-5m").is_err());
 }
 
@@ -500,6 +528,14 @@ fn initial_cluster_errors() {
         (
             "--initial-cluster foo=http://localhost:2380",
             r#"couldn't find local name "default" in the initial cluster configuration"#,
+        ),
+        (
+            "--initial-cluster default",
+            "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ",
+        ),
+        (
+            "--initial-cluster default=bad",
+            "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: bad",
         ),
         ("--initial-cluster=", r#"couldn't find local name "default" in the initial cluster configuration"#),
         ("--name=", r#"couldn't find local name "" in the initial cluster configuration"#),

@@ -1,5 +1,5 @@
 //! The TLS flags: converts them into options, refuses invalid combinations, and warns about questionable ones. Texts
-//! are etcd's where etcd has one. A combination that etcd accepts but does not enforce is refused.
+//! are etcd's where etcd has one. A combination that etcd accepts but does not enforce on a port with TLS is refused.
 
 use super::arguments::Values;
 use super::{Config, ConfigError, Notice, error};
@@ -81,7 +81,9 @@ impl Config {
     pub(super) fn validate_tls(&self) -> Result<(), ConfigError> {
         for side in self.tls_sides() {
             side.options.versions.check().map_err(ConfigError)?;
-            side.check_enforced()?;
+            if side.is_used() {
+                side.check_enforced()?;
+            }
             side.check_files()?;
         }
         let has_certificate = |options: &TlsOptions, auto| auto || !options.is_empty();
@@ -132,6 +134,10 @@ impl Config {
                     );
                 }
             }
+            if let Some(flag) = side.certificate_rule().filter(|_| !side.is_used()) {
+                let message = format!("{flag} has no effect on incoming connections: no port has TLS");
+                notices.push(Notice::new(Level::Warn, &message, Vec::new()));
+            }
             if side.auto && !side.options.is_empty() {
                 let whose = if of_peers { "peer" } else { "client" };
                 let message = format!("ignoring {whose} auto TLS since certs given");
@@ -149,6 +155,11 @@ impl Config {
 }
 
 impl Side<'_> {
+    /// Whether a port of this side has TLS.
+    fn is_used(&self) -> bool {
+        self.urls.iter().any(|url| is_secure(url))
+    }
+
     /// The name of the first flag that only has a meaning if certificates of others are verified.
     fn certificate_rule(&self) -> Option<String> {
         let Side { options, prefix, crl_flag, .. } = self;
@@ -182,7 +193,7 @@ impl Side<'_> {
         if self.auto && options.is_empty() && options.demands_certificates() {
             return error(format!(
                 "--{prefix}auto-tls does not ask for certificates: it cannot be used with --{prefix}trusted-ca-file or \
-                 --{prefix}client-cert-auth"
+                 --{prefix}client-cert-auth. Remove these, or give --{prefix}cert-file and --{prefix}key-file"
             ));
         }
         if options.is_empty() && (options.client_cert_file.is_some() || options.client_key_file.is_some()) {
@@ -196,7 +207,7 @@ impl Side<'_> {
     /// Checks that certificate and key files come in pairs, if they are used. Peer certificates always are, since a
     /// member also connects to others.
     fn check_files(&self) -> Result<(), ConfigError> {
-        let is_used = self.prefix == "peer-" || self.urls.iter().any(|url| is_secure(url));
+        let is_used = self.prefix == "peer-" || self.is_used();
         if self.options.is_empty() || !is_used {
             return Ok(());
         }
@@ -204,6 +215,12 @@ impl Side<'_> {
     }
 }
 
-pub(super) fn is_secure(url: &Url) -> bool {
+/// Whether a port for members, or one for clients, has TLS.
+pub(super) fn is_used(config: &Config, is_for_peers: bool) -> bool {
+    let [peers, clients] = config.tls_sides();
+    if is_for_peers { peers.is_used() } else { clients.is_used() }
+}
+
+pub fn is_secure(url: &Url) -> bool {
     matches!(url.scheme(), Scheme::Https | Scheme::Unixs)
 }

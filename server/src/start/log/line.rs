@@ -27,6 +27,12 @@ impl Value {
     pub fn list<T: ToString>(items: &[T]) -> Value {
         Value::List(items.iter().map(T::to_string).collect())
     }
+
+    pub fn to_json(&self) -> String {
+        let mut text = String::new();
+        value_into(&mut text, self, ",");
+        text
+    }
 }
 
 pub(super) fn json<N: AsRef<str>>(

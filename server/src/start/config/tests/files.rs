@@ -93,30 +93,106 @@ fn a_file_like_the_sample_of_etcd_is_accepted() {
 }
 
 #[test]
+fn a_file_means_what_it_means_in_etcd() {
+    for (text, flags) in [
+        ("Data-Dir: d\nPEER-Transport-Security: {Auto-TLS: true}", "--data-dir d --peer-auto-tls"),
+        ("name: a\nName: b\nWal-Dir: w\nwal-dir:", "--name a --wal-dir w"),
+        ("socket-options: {reuse-port: true}\nsocket-options: {reuse-address: true}", "--socket-reuse-address"),
+        ("log-outputs: []\ninitial-cluster-state: ''\nself-signed-cert-validity: 0\nv2-deprecation: not-yet", ""),
+        ("snapshot-count: +5\nquota-backend-bytes: 1e3", "--snapshot-count 5 --quota-backend-bytes 1000"),
+        ("discovery-srv: a\ninitial-cluster: default=http://localhost:2380", "--discovery-srv a"),
+        ("discovery-srv-name: a", "--discovery-srv-name a --initial-cluster default=http://localhost:2380"),
+        (
+            "ClientTLSInfo: {CRLFile: a, CertFile: ''}\nPeerTLSInfo: {CRLFile: b}",
+            "--client-crl-file a --peer-crl-file b",
+        ),
+        (
+            "max-learners: 3\nexperimental-max-learners: 2\nlog-level: warn\ndebug: true",
+            "--max-learners 3 --log-level warn",
+        ),
+        ("log-output: stdout\nexperimental-corrupt-check-time: 1h", "--log-outputs stdout --corrupt-check-time 1h"),
+        (
+            "experimental-max-learners: [x]\nenable-v2: 'true'\nproxy: {}\nexperimental-enable-lease-checkpoint-persist: on",
+            "",
+        ),
+        (
+            "experimental-enable-lease-checkpoint: yes\nfeature-gates: PriorityRequest=true",
+            "--feature-gates LeaseCheckpoint=true,PriorityRequest=true",
+        ),
+    ] {
+        assert_eq!(from_file(text).map(|(config, _)| config), Ok(config(flags)), "{text}");
+    }
+    let (config, _) = from_file("peer-transport-security: {allowed-cn: ['Doe, J']}").expect("a valid file");
+    assert_eq!(config.listen.peer_tls.allowed_cns, ["Doe, J"]);
+}
+
+#[test]
+fn what_does_not_count_in_a_file_causes_a_warning() {
+    for (text, expected) in [
+        ("max-wals: 1\nmax-wals: 2", "twice name=\"max-wals\" ignored-line=1 used-line=2"),
+        ("max-wals: 1\nMax-Wals: 2", "twice name=\"max-wals\" ignored-line=2 used-line=1"),
+        ("max-wals: 1\n---\nmax-wals: 2", "only its first YAML document is read line=3"),
+        ("# nothing", "has no settings; using the defaults"),
+        ("max_wals: 1", "line=1 advice=\"write max-wals\""),
+        ("cert-file: a", "TLS settings belong in client-transport-security or peer-transport-security\""),
+        (
+            "discovery-config: {client: {auth: {user: a}}}",
+            "name=\"user\" line=1 advice=\"correct its name, or remove it\"",
+        ),
+    ] {
+        let (_, notices) = from_file(text).expect("a valid file");
+        let fields = notices[0].fields.iter().map(|(name, value)| format!(" {name}={}", value.to_json()));
+        let shown = notices[0].message.clone() + &fields.collect::<String>();
+        assert!(notices[0].level == Level::Warn && shown.ends_with(expected), "{text}: {shown}");
+    }
+    let (_, notices) = from_file("---\nname: a\ndata-dir: d\n---\n").expect("a valid file");
+    assert!(notices.iter().all(|notice| notice.level == Level::Info), "{notices:?}");
+}
+
+#[test]
+fn a_misplaced_tls_setting_is_refused_only_if_its_protection_is_missing() {
+    let tls = "listen-client-urls: https://127.0.0.1:1\nclient-transport-security:\n  cert-file: c\n  key-file: k\n";
+    for (lines, remedy) in [
+        ("client-cert-auth: false\ntrusted-ca-file:\npeer-client-cert-auth: true", None),
+        ("  comment: a\n  ca-file: ''", None),
+        ("  ca-file: a\n  trusted-ca-file: a\nclient-cert-auth: true", None),
+        ("  trusted-ca-file: a\n  crl-file: a\nClientTLSInfo: {CRLFile: a}", None),
+        ("client-cert-auth: true", Some("Set trusted-ca-file and client-cert-auth in the section client-transport")),
+        ("  client-cert-auht: true", Some("line 5 of the configuration file: client-cert-auht is not read")),
+        ("  ca-file: a", Some("clients without a certificate would be accepted")),
+        ("  trusted-ca-file: a\n  allowed-cns: [a]", Some("Set allowed-cn or allowed-hostname")),
+        ("  trusted-ca-file: a\nclient-crl-file: a", Some("Set CRLFile in the section ClientTLSInfo")),
+    ] {
+        match (from_file(&format!("{tls}{lines}")), remedy) {
+            (Ok(_), None) => {}
+            (Err(message), Some(remedy)) if message.contains(remedy) => {}
+            (other, _) => panic!("{lines}: {other:?}"),
+        }
+    }
+}
+
+#[test]
 fn errors_in_a_configuration_file_mention_the_line() {
     for (text, expected) in [
-        ("name: a\nname: b", "line 2: name is set twice"),
-        ("snapshot-count: '5'", "line 1: snapshot-count must be a whole number"),
-        ("backend-batch-interval: 100ms", "line 1: backend-batch-interval must be a whole number"),
-        ("pre-vote: 1", "line 1: pre-vote must be true or false"),
-        ("cipher-suites: a", "line 1: cipher-suites must be a list"),
+        ("snapshot-count: '5'", "line 1: snapshot-count must be a whole number, without quotes or a unit"),
+        ("snapshot-count: 5.5", "line 1: snapshot-count must be a whole number, without quotes or a unit"),
+        (
+            "backend-batch-interval: 100ms",
+            "line 1: backend-batch-interval must be a whole number of nanoseconds: write 100000000 for 100ms",
+        ),
+        ("pre-vote: 1", "line 1: pre-vote must be true or false, without quotes"),
+        ("cipher-suites: a", "line 1: cipher-suites must be a list, such as [a, b]"),
+        ("cors:\n- a", "line 1: cors must be text, with commas between several values, not a list"),
         (
             "listen-client-urls: a",
-            "line 1: invalid value of listen-client-urls: URL scheme must be http, https, unix, or unixs: a",
-        ),
-        (
-            "cert-file: a",
-            "line 1: cert-file belongs in the section client-transport-security or peer-transport-security",
-        ),
-        (
-            "peer-crl-file: a",
-            "line 1: peer-crl-file belongs in the section client-transport-security or peer-transport-security",
+            "line 1: invalid value \"a\" of listen-client-urls: URL scheme must be http, https, unix, or unixs: a",
         ),
         ("peer-transport-security: a", "line 1: peer-transport-security must be a section with settings of its own"),
-        ("peer-transport-security:\n  crl-file: a", "line 2: unknown setting crl-file in peer-transport-security"),
-        ("discovery-config: {tokens: a}", "line 1: unknown setting tokens in discovery-config"),
-        ("discovery-config: {client: {auth: {user: a}}}", "line 1: unknown setting user in auth"),
-        ("discovery-config: {client: {dial-timeout: 2s}}", "line 1: discovery-dial-timeout must be a whole number"),
+        (
+            "PeerTLSInfo: {InsecureSkipVerify: true}",
+            "line 1: insecureskipverify is a field of etcd's Go code that Kvorum does not have; remove it, and use the \
+             settings of peer-transport-security",
+        ),
     ] {
         assert_eq!(from_file(text).err().as_deref(), Some(format!("FILE: {expected}").as_str()), "{text}");
     }
