@@ -11,7 +11,8 @@ use tokio::sync::Semaphore;
 
 use crate::discovery::Server;
 use crate::flags::{
-    ENDPOINTS, GATEWAY_CA_FILE, GATEWAY_FLAGS, GRPC_PROXY_FLAGS, LISTEN_ADDR, RETRY_DELAY, discovered, list,
+    ENDPOINTS, GATEWAY_CA_FILE, GATEWAY_FLAGS, GRPC_PROXY_FLAGS, LISTEN_ADDR, MAX_CONCURRENT_STREAMS, RETRY_DELAY,
+    discovered, list,
 };
 use crate::gateway::Gateway;
 use crate::ports::{connections_max, listen};
@@ -58,7 +59,8 @@ const GRPC_PROXY: Subcommand = Subcommand {
     flags: GRPC_PROXY_FLAGS,
 };
 
-/// Runs a command line that begins with `gateway` or `grpc-proxy`, until the process is killed or an error occurs.
+/// Runs a command line that begins with `gateway` or `grpc-proxy`, until the process is killed or an error occurs. The
+/// program around it handles signals.
 pub fn run(arguments: &[String], program: &Program) -> ExitCode {
     let (name, rest) = arguments.split_first().map_or(("", arguments), |(name, rest)| (name, rest));
     let subcommand = if name == GATEWAY.name { &GATEWAY } else { &GRPC_PROXY };
@@ -85,27 +87,17 @@ pub fn run(arguments: &[String], program: &Program) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let error = runtime.block_on(async {
-        let work = async {
-            if subcommand.name == GATEWAY.name {
-                run_gateway(&parsed, program).await
-            } else {
-                start::run(&parsed, program.start_log, program.announce).await
-            }
-        };
-        tokio::select! {
-            outcome = work => outcome.err(),
-            () = asked_to_stop() => None,
+    let outcome = runtime.block_on(async {
+        if subcommand.name == GATEWAY.name {
+            run_gateway(&parsed, program).await
+        } else {
+            start::run(&with_special_values(parsed), program.start_log, program.announce).await
         }
     });
-    match error {
-        Some(error) => {
-            (program.print_error)(&error);
-            ExitCode::FAILURE
-        }
-        // The exit code of a Go program that is process 1.
-        None => ExitCode::from(2),
+    if let Err(error) = outcome {
+        (program.print_error)(&error);
     }
+    ExitCode::FAILURE
 }
 
 /// Adds both subcommands to the manual page of the program.
@@ -118,20 +110,12 @@ pub fn describe(page: &mut Page) {
     }
 }
 
-/// Without a handler, a signal ends any process except the first one of a container.
-async fn asked_to_stop() {
-    use tokio::signal::unix::{SignalKind, signal};
-    if std::process::id() == 1
-        && let (Ok(mut terminate), Ok(mut interrupt)) =
-            (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-        return;
+/// As in etcd, a limit of 0 calls does not forbid all calls.
+fn with_special_values(mut parsed: Parsed) -> Parsed {
+    if parsed.count(&MAX_CONCURRENT_STREAMS) == 0 {
+        parsed.set(&MAX_CONCURRENT_STREAMS, MAX_CONCURRENT_STREAMS.default).expect("the default is valid");
     }
-    std::future::pending().await
+    parsed
 }
 
 fn overview(subcommand: &Subcommand) -> String {

@@ -101,7 +101,7 @@ pub fn hint(error: &str, config: Option<&Config>) -> Option<String> {
 
 /// Explains a command line that cannot be parsed. Programs get etcd's format, with the whole usage.
 pub fn usage_error(message: &str) -> String {
-    if !std::io::stderr().is_terminal() {
+    if !std::io::stderr().is_terminal() || log::is_started_as_etcd() {
         return format!("{message}\n{}", config::USAGE);
     }
     let style = Style::of_environment();

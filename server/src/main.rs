@@ -3,18 +3,23 @@
 
 mod demo;
 mod greeting;
+mod signals;
 mod systemd;
 
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
+use kvorum_base::ids::to_hex;
 use kvorum_base::manual;
 use kvorum_server::config::{self, Command, Config, Failure, Notice};
 use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
 use kvorum_server::start::Running;
-use rustix::process::{Signal, getpid, kill_process};
+use rustix::process::Signal;
+
+use signals::StopRequests;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -38,6 +43,16 @@ fn run_command() -> ExitCode {
         Some((first, _)) if first == "gateway" || first == "grpc-proxy" => return run_proxy(&arguments),
         _ => {}
     }
+    let Some(stop_requests) = catch_signals(signals::START_WAIT_MAX) else { return ExitCode::FAILURE };
+    if let Some(text) = find_invalid_text() {
+        let error = format!("{text} is not UTF-8; if it is a path, give a symbolic link to it whose name is");
+        log::emit(Level::Warn, "failed to verify flags", &with_hint(error, None));
+        return ExitCode::FAILURE;
+    }
+    let is_check = |argument: &String| matches!(argument.as_str(), "--check" | "-check" | "--check=true");
+    if arguments.iter().any(is_check) && !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
+        return check(&arguments.into_iter().filter(|argument| !is_check(argument)).collect::<Vec<_>>(), &environment);
+    }
     match config::parse(&arguments, &environment) {
         Ok(Command::Version) => print(&config::version_text()),
         Ok(Command::Help) => {
@@ -46,7 +61,7 @@ fn run_command() -> ExitCode {
         }
         Ok(Command::Serve { config, notices }) => {
             kvorum_server::start::descriptors::raise();
-            serve(&config, &notices)
+            serve(&config, &notices, stop_requests)
         }
         Err(Failure::Usage { message }) => {
             eprint!("{}", greeting::usage_error(&message));
@@ -67,6 +82,31 @@ fn run_command() -> ExitCode {
     }
 }
 
+/// `None`, after logging why, if that is impossible.
+fn catch_signals(patience: Duration) -> Option<StopRequests> {
+    let report =
+        |error: std::io::Error| log::emit(Level::Fatal, "cannot handle signals", &with_hint(error.to_string(), None));
+    StopRequests::catch(patience).map_err(report).ok()
+}
+
+/// Names the first argument or variable of a setting that is not UTF-8. With its bytes replaced, a path would name
+/// another directory.
+fn find_invalid_text() -> Option<String> {
+    let argument = std::env::args_os().skip(1).position(|argument| argument.to_str().is_none());
+    let variable = std::env::vars_os().find_map(|(name, value)| {
+        name.into_string().ok().filter(|name| value.to_str().is_none() && config::is_variable(name))
+    });
+    argument.map(|place| format!("argument {}", place + 1)).or(variable)
+}
+
+fn check(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
+    kvorum_server::start::descriptors::raise();
+    let report = kvorum_server::start::check::run(arguments, environment);
+    // The exit code tells the result even if nobody reads the text.
+    print(&report.to_string());
+    ExitCode::from(report.exit_code())
+}
+
 fn manual_page() -> String {
     let mut page = config::manual_page();
     kvorum_proxy::command::describe(&mut page);
@@ -76,6 +116,10 @@ fn manual_page() -> String {
 }
 
 fn run_proxy(arguments: &[String]) -> ExitCode {
+    // A proxy has nothing to finish, so any other process leaves the signals to the kernel.
+    if signals::is_first_process() && catch_signals(Duration::ZERO).is_none() {
+        return ExitCode::FAILURE;
+    }
     kvorum_server::start::descriptors::raise();
     let start_log = |is_debug| {
         let level = if is_debug { Level::Debug } else { Level::Info };
@@ -89,19 +133,22 @@ fn run_proxy(arguments: &[String]) -> ExitCode {
     kvorum_proxy::command::run(arguments, &program)
 }
 
-fn serve(config: &Config, notices: &[Notice]) -> ExitCode {
+fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> ExitCode {
     if !start_log(&config.log) {
         return ExitCode::FAILURE;
     }
     announce(notices);
     let arguments: Vec<String> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
     log::emit(Level::Info, "Running: ", &[("args", Value::List(config::without_secrets(&arguments)))]);
-    log::emit(Level::Info, "starting an etcd server", &config.log_fields());
     greeting::show_start(config);
+    // If that cannot be found out, the start reports why.
+    announce(&config.start_lines(!kvorum_server::start::is_first_start(config).unwrap_or(true)));
     match kvorum_server::start::begin(config) {
         Ok(running) => {
             greeting::show_when_ready(&running, config);
-            run(running)
+            let member = ("local-member-id", Value::Text(to_hex(running.core().config.member_id)));
+            log::emit(Level::Info, "now serving peer/client/metrics", &[vec![member], config.url_fields()].concat());
+            run(running, stop_requests)
         }
         Err(error) => {
             log::emit(Level::Fatal, "failed to start", &with_hint(error.to_string(), Some(config)));
@@ -116,25 +163,16 @@ fn with_hint(error: String, config: Option<&Config>) -> Vec<(&'static str, Value
 }
 
 /// Runs until a signal or a failure, then shuts down cleanly.
-fn run(mut running: Running) -> ExitCode {
+fn run(mut running: Running, mut stop_requests: StopRequests) -> ExitCode {
     let lifecycle = Arc::clone(&running.core().lifecycle);
     systemd::notify_when_ready(Arc::clone(&lifecycle), Arc::clone(&running.core().records.turns));
-    let signals = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let signals = match signals {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            log::emit(Level::Fatal, "cannot handle signals", &[("error", Value::Text(error.to_string()))]);
-            return ExitCode::FAILURE;
-        }
-    };
-    let signal = signals.block_on(wait_for_stop_request(&lifecycle));
+    let signal = wait_for_stop_request(&lifecycle, &mut stop_requests);
     running.stop();
     match running.wait() {
         Ok(()) => {
             log::emit(Level::Info, "closed etcd server", &[]);
             if let Some(signal) = signal {
-                log::flush();
-                end_by(signal);
+                signals::end_by(signal);
             }
             ExitCode::SUCCESS
         }
@@ -145,35 +183,17 @@ fn run(mut running: Running) -> ExitCode {
     }
 }
 
-/// Ends the process by the signal that it received, as etcd does, so that its parent sees which one that was: a shell
-/// reports status 143 for SIGTERM. Returns if this is process 1, which the kernel protects from signals.
-#[allow(unsafe_code)]
-fn end_by(signal: Signal) {
-    if std::process::id() == 1 {
-        return;
-    }
-    // SAFETY: this restores the default action, which runs no code of this program.
-    unsafe { libc::signal(signal.as_raw(), libc::SIG_DFL) };
-    // If this fails, the process ends with status 0.
-    let _ended = kill_process(getpid(), signal);
-}
-
 /// Returns the signal, or `None` if the member stops for another reason.
-async fn wait_for_stop_request(lifecycle: &Lifecycle) -> Option<Signal> {
-    use tokio::signal::unix::{SignalKind, signal};
+fn wait_for_stop_request(lifecycle: &Lifecycle, stop_requests: &mut StopRequests) -> Option<Signal> {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("without drivers it opens nothing");
     let mut stop = lifecycle.watch_stop();
-    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
-        log::emit(Level::Warn, "cannot handle signals; stopping", &[]);
-        return None;
-    };
-    let (signal, name) = tokio::select! {
-        _ = terminate.recv() => (Signal::TERM, "terminated"),
-        _ = interrupt.recv() => (Signal::INT, "interrupt"),
-        _ = stop.wait_for(|stopping| *stopping) => return None,
-    };
-    log::emit(Level::Info, "received signal; shutting down", &[("signal", Value::text(name))]);
-    Some(signal)
+    runtime.block_on(async {
+        tokio::select! {
+            biased;
+            signal = stop_requests.take_over() => signal,
+            _ = stop.wait_for(|stopping| *stopping) => None,
+        }
+    })
 }
 
 /// Sets up logging. Returns false, after reporting the error on standard error, if an output cannot be opened.

@@ -2,6 +2,7 @@
 //! threads.
 
 mod blocking;
+pub mod check;
 mod client_port;
 pub mod config;
 pub mod descriptors;
@@ -84,7 +85,13 @@ pub fn start(config: &Config) -> Result<Running, StartError> {
 /// Starts a member and returns at once. [`Running::wait_until_ready`] waits until it serves clients.
 pub fn begin(config: &Config) -> Result<Running, StartError> {
     let shares = descriptors::shares().map_err(StartError)?;
-    let with_members = if is_first_start(config)? { srv_records::find_members(config)? } else { None };
+    let with_members = if is_first_start(config)? {
+        // As in etcd, later starts do not even parse it.
+        config.initial_cluster().named_members().map_err(|error| StartError(error.to_string()))?;
+        srv_records::find_members(config)?
+    } else {
+        None
+    };
     let config = with_members.as_ref().unwrap_or(config);
     let Ports { urls, clients, metrics, peers, dialer } = Ports::open(config)?;
     let authenticator =
@@ -200,7 +207,7 @@ fn start_traces(config: &Config, core: &Core) -> Result<Option<Traces>, StartErr
 }
 
 /// Whether there is no log from an earlier start.
-fn is_first_start(config: &Config) -> Result<bool, StartError> {
+pub fn is_first_start(config: &Config) -> Result<bool, StartError> {
     let log_exists = Wal::exists(&RealFileSystem, &config.effective_wal_dir());
     log_exists.map(|exists| !exists).map_err(|error| StartError::new("write-ahead log", error))
 }

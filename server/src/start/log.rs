@@ -4,7 +4,7 @@
 //!
 //! No warning or error can flood the log: repeats are omitted and counted ([`RepeatFilter`]).
 //!
-//! On a terminal, lines are for people instead (`terminal`), unless `--log-format` is given.
+//! On a terminal, lines are for people instead (`terminal`), unless `--log-format` is given or the program is named `etcd`.
 //!
 //! Logging never waits for an output: each has a queue and a thread (`output`). A program calls [`flush`] before it ends.
 //! Errors of an output are ignored, because there is nowhere to report them.
@@ -35,8 +35,8 @@ use crate::rotating_file::{Clock, RotatingFile, Rotation};
 use journal::Journal;
 pub use line::Value;
 use output::Output;
-pub use terminal::Style;
 use terminal::Terminal;
+pub use terminal::{Style, is_started_as_etcd};
 
 /// Permissions of a new log file: others may read it, for example to ship logs, but never write, whatever the process's
 /// umask. zap leaves that to the umask.

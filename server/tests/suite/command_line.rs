@@ -1,13 +1,17 @@
 //! The binary as an operator sees it: exit codes, and what is printed to which stream. The meaning of each flag is
 //! tested in the library.
 
+use std::ffi::OsStr;
+use std::net::TcpListener;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixDatagram;
+use std::path::Path;
 use std::process::{Command, Output};
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_testkit::process::Member;
+use kvorum_testkit::process::{Member, Signal};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::until;
+use kvorum_testkit::wait::{eventually, until};
 
 fn kvorum(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
     Command::new(tools::kvorum())
@@ -40,12 +44,12 @@ fn usage_errors_end_with_2_and_the_usage() {
 
 #[test]
 fn refused_flags_end_with_1_and_a_log_line() {
-    let (code, stdout, stderr) = texts(&kvorum(&["--compaction-batch-limit=-1"], &[]));
+    let (code, stdout, stderr) = texts(&kvorum(&["--auto-compaction-mode="], &[]));
     assert_eq!((code, stdout.as_str()), (Some(1), ""));
     let line: serde_json::Value = serde_json::from_str(stderr.trim_end()).expect("one line of JSON");
     assert_eq!(line["level"], "warn");
     assert_eq!(line["msg"], "failed to verify flags");
-    assert_eq!(line["error"], "--compaction-batch-limit must not be negative");
+    assert_eq!(line["error"], "undefined auto-compaction-mode");
     assert!(line["ts"].as_str().is_some_and(|ts| ts.len() == 27 && ts.ends_with('Z')), "{line}");
     assert!(line["caller"].as_str().is_some_and(|caller| caller.starts_with("server/main.rs:")), "{line}");
 
@@ -94,6 +98,82 @@ fn an_unwritable_log_is_an_error() {
     let (code, _, stderr) = texts(&kvorum(&["--log-outputs", "/nonexistent/log"], &[]));
     assert_eq!(code, Some(1));
     assert!(stderr.contains("no such file or directory"), "{stderr}");
+}
+
+/// With its bytes replaced, the path would name an empty directory.
+#[test]
+fn a_path_that_is_not_utf8_is_refused() {
+    let (path, invalid) = (OsStr::from_bytes(b"gr\xfcn"), "--election-timeout=0");
+    let as_flag = Command::new(tools::kvorum()).args([invalid, "--data-dir"]).arg(path).output();
+    let as_variable = Command::new(tools::kvorum()).arg(invalid).env("ETCD_DATA_DIR", path).output();
+    for (output, name) in [(as_flag, "argument 3"), (as_variable, "ETCD_DATA_DIR")] {
+        let (code, _, stderr) = texts(&output.expect("the binary runs"));
+        assert!(code == Some(1) && stderr.contains(&format!("{name} is not UTF-8")), "{stderr}");
+    }
+}
+
+/// The arguments with which `unshare` runs a program as process 1.
+const AS_PROCESS_1: [&str; 3] = ["--pid", "--fork", "--kill-child"];
+
+fn unshare() -> Option<&'static Path> {
+    tools::or_skip(tools::run(Command::new("unshare").args(AS_PROCESS_1).arg("true"))).map(|_| Path::new("unshare"))
+}
+
+/// Sends a signal to the child of a process.
+fn signal_child_of(parent: u32, signal: Signal) {
+    let is_child = |id: &i32| {
+        let status = std::fs::read_to_string(format!("/proc/{id}/status"));
+        status.is_ok_and(|status| status.contains(&format!("\nPPid:\t{parent}\n")))
+    };
+    let entries = std::fs::read_dir("/proc").expect("a list of processes").flatten();
+    let child = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_child);
+    rustix::process::kill_process(child.and_then(rustix::process::Pid::from_raw).expect("a child"), signal)
+        .expect("sent");
+}
+
+/// The kernel discards signals for which process 1 has no handler. The exit codes are etcd's.
+#[tokio::test]
+async fn signals_end_process_1_at_any_time() {
+    let Some(unshare) = unshare() else { return };
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let service = format!("--discovery-endpoints={}", silent.local_addr().expect("an address"));
+    let waiting = ["--initial-cluster=", "--discovery-token=t", &service];
+    let kvorum = tools::kvorum().display().to_string();
+    for (flags, line, signal, code) in [
+        (&waiting[..], "using v3 discovery", Signal::TERM, 2),
+        (&waiting[..], "using v3 discovery", Signal::INT, 2),
+        (&[], "ready to serve client requests", Signal::TERM, 0),
+        (&[], "ready to serve client requests", Signal::HUP, 2),
+    ] {
+        let mut member = Member::prepare(unshare, flags);
+        member.set_program(unshare, &[&AS_PROCESS_1[..], &[&kvorum]].concat());
+        member.launch().expect("it starts");
+        eventually(|| member.log().contains(line) && (code != 0 || member.log().contains("now serving"))).await;
+        signal_child_of(member.process_id(), signal);
+        assert_eq!(member.wait(), Ok(Some(code)), "{signal:?} after {line:?}");
+    }
+}
+
+/// A proxy whose start does not end: its key file is a pipe that nobody writes to.
+#[tokio::test]
+async fn signals_end_a_proxy_that_is_process_1() {
+    let Some(unshare) = unshare() else { return };
+    let folder = kvorum_testkit::Folder::new();
+    let (pipe, log) = (folder.file("pipe"), folder.join("log"));
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).expect("a named pipe");
+    let blocked = ["grpc-proxy", "start", "--cert-file", &pipe, "--key-file", &pipe];
+    for arguments in [&blocked[..], &["gateway", "start"]] {
+        let mut command = Command::new(unshare);
+        command.args(AS_PROCESS_1).arg(tools::kvorum()).args(arguments);
+        command.args(["--listen-addr=127.0.0.1:0", &format!("--endpoints={}", kvorum_testkit::ports::free_address())]);
+        let mut proxy = command.stderr(std::fs::File::create(&log).expect("a file")).spawn().expect("it starts");
+        let logs = |text| std::fs::read_to_string(&log).is_ok_and(|log| log.contains(text));
+        eventually(|| logs("Running: ")).await;
+        signal_child_of(proxy.id(), Signal::TERM);
+        let ended = until(async || proxy.try_wait()?.ok_or_else(|| tonic::Status::unavailable("it still runs"))).await;
+        proxy.kill().and_then(|()| proxy.wait()).expect("it ends");
+        assert_eq!(ended.map(|status| status.code()).ok(), Some(Some(2)), "{arguments:?}");
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -273,12 +274,16 @@ const TERMINAL_TIME_MAX: Duration = Duration::from_secs(120);
 /// Starts `kvorum` on a terminal of its own. Returns what it shows until `last` appears or it ends, without line breaks
 /// of terminals.
 fn shown_on_terminal(arguments: &[&str], variable: (&str, &str), last: &'static str) -> String {
+    shown_under_name("kvorum", arguments, variable, last)
+}
+
+fn shown_under_name(program: &str, arguments: &[&str], variable: (&str, &str), last: &'static str) -> String {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).and_then(|()| unlockpt(&master)).expect("it belongs to this process");
     let name = ptsname(&master, Vec::new()).expect("it has a name").into_string().expect("text");
     let terminal = File::options().read(true).write(true).custom_flags(libc::O_NOCTTY).open(name).expect("it opens");
     let mut command = Command::new(tools::kvorum());
-    command.args(arguments).env_clear().env("TERM", "xterm").env(variable.0, variable.1).stderr(terminal);
+    command.arg0(program).args(arguments).env_clear().env("TERM", "xterm").env(variable.0, variable.1).stderr(terminal);
     let mut child = command.spawn().expect("it starts");
     // This process must not keep the terminal open.
     drop(command);
@@ -322,6 +327,21 @@ fn a_person_at_a_terminal_sees_that_it_works() {
     let json = [&arguments[..], &["--log-format=json"]].concat();
     let shown = shown_on_terminal(&json, ("NO_COLOR", ""), "ready to serve client requests\"}");
     assert!(shown.lines().map(line).any(|line| line["msg"] == "ready to serve client requests"), "{shown}");
+}
+
+/// As with `docker run -t`, or in a test harness that reads a terminal.
+#[test]
+fn under_the_name_etcd_a_terminal_gets_the_output_of_etcd() {
+    let folder = Folder::new();
+    let data = format!("--data-dir={}", folder.file("data"));
+    let urls = ["--listen-client-urls", "--advertise-client-urls", "--listen-peer-urls"];
+    let urls = urls.map(|flag| format!("{flag}=http://127.0.0.1:0"));
+    let shown = |arguments: &[&str], last| shown_under_name("/usr/local/bin/etcd", arguments, ("A", ""), last);
+    let whole_lines = |text: &str| text[..text.rfind('\n').expect("a line")].lines().map(line).collect::<Vec<_>>();
+    let started = shown(&[&urls[0], &urls[1], &urls[2], &data], "serving client traffic");
+    assert!(whole_lines(&started).iter().any(|line| line["msg"] == "ready to serve client requests"), "{started}");
+    assert_eq!(whole_lines(&shown(&["--election-timeout=0"], "\0"))[0]["msg"], "failed to verify flags");
+    assert!(shown(&["--data-dri=x"], "\0").contains("\nUsage:"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Log lines for a person at a terminal: the local time, warnings and errors in colour, and the most important thing first.
-//! Used for standard error and standard output if they are terminals and `--log-format` is not given. Messages keep their
-//! words, so people can search for them.
+//! Used for standard error and standard output if they are terminals and `--log-format` is not given, unless the
+//! program is started under etcd's name. Messages keep their words, so people can search for them.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal};
@@ -13,7 +13,13 @@ use kvorum_base::calendar::utc_text;
 /// Lines at start whose content [`super::show`] presents, or that only programs need. Shown with `--log-level=debug`.
 const REPLACED: &[&str] = &[
     "Running: ",
+    "Initialize and start etcd server",
+    "server has already been initialized",
+    "configuring peer listeners",
+    "configuring client listeners",
     "starting an etcd server",
+    "enabled backend quota with default value",
+    "now serving peer/client/metrics",
     "the default name is in use; set --name in a cluster, whose members must have different names",
     "'data-dir' was empty; using default",
     "starting local member",
@@ -37,7 +43,7 @@ pub(super) struct Terminal {
 impl Terminal {
     pub fn find(is_stdout: bool) -> Option<Terminal> {
         let is_terminal = if is_stdout { io::stdout().is_terminal() } else { io::stderr().is_terminal() };
-        is_terminal.then(|| Terminal { style: Style::of_environment() })
+        (is_terminal && !is_started_as_etcd()).then(|| Terminal { style: Style::of_environment() })
     }
 
     /// `None` for a line that is not shown.
@@ -52,6 +58,13 @@ impl Terminal {
         let is_shown = lowest == Level::Debug || !REPLACED.contains(&message);
         is_shown.then(|| line(self.style, level, &utc_text(local_time(time))[11..19], message, fields))
     }
+}
+
+/// Whether the program stands in for etcd, through a link or as a copy. What starts it then expects etcd's output, even on
+/// a terminal: `docker run -t`, or a test harness.
+pub fn is_started_as_etcd() -> bool {
+    let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    program.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"etcd"))
 }
 
 /// How parts of a text stand out: by colours, or not at all.

@@ -1,0 +1,185 @@
+//! `kvorum --check` on the flags and data of etcd.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kvorum_testkit::certificates::{CertificateSpec, write, write_pair};
+use kvorum_testkit::process::{Member, Signal};
+use kvorum_testkit::{Folder, tools};
+
+use super::write_certificates;
+
+/// Exit code and report.
+fn check(flags: &[String]) -> (Option<i32>, String) {
+    let output = Command::new(tools::kvorum()).arg("--check").args(flags).env_clear().output().expect("it runs");
+    (output.status.code(), String::from_utf8(output.stdout).expect("text"))
+}
+
+#[track_caller]
+fn assert_finding(flags: &[String], code: i32, beginning: &str, part: &str) {
+    let (found, report) = check(flags);
+    let mut lines = report.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+    assert!(lines.any(|line| line.starts_with(beginning) && line.contains(part)), "{flags:?}\n{report}");
+    assert_eq!(found, Some(code), "{flags:?}\n{report}");
+}
+
+/// The member's flags, and more.
+fn flags(member: &Member, more: &[&str]) -> Vec<String> {
+    let own = [
+        format!("--data-dir={}", member.folder().file("data")),
+        format!("--listen-client-urls={}", member.url()),
+        format!("--advertise-client-urls={}", member.url()),
+        format!("--listen-peer-urls={}", member.peer_url()),
+    ];
+    own.into_iter().chain(more.iter().map(|flag| (*flag).to_owned())).collect()
+}
+
+/// Size and time of everything below a folder.
+fn listing(folder: &Path) -> BTreeMap<PathBuf, (u64, std::time::SystemTime)> {
+    let mut all = BTreeMap::new();
+    for entry in std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry")) {
+        let metadata = entry.metadata().expect("it exists");
+        all.insert(entry.path(), (metadata.len(), metadata.modified().expect("a time")));
+        if metadata.is_dir() {
+            all.extend(listing(&entry.path()));
+        }
+    }
+    all
+}
+
+/// Replaces a text in all pages of a database.
+fn replace_in(path: &Path, old: &[u8], new: &[u8]) {
+    let bytes = std::fs::read(path).expect("a database");
+    let file = std::fs::File::options().write(true).open(path).expect("writable");
+    for (offset, _) in bytes.windows(old.len()).enumerate().filter(|(_, window)| *window == old) {
+        file.write_all_at(new, offset as u64).expect("written");
+    }
+}
+
+#[tokio::test]
+async fn the_check_works_beside_etcd_and_predicts_the_take_over() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let mut member = Member::start(&etcd, &[]).expect("etcd starts");
+    for number in 0..20 {
+        member.client().put(&format!("key{number}"), [7; 5000]).await;
+    }
+    // The restart commits the database.
+    member.stop();
+    member.restart().expect("etcd restarts");
+    assert_finding(&flags(&member, &[]), 0, "ok data", "db was written by etcd 3.");
+    member.client().put("after", b"1").await;
+    member.signal(Signal::STOP);
+    assert_finding(&flags(&member, &[]), 0, "ok quota", "of the quota of 2.1 GB");
+    assert_finding(&flags(&member, &["--quota-backend-bytes=90000"]), 1, "REFUSED quota", "NOSPACE");
+    assert_finding(&flags(&member, &["--wal-dir", &member.folder().file("none")]), 1, "REFUSED data", "--wal-dir");
+    member.signal(Signal::CONT);
+    member.stop();
+
+    let before = listing(member.folder().path());
+    let writing = ["--peer-auto-tls", "--log-outputs", &member.folder().file("new.log")];
+    assert_finding(&flags(&member, &writing), 0, "ok disk", "the take-over needs about");
+    assert_eq!(listing(member.folder().path()), before);
+
+    let database = member.folder().join("data/member/snap/db");
+    let intact = std::fs::read(&database).expect("a database");
+    member.set_program(&tools::kvorum(), &[]);
+    for (old, new, part) in
+        [(&b"storageVersion3."[..], &b"storageVersion4."[..], "storage version"), (b"meta", b"mets", "not a database")]
+    {
+        replace_in(&database, old, new);
+        assert_finding(&flags(&member, &[]), 1, "REFUSED data", part);
+        assert!(member.restart().is_err_and(|log| log.contains(part)), "{part}");
+        std::fs::write(&database, &intact).expect("writable");
+    }
+    member.restart().expect("Kvorum takes the data over");
+    assert_finding(&flags(&member, &[]), 0, "ok data", "holds data of Kvorum");
+}
+
+#[test]
+fn the_check_reports_settings_and_creates_nothing() {
+    let folder = Folder::new();
+    let with = |more: &str| {
+        let line = format!("--name=m --data-dir=@/data {more}");
+        line.split_whitespace().map(|flag| flag.replace('@', &folder.path().display().to_string())).collect::<Vec<_>>()
+    };
+    write(folder.path(), "etcd.yml", format!("Data-Dir: {}\nsnapshot_count: 5\n", folder.file("data")));
+    let before = listing(folder.path());
+    for (more, code, beginning, part) in [
+        ("", 0, "warning data", "would start with an empty store"),
+        ("--config-file=@/etcd.yml", 0, "warning settings", "line: 2; advice: write snapshot-count"),
+        ("--backend-bbolt-freelist-type=array", 0, "warning settings", "no effect in Kvorum"),
+        ("--no-such-flag", 2, "REFUSED settings", "-no-such-flag"),
+        ("--election-timeout=1", 1, "REFUSED settings", "--election-timeout"),
+        ("--initial-cluster=other=http://localhost:2380", 1, "REFUSED settings", "couldn't find local name"),
+        ("--auth-token=jwt,sign-method=RS256,priv-key=@/none", 1, "REFUSED settings", "--auth-token"),
+        ("--log-outputs=@/none/log", 1, "REFUSED settings", "does not exist"),
+        ("--data-dir=@/etcd.yml/data", 1, "REFUSED data", "is no directory"),
+    ] {
+        assert_finding(&with(more), code, beginning, part);
+    }
+    assert_eq!(listing(folder.path()), before);
+}
+
+#[test]
+fn the_check_tries_the_certificates() {
+    let folder = Folder::new();
+    let authority = write_certificates(folder.path());
+    let valid = CertificateSpec { names: &["127.0.0.1"], ..Default::default() };
+    for (name, spec) in [
+        ("expired", CertificateSpec { years: (2000, 2001), ..valid.clone() }),
+        ("elsewhere", CertificateSpec { names: &["other.example"], ..valid.clone() }),
+        ("server-only", CertificateSpec { uses: valid.uses[..1].to_vec(), ..valid.clone() }),
+    ] {
+        write_pair(folder.path(), name, &authority.issue(spec));
+    }
+    let with = |side: &str, certificate: &str, key: &str| {
+        let line = format!(
+            "--name=m --data-dir=@/data --{side}cert-file=@/{certificate}.crt --{side}key-file=@/{key}.key \
+             --{side}trusted-ca-file=@/ca.crt {}",
+            match side {
+                "" => "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1",
+                _ =>
+                    "--listen-peer-urls=https://127.0.0.1:2 --initial-advertise-peer-urls=https://127.0.0.1:2 \
+                      --initial-cluster=m=https://127.0.0.1:2,n=https://127.0.0.1:3",
+            }
+        );
+        line.split_whitespace().map(|flag| flag.replace('@', &folder.path().display().to_string())).collect::<Vec<_>>()
+    };
+    for (flags, code, beginning, part) in [
+        (with("", "member", "member"), 0, "ok certificates", "the files for clients are usable"),
+        (with("", "member", "expired"), 1, "REFUSED certificates", "for clients"),
+        (with("", "none", "member"), 1, "REFUSED certificates", "none.crt"),
+        (with("", "expired", "expired"), 0, "warning certificates", "2000-01-01 to 2001-"),
+        (with("peer-", "member", "member"), 0, "ok certificates", "accept this member's certificate"),
+        (with("peer-", "expired", "expired"), 1, "REFUSED certificates", "cannot connect"),
+        (with("peer-", "elsewhere", "elsewhere"), 1, "REFUSED certificates", "cannot connect"),
+        (with("peer-", "server-only", "server-only"), 1, "REFUSED certificates", "clientAuth"),
+    ] {
+        assert_finding(&flags, code, beginning, part);
+    }
+}
+
+/// The script stops nothing if the check finds a reason against it.
+#[test]
+fn the_migration_script_runs_the_check_first() {
+    let Some(bash) = tools::or_skip(tools::program("bash")) else { return };
+    let member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
+    let run = |more: &[&str]| {
+        let check = format!("'{}' --check {}", tools::kvorum().display(), flags(&member, more).join(" "));
+        let mut script = Command::new(&bash);
+        script.arg(tools::workspace_root().join("docs/migrate.sh")).args([
+            "in-place",
+            "echo STOP",
+            "echo START",
+            &check,
+        ]);
+        script.env("MIGRATE_CTL", tools::kvorumctl()).env("ETCDCTL_ENDPOINTS", member.url());
+        let output = script.output().expect("it runs");
+        let shown = String::from_utf8(output.stdout).expect("text");
+        (output.status.success(), shown.contains("Nothing was changed"), shown.contains("STOP"))
+    };
+    assert_eq!(run(&["--auth-token=unknown"]), (false, true, false));
+    assert_eq!(run(&[]), (true, true, true));
+}

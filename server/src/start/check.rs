@@ -1,0 +1,155 @@
+//! `kvorum --check`: tells whether a member would start with these settings on this machine, and what would differ from
+//! etcd.
+//!
+//! It changes nothing, takes no lock, opens none of the member's ports and contacts no member, so etcd may be running.
+
+mod certificates;
+mod data;
+mod resources;
+mod settings;
+
+use std::fmt;
+use std::path::Path;
+
+use kvorum_base::golang::printable;
+
+use crate::start::config::{self, Command, Failure};
+
+/// What a finding means for the start, from harmless to fatal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Ok,
+    /// The member starts, but the operator should know.
+    Warning,
+    /// The member would not start, or could not do its work.
+    Refused,
+}
+
+/// The findings, one line each, and a conclusion.
+#[derive(Debug, Default)]
+pub struct Report {
+    findings: Vec<(Verdict, &'static str, String)>,
+    is_usage_error: bool,
+}
+
+/// Checks a command line (without the program's name and `--check`) and the environment.
+pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
+    let mut report = Report::default();
+    let mut about_settings = report.about("settings");
+    let config = match config::parse(arguments, environment) {
+        Ok(Command::Serve { config, notices }) => {
+            settings::report_notices(&notices, &mut about_settings);
+            config
+        }
+        Ok(Command::Version | Command::Help) => return report.usage_error("--version and --help start no member"),
+        Err(Failure::Usage { message }) => return report.usage_error(&message),
+        Err(Failure::Refused { message, notices, .. }) => {
+            settings::report_notices(&notices, &mut about_settings);
+            about_settings.refuse(message);
+            return report;
+        }
+        Err(Failure::Fatal { message, fields, notices }) => {
+            settings::report_notices(&notices, &mut about_settings);
+            about_settings.refuse(settings::with_fields(&message, &fields));
+            return report;
+        }
+    };
+    settings::check(&config, &mut about_settings);
+    let stored = data::check(&config, &mut report.about("data"));
+    let members = stored.as_ref().map(|stored| stored.members);
+    certificates::check(&config, members, &mut report.about("certificates"));
+    let sizes = stored.and_then(|stored| stored.sizes);
+    resources::check_disk(&config, sizes, &mut report.about("disk"));
+    resources::check_quota(&config, sizes, &mut report.about("quota"));
+    resources::check_memory(&config, sizes, &mut report.about("memory"));
+    report
+}
+
+impl Report {
+    /// 0 if the member would start, 1 if not, 2 if the command line cannot be parsed: the codes of the start itself.
+    pub fn exit_code(&self) -> u8 {
+        if self.is_usage_error { 2 } else { u8::from(self.count(Verdict::Refused) > 0) }
+    }
+
+    fn usage_error(mut self, message: &str) -> Report {
+        self.about("settings").refuse(message);
+        Report { is_usage_error: true, ..self }
+    }
+
+    fn about(&mut self, subject: &'static str) -> Findings<'_> {
+        Findings { report: self, subject }
+    }
+
+    fn count(&self, verdict: Verdict) -> usize {
+        self.findings.iter().filter(|(found, _, _)| *found == verdict).count()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (verdict, subject, text) in &self.findings {
+            let verdict = match verdict {
+                Verdict::Ok => "ok",
+                Verdict::Warning => "warning",
+                Verdict::Refused => "REFUSED",
+            };
+            writeln!(formatter, "{verdict:<8} {subject:<13} {}", printable(text))?;
+        }
+        let conclusion = match (self.count(Verdict::Refused), self.count(Verdict::Warning)) {
+            (0, 0) => "Kvorum can start here.",
+            (0, _) => "Kvorum can start here; read the warnings first.",
+            _ => "Kvorum cannot run here yet: correct the lines marked REFUSED, and check again.",
+        };
+        writeln!(formatter, "{conclusion} Nothing was changed.")
+    }
+}
+
+/// Adds findings about one subject.
+struct Findings<'a> {
+    report: &'a mut Report,
+    subject: &'static str,
+}
+
+impl Findings<'_> {
+    fn add(&mut self, verdict: Verdict, text: impl fmt::Display) {
+        let finding = (verdict, self.subject, text.to_string());
+        if !self.report.findings.contains(&finding) {
+            self.report.findings.push(finding);
+        }
+    }
+
+    /// Says that all is well, unless something about this subject is refused.
+    fn confirm(&mut self, text: impl fmt::Display) {
+        let mut findings = self.report.findings.iter();
+        if !findings.any(|(verdict, subject, _)| (*verdict, *subject) == (Verdict::Refused, self.subject)) {
+            self.add(Verdict::Ok, text);
+        }
+    }
+
+    fn warn(&mut self, text: impl fmt::Display) {
+        self.add(Verdict::Warning, text);
+    }
+
+    fn refuse(&mut self, text: impl fmt::Display) {
+        self.add(Verdict::Refused, text);
+    }
+}
+
+/// The path itself, or else the directory in which its first missing part would be created.
+fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
+}
+
+/// Whether this user may write to a path, or create it. The error names cause and remedy.
+fn check_writable(path: &Path) -> Result<(), String> {
+    let existing = nearest_existing(path);
+    if existing != path && !existing.is_dir() {
+        return Err(format!("cannot create {}: {} is no directory", path.display(), existing.display()));
+    }
+    rustix::fs::access(existing, rustix::fs::Access::WRITE_OK).map_err(|error| {
+        format!(
+            "cannot write to {}: {error}. Run the check as the user of the member, who must own it",
+            existing.display()
+        )
+    })
+}

@@ -1,0 +1,122 @@
+//! Loads the TLS files as a start does, and lets the member shake hands with itself inside this process: other members
+//! judge its certificate by the same rules.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kvorum_base::calendar::utc_text;
+use kvorum_base::urls::Url;
+use kvorum_net::certificate::CertificateFields;
+use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, TlsOptions, self_signed};
+use tokio::io::AsyncReadExt;
+
+use super::{Findings, Verdict};
+use crate::start::blocking::wait_for;
+use crate::start::config::{Config, is_secure};
+
+/// The address from which a member connects is not known here.
+const CHECKS: Checks = Checks { endpoint: "peer", addresses: false, protocols: &[] };
+
+/// `members` is the size of the cluster in the member's data, if that is known.
+pub(super) fn check(config: &Config, members: Option<usize>, findings: &mut Findings<'_>) {
+    let listen = &config.listen;
+    let client_urls = [&listen.listen_client_urls, &listen.listen_client_http_urls, &listen.listen_metrics_urls];
+    if client_urls.into_iter().flatten().any(is_secure) {
+        let options = effective(config, &listen.client_tls, listen.client_auto_tls, "client");
+        match options.and_then(|options| options.map(|options| load(&options, findings).map(drop)).transpose()) {
+            Ok(_) if listen.client_tls.demands_certificates() => {
+                findings.confirm("the files for clients are usable; the clients' own certificates are not known here");
+            }
+            Ok(_) => findings.confirm("the files for clients are usable"),
+            Err(reason) => findings.refuse(format!("for clients: {reason}")),
+        }
+    } else {
+        findings.confirm("no port for clients has TLS");
+    }
+    let is_alone = members.map_or_else(|| config.cluster.initial_cluster == config.named_urls(), |count| count <= 1);
+    if let Err(reason) = check_peers(config, is_alone, findings) {
+        findings.refuse(format!("for members: {reason}"));
+    }
+}
+
+fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> Result<(), String> {
+    let listen = &config.listen;
+    let Some(mut options) = effective(config, &listen.peer_tls, listen.peer_auto_tls, "peer")? else {
+        findings.confirm("the certificate for members will be generated");
+        return Ok(());
+    };
+    let domain = config.discovery.srv_domain.trim_end_matches('.');
+    options.domain = (!domain.is_empty() && options.trusted_ca_file.is_none()).then(|| domain.to_owned());
+    let outgoing = OutgoingTls::new(options.clone())?;
+    if !listen.listen_peer_urls.iter().any(is_secure) {
+        findings.confirm("no port for members has TLS");
+        return Ok(());
+    }
+    let incoming = load(&options, findings)?;
+    for url in listen.initial_advertise_peer_urls.iter().filter(|url| is_secure(url) && !url.host().is_empty()) {
+        let outcome =
+            wait_for(async || shake_hands(&incoming, &outgoing, url).await.map_err(|error| error.to_string()));
+        if let Err(reason) = outcome.map_err(|error| error.to_string())? {
+            let text = format!("a member with the same settings cannot connect to this one at {url}: {reason}");
+            findings.add(if is_alone { Verdict::Warning } else { Verdict::Refused }, text);
+            return Ok(());
+        }
+    }
+    findings.confirm("members with the same settings accept this member's certificate");
+    Ok(())
+}
+
+/// The options with the certificate that the member generated earlier; `None` if it has yet to generate one.
+fn effective(config: &Config, options: &TlsOptions, is_auto: bool, side: &str) -> Result<Option<TlsOptions>, String> {
+    if !is_auto || !options.is_empty() {
+        return Ok(Some(options.clone()));
+    }
+    let folder = config.files.data_dir.join("fixtures").join(side);
+    let years = config.listen.self_signed_cert_validity_years;
+    if years == 0 {
+        return Err("--self-signed-cert-validity must be at least 1".to_owned());
+    }
+    // With both files there, nothing is written.
+    let exists = folder.join("cert.pem").exists() && folder.join("key.pem").exists();
+    exists.then(|| self_signed(&folder, &[], years, options)).transpose()
+}
+
+/// Loads all files, and warns if the certificate is not valid today.
+fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> Result<IncomingTls, String> {
+    let incoming = IncomingTls::new(options.clone(), CHECKS)?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    if let Some(path) = options.cert_file.as_ref().filter(|_| !options.self_signed)
+        && let Ok(Ok(blocks)) = std::fs::read(path).map(pem::parse_many)
+        && let Some(block) = blocks.iter().find(|block| block.tag() == "CERTIFICATE")
+        && let Ok(fields) = CertificateFields::parse(block.contents())
+        && !fields.is_valid_at(i64::try_from(now).unwrap_or(i64::MAX))
+    {
+        let day =
+            |seconds: i64| utc_text(UNIX_EPOCH + Duration::from_secs(seconds.max(0).unsigned_abs()))[..10].to_owned();
+        let (from, until) = (day(fields.valid.0), day(fields.valid.1));
+        findings.warn(format!("{} has expired or is not yet valid ({from} to {until}): renew it", path.display()));
+    }
+    Ok(incoming)
+}
+
+async fn shake_hands(incoming: &IncomingTls, outgoing: &OutgoingTls, url: &Url) -> io::Result<()> {
+    let (near, far) = UnixStream::pair()?;
+    let stream = |socket: UnixStream| {
+        socket.set_nonblocking(true)?;
+        tokio::net::TcpStream::from_std(OwnedFd::from(socket).into())
+    };
+    let (accepted, connected) =
+        tokio::join!(incoming.accept(stream(near)?), outgoing.connect(stream(far)?, url.host()));
+    let mut connected = connected?;
+    if accepted.is_some() {
+        return Ok(());
+    }
+    // In TLS 1.3 the client learns only afterwards that it was refused.
+    let alert = connected.read(&mut [0]).await.err().map(|error| format!(" ({error})")).unwrap_or_default();
+    Err(io::Error::other(format!(
+        "its certificate is refused as that of a client{alert}; check its authority, its allowed names, and that its \
+         extended key usage includes clientAuth"
+    )))
+}

@@ -1,0 +1,245 @@
+//! Reads the data directory as a take-over would, without its lock. A running etcd reuses pages and appends to its log
+//! meanwhile, so what cannot be read is tried again, and counts as damaged only if nobody writes.
+
+use std::fs::File;
+use std::path::Path;
+
+use kvorum_api::raftpb::EntryType;
+use kvorum_base::units;
+use kvorum_cluster::{bootstrap, versions};
+use kvorum_disk::bolt::BoltFile;
+use kvorum_disk::directory::{self, DirectoryContents, MemberPaths};
+use kvorum_disk::{LmdbBackend, REPLACE, RealFileSystem, incoming, wal};
+use kvorum_store::backend::Bucket;
+use kvorum_store::keyspace::{alarm, cluster, members, meta};
+use kvorum_store::{Member, Version};
+
+use super::resources::Sizes;
+use super::{Findings, check_writable};
+use crate::member::data_loss;
+use crate::start::config::{ClusterState, Config};
+use crate::start::is_first_start;
+
+/// How often files are read that etcd is changing.
+const READ_ATTEMPTS: usize = 5;
+
+/// Bytes of log entries that are read at once.
+const TAIL_BYTES: usize = 16 << 20;
+
+/// What the other checks need to know about etcd's data.
+pub(super) struct Stored {
+    pub members: usize,
+    pub sizes: Option<Sizes>,
+}
+
+/// What the small buckets of a database say.
+#[derive(Default)]
+struct Facts {
+    index: u64,
+    has_term: bool,
+    storage_version: Option<String>,
+    cluster_version: Option<Version>,
+    members: Vec<Member>,
+    alarms: Vec<&'static str>,
+}
+
+pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stored> {
+    let (places, data_dir) = (config.member_paths(), &config.files.data_dir);
+    if data_dir.exists() && !data_dir.is_dir() {
+        findings.refuse(format!("{} is no directory", data_dir.display()));
+        return None;
+    }
+    for reason in
+        [&places.member, &places.snapshots(), &places.wal].into_iter().filter_map(|path| check_writable(path).err())
+    {
+        findings.refuse(reason);
+    }
+    if let Ok(Some(note)) = data_loss::read_note(&RealFileSystem, &places.member)
+        && !config.cluster.force_new_cluster
+    {
+        findings.refuse(note);
+    }
+    let has_own = LmdbBackend::exists(&places.backend()).unwrap_or(false);
+    match directory::find(&places) {
+        Ok(DirectoryContents::Etcd) => return check_etcd(config, &places, findings),
+        // A start first finishes or undoes a conversion, and removes a database that etcd created by mistake.
+        Err(error) if has_own => findings.warn(format!("unless it is empty or from an interrupted stop: {error}")),
+        Err(error) => findings.refuse(error),
+        Ok(_) if has_own && is_first_start(config).unwrap_or(false) => findings.refuse(format!(
+            "there is no write-ahead log in {} for the database: name the log's directory with --wal-dir",
+            places.wal.display()
+        )),
+        Ok(_) if has_own => {
+            findings.confirm(format!("{} holds data of Kvorum, which were not read", data_dir.display()))
+        }
+        Ok(_) if !is_first_start(config).unwrap_or(true) => findings.warn(format!(
+            "{} holds a log, but {} no database: check --data-dir",
+            places.wal.display(),
+            data_dir.display()
+        )),
+        Ok(_) if config.cluster.initial_cluster_state == ClusterState::Existing => {
+            findings.warn(format!("{} holds no data: the member would join as a new one", shown(data_dir)));
+        }
+        Ok(_) => {
+            findings.warn(format!("{} holds no data: the member would start with an empty store", shown(data_dir)))
+        }
+    }
+    None
+}
+
+/// A relative path depends on where the check runs.
+fn shown(path: &Path) -> String {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string()
+}
+
+fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Option<Stored> {
+    let path = places.database();
+    let mut reading = Reading { path: &path, findings };
+    let facts = reading.repeat(|| read_facts(&open(&path)?))?;
+    let sizes = reading.repeat(|| measure(&open(&path)?));
+    let sizes = sizes.or_else(|| open(&path).ok().map(|file| Sizes::of_unread_file(file.size_bytes())));
+    // The database is read again each time, because etcd removes the files of the log that it has outgrown.
+    let refusal = reading.repeat(|| check_log(places, read_facts(&open(&path)?)?.index)).flatten();
+    let release = check_versions(&facts).map_err(|reason| findings.refuse(format!("{}: {reason}", path.display())));
+    if let Some(reason) = refusal.filter(|_| release.is_ok()) {
+        findings.refuse(format!("{}: {reason}", places.wal.display()));
+    }
+    let learners = facts.members.iter().filter(|member| member.is_learner).count();
+    if let Err(error) = bootstrap::check_learners(learners, config.cluster.max_learners) {
+        findings.refuse(format!("{error}: set --max-learners to {learners}"));
+    }
+    for alarm in &facts.alarms {
+        findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
+    }
+    if let Ok(release) = release {
+        let (size, members) = (units::size(sizes.map_or(0, |sizes| sizes.file_bytes)), facts.members.len());
+        findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
+    }
+    Some(Stored { members: facts.members.len(), sizes })
+}
+
+struct Reading<'a, 'b> {
+    path: &'a Path,
+    findings: &'a mut Findings<'b>,
+}
+
+impl Reading<'_, '_> {
+    /// `None`, with a finding, if no attempt succeeds.
+    fn repeat<T>(&mut self, read: impl Fn() -> Result<T, String>) -> Option<T> {
+        let modified = || std::fs::metadata(self.path).and_then(|metadata| metadata.modified()).ok();
+        let before = modified();
+        let mut result = read();
+        for _ in 1..READ_ATTEMPTS {
+            result = result.or_else(|_| read());
+        }
+        let file = File::open(self.path);
+        let is_in_use = modified() != before || file.as_ref().is_ok_and(|file| directory::lock_holder(file).is_some());
+        let report = |reason| match file {
+            Err(_) => self.findings.refuse(format!("{reason}. Run the check as the user of the member")),
+            Ok(_) if is_in_use => {
+                self.findings.warn(format!("not everything could be read while etcd writes; check again: {reason}"));
+            }
+            Ok(_) => self.findings.refuse(format!("{reason}. {REPLACE}")),
+        };
+        result.map_err(report).ok()
+    }
+}
+
+fn open(path: &Path) -> Result<BoltFile, String> {
+    BoltFile::open(&RealFileSystem, path).map_err(|error| error.to_string())
+}
+
+/// Visits the records of a bucket; a missing one has none.
+fn each_record(
+    file: &BoltFile,
+    bucket: Bucket,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), String>,
+) -> Result<(), String> {
+    let Some(found) = file.bucket(bucket.name().as_bytes()).map_err(|error| error.to_string())? else { return Ok(()) };
+    let mut cursor = file.cursor(&found);
+    while cursor.advance().map_err(|error| error.to_string())? {
+        if let Some(entry) = cursor.entry().map_err(|error| error.to_string())? {
+            let invalid = |reason| format!("{}: bucket {}: {reason}", file.path().display(), bucket.name());
+            visit(entry.key, entry.value).map_err(invalid)?;
+        }
+    }
+    Ok(())
+}
+
+fn read_facts(file: &BoltFile) -> Result<Facts, String> {
+    if file.bucket(Bucket::Meta.name().as_bytes()).map_err(|error| error.to_string())?.is_none() {
+        return Err(format!("{} has no bucket \"meta\", so it is not a database of etcd", file.path().display()));
+    }
+    let mut facts = Facts::default();
+    each_record(file, Bucket::Meta, |key, value| {
+        match key {
+            meta::CONSISTENT_INDEX => facts.index = meta::parse_number(value)?,
+            meta::TERM => facts.has_term = true,
+            meta::STORAGE_VERSION => facts.storage_version = Some(String::from_utf8_lossy(value).into_owned()),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    each_record(file, Bucket::Cluster, |key, value| {
+        if key == cluster::CLUSTER_VERSION {
+            facts.cluster_version = String::from_utf8_lossy(value).parse().ok();
+        }
+        Ok(())
+    })?;
+    each_record(file, Bucket::Members, |_, value| {
+        members::parse_value(value).map(|member| facts.members.push(member))
+    })?;
+    each_record(file, Bucket::Alarm, |key, _| {
+        alarm::parse(key).map(|alarm| facts.alarms.push(alarm.alarm().as_str_name()))
+    })?;
+    Ok(facts)
+}
+
+fn measure(file: &BoltFile) -> Result<Sizes, String> {
+    let mut sizes = Sizes::of_empty_file(file.size_bytes());
+    for bucket in Bucket::ALL {
+        each_record(file, bucket, |key, value| sizes.add(bucket, key, value))?;
+    }
+    Ok(sizes)
+}
+
+/// The release of etcd that wrote the database, if it can be taken over. Since 3.6 a database has a storage version; 3.5
+/// is recognized by the term.
+fn check_versions(facts: &Facts) -> Result<&'static str, String> {
+    versions::check_cluster_version(facts.cluster_version.as_ref())
+        .map_err(|reason| format!("{reason}: downgrade the cluster first"))?;
+    match facts.storage_version.as_deref() {
+        Some(version) if version.starts_with("3.7.") => Ok("3.7"),
+        Some(version) if version.starts_with("3.6.") => Ok("3.6"),
+        Some(version) => Err(format!(
+            "its storage version is {version:?}, but only those of etcd 3.5 to 3.7 can be taken over: downgrade the cluster \
+             first"
+        )),
+        None if facts.has_term || facts.index == 0 => Ok("3.5 or later"),
+        None => Err("it was written by etcd 3.4 or older: upgrade to etcd 3.5 first".to_owned()),
+    }
+}
+
+/// Why the log does not continue a database that ends at `index`, if it does not. An error may be temporary.
+fn check_log(places: &MemberPaths, index: u64) -> Result<Option<String>, String> {
+    let failed = |error| format!("write-ahead log: {error}");
+    let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal).map_err(failed)?;
+    let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(0);
+    if newest > index && !incoming::database_path(&places.snapshots(), newest).exists() {
+        return Err(format!("the database holds entries up to {index}, but the log begins after {newest}"));
+    }
+    let read = |from, until, bytes| wal::read_entries(&RealFileSystem, &places.wal, from, until, bytes).map_err(failed);
+    if index > newest && read(index, index + 1, 1)?.is_empty() {
+        return Ok(Some(format!("the log lacks the database's last entry, {index}. Wrong --wal-dir?")));
+    }
+    let first = index.max(newest) + 1;
+    // Only so much is read, because a running etcd keeps appending.
+    for entry in read(first, u64::MAX, TAIL_BYTES)?.iter().filter(|entry| entry.r#type() == EntryType::EntryNormal) {
+        if let Some(data) = entry.data.as_ref().filter(|data| !data.is_empty())
+            && let Err(reason) = kvorum_store::check_entry_data(data)
+        {
+            return Ok(Some(format!("entry {}: {reason}", entry.index())));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,182 @@
+//! Compares the size of etcd's data with the free disk space, the quota and the memory.
+
+use std::path::Path;
+
+use kvorum_api::mvccpb::KeyValue;
+use kvorum_base::units::size;
+use kvorum_store::backend::Bucket;
+use prost::Message as _;
+
+use super::{Findings, nearest_existing};
+use crate::start::config::Config;
+
+/// What a page of bbolt holds for each record besides its key and value. LMDB needs a little less.
+const ELEMENT_BYTES: u64 = 16;
+
+/// What the index holds for each revision besides its key, at most (docs/design.md).
+const INDEX_ENTRY_BYTES: u64 = 208;
+
+/// The log needs room for the file that it writes, and for the next.
+const LOG_SEGMENTS: u64 = 2;
+
+/// A database that has reached this part of the quota is reported.
+const QUOTA_PERCENT_REPORTED: u64 = 90;
+
+/// The sizes of a database of etcd.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sizes {
+    /// All pages, also the free ones: what etcd compares with its quota.
+    pub file_bytes: u64,
+    /// What Kvorum compares with its quota.
+    record_bytes: u64,
+    /// The same records in pages of LMDB.
+    copy_bytes: u64,
+    index_bytes: u64,
+    /// The records could not be read; the sizes are those of the file.
+    is_upper_bound: bool,
+}
+
+impl Sizes {
+    pub fn of_empty_file(file_bytes: u64) -> Sizes {
+        Sizes { file_bytes, ..Sizes::default() }
+    }
+
+    pub fn of_unread_file(file_bytes: u64) -> Sizes {
+        Sizes { file_bytes, record_bytes: file_bytes, copy_bytes: file_bytes, index_bytes: 0, is_upper_bound: true }
+    }
+
+    pub fn add(&mut self, bucket: Bucket, key: &[u8], value: &[u8]) -> Result<(), String> {
+        let (page, value_bytes) = (rustix::param::page_size() as u64, value.len() as u64);
+        let bytes = ELEMENT_BYTES + key.len() as u64 + value_bytes;
+        self.record_bytes += bytes;
+        // A page holds whole records only. A value of more than half a page gets pages of its own.
+        self.copy_bytes += match (page - ELEMENT_BYTES) / bytes {
+            0 | 1 => bytes - value_bytes + (ELEMENT_BYTES + value_bytes).next_multiple_of(page),
+            records => page.div_ceil(records),
+        };
+        if bucket == Bucket::Key {
+            let stored = KeyValue::decode(value).map_err(|error| error.to_string())?;
+            self.index_bytes += INDEX_ENTRY_BYTES + stored.key.len() as u64;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn check_disk(config: &Config, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
+    let log_bytes = config.files.wal_segment_bytes.saturating_mul(LOG_SEGMENTS);
+    let (Some(free), Some(free_for_log)) = (free_bytes(&config.member_dir()), free_bytes(&config.effective_wal_dir()))
+    else {
+        return findings.warn("the free space cannot be determined");
+    };
+    let copy = sizes.unwrap_or_default();
+    // A tenth more for the branches of the trees, and for pages that commits leave behind.
+    let needed = copy.copy_bytes.saturating_add(copy.copy_bytes / 10);
+    let place = config.files.data_dir.display();
+    let text = match sizes {
+        Some(_) => format!("{} are free for {place}; the take-over needs about {}", size(free), size(needed)),
+        None => format!("{} are free for {place}", size(free)),
+    };
+    let remedy = "make room, compact and defragment first, or replace the member instead";
+    if free < needed && !copy.is_upper_bound {
+        findings.refuse(format!("{text}: {remedy}"));
+    } else if free < needed.saturating_add(needed / 10) {
+        findings.warn(format!("{text}, which leaves no reserve: {remedy}"));
+    } else {
+        findings.confirm(text);
+    }
+    if free_for_log < log_bytes {
+        let (free, needed) = (size(free_for_log), size(log_bytes));
+        findings.warn(format!("{free} are free for the write-ahead log, whose next files take {needed}: make room"));
+    }
+}
+
+fn free_bytes(path: &Path) -> Option<u64> {
+    rustix::fs::statvfs(nearest_existing(path)).ok().map(|volume| volume.f_bavail.saturating_mul(volume.f_frsize))
+}
+
+pub(super) fn check_quota(config: &Config, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
+    let Some(quota) = config.store.quota_backend_bytes else { return findings.confirm("there is no quota") };
+    let Some(sizes) = sizes else { return findings.confirm(format!("the quota is {}", size(quota))) };
+    let text = format!("the data take {} of the quota of {}", size(sizes.record_bytes), size(quota));
+    let remedy = "raise --quota-backend-bytes, or delete keys and compact";
+    if sizes.record_bytes >= quota && !sizes.is_upper_bound {
+        findings.refuse(format!("{text}, so the first write would raise the NOSPACE alarm: {remedy}"));
+    } else if sizes.record_bytes >= quota / 100 * QUOTA_PERCENT_REPORTED {
+        findings.warn(format!("{text}: {remedy}"));
+    } else {
+        findings.confirm(text);
+    }
+}
+
+pub(super) fn check_memory(config: &Config, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
+    if config.store.memory_mlock && !may_lock_memory() {
+        findings
+            .refuse("--memory-mlock locks all memory of the process: run with CAP_IPC_LOCK or `ulimit -l unlimited`");
+    }
+    report_memory(memory_limit_bytes(), config.store.value_budget_bytes, sizes, findings);
+}
+
+fn report_memory(limit: u64, budget: u64, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
+    let available = format!("this process may use {}", size(limit));
+    let Some(sizes) = sizes.filter(|sizes| !sizes.is_upper_bound) else {
+        return findings.confirm(format!("{available}; values may take {}", size(budget)));
+    };
+    let values = budget.min(sizes.record_bytes);
+    let text = format!("{available}; keys take up to {}, values up to {}", size(sizes.index_bytes), size(values));
+    if sizes.index_bytes > limit {
+        findings.warn(format!("{text}: allow more memory, or compact first"));
+    } else if sizes.index_bytes.saturating_add(values) > limit {
+        findings.warn(format!("{text}: allow more memory, or lower --value-budget-bytes"));
+    } else {
+        findings.confirm(text);
+    }
+}
+
+#[allow(unsafe_code)]
+fn memory_limit_bytes() -> u64 {
+    // SAFETY: the call takes a number and returns one.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    u64::try_from(pages).map_or(u64::MAX, |pages| pages.saturating_mul(rustix::param::page_size() as u64))
+}
+
+/// Whether the process has no limit for locked memory, or Linux's capability to exceed it.
+fn may_lock_memory() -> bool {
+    const CAP_IPC_LOCK: u32 = 14;
+    let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return false };
+    let capabilities =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    capabilities.is_some_and(|bits| bits >> CAP_IPC_LOCK & 1 == 1)
+        || rustix::process::getrlimit(rustix::process::Resource::Memlock).current.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Report;
+    use super::*;
+
+    fn first_line(check: impl FnOnce(&mut Findings<'_>)) -> String {
+        let mut report = Report::default();
+        check(&mut report.about("subject"));
+        report.to_string().lines().next().expect("a finding").to_owned()
+    }
+
+    #[test]
+    fn a_copy_that_does_not_fit_on_the_disk_is_refused() {
+        let folder = kvorum_testkit::Folder::new();
+        let config = Config::default().with(|config| config.files.data_dir = folder.join("missing/data"));
+        let line = |sizes| first_line(|findings| check_disk(&config, Some(sizes), findings));
+        let huge = 1 << 62;
+        assert!(line(Sizes { copy_bytes: huge, ..Sizes::default() }).starts_with("REFUSED"));
+        assert!(line(Sizes::of_unread_file(huge)).starts_with("warning"), "most of the file may be free");
+        assert!(line(Sizes::of_empty_file(huge)).starts_with("ok"));
+    }
+
+    #[test]
+    fn memory_must_hold_the_keys_and_the_budgeted_values() {
+        let sizes = Sizes { record_bytes: 2_000, index_bytes: 100, ..Sizes::default() };
+        let line = |limit, budget| first_line(|findings| report_memory(limit, budget, Some(sizes), findings));
+        assert!(line(500, 400).starts_with("ok") && line(3_000, 9_000).starts_with("ok"));
+        assert!(line(500, 401).ends_with("lower --value-budget-bytes"));
+        assert!(line(99, 0).ends_with("compact first"));
+    }
+}

@@ -1,0 +1,102 @@
+//! The settings that a start only tries after it has parsed them, and those whose effect differs from etcd's.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpListener};
+use std::path::Path;
+
+use kvorum_cluster::addresses::SystemResolver;
+use kvorum_cluster::bootstrap;
+
+use super::{Findings, check_writable};
+use crate::member::authentication::Authenticator;
+use crate::start::config::{Config, Notice};
+use crate::start::log::{Level, LogOutput, Value};
+use crate::start::{descriptors, is_first_start};
+
+/// Reports what the start would log as warnings.
+pub(super) fn report_notices(notices: &[Notice], findings: &mut Findings<'_>) {
+    for notice in notices.iter().filter(|notice| notice.level >= Level::Warn) {
+        findings.warn(with_fields(&notice.message, &notice.fields));
+    }
+}
+
+pub(super) fn with_fields(message: &str, fields: &[(&str, Value)]) -> String {
+    let field = |(name, value): &(&str, Value)| match value {
+        // Its value may be a secret of another program.
+        Value::Text(text) if *name == "environment-variable" => text.split('=').next().unwrap_or_default().to_owned(),
+        Value::Text(text) => format!("{name}: {text}"),
+        Value::List(items) => format!("{name}: {}", items.join(",")),
+        other => format!("{name}: {}", other.to_json()),
+    };
+    match fields {
+        [] => message.to_owned(),
+        _ => format!("{message} ({})", fields.iter().map(field).collect::<Vec<_>>().join("; ")),
+    }
+}
+
+pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
+    let auth = &config.auth;
+    let tokens = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost);
+    let results = [descriptors::shares().map(drop), tokens.map(drop), check_initial_cluster(config)];
+    for reason in results.into_iter().filter_map(Result::err) {
+        findings.refuse(reason);
+    }
+    check_addresses(config, findings);
+    check_outputs(config, findings);
+    if config.cluster.force_new_cluster {
+        findings.warn("--force-new-cluster: the start would remove all other members from this member's cluster");
+    }
+    if config.requests.enable_pprof {
+        findings.warn("--enable-pprof: there are CPU profiles and a list of threads, but no profiles of Go's runtime");
+    }
+    findings.confirm(format!("the settings of the member {} are valid", config.name));
+}
+
+/// Only a first start reads the initial cluster.
+fn check_initial_cluster(config: &Config) -> Result<(), String> {
+    if !is_first_start(config).unwrap_or(false) || !config.discovery.srv_domain.is_empty() {
+        return Ok(());
+    }
+    bootstrap::configured_members(&config.initial_cluster(), &SystemResolver)
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+/// etcd may have the ports, so this only tries whether the addresses belong to this machine.
+fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
+    let listen = &config.listen;
+    let lists = [
+        &listen.listen_client_urls,
+        &listen.listen_peer_urls,
+        &listen.listen_client_http_urls,
+        &listen.listen_metrics_urls,
+    ];
+    for url in lists.into_iter().flatten().filter(|url| url.socket_path().is_none()) {
+        if let Ok(address) = url.host().trim_matches(['[', ']']).parse::<IpAddr>()
+            && TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+        {
+            findings.refuse(format!("cannot listen on {url}: {address} is no address of this machine"));
+        }
+    }
+}
+
+fn check_outputs(config: &Config, findings: &mut Findings<'_>) {
+    for output in &config.log.outputs {
+        let LogOutput::File(path) = output else { continue };
+        let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
+        match (check_writable(path), config.log.rotation) {
+            (Err(reason), Some(_)) => findings.warn(format!("--log-outputs: {reason}")),
+            (Err(reason), None) => findings.refuse(format!("--log-outputs: {reason}")),
+            (Ok(()), None) if !folder.is_dir() => {
+                findings.refuse(format!("--log-outputs: the directory {} does not exist", folder.display()));
+            }
+            (Ok(()), None) if path.is_dir() => {
+                findings.refuse(format!("--log-outputs: {} is a directory; name a file in it", path.display()));
+            }
+            (Ok(()), _) => {}
+        }
+    }
+    if let Some(Err(reason)) = config.audit.as_ref().map(|audit| check_writable(&audit.path)) {
+        findings.warn(format!("--audit-log: {reason}"));
+    }
+}
