@@ -3,13 +3,14 @@
 # whole: docs/migration.md says when to use which command. Endpoints, certificates and user are taken from
 # etcdctl's variables (ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER, ETCDCTL_PASSWORD).
 #
-#   migrate.sh check                      wait until the cluster is whole
-#   migrate.sh in-place STOP START        stop a member, start the other program on its data
-#   migrate.sh add NAME PEER_URL START    add a member, start it, make it a voter
-#   migrate.sh remove NAME STOP           hand leadership on if NAME has it, stop it, remove it from the cluster
+#   migrate.sh check                              wait until the cluster is whole
+#   migrate.sh in-place STOP START [CHECK]        stop a member, start the other program on its data
+#   migrate.sh add NAME PEER_URL START [CHECK]    add a member, start it, make it a voter
+#   migrate.sh remove NAME STOP                   hand leadership on if NAME has it, stop it, remove it from the cluster
 #
-# STOP and START are shell commands, e.g. "ssh m1 systemctl stop etcd". START of `add` finds NAME and INITIAL_CLUSTER in
-# its environment. MIGRATE_CTL is the tool to ask with (kvorumctl; etcdctl 3.5 or later does as well), MIGRATE_PATIENCE the
+# STOP, START and CHECK are shell commands, e.g. "ssh m1 systemctl stop etcd". CHECK runs `kvorum --check` with the member's
+# flags on its machine; if it fails, nothing is changed. START and CHECK of `add` find NAME and INITIAL_CLUSTER in their
+# environment. MIGRATE_CTL is the tool to ask with (kvorumctl; etcdctl 3.5 or later does as well), MIGRATE_PATIENCE the
 # seconds that anything may take (120).
 set -euo pipefail
 
@@ -83,6 +84,15 @@ operate() {
     bash -c "$2" || { echo "migrate.sh: failed: $2" >&2; exit 1; }
 }
 
+# Runs the operator's call of `kvorum --check`. There is none on the way back to etcd.
+check_member() {
+    if [[ -n $1 ]]; then
+        operate "checking the member's settings and data" "$1"
+    else
+        echo "no CHECK command was given: kvorum --check is not run"
+    fi
+}
+
 # The list of members. A cluster that just changed may need more than one attempt to answer.
 members() {
     await "$ctl" member list
@@ -96,6 +106,7 @@ member() {
 
 in_place() {
     check
+    check_member "$3"
     operate "stopping" "$1"
     operate "starting" "$2"
     check
@@ -111,13 +122,14 @@ add_learner() {
 add() {
     local name=$1 peer_url=$2 id
     check
+    # The new member is not in the list yet, or without its name if an earlier run has added it.
+    INITIAL_CLUSTER=$(members | awk -F', ' -v url="$peer_url" -v name="$name" '
+        $4 != url { n = split($4, urls, ","); for (i = 1; i <= n; i++) printf "%s=%s,", $3, urls[i] }
+        END { n = split(url, urls, ","); for (i = 1; i <= n; i++) printf "%s=%s%s", name, urls[i], i < n ? "," : "" }')
+    export NAME=$name INITIAL_CLUSTER
+    check_member "$4"
     await add_learner "$peer_url" "$name"
     id=$(members | awk -F', ' -v url="$peer_url" '$4 == url { print $1 }')
-    # The name of the new member is not known to the others yet.
-    INITIAL_CLUSTER=$(members | awk -F', ' -v url="$peer_url" -v name="$name" '
-        { n = split($4, urls, ","); if ($4 == url) $3 = name
-          for (i = 1; i <= n; i++) { printf "%s%s=%s", comma, $3, urls[i]; comma = "," } }')
-    export NAME=$name INITIAL_CLUSTER
     operate "starting $name" "$3"
     await promote "$id"
     check
@@ -168,8 +180,8 @@ remove_member() {
 
 case "${1:-} $#" in
 "check 1") check ;;
-"in-place 3") in_place "$2" "$3" ;;
-"add 4") add "$2" "$3" "$4" ;;
+"in-place 3" | "in-place 4") in_place "$2" "$3" "${4:-}" ;;
+"add 4" | "add 5") add "$2" "$3" "$4" "${5:-}" ;;
 "remove 3") remove "$2" "$3" ;;
 *) usage ;;
 esac

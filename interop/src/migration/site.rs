@@ -168,7 +168,16 @@ impl Site {
         } else {
             String::new()
         };
-        let arguments = ["in-place".to_owned(), self.hook("stop"), prepare + &self.hook("start")];
+        let mut arguments = vec!["in-place".to_owned(), self.hook("stop"), prepare + &self.hook("start")];
+        if !is_way_back {
+            let (client, peer) = (slot.url().await, slot.with(|member| member.peer_url().to_owned()).await);
+            arguments.push(format!(
+                "'{}' --check --data-dir '{data}' --listen-client-urls {client} --advertise-client-urls {client} \
+                 --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} '{}'",
+                binary.display(),
+                self.flags.join("' '")
+            ));
+        }
         self.run_script(&arguments, &slot, binary).await;
     }
 
