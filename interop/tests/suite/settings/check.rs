@@ -7,6 +7,7 @@ use std::process::Command;
 
 use kvorum_testkit::certificates::{CertificateSpec, write, write_pair};
 use kvorum_testkit::process::{Member, Signal};
+use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, tools};
 
 use super::write_certificates;
@@ -65,6 +66,11 @@ async fn the_check_works_beside_etcd_and_predicts_the_take_over() {
     for number in 0..20 {
         member.client().put(&format!("key{number}"), [7; 5000]).await;
     }
+    let versioned = until(async || match member.client().try_status().await?.storage_version.is_empty() {
+        true => Err(tonic::Status::unavailable("etcd has not stored its version yet")),
+        false => Ok(()),
+    });
+    versioned.await.expect("the database has a version");
     // The restart commits the database.
     member.stop();
     member.restart().expect("etcd restarts");
