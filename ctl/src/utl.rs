@@ -1,6 +1,7 @@
 //! The commands of `kvorumutl`.
 
 mod directory;
+mod file_backend;
 mod hashkv;
 mod restore;
 mod snapshot;
@@ -8,6 +9,7 @@ mod snapshot;
 use std::fmt::Display;
 use std::fs::File;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
 
@@ -17,7 +19,12 @@ use kvorum_base::golang;
 
 const WRITE_OUT: Flag = Flag::text("write-out", "output format: simple, table, json or fields").short('w').or("simple");
 
-const TIMEOUT: Flag = Flag::duration("timeout", "accepted for etcdutl's sake; has no effect").or("10s");
+const TIMEOUT: Flag =
+    Flag::duration("timeout", "how long defrag, migrate and hashkv wait for a member to stop; 0 means forever")
+        .or("10s");
+
+/// Time between two attempts to take a lock.
+const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub static PROGRAM: Program = Program {
     root: Command {
@@ -48,6 +55,10 @@ pub static PROGRAM: Program = Program {
                                 "kvorumutl snapshot restore backup.db --data-dir a-data --name a \\\n  \
                                  --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380 \\\n  \
                                  --initial-advertise-peer-urls http://10.0.0.1:2380",
+                            ),
+                            (
+                                "Without a backup, from the database of a stopped member",
+                                "kvorumutl snapshot restore old-data/member/snap/db --skip-hash-check --data-dir new-data",
                             ),
                             (
                                 "Let clients see that revisions changed, so that their watches and caches begin again",
@@ -166,6 +177,26 @@ fn open_locked(path: &Path) -> Result<File, Failure> {
     let file = File::open(path).map_err(|error| to_failure(&error))?;
     flock(&file, FlockOperation::LockShared).map_err(|error| to_failure(&error))?;
     Ok(file)
+}
+
+/// Opens a file or folder and takes its lock, which a running member holds. Gives up after `--timeout`.
+fn wait_for_lock(path: &Path, attempt: FlockOperation, parsed: &Parsed) -> Result<File, Failure> {
+    let failed =
+        |error| Failure::new(EXIT_ERROR, format!("open {}: {}", path.display(), golang::io_error_text(&error)));
+    let (file, began, timeout) = (File::open(path).map_err(failed)?, Instant::now(), parsed.duration(&TIMEOUT));
+    loop {
+        match flock(&file, attempt) {
+            Ok(()) => return Ok(file),
+            Err(rustix::io::Errno::WOULDBLOCK) if timeout.is_zero() || began.elapsed() < timeout => {
+                std::thread::sleep(LOCK_INTERVAL);
+            }
+            Err(rustix::io::Errno::WOULDBLOCK) => {
+                let text = format!("{} is in use: stop the member that runs on it first", path.display());
+                return Err(Failure::new(EXIT_ERROR, text));
+            }
+            Err(error) => return Err(failed(error.into())),
+        }
+    }
 }
 
 fn completion(parsed: &Parsed) -> Result<String, Failure> {

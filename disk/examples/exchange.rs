@@ -20,6 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let folder = PathBuf::from(arguments.next().ok_or("a folder is needed")?);
     let gibibytes: f64 = arguments.next().map_or(Ok(2.0), |text| text.parse())?;
     let value_bytes: usize = arguments.next().map_or(Ok(65_536), |text| text.parse())?;
+    // Fails if the folder exists, since it is removed at the end.
+    std::fs::create_dir(&folder)?;
     let options = LmdbOptions { unsafe_no_fsync: true };
     let backend = LmdbBackend::open(&folder.join("backend"), options)?;
     let total = (gibibytes * f64::from(1 << 30)) as usize;

@@ -14,7 +14,7 @@ mod writer;
 
 pub use error::BoltError;
 pub use reader::{BoltBucket, BoltCursor, BoltEntry, BoltFile, Walk};
-pub use writer::BoltWriter;
+pub use writer::{BoltWriter, Layout};
 
 /// Maximum length of a key in bbolt.
 pub const KEY_BYTES_MAX: usize = 32_768;

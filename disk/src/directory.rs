@@ -7,6 +7,7 @@
 
 mod export;
 mod give_back;
+mod rewrite;
 mod staging;
 mod take_over;
 
@@ -22,7 +23,8 @@ use crate::{DiskError, ExchangeError};
 
 pub use export::export;
 pub use give_back::{GiveBack, Settled, give_back, is_given_back, settle};
-pub use staging::{INCOMPLETE_SUFFIX, Staging, is_vacant};
+pub use rewrite::{StorageVersion, rewrite};
+pub use staging::{INCOMPLETE_SUFFIX, StagedMember, is_vacant};
 pub use take_over::{DirectoryContents, TakeOver, find, finish, take_over};
 
 pub use crate::take_over_step::TakeOverStep;

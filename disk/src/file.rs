@@ -100,9 +100,18 @@ pub fn create_durable_directories(file_system: &dyn FileSystem, path: &Path) -> 
     }
     for directory in missing.into_iter().rev() {
         file_system.create_directories(directory).map_err(DiskError::at("create", directory))?;
-        if let Some(parent) = directory.parent() {
-            file_system.sync_directory(parent).map_err(DiskError::at("sync", parent))?;
-        }
+        sync_name(file_system, directory)?;
     }
     Ok(())
+}
+
+/// Makes the name of a directory or a backup durable. Its parent belongs to the operator: it may be closed to this user,
+/// or on a read-only file system without syncs, such as the image of a container.
+pub fn sync_name(file_system: &dyn FileSystem, directory: &Path) -> Result<(), DiskError> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    let Some(parent) = directory.parent() else { return Ok(()) };
+    match file_system.sync_directory(parent) {
+        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | ReadOnlyFilesystem) => Ok(()),
+        result => result.map_err(DiskError::at("sync", parent)),
+    }
 }

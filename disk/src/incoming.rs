@@ -14,10 +14,24 @@ pub fn database_path(folder: &Path, index: u64) -> PathBuf {
     folder.join(format!("{index:016x}.snap.db"))
 }
 
+/// Whether this is the name of a [`database_path`].
+pub(crate) fn is_database_name(name: &str) -> bool {
+    name.strip_suffix(".snap.db").is_some_and(crate::snap::is_number)
+}
+
+/// Whether Kvorum or etcd gives this name to an incomplete database: `tmp123`, `tmp123-4`, `tmp-123-4.db` or `tmp-db`.
+fn is_incomplete(name: &str) -> bool {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_pair = |text: &str| text.split_once('-').is_some_and(|(left, right)| is_number(left) && is_number(right));
+    let Some(rest) = name.strip_prefix(TEMPORARY_PREFIX) else { return false };
+    let is_copy = rest.strip_prefix('-').and_then(|rest| rest.strip_suffix(".db")).is_some_and(is_pair);
+    is_number(rest) || is_pair(rest) || is_copy || rest == "-db"
+}
+
 /// Removes the files of interrupted transfers.
 pub fn remove_incomplete(file_system: &dyn FileSystem, folder: &Path) -> Result<(), DiskError> {
     let names = file_system.list(folder).map_err(DiskError::at("list", folder))?;
-    for name in names.iter().filter(|name| name.starts_with(TEMPORARY_PREFIX)) {
+    for name in names.iter().filter(|name| is_incomplete(name)) {
         let path = folder.join(name);
         file_system.remove_file(&path).map_err(DiskError::at("remove", &path))?;
     }
@@ -100,7 +114,9 @@ mod tests {
         assert_eq!((names().len(), length), (1, 5));
         assert_eq!(std::fs::read(path).expect("readable"), b"database", "the first one stays");
 
-        std::fs::write(folder.path().join("tmp123"), b"x").expect("written");
+        for name in ["tmp123", "tmp123-4", "tmp-123-4.db", "tmp-db"] {
+            std::fs::write(folder.path().join(name), b"x").expect("written");
+        }
         remove_incomplete(&*files, folder.path()).expect("removed");
         assert_eq!(names().len(), 1);
     }

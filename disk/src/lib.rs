@@ -1,7 +1,8 @@
 //! A member's data on disk. No other crate writes its database or its log.
 //!
 //! It contains the write-ahead log ([`wal`], in etcd's format), the store's backend ([`lmdb`]), snapshot files
-//! ([`snap`]), databases in bbolt's format ([`bolt`]), recovery of a member's log after a restart ([`reopen`](mod@reopen)), and the
+//! ([`snap`]), databases in bbolt's format ([`bolt`]), a file of either format for the tools ([`database_file`]),
+//! recovery of a member's log after a restart ([`reopen`](mod@reopen)), and the
 //! conversion of data directories from and to etcd ([`directory`]). All of it uses a small file trait ([`file`](mod@file)) that
 //! tests and the simulator replace.
 //!
@@ -9,6 +10,7 @@
 //! read or write is an error that names the file. `docs/formats.md` shows the bytes.
 
 pub mod bolt;
+pub mod database_file;
 pub mod directory;
 mod error;
 pub mod file;

@@ -2,7 +2,8 @@
 //! unknown buckets.
 //!
 //! [`generations`] determines which folder is live, and replaces it; [`exchange`] imports and exports bbolt files;
-//! [`shrink`] copies the live environment without its free pages while commits continue.
+//! [`shrink`] copies the live environment without its free pages while commits continue; [`read_only`] opens a file
+//! without changing it; [`map_size`] divides the address space; [`sizes`] counts what the quota limits.
 //!
 //! Commits are synchronous, on the caller's thread. A read transaction sees the last commit. It must be short: an old
 //! transaction prevents freed pages from being reused, so the file grows. Nothing here knows what a key means.
@@ -11,10 +12,12 @@ mod damage;
 mod exchange;
 mod generations;
 mod long_keys;
+mod map_size;
+mod read_only;
 mod shrink;
+mod sizes;
 mod truncation;
 
-use std::io;
 use std::ops::{Bound, ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,8 +25,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use heed::types::Bytes;
-use heed::{Database, DatabaseFlags, DatabaseStat, Env, EnvFlags, EnvOpenOptions, MdbError, PutFlags, RoTxn, RwTxn};
-use heed::{WithoutTls, types};
+use heed::{Database, DatabaseFlags, Env, EnvFlags, EnvOpenOptions, MdbError, PutFlags, RoTxn, RwTxn, WithoutTls};
 use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
 use parking_lot::{Mutex, RwLock};
 
@@ -31,20 +33,17 @@ use crate::file::{RealFileSystem, available_bytes, create_durable_directories};
 use crate::{DiskError, FileSystem};
 
 pub use damage::{Damage, find_damage};
-pub use exchange::{ExchangeError, Exported, import_bolt};
+pub use exchange::{ExchangeError, Exported, Records, import};
 pub(crate) use generations::Obsolete;
 pub use generations::{PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
+pub use map_size::ADDRESS_SPACE_SHARES;
 pub use shrink::{SHRINK_SPARE_BYTES, Shrink};
 pub use truncation::{Truncation, find_truncation};
+pub(crate) use truncation::{is_lmdb, live_file};
 
 use long_keys::{InKeyOrder, original_record, stored_key, stored_value};
 use shrink::Mirror;
-
-/// Address space reserved for the file. This allocates nothing; the file only takes as much as it contains.
-pub const MAP_SIZE_BYTES_MAX: usize = 1 << 40;
-
-/// If address space is limited, the reservation is halved down to this.
-pub const MAP_SIZE_BYTES_MIN: usize = 1 << 30;
+use sizes::{page_bytes, record_bytes, stored_bytes};
 
 /// Maximum number of concurrent read transactions, in all processes that have the file open.
 pub const READERS_MAX: u32 = 1024;
@@ -163,7 +162,7 @@ impl Backend for Generation {
     }
 
     fn size_in_use_bytes(&self) -> u64 {
-        self.size_in_use_bytes.load(Ordering::Relaxed)
+        sizes::in_use(self.record_bytes.load(Ordering::Relaxed), self.page_bytes())
     }
 }
 
@@ -180,7 +179,9 @@ pub struct Generation {
     /// Its folder since it became live. LMDB does not need the path after opening.
     moved_to: OnceLock<PathBuf>,
     size_bytes: AtomicU64,
-    size_in_use_bytes: AtomicU64,
+    /// See [`sizes`].
+    page_bytes: AtomicU64,
+    record_bytes: AtomicU64,
     /// The error of the first failed commit. Afterwards LMDB's pages in memory may differ from those on disk.
     failure: Mutex<Option<BackendError>>,
     /// Pages that scans have mapped since the last release.
@@ -202,14 +203,15 @@ impl Generation {
 
         let mut transaction = environment.write_txn().map_err(fail)?;
         let (databases, other) = open_databases(&environment, &mut transaction).map_err(fail)?;
-        let size_in_use = size_in_use(&environment, &databases, other, &transaction).map_err(fail)?;
         transaction.commit().map_err(fail)?;
         if !options.unsafe_no_fsync {
             RealFileSystem
                 .sync_directory(directory)
                 .map_err(|cause| disk_error(DiskError::new("sync", directory, cause)))?;
         }
-        Ok(Self::from_parts(environment, databases, other, directory, size_in_use))
+        let generation = Self::from_parts(environment, databases, other, directory);
+        generation.update_sizes(generation.count_record_bytes()?)?;
+        Ok(generation)
     }
 
     /// Creates an environment in a new folder without syncing its commits. It is not durable until it is synced
@@ -221,7 +223,7 @@ impl Generation {
         let mut transaction = environment.write_txn().map_err(fail)?;
         let (databases, other) = open_databases(&environment, &mut transaction).map_err(fail)?;
         transaction.commit().map_err(fail)?;
-        Ok(Self::from_parts(environment, databases, other, directory, 0))
+        Ok(Self::from_parts(environment, databases, other, directory))
     }
 
     fn from_parts(
@@ -229,7 +231,6 @@ impl Generation {
         databases: Vec<BucketDatabase>,
         other: BucketDatabase,
         directory: &Path,
-        size_in_use: u64,
     ) -> Self {
         let generation = Self {
             environment,
@@ -238,7 +239,8 @@ impl Generation {
             directory: directory.to_owned(),
             moved_to: OnceLock::new(),
             size_bytes: AtomicU64::new(0),
-            size_in_use_bytes: AtomicU64::new(size_in_use),
+            page_bytes: AtomicU64::new(0),
+            record_bytes: AtomicU64::new(0),
             failure: Mutex::new(None),
             scanned: Mutex::default(),
         };
@@ -250,16 +252,6 @@ impl Generation {
     fn close(self) {
         // The environment has no clones, so this returns at once.
         self.environment.prepare_for_closing().wait();
-    }
-
-    /// Updates the size counters.
-    fn update_sizes(&self) -> Result<(), BackendError> {
-        let fail = |error| self.error("read", error);
-        let transaction = self.environment.read_txn().map_err(fail)?;
-        let in_use = size_in_use(&self.environment, &self.databases, self.other, &transaction).map_err(fail)?;
-        self.size_in_use_bytes.store(in_use, Ordering::Relaxed);
-        self.refresh_size();
-        Ok(())
     }
 
     pub fn directory(&self) -> &Path {
@@ -276,8 +268,12 @@ impl Generation {
         &self,
         action: &mut dyn FnMut(&dyn ReadTransaction) -> Result<(), BackendError>,
     ) -> Result<(), BackendError> {
+        action(&self.reader()?)
+    }
+
+    fn reader(&self) -> Result<Reader<'_>, BackendError> {
         let transaction = self.environment.read_txn().map_err(|error| self.error("read", error))?;
-        action(&Reader { generation: self, transaction })
+        Ok(Reader { generation: self, transaction })
     }
 
     /// See [`Backend::commit`]. After a failure every later commit fails with the same error.
@@ -285,7 +281,7 @@ impl Generation {
         if let Some(error) = &*self.failure.lock() {
             return Err(error.clone());
         }
-        let size_in_use = self.write(batch).map_err(|error| {
+        let (page_bytes, record_bytes) = self.write(batch).map_err(|error| {
             let mut error = self.error("write", error);
             // LMDB reports a full disk as an input/output error, so the free space is added.
             if let Ok(available) = available_bytes(self.directory()) {
@@ -294,22 +290,25 @@ impl Generation {
             *self.failure.lock() = Some(error.clone());
             error
         })?;
-        self.size_in_use_bytes.store(size_in_use, Ordering::Relaxed);
-        self.refresh_size();
+        self.set_sizes(page_bytes, record_bytes);
         Ok(())
     }
 
-    fn write(&self, batch: &CommitBatch) -> Result<u64, heed::Error> {
+    /// Returns the bytes of all pages and of all records after the commit.
+    fn write(&self, batch: &CommitBatch) -> Result<(u64, u64), heed::Error> {
         let mut transaction = self.environment.write_txn()?;
+        let mut record_bytes = self.record_bytes.load(Ordering::Relaxed);
         for operation in &batch.operations {
-            self.apply(&mut transaction, operation)?;
+            let (added, removed) = self.apply(&mut transaction, operation)?;
+            record_bytes = (record_bytes + added).saturating_sub(removed);
         }
-        let size_in_use = size_in_use(&self.environment, &self.databases, self.other, &transaction)?;
+        let page_bytes = page_bytes(self, &transaction)?;
         transaction.commit()?;
-        Ok(size_in_use)
+        Ok((page_bytes, record_bytes))
     }
 
-    fn apply(&self, transaction: &mut RwTxn<'_>, operation: &Operation) -> Result<(), heed::Error> {
+    /// Returns the bytes of the record that was added, and of the one that was removed or replaced.
+    fn apply(&self, transaction: &mut RwTxn<'_>, operation: &Operation) -> Result<(u64, u64), heed::Error> {
         let revisions = self.database(Bucket::Key);
         match operation {
             Operation::AppendRevision { revision, tombstone: false, value } => {
@@ -319,15 +318,15 @@ impl Generation {
                 append(revisions, transaction, &revision.to_tombstone_key(), value)
             }
             Operation::RemoveRevision { revision, tombstone: false } => {
-                revisions.delete(transaction, &revision.to_key()).map(drop)
+                delete(revisions, transaction, &revision.to_key())
             }
             Operation::RemoveRevision { revision, tombstone: true } => {
-                revisions.delete(transaction, &revision.to_tombstone_key()).map(drop)
+                delete(revisions, transaction, &revision.to_tombstone_key())
             }
             Operation::Put { bucket, key, value } => {
-                self.database(*bucket).put(transaction, &stored_key(key), &stored_value(key, value))
+                put(self.database(*bucket), transaction, &stored_key(key), &stored_value(key, value))
             }
-            Operation::Delete { bucket, key } => self.database(*bucket).delete(transaction, &stored_key(key)).map(drop),
+            Operation::Delete { bucket, key } => delete(self.database(*bucket), transaction, &stored_key(key)),
         }
     }
 
@@ -356,16 +355,11 @@ impl Generation {
 }
 
 /// Creates an empty environment, which appears only when it is complete and durable: LMDB cannot open one whose first
-/// pages were torn by a crash. Remains of an interrupted attempt in `<directory>.tmp` are removed.
+/// pages were torn by a crash. Remains of an interrupted attempt are removed.
 fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
     let disk_error = |error: DiskError| BackendError(error.to_string());
-    let mut temporary = directory.as_os_str().to_owned();
-    temporary.push(".tmp");
-    let temporary = PathBuf::from(temporary);
-    let remove = || match RealFileSystem.remove_directory(&temporary) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result.map_err(DiskError::at("remove", &temporary)).map_err(disk_error),
-    };
+    let temporary = generations::temporary_directory(directory, 0);
+    let remove = || generations::remove_if_present(&temporary);
     remove()?;
     RealFileSystem.create_directories(&temporary).map_err(DiskError::at("create", &temporary)).map_err(disk_error)?;
     let fail = |error| backend_error("create", &temporary, error);
@@ -380,16 +374,37 @@ fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
 }
 
 fn backend_error(operation: &str, directory: &Path, error: heed::Error) -> BackendError {
-    BackendError(format!("cannot {operation} {}: {error}", directory.join(DATA_FILE).display()))
+    let advice = map_size::advice(&error);
+    BackendError(format!("cannot {operation} {}: {error}{advice}", directory.join(DATA_FILE).display()))
 }
 
 /// Puts a record whose key is normally the highest, so that LMDB can append it without a search. A replayed key is
 /// inserted at its proper place.
-fn append(database: BucketDatabase, transaction: &mut RwTxn<'_>, key: &[u8], value: &[u8]) -> Result<(), heed::Error> {
+fn append(
+    database: BucketDatabase,
+    transaction: &mut RwTxn<'_>,
+    key: &[u8],
+    value: &[u8],
+) -> Result<(u64, u64), heed::Error> {
     match database.put_with_flags(transaction, PutFlags::APPEND, key, value) {
-        Err(heed::Error::Mdb(MdbError::KeyExist)) => database.put(transaction, key, value),
-        result => result,
+        Err(heed::Error::Mdb(MdbError::KeyExist)) => put(database, transaction, key, value),
+        result => result.map(|()| (record_bytes(key, value), 0)),
     }
+}
+
+fn put(
+    database: BucketDatabase,
+    transaction: &mut RwTxn<'_>,
+    key: &[u8],
+    value: &[u8],
+) -> Result<(u64, u64), heed::Error> {
+    let replaced = stored_bytes(database, transaction, key)?;
+    database.put(transaction, key, value).map(|()| (record_bytes(key, value), replaced))
+}
+
+fn delete(database: BucketDatabase, transaction: &mut RwTxn<'_>, key: &[u8]) -> Result<(u64, u64), heed::Error> {
+    let removed = stored_bytes(database, transaction, key)?;
+    database.delete(transaction, key).map(|_| (0, removed))
 }
 
 /// How long to wait for an earlier owner in this process to close the same database: longer than any request that it may still
@@ -403,17 +418,8 @@ fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<Withou
     if let Some(closing) = heed::env_closing_event(directory) {
         closing.wait_timeout(CLOSING_TIME_MAX);
     }
-    let mut map_size = MAP_SIZE_BYTES_MAX;
-    loop {
-        match open_with_map_size(directory, options, map_size) {
-            Err(heed::Error::Io(error))
-                if error.kind() == io::ErrorKind::OutOfMemory && map_size > MAP_SIZE_BYTES_MIN =>
-            {
-                map_size /= 2;
-            }
-            result => return result,
-        }
-    }
+    let file_bytes = std::fs::metadata(directory.join(DATA_FILE)).map_or(0, |file| file.len());
+    map_size::with_largest(file_bytes, |map_size| open_with_map_size(directory, options, map_size))
 }
 
 #[allow(unsafe_code)]
@@ -444,31 +450,6 @@ fn open_databases(
         databases.push(open(bucket.name())?);
     }
     Ok((databases, open(OTHER)?))
-}
-
-/// The total size of all trees' pages and the two meta pages. LMDB stores page counts with each tree, so nothing is
-/// traversed.
-fn size_in_use(
-    environment: &Env<WithoutTls>,
-    databases: &[BucketDatabase],
-    other: BucketDatabase,
-    transaction: &RoTxn<'_>,
-) -> Result<u64, heed::Error> {
-    const META_PAGES: usize = 2;
-    let names: Option<Database<types::Bytes, types::DecodeIgnore>> = environment.open_database(transaction, None)?;
-    let mut pages = META_PAGES;
-    let mut page_size = 0;
-    let mut count = |stat: DatabaseStat| {
-        pages += stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
-        page_size = u64::from(stat.page_size);
-    };
-    if let Some(names) = names {
-        count(names.stat(transaction)?);
-    }
-    for database in databases.iter().chain([&other]) {
-        count(database.stat(transaction)?);
-    }
-    Ok(pages as u64 * page_size)
 }
 
 struct Reader<'g> {

@@ -14,7 +14,7 @@ use crate::file::{create_durable_directories, read_whole};
 use crate::{DiskError, FileSystem, OpenMode, WalSnapshot};
 
 const SUFFIX: &str = ".snap";
-const TEMPORARY_SUFFIX: &str = ".snap.tmp";
+const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// The content of a `.snap` file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -70,7 +70,7 @@ impl SnapDirectory {
     pub fn open(file_system: Arc<dyn FileSystem>, directory: &Path) -> Result<Self, DiskError> {
         create_durable_directories(&*file_system, directory)?;
         let names = file_system.list(directory).map_err(DiskError::at("list", directory))?;
-        for name in names.iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)) {
+        for name in names.iter().filter(|name| name.strip_suffix(TEMPORARY_SUFFIX).is_some_and(is_snapshot_name)) {
             let path = directory.join(name);
             file_system.remove_file(&path).map_err(DiskError::at("remove", &path))?;
         }
@@ -89,7 +89,7 @@ impl SnapDirectory {
         }
         let path = self.directory.join(format!("{:016x}-{:016x}{SUFFIX}", snapshot.term, snapshot.index));
         let mut temporary = path.clone().into_os_string();
-        temporary.push(".tmp");
+        temporary.push(TEMPORARY_SUFFIX);
         let temporary = PathBuf::from(temporary);
         let file = self.file_system.open(&temporary, OpenMode::CreateEmpty);
         let file = file.map_err(DiskError::at("create", &temporary))?;
@@ -162,13 +162,24 @@ impl SnapDirectory {
     /// Names of the snapshot files, oldest first: they sort by term, then index.
     fn names(&self) -> Result<Vec<String>, DiskError> {
         let mut names = self.file_system.list(&self.directory).map_err(DiskError::at("list", &self.directory))?;
-        names.retain(|name| name.ends_with(SUFFIX));
+        names.retain(|name| is_snapshot_name(name));
         Ok(names)
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         read_whole(&*self.file_system.open(path, OpenMode::Read)?)
     }
+}
+
+/// Whether this is the name of a snapshot file, `<term>-<index>.snap`. An operator's `backup.snap` is none.
+pub fn is_snapshot_name(name: &str) -> bool {
+    let numbers = name.strip_suffix(SUFFIX).and_then(|name| name.split_once('-'));
+    numbers.is_some_and(|(term, index)| is_number(term) && is_number(index))
+}
+
+/// Whether this is a term or an index as file names have it.
+pub(crate) fn is_number(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn encode(snapshot: &SnapshotFile) -> Vec<u8> {

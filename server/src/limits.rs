@@ -137,7 +137,7 @@ pub const HASHES_AT_ONCE_MAX: usize = 1;
 /// Hashes waiting to run, counted likewise; further ones are refused.
 pub const HASHES_WAITING_MAX: usize = 16;
 
-/// Copies of the database that are written or sent to clients at the same time; further ones wait.
+/// Copies of the database that are sent to clients at the same time; further ones wait.
 pub const DATABASE_COPIES_MAX: usize = 4;
 
 /// When to abort a copy of the database that its client does not read. A program that embeds a member may change these
@@ -149,7 +149,7 @@ pub struct CopyLimits {
     pub stall_max: Duration,
     /// The same limit while other copies wait.
     pub stall_max_while_others_wait: Duration,
-    /// Free disk space reserved for the member; when less is free, all copies are aborted.
+    /// With less free disk space than this, a copy is aborted once the database file has grown by more than is left.
     pub free_bytes_min: u64,
 }
 
@@ -166,10 +166,10 @@ impl Default for CopyLimits {
 /// Bytes of the database in one message of a snapshot, as in etcd.
 pub const SNAPSHOT_BLOB_BYTES: usize = 32 * 1024;
 
-/// Bytes of the database file read at once while it is sent.
-pub const DATABASE_READ_BYTES: usize = 8 * SNAPSHOT_BLOB_BYTES;
+/// Bytes of a copy of the database that are passed on at once.
+pub const DATABASE_PIECE_BYTES: usize = 8 * SNAPSHOT_BLOB_BYTES;
 
-/// Pieces of [`DATABASE_READ_BYTES`] waiting for the client; the reader pauses when the queue is full.
+/// Pieces of [`DATABASE_PIECE_BYTES`] waiting for the client; the reader pauses when the queue is full.
 pub const DATABASE_PIECES_MAX: usize = 4;
 
 /// Simple tokens that a member stores; while it stores this many, logins on it are refused.
@@ -248,6 +248,15 @@ pub const CONNECTION_STREAMS_MAX: u32 = 65_536;
 /// log could not be written. A process whose limit is not higher does not start.
 pub const RESERVED_DESCRIPTORS: usize = 150;
 
+/// File descriptors of one connection thread's runtime.
+pub const THREAD_DESCRIPTORS: usize = 4;
+
+/// Connection threads that [`RESERVED_DESCRIPTORS`] covers. Further ones take descriptors from the clients.
+pub const RESERVED_THREADS: usize = 8;
+
+/// Further threads take at most one in this many of the clients' descriptors, unless `--connection-threads` asks for more.
+pub const THREAD_DESCRIPTORS_DIVISOR: usize = 8;
+
 /// One in this many of the other descriptors is for connections on the peer ports, up to `PEER_CONNECTIONS_MAX`.
 pub const PEER_DESCRIPTORS_DIVISOR: usize = 4;
 
@@ -318,6 +327,20 @@ impl Default for BufferLimits {
 /// Log segments that may fill up before the next snapshot is due, regardless of the number of entries. The snapshot
 /// allows old segments to be purged.
 pub const LOG_SEGMENTS_PER_SNAPSHOT_MAX: u64 = 4;
+
+/// A start reads the log after the last snapshot into memory. So a snapshot is also due when that takes one in this many
+/// bytes of the process's memory.
+pub const LOG_MEMORY_DIVISOR: u64 = 8;
+
+/// Memory that the default of `--value-budget-bytes` leaves to the rest of the member in any case.
+pub const RESERVED_MEMORY_BYTES: u64 = 256 * 1024 * 1024;
+
+/// By default, one in this many of the other bytes is for values. They are in memory twice while a database is received, and
+/// the index of keys and the system's cache of the file need room too.
+pub const VALUE_MEMORY_DIVISOR: u64 = 4;
+
+/// Largest default of `--value-budget-bytes`.
+pub const DEFAULT_VALUE_BUDGET_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024;
 
 /// Largest answer that is accepted from a discovery service. A cluster's members register a few hundred bytes each.
 pub const DISCOVERY_ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;

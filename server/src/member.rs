@@ -6,6 +6,7 @@
 //! - [`background`]: commits of the backend, snapshots, compaction; [`defragmentation`],
 //!   [`quota_alarm`] and [`quota_recovery`], [`database_copies`] for operators, and [`housekeeping`], most of which
 //!   only the leader does.
+//! - [`memory`]: how much the process may use, and the budgets that follow from it.
 //! - [`audit`]: records who changed what.
 //! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
@@ -35,6 +36,7 @@ pub mod leader;
 pub mod leases;
 pub mod mailbox;
 pub mod membership_changes;
+pub mod memory;
 pub mod metrics;
 pub mod misplaced_data;
 pub mod outgoing;

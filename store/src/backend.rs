@@ -131,6 +131,6 @@ pub trait Backend: Send + Sync {
     /// Size of the database file on disk.
     fn size_bytes(&self) -> u64;
 
-    /// Bytes of the file that hold data; later writes reuse the rest.
+    /// Size of the data, without free or partly used space of the file. The quota limits it.
     fn size_in_use_bytes(&self) -> u64;
 }

@@ -149,9 +149,8 @@ impl PartFile {
             format!("could not rename {part} to {target} (rename {part} {target}: {error})")
         })?;
         self.is_renamed = true;
-        let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let sync = File::open(folder).and_then(|folder| folder.sync_all());
-        sync.map_err(|error| format!("could not fsync snapshot: {}", golang::io_error_text(&error)))
+        let sync = kvorum_disk::file::sync_name(&kvorum_disk::RealFileSystem, target);
+        sync.map_err(|error| format!("could not fsync snapshot: {}", golang::io_error_text(&error.cause)))
     }
 }
 

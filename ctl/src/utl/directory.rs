@@ -1,19 +1,23 @@
-//! Commands that work on the data directory of a stopped member: `defrag`, `migrate`, `export`.
+//! Commands that work on the data directory of a stopped member: `defrag` and `migrate`, on Kvorum's and on etcd's, and
+//! `export`.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::raftpb::EntryType;
-use kvorum_disk::directory::{self, MemberPaths};
+use kvorum_disk::bolt::BoltFile;
+use kvorum_disk::directory::{self, MemberPaths, StorageVersion};
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions, Shrink};
 use kvorum_disk::{RealFileSystem, wal};
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Backend, BackendError, Bucket, CommitBatch, Operation, Version};
 use prost::Message;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::FlockOperation;
 
-use super::{log_info, to_failure};
+use super::file_backend::FileBackend;
+use super::{check_exists, log_info, to_failure, wait_for_lock};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Flag, Parsed};
 
 /// Bytes of keys and values that are copied at a time.
@@ -45,46 +49,76 @@ fn required<'p>(parsed: &'p Parsed, flags: &[&Flag]) -> Result<Vec<&'p str>, Fai
     Err(Failure::new(EXIT_ERROR, format!("required flag(s) {} not set", missing.join(", "))))
 }
 
-/// The backend of a stopped member, and a lock that prevents the member from starting.
+/// The database of a stopped member, and locks that prevent the member from starting.
 struct StoppedMember {
-    backend: Arc<LmdbBackend>,
+    /// `None` in a directory of etcd.
+    backend: Option<Arc<LmdbBackend>>,
     paths: MemberPaths,
-    _lock: std::fs::File,
+    _locks: Vec<File>,
 }
 
-fn open_stopped_member(data: &str) -> Result<StoppedMember, Failure> {
+fn open_stopped_member(data: &str, parsed: &Parsed) -> Result<StoppedMember, Failure> {
     let paths = MemberPaths::new(Path::new(data), None);
-    let has_backend = LmdbBackend::exists(&paths.backend()).map_err(|error| to_failure(&error))?;
-    // After a downgrade of the cluster, there can be an obsolete backend beside etcd's database.
-    if !has_backend || directory::is_given_back(&RealFileSystem, &paths).map_err(|error| to_failure(&error))? {
-        let text = match paths.database().exists() {
-            true => format!(
-                "{data} is a data directory of etcd: use etcdutl, or start Kvorum on it once, which takes it over"
-            ),
-            false => format!("stat {}: no such file or directory", paths.backend().display()),
-        };
-        return Err(Failure::new(EXIT_ERROR, text));
+    let has_backend = || LmdbBackend::exists(&paths.backend()).map_err(|error| to_failure(&error));
+    if !has_backend()? {
+        check_exists(&paths.database())?;
     }
-    let lock = std::fs::File::open(data).map_err(|error| to_failure(&error))?;
-    if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
-        return Err(Failure::new(EXIT_ERROR, format!("{data} is in use: stop the member that runs on it first")));
+    let lock = |path: &Path| wait_for_lock(path, FlockOperation::NonBlockingLockExclusive, parsed);
+    let mut locks = vec![lock(Path::new(data))?];
+    // After a downgrade of the cluster, there can be an obsolete backend beside etcd's database.
+    if !has_backend()? || directory::is_given_back(&RealFileSystem, &paths).map_err(|error| to_failure(&error))? {
+        locks.push(lock(&paths.database())?);
+        return Ok(StoppedMember { backend: None, paths, _locks: locks });
     }
     let backend = LmdbBackend::open(&paths.backend(), LmdbOptions::default()).map_err(|error| to_failure(&error))?;
-    Ok(StoppedMember { backend: Arc::new(backend), paths, _lock: lock })
+    Ok(StoppedMember { backend: Some(Arc::new(backend)), paths, _locks: locks })
+}
+
+impl StoppedMember {
+    fn readable(&self) -> Result<Arc<dyn Backend>, Failure> {
+        if let Some(backend) = &self.backend {
+            return Ok(Arc::clone(backend) as Arc<dyn Backend>);
+        }
+        let file = BoltFile::open(&RealFileSystem, &self.paths.database()).map_err(|error| to_failure(&error))?;
+        Ok(Arc::new(FileBackend(file)))
+    }
+
+    /// `None` removes it.
+    fn set_storage_version(&self, version: Option<&str>) -> Result<(), Failure> {
+        let Some(backend) = &self.backend else {
+            let rewritten = directory::rewrite(&self.paths, StorageVersion::Set(version));
+            return rewritten.map(drop).map_err(|error| to_failure(&error));
+        };
+        let (bucket, key) = (Bucket::Meta, meta::STORAGE_VERSION.into());
+        let change = match version {
+            Some(version) => Operation::Put { bucket, key, value: version.as_bytes().into() },
+            None => Operation::Delete { bucket, key },
+        };
+        backend.commit(&CommitBatch { sequence: 1, operations: vec![change] }).map_err(|error| to_failure(&error))
+    }
 }
 
 pub(super) fn defrag(parsed: &Parsed) -> Result<String, Failure> {
     let data = required(parsed, &[&DEFRAG_DIRECTORY])?[0];
     let wrap = |reason: String| Failure::new(EXIT_ERROR, format!("Failed to defragment etcd data[{data}] ({reason})"));
-    let member = open_stopped_member(data).map_err(|failure| wrap(failure.message))?;
-    let before = member.backend.size_bytes();
-    shrink(&member.backend).map_err(|error| wrap(error.to_string()))?;
+    let member = open_stopped_member(data, parsed).map_err(|failure| wrap(failure.message))?;
+    let before = member.readable().map_err(|failure| wrap(failure.message))?.size_bytes();
+    let (path, after) = match &member.backend {
+        Some(backend) => {
+            shrink(backend).map_err(|error| wrap(error.to_string()))?;
+            (member.paths.backend(), backend.size_bytes())
+        }
+        None => {
+            let rewritten = directory::rewrite(&member.paths, StorageVersion::Unchanged);
+            (member.paths.database(), rewritten.map_err(|error| wrap(error.to_string()))?)
+        }
+    };
     log_info(
         "finished defragmenting directory",
         &[
-            ("path", member.paths.backend().display().to_string()),
+            ("path", path.display().to_string()),
             ("previous-db-size-bytes", before.to_string()),
-            ("current-db-size-bytes", member.backend.size_bytes().to_string()),
+            ("current-db-size-bytes", after.to_string()),
         ],
     );
     Ok(String::new())
@@ -122,8 +156,8 @@ pub(super) fn migrate(parsed: &Parsed) -> Result<String, Failure> {
         unreachable!("`required` returns one value for each flag");
     };
     let target = parse_target_version(target)?;
-    let member = open_stopped_member(data)?;
-    let current = storage_version(&member.backend)?;
+    let member = open_stopped_member(data, parsed)?;
+    let current = storage_version(&*member.readable()?)?;
     if current == target {
         log_info("storage version up-to-date", &[("storage-version", minor_text(target))]);
         return Ok(String::new());
@@ -134,19 +168,8 @@ pub(super) fn migrate(parsed: &Parsed) -> Result<String, Failure> {
         }
         log_info("normal migrate failed, trying with force", &[("error", failure.message)]);
     }
-    let key: Box<[u8]> = meta::STORAGE_VERSION.into();
-    let change = match target < (3, 6) {
-        // Releases before 3.6 do not store it.
-        true => Operation::Delete { bucket: Bucket::Meta, key },
-        false => {
-            let value = format!("{}.{}.0", target.0, target.1).into_bytes().into();
-            Operation::Put { bucket: Bucket::Meta, key, value }
-        }
-    };
-    member
-        .backend
-        .commit(&CommitBatch { sequence: 1, operations: vec![change] })
-        .map_err(|error| to_failure(&error))?;
+    // Releases before 3.6 do not store it.
+    member.set_storage_version((target >= (3, 6)).then(|| format!("{}.0", minor_text(target))).as_deref())?;
     log_info("updated storage version", &[("new-storage-version", format!("{}.0", minor_text(target)))]);
     Ok(String::new())
 }
@@ -173,7 +196,7 @@ fn parse_target_version(text: &str) -> Result<MinorVersion, Failure> {
     Ok(version)
 }
 
-fn storage_version(backend: &LmdbBackend) -> Result<MinorVersion, Failure> {
+fn storage_version(backend: &dyn Backend) -> Result<MinorVersion, Failure> {
     let (mut version, mut has_term) = (None, false);
     let read = backend.read(&mut |transaction| {
         transaction.fetch(Bucket::Meta, meta::STORAGE_VERSION, &mut |value| {

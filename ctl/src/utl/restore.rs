@@ -1,4 +1,5 @@
-//! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd.
+//! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd, or from the database
+//! of a stopped member.
 //!
 //! It verifies the snapshot, builds the new directory under a temporary name, and renames it at the end, followed by the log
 //! directory if that is separate. So a member cannot start on an incomplete restore. It never removes or overwrites the
@@ -10,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::raftpb::ConfState;
-use kvorum_base::ids;
-use kvorum_base::urls;
+use kvorum_base::{golang, ids, urls};
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
-use kvorum_disk::bolt::{BoltFile, snapshot};
-use kvorum_disk::directory::{MemberPaths, Staging, is_vacant};
-use kvorum_disk::lmdb::{LmdbOptions, import_bolt};
+use kvorum_disk::bolt::{BoltError, snapshot};
+use kvorum_disk::database_file::{self, DatabaseFile, DatabaseFileError};
+use kvorum_disk::directory::{MemberPaths, StagedMember, is_vacant};
+use kvorum_disk::lmdb::{ExchangeError, LmdbOptions, import};
 use kvorum_disk::wal::WalSnapshot;
 use kvorum_disk::{
     FileSystem, Generation, HardState, RealFileSystem, SnapDirectory, SnapshotFile, Wal, WalMetadata, WalOptions,
@@ -137,12 +138,20 @@ struct Restore<'a> {
 
 impl Restore<'_> {
     fn check_targets(&self) -> Result<(), Failure> {
-        if !is_vacant(self.data).unwrap_or(false) {
-            let text = format!("data-dir {:?} not empty or could not be read", self.data.display().to_string());
-            return Err(Failure::new(EXIT_ERROR, text));
-        }
-        if let Some(wal) = self.wal.filter(|wal| wal.exists()) {
-            return Err(Failure::new(EXIT_ERROR, format!("wal-dir {:?} exists", wal.display().to_string())));
+        let wal = MemberPaths::new(self.data, self.wal).wal;
+        let data_in_use = || format!("data-dir {:?} not empty or could not be read", self.data.display().to_string());
+        let log_in_use =
+            || self.wal.map_or_else(data_in_use, |wal| format!("wal-dir {:?} exists", wal.display().to_string()));
+        for (path, other, message) in [(self.data, &*wal, data_in_use()), (&wal, self.data, log_in_use())] {
+            let detail = match is_vacant(path, Some(other)) {
+                Ok(true) => continue,
+                Ok(false) => format!(
+                    "A restore removes nothing. Move the contents of {} away, or name another directory.",
+                    path.display()
+                ),
+                Err(error) => error.to_string(),
+            };
+            return Err(Failure { detail, ..Failure::new(EXIT_ERROR, message) });
         }
         Ok(())
     }
@@ -165,50 +174,54 @@ impl Restore<'_> {
 
     fn run(&self) -> Result<(), Failure> {
         let database = self.open_snapshot()?;
-        let begin = |target| Staging::begin(target).map_err(|error| to_failure(&error));
-        let data = begin(self.data)?;
-        let inner_wal = self.wal.and_then(|wal| path_within(self.data, wal)).map(|wal| data.path().join(wal));
-        let separate_wal = self.wal.filter(|_| inner_wal.is_none()).map(begin).transpose()?;
-        self.build(&database, data.path(), inner_wal.as_deref().or(separate_wal.as_ref().map(Staging::path)))?;
-        // The log comes last: a member refuses to start without it.
-        [data].into_iter().chain(separate_wal).try_for_each(Staging::finish).map_err(|error| to_failure(&error))
+        let staged = StagedMember::begin(self.data, self.wal).map_err(|error| to_failure(&error))?;
+        self.build(&database, staged.paths())?;
+        staged.finish().map_err(|error| to_failure(&error))
     }
 
-    fn open_snapshot(&self) -> Result<BoltFile, Failure> {
-        let path = self.file.display();
-        std::fs::metadata(self.file).map_err(|error| {
-            let text = error.to_string();
-            let text = text.split(" (os error").next().unwrap_or_default().to_lowercase();
-            Failure::new(EXIT_ERROR, format!("open {path}: {text}"))
-        })?;
-        let damaged = |error: &dyn std::fmt::Display| {
-            let text = format!("{error}. The file is no snapshot, or damaged or cut off: take another one");
-            Failure::new(EXIT_ERROR, text)
-        };
+    /// The first line of each error is etcdutl's.
+    fn open_snapshot(&self) -> Result<DatabaseFile, Failure> {
+        let file = database_file::locate(self.file);
+        let path = file.display();
+        let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
+        let length = std::fs::metadata(&file).map_err(failed)?.len();
+        database_file::refuse_packed(&file).map_err(|error| to_failure(&error))?;
         if !self.skip_hash {
-            let length = std::fs::metadata(self.file).map_err(|error| to_failure(&error))?.len();
             if !snapshot::has_digest(length) {
-                let text = format!(
-                    "snapshot missing hash but --skip-hash-check=false ({path}): it was copied from a data directory, or \
-                     is cut off"
-                );
-                return Err(Failure::new(EXIT_ERROR, text));
+                let detail =
+                    format!("{path} is cut off, or is no backup. For the database of a member, add --skip-hash-check.");
+                return Err(Failure { detail, ..to_failure("snapshot missing hash but --skip-hash-check=false") });
             }
-            snapshot::verify_digest(&RealFileSystem, self.file).map_err(|error| damaged(&error))?;
+            snapshot::verify_digest(&RealFileSystem, &file).map_err(|error| match error {
+                BoltError::Checksum { reason, .. } => Failure {
+                    detail: format!("{path} is damaged or cut off: take another snapshot."),
+                    ..to_failure(&reason)
+                },
+                error => to_failure(&error),
+            })?;
         }
-        BoltFile::open(&RealFileSystem, self.file).map_err(|error| damaged(&error))
+        DatabaseFile::open(&file).map_err(|error| match error {
+            DatabaseFileError::Invalid(_) => Failure {
+                detail: "The file is no snapshot, or damaged or cut off: take another one.".to_owned(),
+                ..to_failure(&error)
+            },
+            error => to_failure(&error),
+        })
     }
 
-    fn build(&self, database: &BoltFile, data: &Path, wal: Option<&Path>) -> Result<(), Failure> {
-        let paths = MemberPaths::new(data, wal);
+    fn build(&self, database: &DatabaseFile, paths: &MemberPaths) -> Result<(), Failure> {
         create_durable_directories(&RealFileSystem, &paths.snapshots()).map_err(|error| to_failure(&error))?;
-        let generation = import_bolt(database, &paths.backend(), LmdbOptions::default()).map_err(|error| {
-            Failure::new(EXIT_ERROR, format!("{error}. Nothing was restored: take another snapshot"))
+        let generation = import(database.records(), &paths.backend(), LmdbOptions::default()).map_err(|error| {
+            let advice = match error {
+                ExchangeError::Backend(_) => "check the free space of the data directory",
+                _ => "take another snapshot",
+            };
+            Failure::new(EXIT_ERROR, format!("{error}. Nothing was restored: {advice}"))
         })?;
         let operations = self.new_cluster_operations(&generation)?;
         generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
         drop(generation);
-        self.write_log(&paths)
+        self.write_log(paths)
     }
 
     /// The writes that turn the database into that of a new cluster: members, position in the new log, revision.
@@ -295,13 +308,6 @@ impl Restore<'_> {
             .map_err(|error| to_failure(&error))?;
         Ok(())
     }
-}
-
-/// The way from a folder to `path`, if that is inside of it. Neither needs to exist.
-fn path_within(folder: &Path, path: &Path) -> Option<PathBuf> {
-    let (folder, path) = (std::path::absolute(folder).ok()?, std::path::absolute(path).ok()?);
-    let within = path.strip_prefix(folder).ok()?;
-    within.iter().all(|name| name != "..").then(|| within.to_owned())
 }
 
 /// The latest main revision; 0 if there is none.

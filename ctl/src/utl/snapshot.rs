@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use kvorum_base::units;
-use kvorum_disk::RealFileSystem;
-use kvorum_disk::bolt::BoltFile;
-use kvorum_disk::bolt::snapshot::{self, SnapshotStatus};
+use kvorum_disk::bolt::snapshot::SnapshotStatus;
+use kvorum_disk::database_file::{self, DatabaseFile};
 use serde::Serialize;
 
 use super::{OutputFormat, check_exists, open_locked, output_format, to_failure};
@@ -28,11 +27,12 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "snapshot status requires exactly one argument"));
     };
     let path = Path::new(path.os_text());
+    let path = &database_file::locate(path);
     check_exists(path)?;
     let format = output_format(parsed)?;
     let _lock = open_locked(path)?;
-    let file = BoltFile::open(&RealFileSystem, path).map_err(|error| to_failure(&error))?;
-    let status = snapshot::status(&file).map_err(|error| to_failure(&error))?;
+    let file = DatabaseFile::open(path).map_err(|error| to_failure(&error))?;
+    let status = file.status().map_err(|error| to_failure(&error))?;
     Ok(render(&status, format))
 }
 

@@ -252,3 +252,29 @@ async fn kvorumutl_names_damaged_files() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
+
+#[test]
+fn a_compressed_snapshot_is_recognized_by_its_contents() {
+    let folder = Folder::new();
+    let (file, target) = (folder.join("backup.db"), folder.join("target"));
+    let tar = [&[b'n'; 257][..], b"ustar"].concat();
+    let formats: [(&[u8], &str); 7] = [
+        (b"\x1f\x8b\x08", "compressed with gzip: unpack it first, with `gzip -dc"),
+        (b"\x28\xb5\x2f\xfd", "compressed with zstd"),
+        (b"\xfd7zXZ\0", "compressed with xz"),
+        (b"BZh9", "compressed with bzip2"),
+        (b"\x04\x22\x4d\x18", "compressed with lz4"),
+        (b"PK\x03\x04", "zip archive"),
+        (&tar, "tar archive"),
+    ];
+    let restore = ["snapshot", "restore", text(&file), "--data-dir", text(&target), "--skip-hash-check"];
+    for (signature, expected) in formats {
+        fs::write(&file, [signature, &[7; 1000]].concat()).expect("the file can be written");
+        for arguments in [&restore, &restore[..5], &["snapshot", "status", text(&file)], &["hashkv", text(&file)]] {
+            let output = run(kvorumutl(), arguments);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(1) && stderr.contains(expected), "{arguments:?}: {stderr}");
+            assert!(!target.exists() && !stderr.contains("skip-hash-check"), "{stderr}");
+        }
+    }
+}

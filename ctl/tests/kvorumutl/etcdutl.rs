@@ -30,7 +30,7 @@ fn compare_status(etcdutl: &Path, file: &Path) {
     }
 }
 
-fn put(writer: &mut BoltWriter, main: i64, tombstone: bool, key: &str, value: Vec<u8>) {
+fn put(writer: &mut BoltWriter<'_>, main: i64, tombstone: bool, key: &str, value: Vec<u8>) {
     let revision = Revision::new(main, 0);
     let record = KeyValue { key: key.to_owned().into(), value: value.into(), ..KeyValue::default() }.encode_to_vec();
     let written = match tombstone {

@@ -4,6 +4,8 @@ mod accounts;
 mod bad_files;
 mod crashes;
 mod etcdutl;
+mod member_files;
+mod operators_files;
 mod restore;
 mod support;
 mod take_over;

@@ -202,9 +202,9 @@ async fn restore_of_an_invalid_file_names_it_and_leaves_nothing() {
     let mut half = good[..good.len() / 2].to_vec();
     half.truncate(half.len() / 512 * 512 - 512 + 32);
     let cases: &[(&[u8], &[&str], &str)] = &[
-        (&good[..20_480], &[], "snapshot missing hash"),
-        (&half, &[], "expected sha256 ["),
-        (&flipped, &[], "expected sha256 ["),
+        (&good[..20_480], &[], "\nError: snapshot missing hash but --skip-hash-check=false\n"),
+        (&half, &[], "\nError: expected sha256 ["),
+        (&flipped, &[], "\nError: expected sha256 ["),
         (b"no database at all", &["--skip-hash-check"], "bad.db"),
         (&good[..20_480], &["--skip-hash-check"], "bad.db"),
         (b"", &[], "bad.db"),
@@ -231,7 +231,7 @@ async fn defrag_and_migrate_keep_the_data() {
     fill(&member).await;
     let expected = state(&member).await;
     let data = member.folder().join("data");
-    let refused = run(kvorumutl(), &["defrag", "--data-dir", text(&data)]);
+    let refused = run(kvorumutl(), &["defrag", "--data-dir", text(&data), "--timeout=100ms"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("is in use: stop the member"), "{refused:?}");
     member.stop();
     assert!(succeed(kvorumutl(), &["defrag", "--data-dir", text(&data)]).contains("finished defragmenting directory"));

@@ -28,7 +28,7 @@ pub enum BoltError {
 }
 
 impl BoltError {
-    pub(super) fn malformed(path: &Path, page: u64, reason: impl Into<String>) -> Self {
+    pub(crate) fn malformed(path: &Path, page: u64, reason: impl Into<String>) -> Self {
         Self::Malformed { path: path.to_owned(), page, reason: reason.into() }
     }
 

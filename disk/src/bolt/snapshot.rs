@@ -103,29 +103,40 @@ pub struct SnapshotStatus {
 /// # Errors
 /// If the file is damaged, or if a record in the bucket `key` is not a revision with its `KeyValue`.
 pub fn status(file: &BoltFile) -> Result<SnapshotStatus, BoltError> {
-    let mut status = SnapshotStatus { total_bytes: file.size_bytes(), ..SnapshotStatus::default() };
-    let mut keys: HashSet<Vec<u8>> = HashSet::new();
-    // Number of open buckets; from the second on, they are nested.
-    let mut depth = 0;
-    let mut bucket = Vec::new();
-    let fail = |reason: String| BoltError::malformed(file.path(), 0, reason);
-    file.walk(true, |step| {
+    let mut counter = StatusCounter::default();
+    file.walk(true, |step| counter.add(step).map_err(|reason| BoltError::malformed(file.path(), 0, reason)))?;
+    Ok(counter.finish(file.size_bytes()))
+}
+
+/// Computes the status from the steps of a walk.
+#[derive(Default)]
+pub(crate) struct StatusCounter {
+    status: SnapshotStatus,
+    keys: HashSet<Vec<u8>>,
+    /// Number of open buckets; from the second on, they are nested.
+    depth: usize,
+    bucket: Vec<u8>,
+}
+
+impl StatusCounter {
+    pub(crate) fn add(&mut self, step: Walk<'_>) -> Result<(), String> {
+        let Self { status, keys, depth, bucket } = self;
         match step {
             Walk::Begin { name, .. } => {
-                depth += 1;
-                if depth <= 2 {
+                *depth += 1;
+                if *depth <= 2 {
                     status.hash = crc32c::crc32c_append(status.hash, name);
                 }
-                if depth == 1 {
-                    bucket = name.to_owned();
+                if *depth == 1 {
+                    *bucket = name.to_owned();
                 }
             }
-            Walk::End => depth -= 1,
-            Walk::Entry { .. } if depth == 0 => return Err(fail("an entry outside of all buckets".to_owned())),
-            Walk::Entry { key, value } if depth == 1 => {
+            Walk::End => *depth = depth.saturating_sub(1),
+            Walk::Entry { .. } if *depth == 0 => return Err("an entry outside of all buckets".to_owned()),
+            Walk::Entry { key, value } if *depth == 1 => {
                 status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, key), value);
                 match &bucket[..] {
-                    b"key" => count_key(&mut status, &mut keys, key, value).map_err(fail)?,
+                    b"key" => count_key(status, keys, key, value)?,
                     b"meta" if key == b"storageVersion" => {
                         status.version = canonical_version(&String::from_utf8_lossy(value)).unwrap_or_default();
                     }
@@ -135,9 +146,11 @@ pub fn status(file: &BoltFile) -> Result<SnapshotStatus, BoltError> {
             Walk::Entry { .. } => {}
         }
         Ok(())
-    })?;
-    status.total_keys = keys.len() as u64;
-    Ok(status)
+    }
+
+    pub(crate) fn finish(self, total_bytes: u64) -> SnapshotStatus {
+        SnapshotStatus { total_keys: self.keys.len() as u64, total_bytes, ..self.status }
+    }
 }
 
 /// Normalizes a semantic version as etcd does when it parses and prints one; `None` if it is invalid.

@@ -3,7 +3,11 @@
 //! A leaf is written as soon as it is full; of each level above, only the page being filled is in memory. Pages are
 //! written in sequence, the two meta pages last, so an unfinished file is not a valid bbolt file. The caller must pass
 //! everything in key order. The file is synced only on request.
+//!
+//! A stream needs the meta pages first. So the same records are passed twice: [`BoltWriter::measure`] only computes the
+//! [`Layout`], and [`BoltWriter::stream`] writes the file.
 
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::format::{self, ELEMENT_BYTES, HEADER_BYTES, Header, Meta, PAGE_BYTES};
@@ -16,25 +20,49 @@ const WRITE_BYTES: usize = 256 << 10;
 /// Minimum number of children of a branch. bbolt considers a branch with fewer broken when it deletes from it.
 const CHILDREN_MIN: usize = 2;
 
+/// A leaf extends over further pages while more than one in this many of its bytes would be unused. etcd's quota counts
+/// the whole file.
+const UNUSED_DIVISOR: usize = 8;
+
+/// An entry of this size fills its pages well enough alone.
+const LONG_ENTRY_BYTES: usize = UNUSED_DIVISOR * PAGE_BYTES;
+
 const META_PAGES: u64 = 2;
 
-pub struct BoltWriter {
-    output: Output,
+pub struct BoltWriter<'s> {
+    output: Output<'s>,
     /// The open buckets, beginning with the root bucket.
     trees: Vec<Tree>,
 }
 
-impl BoltWriter {
+/// What is known about a file only after its last record.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Layout {
+    pub file_bytes: u64,
+    meta_pages: Vec<u8>,
+}
+
+impl<'s> BoltWriter<'s> {
     /// Creates the file, or truncates an existing one.
     pub fn create(file_system: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
         let file = file_system.open(path, OpenMode::CreateEmpty).map_err(DiskError::at("create", path))?;
-        Ok(Self::over(file, path))
+        Ok(Self::new(Target::File(file), path))
     }
 
-    /// Writes to an empty file that is already open; `path` is for error messages.
-    pub fn over(file: Box<dyn File>, path: &Path) -> Self {
+    /// Writes nothing, and does not read values. `path` is for error messages.
+    pub fn measure(path: &Path) -> Self {
+        Self::new(Target::Nowhere, path)
+    }
+
+    /// Writes the file with this layout from its first byte to its last. `path` is for error messages.
+    pub fn stream(stream: &'s mut dyn Write, layout: &Layout, path: &Path) -> Result<Self, BoltError> {
+        stream.write_all(&layout.meta_pages).map_err(DiskError::at("write", path))?;
+        Ok(Self::new(Target::Stream(stream), path))
+    }
+
+    fn new(target: Target<'s>, path: &Path) -> Self {
         let offset = META_PAGES * PAGE_BYTES as u64;
-        let output = Output { file, path: path.to_owned(), offset, buffer: Vec::with_capacity(WRITE_BYTES) };
+        let output = Output { target, path: path.to_owned(), offset, buffer: Vec::with_capacity(WRITE_BYTES) };
         Self { output, trees: vec![Tree::new(Vec::new(), 0)] }
     }
 
@@ -72,11 +100,11 @@ impl BoltWriter {
 
     /// Ends all open buckets, and writes an empty freelist and the meta pages. Returns the file's length in bytes.
     pub fn finish(self, sync: bool) -> Result<u64, BoltError> {
-        self.finish_with_file(sync).map(|(_, length)| length)
+        self.finish_with_layout(sync).map(|layout| layout.file_bytes)
     }
 
-    /// Like [`Self::finish`], but also returns the file.
-    pub fn finish_with_file(mut self, sync: bool) -> Result<(Box<dyn File>, u64), BoltError> {
+    /// Like [`Self::finish`], but returns the whole layout.
+    pub fn finish_with_layout(mut self, sync: bool) -> Result<Layout, BoltError> {
         while self.trees.len() > 1 {
             self.end_bucket()?;
         }
@@ -93,25 +121,44 @@ impl BoltWriter {
         for transaction in 0..META_PAGES {
             metas.extend(Meta { page_bytes, root, sequence: 0, freelist, page_count, transaction }.page());
         }
-        let Output { file, path, offset, .. } = self.output;
-        file.write_at(0, &metas).map_err(DiskError::at("write", &path))?;
-        if sync {
-            file.sync_all().map_err(DiskError::at("sync", &path))?;
+        let Output { target, path, offset, .. } = self.output;
+        if let Target::File(file) = target {
+            file.write_at(0, &metas).map_err(DiskError::at("write", &path))?;
+            if sync {
+                file.sync_all().map_err(DiskError::at("sync", &path))?;
+            }
         }
-        Ok((file, offset))
+        Ok(Layout { file_bytes: offset, meta_pages: metas })
     }
 }
 
-/// Buffers pages and writes them to the file in sequence.
-struct Output {
-    file: Box<dyn File>,
+enum Target<'s> {
+    File(Box<dyn File>),
+    Stream(&'s mut dyn Write),
+    Nowhere,
+}
+
+impl Target<'_> {
+    /// Each call continues where the last one ended.
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::File(file) => file.write_at(offset, bytes),
+            Self::Stream(stream) => stream.write_all(bytes),
+            Self::Nowhere => Ok(()),
+        }
+    }
+}
+
+/// Buffers pages and writes them in sequence.
+struct Output<'s> {
+    target: Target<'s>,
     path: PathBuf,
     /// Offset of the next byte, including the buffered ones.
     offset: u64,
     buffer: Vec<u8>,
 }
 
-impl Output {
+impl Output<'_> {
     fn next_page(&self) -> u64 {
         self.offset / PAGE_BYTES as u64
     }
@@ -120,8 +167,8 @@ impl Output {
         if self.buffer.len() + bytes.len() > WRITE_BYTES {
             self.flush()?;
         }
-        if bytes.len() >= WRITE_BYTES {
-            self.file.write_at(self.offset, bytes).map_err(DiskError::at("write", &self.path))?;
+        if bytes.len() >= WRITE_BYTES || matches!(self.target, Target::Nowhere) {
+            self.target.write(self.offset, bytes).map_err(DiskError::at("write", &self.path))?;
         } else {
             self.buffer.extend(bytes);
         }
@@ -131,7 +178,7 @@ impl Output {
 
     fn flush(&mut self) -> Result<(), BoltError> {
         let begin = self.offset - self.buffer.len() as u64;
-        self.file.write_at(begin, &self.buffer).map_err(DiskError::at("write", &self.path))?;
+        self.target.write(begin, &self.buffer).map_err(DiskError::at("write", &self.path))?;
         self.buffer.clear();
         Ok(())
     }
@@ -207,15 +254,18 @@ impl Tree {
         Ok(())
     }
 
-    fn add_leaf(&mut self, output: &mut Output, flags: u32, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
+    fn add_leaf(&mut self, output: &mut Output<'_>, flags: u32, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(BoltError::unwritable(&output.path, format!("a value of {} bytes", value.len())));
         }
         let bytes = ELEMENT_BYTES + key.len() + value.len();
-        if !self.leaf.pending.is_empty() && HEADER_BYTES + self.leaf.bytes + bytes > PAGE_BYTES {
+        let used = HEADER_BYTES + self.leaf.bytes;
+        let unused = used.next_multiple_of(PAGE_BYTES) - used;
+        let is_full = bytes > unused && unused * UNUSED_DIVISOR <= used + unused;
+        if !self.leaf.pending.is_empty() && (is_full || bytes >= LONG_ENTRY_BYTES) {
             self.write_leaf(output)?;
         }
-        if HEADER_BYTES + bytes > PAGE_BYTES {
+        if bytes >= LONG_ENTRY_BYTES {
             // Written directly from the caller's memory, since it may be long.
             let id = output.begin_page(format::LEAF, 1, HEADER_BYTES + bytes)?;
             output.write(&leaf_element(flags, ELEMENT_BYTES, key.len(), value.len()))?;
@@ -225,12 +275,13 @@ impl Tree {
             self.leaf.written += 1;
             return self.add_child(output, 0, key.to_owned(), id);
         }
-        self.leaf.pending.push(Pending { flags, child: 0, key: key.to_owned(), value: value.to_owned() });
+        let value = if matches!(output.target, Target::Nowhere) { vec![0; value.len()] } else { value.to_owned() };
+        self.leaf.pending.push(Pending { flags, child: 0, key: key.to_owned(), value });
         self.leaf.bytes += bytes;
         Ok(())
     }
 
-    fn write_leaf(&mut self, output: &mut Output) -> Result<(), BoltError> {
+    fn write_leaf(&mut self, output: &mut Output<'_>) -> Result<(), BoltError> {
         let pending = std::mem::take(&mut self.leaf.pending);
         let id = write_page(output, format::LEAF, &pending)?;
         self.leaf.bytes = 0;
@@ -243,7 +294,7 @@ impl Tree {
 
     /// Adds a page to its parent branch. When the branch is full, it is written, except for its last two children,
     /// which begin the next branch.
-    fn add_child(&mut self, output: &mut Output, level: usize, key: Vec<u8>, child: u64) -> Result<(), BoltError> {
+    fn add_child(&mut self, output: &mut Output<'_>, level: usize, key: Vec<u8>, child: u64) -> Result<(), BoltError> {
         if self.branches.len() == level {
             self.branches.push(Level::default());
         }
@@ -264,7 +315,7 @@ impl Tree {
     }
 
     /// Writes the remaining pages and returns the root page's number.
-    fn finish(mut self, output: &mut Output) -> Result<u64, BoltError> {
+    fn finish(mut self, output: &mut Output<'_>) -> Result<u64, BoltError> {
         if self.leaf.written == 0 {
             return write_page(output, format::LEAF, &self.leaf.pending);
         }
@@ -290,7 +341,7 @@ impl Tree {
     }
 }
 
-fn write_page(output: &mut Output, flags: u16, elements: &[Pending]) -> Result<u64, BoltError> {
+fn write_page(output: &mut Output<'_>, flags: u16, elements: &[Pending]) -> Result<u64, BoltError> {
     let size = HEADER_BYTES + elements.iter().map(Pending::bytes).sum::<usize>();
     let id = output.begin_page(flags, elements.len(), size)?;
     let mut page = Vec::with_capacity(size);

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::staging::{Staging, is_vacant};
+use super::staging::{StagedMember, is_vacant};
 use super::{DirectoryError, MemberPaths, lock};
 use crate::file::{RealFileSystem, create_durable_directories};
 use crate::lmdb::{Exported, LmdbBackend, LmdbOptions};
@@ -16,7 +16,8 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// Exports the member in `data_directory`, which must not be running, to `target`, which must be absent or empty.
 pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Result<Exported, DirectoryError> {
-    if !is_vacant(target)? {
+    let log = MemberPaths::new(target, None).wal;
+    if !is_vacant(target, Some(&log))? || !is_vacant(&log, None)? {
         return Err(DirectoryError::refused(target, "it is not empty: name a directory that does not exist yet"));
     }
     if !LmdbBackend::exists(&places.backend())? {
@@ -34,8 +35,8 @@ pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Res
         let reason = "its database came from another member just before the stop. Start Kvorum on it once, stop it, and try again";
         return Err(DirectoryError::refused(data_directory, reason));
     }
-    let staging = Staging::begin(target)?;
-    let exported = write(&backend, places, &MemberPaths::new(staging.path(), None))?;
+    let staging = StagedMember::begin(target, None)?;
+    let exported = write(&backend, places, staging.paths())?;
     staging.finish()?;
     Ok(exported)
 }
@@ -44,7 +45,7 @@ fn write(backend: &LmdbBackend, source: &MemberPaths, target: &MemberPaths) -> R
     create_durable_directories(&RealFileSystem, &target.snapshots())?;
     create_durable_directories(&RealFileSystem, &target.wal)?;
     copy_files(&source.wal, &target.wal, |name| wal::parse_segment_name(name).is_some())?;
-    copy_files(&source.snapshots(), &target.snapshots(), |name| name.ends_with(".snap"))?;
+    copy_files(&source.snapshots(), &target.snapshots(), crate::snap::is_snapshot_name)?;
     let exported = backend.generation().write_bolt(&target.database(), true)?;
     RealFileSystem.sync_directory(&target.snapshots()).map_err(DiskError::at("sync", &target.snapshots()))?;
     commit_log(target, &exported)?;

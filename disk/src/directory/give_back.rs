@@ -42,8 +42,12 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
             "its database came from another member just before the stop. Start Kvorum on it once, and stop it again";
         return Err(DirectoryError::refused(&places.backend(), reason));
     }
-    let folder = places.snapshots();
-    // Both programs remove files with this prefix when they start.
+    let (folder, database) = (places.snapshots(), places.database());
+    remove_empty_database(file_system, places)?;
+    if file_system.exists(&database).map_err(DiskError::at("look for", &database))? {
+        return Err(DirectoryError::refused(&database, "it would be overwritten: move this file away"));
+    }
+    // Both programs remove this file when they start.
     let temporary = folder.join("tmp-db");
     let written = backend.generation().write_verified_bolt(file_system, &temporary, progress);
     let exported = written.inspect_err(|_| {
@@ -53,7 +57,7 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
     let first = places.backend();
     let obsolete = Obsolete { file_system, first: &first };
     obsolete.mark(exported.consistent_index)?;
-    file_system.rename(&temporary, &places.database()).map_err(DiskError::at("rename", &temporary))?;
+    file_system.rename(&temporary, &database).map_err(DiskError::at("rename", &temporary))?;
     file_system.sync_directory(&folder).map_err(DiskError::at("sync", &folder))?;
     obsolete.remove()?;
     Ok(exported)

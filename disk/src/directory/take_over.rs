@@ -16,7 +16,7 @@ use super::{DirectoryError, MemberPaths, lock};
 use crate::bolt::BoltFile;
 use crate::error::REPLACE;
 use crate::file::RealFileSystem;
-use crate::incoming::database_path;
+use crate::incoming::{database_path, is_database_name};
 use crate::lmdb::{LmdbBackend, LmdbOptions};
 use crate::take_over_step::TakeOverStep;
 use crate::wal;
@@ -116,7 +116,7 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
 pub fn finish(places: &MemberPaths) -> Result<(), DirectoryError> {
     let folder = places.snapshots();
     let names = RealFileSystem.list(&folder).map_err(DiskError::at("list", &folder))?;
-    for name in names.iter().filter(|name| *name == "db" || name.ends_with(".snap.db")) {
+    for name in names.iter().filter(|name| *name == "db" || is_database_name(name)) {
         let path = folder.join(name);
         match RealFileSystem.remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

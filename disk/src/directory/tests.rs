@@ -141,8 +141,8 @@ fn a_take_over_survives_a_crash_at_every_step() {
     // An incomplete environment, and one with a marker file whose original database is already removed.
     let half = folder.path().join("half");
     let (_, half_places) = etcd_member(&half, 7);
-    fs::create_dir(half_places.member.join("backend.1.tmp")).unwrap();
-    fs::write(half_places.member.join("backend.1.tmp/data.mdb"), b"half").unwrap();
+    fs::create_dir(half_places.member.join("backend.1.kvorum.tmp")).unwrap();
+    fs::write(half_places.member.join("backend.1.kvorum.tmp/data.mdb"), b"half").unwrap();
     start(&half_places);
     fs::write(half_places.member.join("backend.1/taken-over"), b"").unwrap();
     start(&half_places);
@@ -439,6 +439,17 @@ fn a_directory_that_was_given_back_can_be_taken_over_again() {
     assert!(fs::read(places.database()).unwrap() == expected);
     assert_eq!(find(&places).unwrap(), DirectoryContents::Etcd);
     assert!(start(&places) == expected);
+}
+
+#[test]
+fn a_give_back_overwrites_no_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let places = member(&folder.path().join("ours"), 7);
+    fs::write(places.database(), "mine").unwrap();
+    let backend = LmdbBackend::open(&places.backend(), LmdbOptions::default()).unwrap();
+    let request = GiveBack { file_system: &RealFileSystem, places: &places, backend: &backend, progress: &mut |_| {} };
+    assert!(give_back(request).unwrap_err().to_string().contains("snap/db: it would be overwritten"));
+    assert_eq!(fs::read(places.database()).unwrap(), b"mine");
 }
 
 /// Somebody started etcd on a directory whose give-back was interrupted before the switch: etcd created an empty

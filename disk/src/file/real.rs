@@ -44,7 +44,17 @@ impl FileSystem for RealFileSystem {
     }
 
     fn create_directories(&self, path: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIRECTORY_MODE).create(path)
+        let created = fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIRECTORY_MODE).create(path);
+        created.map_err(|error| match fs::read_link(path) {
+            Ok(target) if !path.exists() => {
+                let target = target.display();
+                io::Error::new(
+                    error.kind(),
+                    format!("it is a link to {target}, which does not exist: mount or create that"),
+                )
+            }
+            _ => error,
+        })
     }
 
     fn rename(&self, source: &Path, target: &Path) -> io::Result<()> {

@@ -73,7 +73,11 @@ impl fmt::Display for Damage {
 /// # Errors
 /// If the file cannot be read.
 pub fn find_damage(directory: &Path) -> Result<Option<Damage>, BackendError> {
-    let Some(path) = live_file(directory)? else { return Ok(None) };
+    live_file(directory)?.map_or(Ok(None), damage_of)
+}
+
+/// Like [`find_damage`], for any data file.
+pub(super) fn damage_of(path: PathBuf) -> Result<Option<Damage>, BackendError> {
     let failed = |cause| BackendError(DiskError::new("read", &path, cause).to_string());
     let file = File::open(&path).map_err(failed)?;
     match check_file(&file) {
@@ -132,7 +136,7 @@ fn check_file(file: &File) -> CheckResult {
 }
 
 /// Enough bits for all pages in the reserved address space.
-const WORDS_MAX: usize = super::MAP_SIZE_BYTES_MAX / 512 / 64;
+const WORDS_MAX: usize = super::map_size::MAP_SIZE_BYTES_MAX / 512 / 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TreeKind {

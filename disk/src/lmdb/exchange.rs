@@ -5,8 +5,8 @@
 //! during a copy are soon released, so that the process does not appear to be as large as the store.
 
 use std::fmt;
-use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
 use heed::{Env, RoTxn, RwTxn, WithoutTls};
 use kvorum_store::backend::{BackendError, Bucket};
@@ -15,9 +15,9 @@ use kvorum_store::{Membership, membership_of};
 
 use super::long_keys::{InKeyOrder, stored_key, stored_value};
 use super::{BucketDatabase, Generation, LmdbOptions, Reader, append, backend_error, open_databases, open_environment};
-use crate::bolt::{BoltError, BoltFile, BoltWriter, Walk};
+use crate::bolt::{BoltError, BoltFile, BoltWriter, Layout, Walk};
 use crate::file::{RealFileSystem, create_durable_directories};
-use crate::{DiskError, File, FileSystem, OpenMode};
+use crate::{DiskError, FileSystem};
 
 /// Bytes of keys and values per transaction during an import.
 const IMPORT_TRANSACTION_BYTES: usize = 4 << 20;
@@ -98,7 +98,7 @@ impl Generation {
     /// export. With `sync` the file's contents are durable afterwards; making its name durable is up to the caller.
     pub fn write_bolt(&self, target: &Path, sync: bool) -> Result<Exported, ExchangeError> {
         let writer = BoltWriter::create(&RealFileSystem, target)?;
-        self.write_into(writer, sync, &mut |_| Ok(())).map(|(_, exported)| exported)
+        self.write_into(&self.reader()?, writer, sync, &mut |_| Ok(())).map(|(_, exported)| exported)
     }
 
     /// Like [`Self::write_bolt`], but durable, and then compared with the environment. Calls `progress` now and then
@@ -110,10 +110,10 @@ impl Generation {
         progress: &mut dyn FnMut(u8),
     ) -> Result<Exported, ExchangeError> {
         let writer = BoltWriter::create(file_system, target)?;
-        let in_use_bytes = self.size_in_use_bytes.load(Ordering::Relaxed);
+        let in_use_bytes = self.page_bytes();
         let (mut written, mut read_back) = (Digest::default(), Digest::default());
         let mut meter = Meter { total_bytes: in_use_bytes.saturating_mul(2), ..Meter::default() };
-        let (_, exported) = self.write_into(writer, true, &mut |step| {
+        let (_, exported) = self.write_into(&self.reader()?, writer, true, &mut |step| {
             written.add(step);
             meter.add(step, progress);
             Ok(())
@@ -132,31 +132,32 @@ impl Generation {
         Ok(exported)
     }
 
-    /// Like [`Self::write_bolt`], but the file has no name, so it disappears when it is dropped, even after a crash.
-    /// Checks `cancelled` frequently. Use a folder where a start removes files whose names begin with `tmp` (see
-    /// [`crate::incoming`]), since the file has such a name for a moment.
-    pub fn write_bolt_unnamed(
+    /// Like [`Self::write_bolt`], but to a stream, so it needs no disk space. `begin` gets the description before the first
+    /// byte is written. Checks `cancelled` frequently.
+    ///
+    /// Until the stream has taken the last byte, commits cannot reuse the pages that they free, and the file grows.
+    pub fn stream_bolt(
         &self,
-        folder: &Path,
         cancelled: &dyn Fn() -> bool,
-    ) -> Result<(Box<dyn File>, Exported), ExchangeError> {
-        static CREATED: AtomicU64 = AtomicU64::new(0);
-        let number = CREATED.fetch_add(1, Ordering::Relaxed);
-        let path = folder.join(format!("tmp-{}-{number}.db", std::process::id()));
-        let file = RealFileSystem.open(&path, OpenMode::CreateEmpty).map_err(DiskError::at("create", &path))?;
-        RealFileSystem.remove_file(&path).map_err(DiskError::at("remove", &path))?;
+        begin: &mut dyn FnMut(Exported),
+        stream: &mut dyn Write,
+    ) -> Result<(), ExchangeError> {
+        let (reader, name) = (self.reader()?, Path::new("the snapshot"));
         let check = &mut |_: Walk<'_>| if cancelled() { Err(ExchangeError::Cancelled) } else { Ok(()) };
-        self.write_into(BoltWriter::over(file, &path), false, check)
+        let (layout, exported) = self.write_into(&reader, BoltWriter::measure(name), false, check)?;
+        begin(exported);
+        let (written, _) = self.write_into(&reader, BoltWriter::stream(stream, &layout, name)?, false, check)?;
+        assert!(written == layout, "one transaction has the same records each time");
+        Ok(())
     }
 
     fn write_into(
         &self,
-        mut writer: BoltWriter,
+        reader: &Reader<'_>,
+        mut writer: BoltWriter<'_>,
         sync: bool,
         observe: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>,
-    ) -> Result<(Box<dyn File>, Exported), ExchangeError> {
-        let transaction = self.environment.read_txn().map_err(|error| self.error("read", error))?;
-        let reader = Reader { generation: self, transaction };
+    ) -> Result<(Layout, Exported), ExchangeError> {
         self.visit_all(&reader.transaction, &mut |step| {
             observe(step)?;
             match step {
@@ -165,11 +166,9 @@ impl Generation {
                 Walk::End => Ok(writer.end_bucket()?),
             }
         })?;
-        let mut exported = self.log_position(&reader)?;
-        drop(reader);
-        let (file, file_bytes) = writer.finish_with_file(sync)?;
-        exported.file_bytes = file_bytes;
-        Ok((file, exported))
+        let layout = writer.finish_with_layout(sync)?;
+        let exported = Exported { file_bytes: layout.file_bytes, ..self.log_position(reader)? };
+        Ok((layout, exported))
     }
 
     fn log_position(&self, reader: &Reader<'_>) -> Result<Exported, ExchangeError> {
@@ -264,16 +263,45 @@ impl Meter {
     }
 }
 
-/// Imports a bbolt file into an environment in a new folder, compares the result with the file, and makes it durable.
+/// Imports a database into an environment in a new folder, compares the result with the file, and makes it durable.
 /// The file is checked while it is read. After an error the folder's contents are undefined, and the caller should
 /// remove it.
-pub fn import_bolt(file: &BoltFile, directory: &Path, options: LmdbOptions) -> Result<Generation, ExchangeError> {
-    import_bolt_with_progress(file, directory, options, &mut |_| {})
+pub fn import(file: &dyn Records, directory: &Path, options: LmdbOptions) -> Result<Generation, ExchangeError> {
+    import_with_progress(file, directory, options, &mut |_| {})
 }
 
-/// Like [`import_bolt`], but calls `progress` now and then with the bytes of keys and values imported so far.
-pub(super) fn import_bolt_with_progress(
-    file: &BoltFile,
+/// A database in any format.
+pub trait Records {
+    /// The file, for error messages.
+    fn file(&self) -> PathBuf;
+
+    /// Visits everything, in the order of a bbolt file. Stops at the first error.
+    fn visit(&self, visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>) -> Result<(), ExchangeError>;
+}
+
+impl Records for BoltFile {
+    fn file(&self) -> PathBuf {
+        self.path().to_owned()
+    }
+
+    fn visit(&self, visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>) -> Result<(), ExchangeError> {
+        self.walk(true, visit)
+    }
+}
+
+impl Records for Generation {
+    fn file(&self) -> PathBuf {
+        self.path()
+    }
+
+    fn visit(&self, visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>) -> Result<(), ExchangeError> {
+        self.visit_all(&self.environment.read_txn().map_err(|error| self.error("read", error))?, visit)
+    }
+}
+
+/// Like [`import`], but calls `progress` now and then with the bytes of keys and values imported so far.
+pub(super) fn import_with_progress(
+    file: &dyn Records,
     directory: &Path,
     options: LmdbOptions,
     progress: &mut dyn FnMut(u64),
@@ -300,7 +328,7 @@ pub(super) fn import_bolt_with_progress(
         digest: Digest::default(),
     };
     let (mut bytes, mut reported) = (0, 0);
-    file.walk(true, |step| {
+    file.visit(&mut |step| {
         if let Walk::Entry { key, value } = step {
             bytes += (key.len() + value.len()) as u64;
             if bytes >= reported + PROGRESS_BYTES {
@@ -324,7 +352,7 @@ pub(super) fn import_bolt_with_progress(
     })?;
     drop(transaction);
     if stored != digest {
-        let reason = format!("the copy {} differs from {}", directory.display(), file.path().display());
+        let reason = format!("the copy {} differs from {}", directory.display(), file.file().display());
         return Err(BackendError(reason).into());
     }
     Ok(generation)

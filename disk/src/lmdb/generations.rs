@@ -1,9 +1,9 @@
 //! Selects the folder that holds the live environment, and switches to a new one.
 //!
 //! The first environment is in `<backend>`, its successors in `<backend>.1`, `<backend>.2` and so on. The one with the
-//! highest number is live. A new one is built in `<backend>.<n>.tmp`, made durable, and then renamed. That rename is
-//! the switch, so a crash leaves either the old environment or the new one, never a mixture. All others are removed
-//! right after the switch, or by the next start.
+//! highest number is live. A new one is built in `<backend>.<n>.kvorum.tmp`, made durable, and then renamed. That
+//! rename is the switch, so a crash leaves either the old environment or the new one, never a mixture. All others are
+//! removed right after the switch, or by the next start. Files that an operator has put into their folders are kept.
 //!
 //! A member installs a received database in these steps: [`LmdbBackend::prepare`], on any thread, while everything else
 //! continues; then, with no commit running, [`kvorum_store::Writer::restore`] with [`PreparedGeneration::received`] and
@@ -18,14 +18,15 @@ use std::sync::atomic::Ordering;
 
 use kvorum_store::backend::BackendError;
 
-use super::exchange::{ExchangeError, import_bolt, import_bolt_with_progress};
+use super::exchange::{ExchangeError, import, import_with_progress};
 use super::{DATA_FILE, Generation, LmdbBackend, LmdbOptions};
 use crate::bolt::BoltFile;
 use crate::file::{RealFileSystem, read_whole};
 use crate::take_over_step::TakeOverStep;
 use crate::{DiskError, File, FileSystem, OpenMode};
 
-const TEMPORARY_SUFFIX: &str = ".tmp";
+/// Says whose folder it is: operators use `.tmp` for data that they move aside.
+const TEMPORARY_SUFFIX: &str = ".kvorum.tmp";
 
 /// Marker file in an environment that was created from etcd's database, while that database may still exist.
 const TAKEN_OVER_MARK: &str = "taken-over";
@@ -36,6 +37,9 @@ const RECEIVED_MARK: &str = "received";
 /// Marker file in an environment that was written as etcd's database, with the consistent index of that moment. Once
 /// that database has its final name, the environment is obsolete.
 const GIVEN_BACK_MARK: &str = "given-back";
+
+/// All files of an environment. Without the first, a folder is no environment.
+const OWN_FILES: [&str; 5] = [DATA_FILE, "lock.mdb", TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK];
 
 /// A new environment, complete and durable, but not live yet. If dropped without [`LmdbBackend::switch`], it is
 /// removed.
@@ -68,7 +72,7 @@ impl Drop for PreparedGeneration {
     fn drop(&mut self) {
         if self.generation.take().is_some() {
             // If this fails, the next start removes the folder.
-            drop(RealFileSystem.remove_directory(&self.temporary));
+            drop(remove_if_present(&self.temporary));
         }
     }
 }
@@ -141,7 +145,7 @@ impl LmdbBackend {
     /// Imports a bbolt file into a new environment next to the live one, which is not affected. This takes a while: the
     /// file is read, written and compared.
     pub fn prepare(&self, file: &BoltFile) -> Result<PreparedGeneration, ExchangeError> {
-        let (temporary, generation) = self.build_generation(|directory| import_bolt(file, directory, self.options))?;
+        let (temporary, generation) = self.build_generation(|directory| import(file, directory, self.options))?;
         Ok(PreparedGeneration::new(Arc::new(generation), temporary))
     }
 
@@ -151,15 +155,13 @@ impl LmdbBackend {
         build: impl FnOnce(&Path) -> Result<Generation, Error>,
     ) -> Result<(PathBuf, Generation), Error> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let mut temporary = generation_directory(&self.directory, number).into_os_string();
-        temporary.push(TEMPORARY_SUFFIX);
-        let temporary = PathBuf::from(temporary);
+        let temporary = temporary_directory(&self.directory, number);
         remove_if_present(&temporary)?;
         match build(&temporary) {
             Ok(generation) => Ok((temporary, generation)),
             Err(error) => {
                 // If this fails too, the next start removes the folder; the first error is more useful.
-                drop(RealFileSystem.remove_directory(&temporary));
+                drop(remove_if_present(&temporary));
                 Err(error)
             }
         }
@@ -207,12 +209,10 @@ impl LmdbBackend {
         progress: &mut dyn FnMut(TakeOverStep),
     ) -> Result<(), ExchangeError> {
         let target = generation_directory(directory, 1);
-        let mut temporary = target.clone().into_os_string();
-        temporary.push(TEMPORARY_SUFFIX);
-        let temporary = PathBuf::from(temporary);
+        let temporary = temporary_directory(directory, 1);
         remove_if_present(&temporary)?;
         let report = &mut |bytes| progress(TakeOverStep::Copied { bytes });
-        let built = import_bolt_with_progress(file, &temporary, options, report).and_then(|generation| {
+        let built = import_with_progress(file, &temporary, options, report).and_then(|generation| {
             check(&generation).map_err(ExchangeError::Unstorable)?;
             // This is the last reference, so dropping it closes the environment.
             drop(generation);
@@ -220,7 +220,7 @@ impl LmdbBackend {
         });
         if let Err(error) = built {
             // If this fails too, the next attempt removes the folder; the first error is more useful.
-            drop(RealFileSystem.remove_directory(&temporary));
+            drop(remove_if_present(&temporary));
             return Err(error);
         }
         progress(TakeOverStep::Prepared);
@@ -306,9 +306,7 @@ impl Obsolete<'_> {
         numbers.sort_unstable();
         for number in numbers {
             let folder = generation_directory(self.first, number);
-            let mut renamed = self.first.as_os_str().to_owned();
-            renamed.push(format!(".{number}{TEMPORARY_SUFFIX}"));
-            let renamed = PathBuf::from(renamed);
+            let renamed = temporary_directory(self.first, number);
             remove_from(self.file_system, &renamed)?;
             self.file_system.rename(&folder, &renamed).map_err(|cause| failed("rename", &folder, cause))?;
             let parent = folder.parent().unwrap_or(Path::new(""));
@@ -370,10 +368,37 @@ pub(super) fn clean_up(first: &Path) -> Result<PathBuf, BackendError> {
         // A folder gets its name only when it is complete, so somebody has removed the file.
         return Err(BackendError(format!("{} has no {DATA_FILE}", generation_directory(first, newest).display())));
     }
+    check_succession(first, &numbers, newest)?;
     for number in numbers.into_iter().filter(|number| *number != newest) {
         remove_if_present(&generation_directory(first, number))?;
     }
     Ok(generation_directory(first, newest))
+}
+
+/// Checks that older environments are what an interrupted switch leaves: the next number exists, and the newest one has
+/// all their entries. Otherwise the newest is an operator's copy, such as `backend.20250131`, and the older one is live.
+fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), BackendError> {
+    let file = |number| generation_directory(first, number).join(DATA_FILE);
+    let index = |number| Generation::open_read_only(&file(number)).and_then(|generation| generation.consistent_index());
+    for &older in numbers.iter().filter(|number| **number != newest && file(**number).exists()) {
+        // An older one that cannot be read holds nothing to lose.
+        if !numbers.contains(&(older + 1)) || index(older).unwrap_or(0) > index(newest)? {
+            return Err(BackendError(format!(
+                "{} is not the successor of {}, and only one can be current. Nothing was removed: move the copy out of that \
+                 folder",
+                generation_directory(first, newest).display(),
+                generation_directory(first, older).display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Where the environment with this number is while it is incomplete.
+pub(super) fn temporary_directory(first: &Path, number: u64) -> PathBuf {
+    let mut name = first.as_os_str().to_owned();
+    name.push(format!(".{number}{TEMPORARY_SUFFIX}"));
+    PathBuf::from(name)
 }
 
 fn generation_directory(first: &Path, number: u64) -> PathBuf {
@@ -403,13 +428,25 @@ fn suffix<'p>(first: &Path, path: &'p Path) -> Option<&'p str> {
     path.to_str()?.strip_prefix(first.to_str()?)?.strip_prefix('.')
 }
 
-fn remove_if_present(directory: &Path) -> Result<(), BackendError> {
+pub(super) fn remove_if_present(directory: &Path) -> Result<(), BackendError> {
     remove_from(&RealFileSystem, directory)
 }
 
+/// Removes the files of an environment, and its folder unless that has other files, or is a link or a mount point.
 fn remove_from(file_system: &dyn FileSystem, directory: &Path) -> Result<(), BackendError> {
+    let names = match file_system.list(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        names => names.map_err(|cause| failed("list", directory, cause))?,
+    };
+    let own: Vec<&str> = OWN_FILES.into_iter().filter(|own| names.iter().any(|name| name == own)).collect();
+    for path in own.iter().map(|name| directory.join(name)) {
+        file_system.remove_file(&path).map_err(|cause| failed("remove", &path, cause))?;
+    }
+    if own.len() < names.len() || directory.is_symlink() {
+        return Ok(());
+    }
     match file_system.remove_directory(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
         result => result.map_err(|cause| failed("remove", directory, cause)),
     }
 }

@@ -213,7 +213,7 @@ impl Shrink {
     /// If another copy is running, or the disk lacks space for this one.
     pub fn begin(backend: &Arc<LmdbBackend>) -> Result<Self, BackendError> {
         let source = backend.generation();
-        let needed = source.size_in_use_bytes.load(std::sync::atomic::Ordering::Relaxed) + SHRINK_SPARE_BYTES;
+        let needed = source.page_bytes() + SHRINK_SPARE_BYTES;
         check_available_space(&source, needed)?;
         let mut mirror = backend.mirror.lock();
         if mirror.is_some() {
@@ -258,7 +258,7 @@ impl Shrink {
 
     /// Bytes in use in the live environment, which is about how much there is to copy.
     pub fn source_bytes(&self) -> u64 {
-        self.mirror.source.size_in_use_bytes.load(std::sync::atomic::Ordering::Relaxed)
+        self.mirror.source.page_bytes()
     }
 
     /// Whether another environment has replaced the source in the meantime, so that there is nothing left to shrink.
@@ -300,7 +300,7 @@ impl Shrink {
             enable_sync(&mirror.target)?;
             self.sync()?;
         }
-        mirror.target.update_sizes()?;
+        mirror.target.update_sizes(mirror.source.record_bytes.load(std::sync::atomic::Ordering::Relaxed))?;
         Ok(self.prepared.take().expect("only `seal` takes it"))
     }
 

@@ -188,6 +188,46 @@ fn sizes_follow_the_content() {
 }
 
 #[test]
+fn the_size_in_use_counts_records_and_not_pages() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(&folder);
+    let size = |count: u64, key: u64, value: u64| count * (16 + key + value);
+    commit(&backend, (2..102).map(|main| append(main, false, &[0; 5000])).collect());
+    assert_eq!(backend.size_in_use_bytes(), 8192 + size(100, 17, 5000));
+    assert!(backend.generation().page_bytes() > 100 * 8192);
+    let long_name = [b'n'; 3000];
+    let remove = |main| Operation::RemoveRevision { revision: Revision::new(main, 0), tombstone: false };
+    commit(
+        &backend,
+        vec![
+            put(Bucket::Meta, b"a", b"12345"),
+            put(Bucket::Meta, b"b", b"1"),
+            put(Bucket::AuthUsers, &long_name, b"1"),
+        ],
+    );
+    // A replaced record, a replayed revision, and removals of what exists and what does not.
+    let delete = |key: &[u8]| Operation::Delete { bucket: Bucket::Meta, key: key.into() };
+    commit(
+        &backend,
+        vec![
+            put(Bucket::Meta, b"a", b"12"),
+            append(3, false, &[0; 5000]),
+            remove(2),
+            remove(500),
+            delete(b"b"),
+            delete(b"c"),
+        ],
+    );
+    let expected = 8192 + size(99, 17, 5000) + size(1, 1, 2) + size(1, 3000, 1);
+    assert_eq!(backend.size_in_use_bytes(), expected);
+    drop(backend);
+    let backend = open(&folder);
+    assert_eq!(backend.size_in_use_bytes(), expected, "after a restart");
+    let exported = backend.generation().write_bolt(&folder.path().join("db"), false).unwrap();
+    assert!((expected..expected * 5 / 4).contains(&exported.file_bytes), "etcd's file has {}", exported.file_bytes);
+}
+
+#[test]
 fn a_generation_can_be_replaced_during_a_read() {
     let folder = tempfile::tempdir().unwrap();
     let backend = open(&folder);

@@ -78,7 +78,7 @@ impl fmt::Display for Truncation {
 }
 
 /// The data file of the live environment, if it exists.
-pub(super) fn live_file(directory: &Path) -> Result<Option<PathBuf>, BackendError> {
+pub(crate) fn live_file(directory: &Path) -> Result<Option<PathBuf>, BackendError> {
     Ok(newest(directory)?.map(|folder| folder.join(DATA_FILE)).filter(|path| path.exists()))
 }
 
@@ -88,7 +88,16 @@ pub(super) fn live_file(directory: &Path) -> Result<Option<PathBuf>, BackendErro
 /// # Errors
 /// If the file cannot be read.
 pub fn find_truncation(directory: &Path) -> Result<Option<Truncation>, BackendError> {
-    let Some(path) = live_file(directory)? else { return Ok(None) };
+    live_file(directory)?.map_or(Ok(None), truncation_of)
+}
+
+/// Whether a file that begins with these bytes is one of LMDB.
+pub(crate) fn is_lmdb(head: &[u8]) -> bool {
+    u32_at(head, MAGIC_AT) == Some(MAGIC)
+}
+
+/// Like [`find_truncation`], for any data file.
+pub(super) fn truncation_of(path: PathBuf) -> Result<Option<Truncation>, BackendError> {
     let failed = |cause| BackendError(DiskError::new("read", &path, cause).to_string());
     let file = File::open(&path).map_err(failed)?;
     let file_bytes = file.metadata().map_err(failed)?.len();

@@ -206,10 +206,8 @@ fn repair_tail(file_system: &dyn FileSystem, segment: &Segment, tail: &Tail) -> 
 /// page cache, but this member will act on it.
 fn sync_recovered_log(file_system: &dyn FileSystem, directory: &Path, last: &Segment) -> Result<(), WalOpenError> {
     last.file.sync_data().map_err(DiskError::at("sync", &last.path))?;
-    for directory in [Some(directory), directory.parent()].into_iter().flatten() {
-        file_system.sync_directory(directory).map_err(DiskError::at("sync", directory))?;
-    }
-    Ok(())
+    file_system.sync_directory(directory).map_err(DiskError::at("sync", directory))?;
+    Ok(crate::file::sync_name(file_system, directory)?)
 }
 
 fn copy_segment(file_system: &dyn FileSystem, source: &dyn File, target: &Path) -> std::io::Result<()> {

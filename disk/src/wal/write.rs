@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::record::{self, WalMetadata, WalSnapshot};
 use super::{KEPT_BUFFER_BYTES_MAX, WalOpenError, ZERO_WINDOW_BYTES_MAX, ZERO_WINDOW_BYTES_MIN, segment_name};
-use crate::file::create_durable_directories;
+use crate::file::{create_durable_directories, sync_name};
 use crate::{DiskError, File, FileSystem, OpenMode};
 use kvorum_api::{HardState, LogEntry};
 
@@ -141,8 +141,8 @@ impl Wal {
         wal.sync()?;
         wal.name_segment(0, 0)?;
         // The folder may be from an attempt that was killed before it could do this.
-        if let Some(parent) = directory.parent() {
-            wal.sync_directory(parent)?;
+        if !options.unsafe_no_fsync {
+            sync_name(&*wal.file_system, directory)?;
         }
         Ok(wal)
     }

@@ -1,23 +1,24 @@
-//! Copies of the database in etcd's format, for operators. A separate thread writes each copy from one read
-//! transaction, then reads it in pieces. The copy is an unnamed temporary file in the snapshot folder, which disappears
-//! once it is sent or no longer needed. A connection thread never does this work, and holds only a few pieces at a
-//! time.
+//! Copies of the database in etcd's format, for operators and other members. A separate thread converts one read
+//! transaction while the receiver reads, so a copy is never stored. A connection thread never does this work, and holds
+//! only a few pieces at a time.
 //!
-//! The number of concurrent copies is limited. A copy whose client stops reading is aborted early if others wait, and
-//! all copies are aborted when the disk is nearly full, to leave space for the member.
+//! While the transaction is open, writes cannot reuse freed pages, and the database file grows. So the number of
+//! concurrent copies for operators is limited, one whose client stops reading is aborted, and so is one during which the
+//! file takes the last free space.
 
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_disk::LmdbBackend;
 use kvorum_disk::file::available_bytes;
-use kvorum_disk::lmdb::{ExchangeError, Exported};
-use kvorum_disk::{File, LmdbBackend};
+use kvorum_disk::lmdb::Exported;
 use kvorum_store::Backend;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
-use crate::limits::{CopyLimits, DATABASE_COPIES_MAX, DATABASE_PIECES_MAX, DATABASE_READ_BYTES};
+use crate::limits::{CopyLimits, DATABASE_COPIES_MAX, DATABASE_PIECE_BYTES, DATABASE_PIECES_MAX};
 
 /// How often free disk space is checked while a copy exists.
 const SPACE_CHECK: Duration = Duration::from_millis(250);
@@ -53,7 +54,7 @@ pub enum CopyEvent {
 }
 
 impl Databases {
-    /// Files with temporary names in `folder` must be removed at start.
+    /// `folder` is on the disk of the database.
     pub fn new(backend: Arc<LmdbBackend>, folder: PathBuf, limits: CopyLimits) -> Self {
         let turns = Semaphore::new(DATABASE_COPIES_MAX);
         Self { backend, folder, limits, turns, waiting: watch::Sender::new(0) }
@@ -76,80 +77,79 @@ impl Databases {
         drop(tokio::time::timeout(rest, waiting.wait_for(|count| *count > 0)).await);
     }
 
-    /// Whether the disk has room for another copy.
-    ///
-    /// # Errors
-    /// A text for the operator.
-    pub fn check_space(&self) -> Result<(), String> {
-        self.check_free(self.backend.size_in_use_bytes())
-    }
-
-    /// Completes when copies must be aborted because the disk is nearly full, with a text for the operator.
+    /// Completes, with a text for the operator, when a copy that begins now must be aborted to leave space for the member.
     pub async fn space_runs_out(&self) -> String {
+        let initial_bytes = self.backend.size_bytes();
         loop {
-            if let Err(reason) = self.check_free(0) {
-                return reason;
-            }
             tokio::time::sleep(SPACE_CHECK).await;
-        }
-    }
-
-    fn check_free(&self, needed: u64) -> Result<(), String> {
-        // If the file system does not report its free space, the copy is attempted.
-        let free = available_bytes(&self.folder).unwrap_or(u64::MAX);
-        let reserve = self.limits.free_bytes_min;
-        if free >= needed.saturating_add(reserve) {
-            return Ok(());
-        }
-        let folder = self.folder.display();
-        Err(format!(
-            "not enough disk space for a copy of the database in {folder}: {free} bytes are free, the copy needs {needed}, and \
-             {reserve} are reserved for the member. Free some space, or take the snapshot from another member"
-        ))
-    }
-
-    /// Starts a copy of the backend's committed data. Dropping the receiver aborts it. If the events stop without
-    /// `Ended` or `Failed`, the thread did not start or was aborted.
-    pub fn copy(&self) -> mpsc::Receiver<CopyEvent> {
-        let (sender, receiver) = mpsc::channel(DATABASE_PIECES_MAX);
-        let (backend, folder) = (Arc::clone(&self.backend), self.folder.clone());
-        let work = move || {
-            let generation = backend.generation();
-            let written = generation.write_bolt_unnamed(&folder, &|| sender.is_closed());
-            drop((generation, backend));
-            let (file, exported) = match written {
-                Ok(written) => written,
-                Err(ExchangeError::Cancelled) => return,
-                Err(error) => return drop(sender.blocking_send(CopyEvent::Failed(error.to_string()))),
-            };
-            let length = exported.file_bytes;
-            if sender.blocking_send(CopyEvent::Begun(exported)).is_ok() {
-                send_pieces(&*file, length, &sender);
+            let grown = self.backend.size_bytes().saturating_sub(initial_bytes);
+            // If the file system does not report its free space, the copy continues.
+            let free = available_bytes(&self.folder).unwrap_or(u64::MAX);
+            // Growth counts, and not only free space: a full disk is when a backup is needed most.
+            if free < self.limits.free_bytes_min.min(grown) {
+                return format!(
+                    "not enough disk space in {}: writes during this snapshot enlarged the database by {grown} bytes, and \
+                     {free} bytes are free. Free some space, pause writes, or take the snapshot from another member",
+                    self.folder.display()
+                );
             }
-        };
-        if let Err(error) = std::thread::Builder::new().name("database-copy".to_owned()).spawn(work) {
-            tracing::warn!(error = %error, "failed to start the thread that copies the database for a snapshot");
         }
-        receiver
+    }
+
+    /// See [`copy`].
+    pub fn copy(&self) -> mpsc::Receiver<CopyEvent> {
+        copy(&self.backend)
     }
 }
 
-/// Stops if the receiver is dropped.
-fn send_pieces(file: &dyn File, length: u64, sender: &mpsc::Sender<CopyEvent>) {
-    let mut offset = 0;
-    while offset < length {
-        let wanted = usize::try_from(length - offset).map_or(DATABASE_READ_BYTES, |rest| rest.min(DATABASE_READ_BYTES));
-        let mut piece = vec![0; wanted];
-        let event = match file.read_at(offset, &mut piece) {
-            Ok(read) if read == wanted => CopyEvent::Piece(piece.into()),
-            Ok(_) => CopyEvent::Failed("the copy of the database is incomplete".to_owned()),
-            Err(error) => CopyEvent::Failed(format!("cannot read the copy of the database: {error}")),
-        };
-        let failed = matches!(event, CopyEvent::Failed(_));
-        if sender.blocking_send(event).is_err() || failed {
-            return;
-        }
-        offset += wanted as u64;
+/// Starts a copy of the backend's committed data. Dropping the receiver aborts it. If the events stop without `Ended` or
+/// `Failed`, the thread did not start.
+pub fn copy(backend: &LmdbBackend) -> mpsc::Receiver<CopyEvent> {
+    let (sender, receiver) = mpsc::channel(DATABASE_PIECES_MAX);
+    let generation = backend.generation();
+    let work = move || {
+        let mut pieces = Pieces { sender: &sender, piece: Vec::new() };
+        // An event cannot be sent if the receiver is gone, which cancels the copy.
+        let begin = &mut |exported| drop(sender.blocking_send(CopyEvent::Begun(exported)));
+        let streamed = generation.stream_bolt(&|| sender.is_closed(), begin, &mut pieces);
+        drop(generation);
+        drop(match streamed {
+            Ok(()) => pieces.flush().and_then(|()| pieces.send(CopyEvent::Ended)),
+            Err(error) => pieces.send(CopyEvent::Failed(error.to_string())),
+        });
+    };
+    if let Err(error) = std::thread::Builder::new().name("database-copy".to_owned()).spawn(work) {
+        tracing::warn!(error = %error, "failed to start the thread that copies the database for a snapshot");
     }
-    drop(sender.blocking_send(CopyEvent::Ended));
+    receiver
+}
+
+/// Cuts a stream into pieces of equal size.
+struct Pieces<'a> {
+    sender: &'a mpsc::Sender<CopyEvent>,
+    piece: Vec<u8>,
+}
+
+impl Pieces<'_> {
+    fn send(&self, event: CopyEvent) -> io::Result<()> {
+        self.sender.blocking_send(event).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let room = DATABASE_PIECE_BYTES - self.piece.len();
+        let taken = &bytes[..bytes.len().min(room)];
+        self.piece.reserve_exact(room);
+        self.piece.extend(taken);
+        if taken.len() == room {
+            self.flush()?;
+        }
+        Ok(taken.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let piece = std::mem::take(&mut self.piece);
+        if piece.is_empty() { Ok(()) } else { self.send(CopyEvent::Piece(piece.into())) }
+    }
 }

@@ -124,7 +124,8 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>) -> Result<Option<Shrink>, Strin
 /// If the copy fails, the member starts with the old database. An error means that it is unknown which database is
 /// live.
 pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> Result<(), String> {
-    let (size, in_use) = (backend.size_bytes(), backend.size_in_use_bytes());
+    // Only free pages can be returned.
+    let (size, in_use) = (backend.size_bytes(), backend.generation().page_bytes());
     let threshold = threshold_megabytes.saturating_mul(1024 * 1024);
     // A database that was just received has a mark that the start still needs, and has no free pages.
     if threshold == 0 || size.saturating_sub(in_use) < threshold || backend.has_received_mark() {

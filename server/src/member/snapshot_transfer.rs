@@ -10,20 +10,29 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use bytes::Bytes;
 use kvorum_api::raftpb;
 use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::lmdb::{Exported, PreparedGeneration};
-use kvorum_disk::{File, FileSystem, LmdbBackend, SnapDirectory, Wal};
+use kvorum_disk::{FileSystem, LmdbBackend, SnapDirectory, Wal};
 use kvorum_node::{LeaseTimers, conf_state};
 use kvorum_replica::ApplyAmount;
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Backend, Received, TokenChange, membership_v2_json};
 use parking_lot::Mutex;
+use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::member::core::Core;
+use crate::member::database_copies::{self, CopyEvent};
 use crate::member::defragmentation;
 use kvorum_peer::SnapshotSource;
+
+/// How often the sender checks for a stop while the size of a copy is computed.
+const STOP_CHECK: Duration = Duration::from_millis(10);
+
+const INTERRUPTED: &str = "the copy of the database was interrupted";
 
 /// Everything needed to send and receive databases.
 pub struct Snapshots {
@@ -46,16 +55,22 @@ pub struct Prepared {
 }
 
 impl Snapshots {
-    /// Exports the database to a file, and adds its position and members to the message.
+    /// Starts a copy of the database, and adds its position and members to the message.
     pub fn export(&self, core: &Core, message: &mut raftpb::Message) -> Result<SnapshotSource, String> {
         let wanted = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let wanted_index = wanted.and_then(|metadata| metadata.index).unwrap_or(0);
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
             return Err("this member is stopping".to_owned());
         }
-        let generation = self.backend.generation();
-        let (file, exported) =
-            generation.write_bolt_unnamed(&self.folder, &|| core.is_stopping()).map_err(|error| error.to_string())?;
+        let mut events = database_copies::copy(&self.backend);
+        let exported = loop {
+            match events.try_recv() {
+                Ok(CopyEvent::Begun(exported)) => break exported,
+                Ok(CopyEvent::Failed(reason)) => return Err(reason),
+                Err(TryRecvError::Empty) if !core.is_stopping() => std::thread::sleep(STOP_CHECK),
+                _ => return Err(INTERRUPTED.to_owned()),
+            }
+        };
         if exported.consistent_index < wanted_index {
             return Err(format!(
                 "the database holds entries up to {}, not yet up to {wanted_index}",
@@ -72,7 +87,7 @@ impl Snapshots {
             member = core.reader.members().describe(message.to.unwrap_or(0)),
             "exported a database snapshot for a member that lags behind"
         );
-        Ok(SnapshotSource::new(FileReader { file, offset: 0 }, exported.file_bytes))
+        Ok(SnapshotSource::new(CopyReader { events, piece: Bytes::new() }, exported.file_bytes))
     }
 
     /// Imports a received database file and passes its message to raft, which installs or refuses it. Blocks while the
@@ -190,16 +205,25 @@ fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
     })
 }
 
-/// Reads a file from start to end.
-struct FileReader {
-    file: Box<dyn File>,
-    offset: u64,
+/// Reads the pieces of a copy, on a thread that may wait for them.
+struct CopyReader {
+    events: mpsc::Receiver<CopyEvent>,
+    /// The rest of the last piece.
+    piece: Bytes,
 }
 
-impl Read for FileReader {
+impl Read for CopyReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(self.offset, buffer)?;
-        self.offset += read as u64;
-        Ok(read)
+        if self.piece.is_empty() {
+            self.piece = match self.events.blocking_recv() {
+                Some(CopyEvent::Piece(piece)) => piece,
+                Some(CopyEvent::Ended) => return Ok(0),
+                Some(CopyEvent::Failed(reason)) => return Err(io::Error::other(reason)),
+                Some(CopyEvent::Begun(_)) | None => return Err(io::Error::other(INTERRUPTED)),
+            };
+        }
+        let length = buffer.len().min(self.piece.len());
+        buffer[..length].copy_from_slice(&self.piece.split_to(length));
+        Ok(length)
     }
 }

@@ -15,6 +15,7 @@ use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::quota_alarm::QuotaAlarm;
 use crate::start::config::Config;
+use crate::start::descriptors;
 use crate::start::ports::PortUrls;
 
 /// A bound client port that does not accept connections yet.
@@ -82,7 +83,11 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
             fragment_bytes: request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES),
             ..WatchConfig::default()
         },
-        connections_max: config.requests.connection_limits.client_connections.unwrap_or(connections_max),
+        connections_max: config
+            .requests
+            .connection_limits
+            .client_connections
+            .unwrap_or_else(|| descriptors::clients_beside(worker_count(config), connections_max)),
     }
 }
 
@@ -90,7 +95,7 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
 /// throughput of a single thread, for the same CPU time per request).
 pub fn worker_count(config: &Config) -> usize {
     match config.requests.connection_threads {
-        0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        0 => descriptors::default_threads(std::thread::available_parallelism().map_or(1, std::num::NonZero::get)),
         count => count,
     }
 }

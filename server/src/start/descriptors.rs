@@ -1,15 +1,18 @@
-//! Divides the process's file descriptors between client connections and members. Log files must be opened even while
+//! Divides the process's file descriptors between client connections, members and connection threads. Log files must be opened even while
 //! clients hold all the connections they can get. So, as in etcd, the limit for connections is below the process's
 //! limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::limits::{PEER_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS};
+use crate::limits::{
+    PEER_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS, RESERVED_THREADS, THREAD_DESCRIPTORS, THREAD_DESCRIPTORS_DIVISOR,
+};
 use kvorum_peer::limits::PEER_CONNECTIONS_MAX;
 
 /// The numbers of connections that may be open at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionShares {
+    /// Before [`clients_beside`] connection threads.
     pub clients: usize,
     pub peers: usize,
 }
@@ -30,6 +33,31 @@ fn share(limit: usize) -> Result<ConnectionShares, String> {
     }
     let peers = (left / PEER_DESCRIPTORS_DIVISOR).clamp(1, PEER_CONNECTIONS_MAX);
     Ok(ConnectionShares { clients: (left - peers).max(1), peers })
+}
+
+/// What is left of the clients' share beside this many connection threads.
+pub fn clients_beside(threads: usize, share: usize) -> usize {
+    share.saturating_sub(threads.saturating_sub(RESERVED_THREADS).saturating_mul(THREAD_DESCRIPTORS))
+}
+
+/// The default number of connection threads: one for each core, unless they would take too many descriptors.
+pub fn default_threads(cores: usize) -> usize {
+    cores.min(default_threads_max(shares().map_or(0, |shares| shares.clients)))
+}
+
+fn default_threads_max(share: usize) -> usize {
+    RESERVED_THREADS + share / THREAD_DESCRIPTORS_DIVISOR / THREAD_DESCRIPTORS
+}
+
+/// Refuses a value of `--connection-threads` that leaves no descriptor for a client.
+pub fn check_threads(threads: usize) -> Result<(), String> {
+    if clients_beside(threads, shares()?.clients) > 0 {
+        return Ok(());
+    }
+    Err(format!(
+        "--connection-threads {threads} leaves no file descriptors for clients, since each thread needs \
+         {THREAD_DESCRIPTORS}: use fewer threads, or raise the limit of open files (ulimit -n)"
+    ))
 }
 
 /// Raises the process's limit to the highest value that the system allows, as Go programs do automatically.
@@ -53,5 +81,11 @@ mod tests {
         assert_eq!(share(151), Ok(ConnectionShares { clients: 1, peers: 1 }));
         assert!(share(150).is_err_and(|text| text.starts_with("file descriptor limit of etcd process is too low")));
         assert!(share(usize::MAX).is_ok());
+    }
+
+    #[test]
+    fn threads_of_many_cores_leave_most_descriptors_to_clients() {
+        assert_eq!([2, 8, 96, usize::MAX].map(|threads| clients_beside(threads, 656)), [656, 656, 304, 0]);
+        assert_eq!([1, 656, 65_536].map(default_threads_max), [8, 28, 2056]);
     }
 }

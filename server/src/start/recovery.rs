@@ -2,13 +2,13 @@
 //! assembles the parts of the member. [`kvorum_cluster::bootstrap`] decides whether a new member creates a cluster or
 //! joins one.
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_api::{LogEntry, raftpb};
 use kvorum_disk::REPLACE;
+use kvorum_disk::file::sync_name;
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::wal::{Recovered, Wal, WalMetadata, WalOptions};
@@ -20,18 +20,18 @@ use kvorum_replica::{Machine, Raft, ReplicaConfig, Shared};
 use kvorum_store::{Backend, BackendError, Restored, StoreConfig, Version};
 use tracing::info;
 
-use crate::limits::LOG_SEGMENTS_PER_SNAPSHOT_MAX;
 use crate::member::background::SnapshotPolicy;
 use crate::member::core::ReplicaParts;
 use crate::member::data_loss;
 use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
+use crate::member::memory;
 use crate::start::blocking::wait_for;
 use crate::start::config::{ClusterState, Config};
 use crate::start::srv_records::find_members;
 use crate::start::stored_versions::check_stored_versions;
 use crate::start::{StartError, clamp};
-use crate::start::{discovery_service, take_over};
+use crate::start::{descriptors, discovery_service, take_over};
 use kvorum_base::golang::quote;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
@@ -69,6 +69,7 @@ pub struct Opened {
 }
 
 pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
+    descriptors::check_threads(config.requests.connection_threads).map_err(StartError)?;
     let wal_directory = config.effective_wal_dir();
     let snapshot_directory = config.snapshot_dir();
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
@@ -170,7 +171,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
             file_system,
             wal_directory,
             count: config.files.snapshot_count,
-            log_bytes_max: config.files.wal_segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX),
+            log_bytes_max: memory::log_bytes_max(config.files.wal_segment_bytes),
             kept: FileRetention {
                 segments: clamp(config.files.max_wals),
                 snapshots: clamp(config.files.max_snapshots),
@@ -234,16 +235,9 @@ fn unix_milliseconds() -> u64 {
 /// This also covers directories left by an interrupted start, whose names may not have reached the disk.
 fn create_folders(file_system: &dyn FileSystem, config: &Config) -> Result<(), DiskError> {
     create_durable_directories(file_system, &config.snapshot_dir())?;
-    let member_directory = config.member_dir();
-    for directory in
-        [config.files.data_dir.parent(), Some(&config.files.data_dir), Some(&member_directory)].into_iter().flatten()
-    {
-        match file_system.sync_directory(directory) {
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                // The operator created the data directory inside one that we cannot read.
-            }
-            result => result.map_err(DiskError::at("sync", directory))?,
-        }
+    sync_name(file_system, &config.files.data_dir)?;
+    for directory in [&config.files.data_dir, &config.member_dir()] {
+        file_system.sync_directory(directory).map_err(DiskError::at("sync", directory))?;
     }
     Ok(())
 }
@@ -355,8 +349,8 @@ fn identify(config: &Config, dialer: &Dialer, logged: Option<Logged>) -> Result<
 
 /// Ids of removed members are never reused, so a removed member cannot continue with its log.
 const REMOVED_IS_FORCED: &str = "--force-new-cluster: this member was removed from its cluster and cannot continue under its id. To \
-                                 use its data, export it with `kvorumutl export`, and create a new cluster from the exported \
-                                 database with `kvorumutl snapshot restore --skip-hash-check`";
+                                 use its data, create a new cluster from them with `kvorumutl snapshot restore \
+                                 DATA-DIR/member/snap/db --skip-hash-check`";
 
 fn open_backend(directory: &Path, options: LmdbOptions) -> Result<LmdbBackend, StartError> {
     let failed = |error: BackendError| {

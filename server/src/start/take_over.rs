@@ -11,6 +11,8 @@ use kvorum_api::raftpb;
 use kvorum_api::raftpb::EntryType;
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths, Settled, TakeOver, TakeOverStep};
 use kvorum_disk::lmdb::LmdbOptions;
+use kvorum_disk::snap::is_snapshot_name;
+use kvorum_disk::wal::parse_segment_name;
 use kvorum_disk::{Generation, RealFileSystem};
 use kvorum_node::conf_state;
 use kvorum_store::{Received, StoreConfig};
@@ -90,21 +92,26 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
 /// Removes other users' access to files that etcd wrote (it makes `.snap` files readable for everyone). A failure is
 /// only logged, because their directories are private.
 fn make_all_private(places: &MemberPaths) {
-    for folder in [&places.member, &places.wal] {
+    for folder in [&places.snapshots(), &places.wal] {
         if let Err(error) = make_private(folder) {
             tracing::warn!(path = %folder.display(), error = %error, "cannot restrict the permissions of files that etcd wrote: other users can read them");
         }
     }
 }
 
+/// The folder may be the root of a volume, with files of others.
 fn make_private(folder: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
-        let (path, metadata) = (entry.path(), entry.metadata()?);
-        if metadata.is_dir() {
-            make_private(&path)?;
-        } else if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
-            std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        let name = name.strip_suffix(".broken").unwrap_or(&name);
+        if !is_snapshot_name(name) && parse_segment_name(name).is_none() {
+            continue;
+        }
+        let metadata = entry.metadata()?;
+        if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
+            std::fs::set_permissions(entry.path(), Permissions::from_mode(0o600))?;
         }
     }
     Ok(())

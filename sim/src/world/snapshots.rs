@@ -128,7 +128,7 @@ impl World {
 
 /// Writes the database file with these contents. On a disk error, the sender reports that the snapshot was not sent.
 fn write_database(disk: &SimulatedFileSystem, contents: &MemoryBackend) -> Result<Vec<u8>, BoltError> {
-    let path = Path::new(machine::DATABASE_FOLDER).join("tmp-sent");
+    let path = Path::new(machine::DATABASE_FOLDER).join("tmp-db");
     let mut writer = BoltWriter::create(disk, &path)?;
     for bucket in Bucket::ALL {
         writer.begin_bucket(bucket.name().as_bytes(), 0)?;

@@ -89,6 +89,7 @@ fn foreign_file(folder: &Path, mark: &str) -> PathBuf {
         writer.begin_bucket(bucket.as_bytes(), 4 * u64::from(bucket == "zzz")).unwrap();
         match bucket {
             "cluster" => writer.put(b"clusterVersion", mark.as_bytes()).unwrap(),
+            "meta" => writer.put(b"consistent_index", &18_u64.to_be_bytes()).unwrap(),
             "key" => {
                 for main in 2..500 {
                     writer.put(&Revision::new(main, 0).to_key(), &vec![7; 30 * main as usize]).unwrap();
@@ -130,17 +131,19 @@ fn exported_membership_matches_the_exported_database() {
     let backend = open(folder.path());
     fill(&backend, "one");
     let changes = std::cell::Cell::new(0);
-    let (_file, exported) = backend
-        .generation()
-        .write_bolt_unnamed(folder.path(), &|| {
-            changes.set(changes.get() + 1);
-            let version = put(Bucket::Cluster, b"clusterVersion", format!("{}", changes.get()).as_bytes());
-            if changes.get() < 10 {
-                backend.commit(&CommitBatch { sequence: 2, operations: vec![version] }).unwrap();
-            }
-            false
-        })
-        .unwrap();
+    let before = folder.path().join("before.db");
+    let expected = backend.generation().write_bolt(&before, false).unwrap();
+    let change = || {
+        changes.set(changes.get() + 1);
+        let version = put(Bucket::Cluster, b"clusterVersion", format!("{}", changes.get()).as_bytes());
+        if changes.get() < 10 {
+            backend.commit(&CommitBatch { sequence: 2, operations: vec![version] }).unwrap();
+        }
+        false
+    };
+    let (mut exported, mut streamed) = (Exported::default(), Vec::new());
+    backend.generation().stream_bolt(&change, &mut |begun| exported = begun, &mut streamed).unwrap();
+    assert!(exported == expected && streamed == fs::read(before).unwrap(), "a stream has the same bytes as a file");
     assert!(changes.get() > 10 && mark(&backend) == "9");
     assert_eq!(exported.membership.cluster_version.as_deref(), Some("one"));
 }
@@ -223,7 +226,9 @@ fn unstorable_files_are_refused_without_leftovers() {
     let error = backend.prepare(&BoltFile::open(&RealFileSystem, &path).unwrap()).err().unwrap();
     assert!(matches!(error, ExchangeError::Unstorable(_)), "{error}");
     let mut damaged = fs::read(foreign_file(folder.path(), "x")).unwrap();
-    let page = damaged.len() / 4096 / 2;
+    // An overflow page has no header, which begins with the number of the page.
+    let has_header = |page: &usize| damaged[page * 4096..].starts_with(&(*page as u64).to_le_bytes());
+    let page = (damaged.len() / 4096 / 2..).find(has_header).unwrap();
     damaged[page * 4096..page * 4096 + 16].fill(0xff);
     fs::write(&path, damaged).unwrap();
     let error = backend.prepare(&BoltFile::open(&RealFileSystem, &path).unwrap()).err().unwrap();
@@ -248,7 +253,7 @@ fn a_crash_during_a_switch_leaves_the_old_or_the_new_generation() {
     fs::create_dir(&temporary).unwrap();
     fs::write(temporary.join("data.mdb"), b"half of it").unwrap();
     drop(backend);
-    assert_eq!(names(&member), ["backend", "backend.1.tmp"]);
+    assert_eq!(names(&member), ["backend", "backend.1.kvorum.tmp"]);
     let backend = open(&member);
     assert_eq!((mark(&backend), names(&member)), ("old".to_owned(), vec!["backend".to_owned()]));
 

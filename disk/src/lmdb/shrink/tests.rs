@@ -100,7 +100,7 @@ fn a_shrink_removes_free_pages() {
     run(Shrink::begin(&backend).unwrap(), &backend);
     assert!(content(&backend) == before, "the same records");
     assert!(backend.size_bytes() < size / 2, "{} of {size}", backend.size_bytes());
-    assert!(backend.size_in_use_bytes() <= in_use && backend.size_in_use_bytes() > in_use / 2);
+    assert_eq!(backend.size_in_use_bytes(), in_use);
     // The new environment works like any other: durable commits, and another shrink.
     commit(&backend, vec![append(2_000, 10)]);
     assert!(content_after_crash(folder.path()) == content(&backend));

@@ -33,10 +33,7 @@ pub async fn serve(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader
     }
     let Some(mut stream) = open_stream(worker, call, respond) else { return };
     let began = Instant::now();
-    let sent = tokio::select! {
-        sent = send(worker, call, &mut stream) => sent,
-        reason = worker.resources.databases.space_runs_out() => Err(no_space(reason)),
-    };
+    let sent = send(worker, call, &mut stream).await;
     worker.core.metrics.backend_snapshot_seconds.observe_duration(began.elapsed());
     end_stream(stream, sent);
 }
@@ -70,8 +67,17 @@ async fn send(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) ->
     };
     let _permit =
         unless_aborted(worker, call, stream, prepare).await?.map_err(|error| StreamAborted::Failed(error.into()))?;
-    databases.check_space().map_err(no_space)?;
-    let mut copy = databases.copy();
+    tokio::select! {
+        sent = send_copy(worker, call, stream) => sent?,
+        reason = databases.space_runs_out() => return Err(no_space(reason)),
+    }
+    let took = format!("{:?}", began.elapsed());
+    tracing::info!(took = %took, "successfully sent database snapshot to client");
+    Ok(())
+}
+
+async fn send_copy(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) -> Result<(), StreamAborted> {
+    let mut copy = worker.resources.databases.copy();
     let mut sending = None;
     loop {
         let event = unless_aborted(worker, call, stream, copy.recv()).await?;
@@ -108,10 +114,7 @@ async fn send(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) ->
     }
     let sending = sending.expect("a copy sends `Begun` before it ends");
     let digest = Bytes::copy_from_slice(&sending.digest.clone().finish());
-    send_unless_stalled(worker, call, stream, sending.frame(digest)).await?;
-    let took = format!("{:?}", began.elapsed());
-    tracing::info!(took = %took, "successfully sent database snapshot to client");
-    Ok(())
+    send_unless_stalled(worker, call, stream, sending.frame(digest)).await
 }
 
 struct Sending {

@@ -12,14 +12,6 @@ async fn begin(client: &Client) -> tonic::Streaming<pb::SnapshotResponse> {
     client.maintenance().snapshot(pb::SnapshotRequest {}).await.expect("a snapshot begins").into_inner()
 }
 
-/// Counts the database copies that this process has open: unnamed files in the member's folder.
-fn open_copies(folder: &Path) -> usize {
-    let links = std::fs::read_dir("/proc/self/fd").expect("a process has files");
-    let targets = links.filter_map(|link| std::fs::read_link(link.ok()?.path()).ok());
-    let snapshots = folder.join("member/snap").canonicalize().expect("the folder exists");
-    targets.filter(|target| target.starts_with(&snapshots)).count()
-}
-
 #[test]
 fn a_snapshot_stream_ends_with_the_digest_of_its_blobs() {
     run(async {
@@ -104,16 +96,26 @@ fn backups_that_nobody_reads_give_way_to_others() {
     });
 }
 
+/// Counts the read transactions of the member's database. LMDB lists them in its lock file: after a header,
+/// one cache line for each reader, which begins with its transaction and its process.
+fn open_copies(folder: &Path) -> usize {
+    const LINE_BYTES: usize = 64;
+    let table = std::fs::read(folder.join("member/backend/lock.mdb")).expect("the database has a lock file");
+    let is_reading = |line: &&[u8]| line[..8] != [0xff; 8] && line[8..12] == std::process::id().to_ne_bytes();
+    table.chunks_exact(LINE_BYTES).filter(is_reading).count()
+}
+
 #[test]
-fn copies_leave_the_member_its_disk() {
+fn a_backup_reserves_no_disk_space() {
     run(async {
         let copy_limits = CopyLimits { free_bytes_min: u64::MAX, ..CopyLimits::default() };
         let member = start_with(|config| config.requests.copy_limits = copy_limits);
-        let client = member.client();
-        let refused = begin(&client).await.message().await.expect_err("too little disk space");
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-        assert!(refused.message().contains("bytes are free"), "{refused}");
-        assert_eq!(open_copies(member.data_dir()), 0);
+        let mut backup = begin(&member.client()).await;
+        let mut last = Vec::new();
+        while let Some(response) = backup.message().await.expect("the backup is sent") {
+            last = response.blob.to_vec();
+        }
+        assert_eq!(last.len(), snapshot::DIGEST_BYTES);
     });
 }
 

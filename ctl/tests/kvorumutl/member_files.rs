@@ -1,0 +1,86 @@
+//! The tools on the database of a stopped member, of Kvorum or of etcd.
+
+use std::fs;
+use std::path::Path;
+
+use crate::support::{fill, kvorumutl, run, save, state, succeed, text};
+use kvorum_interop::disk::tree;
+use kvorum_testkit::process::Member;
+use kvorum_testkit::{Folder, tools};
+
+fn printed(tool: &Path, arguments: &[&str]) -> String {
+    let output = run(tool, arguments);
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_dead_members_database_serves_as_a_backup() {
+    let mut member = Member::start(&tools::kvorum(), &[]).expect("the server must start");
+    fill(&member).await;
+    member.client().maintenance().defragment(kvorum_api::etcdserverpb::DefragmentRequest {}).await.expect("a new file");
+    let expected = state(&member).await;
+    let folder = Folder::new();
+    let (backup, copy, data) = (folder.join("backup.db"), folder.join("copy.db"), member.folder().join("data"));
+    save(&member, &backup).await;
+    let (own, as_in_etcd) = (data.join("member/backend.1/data.mdb"), data.join("member/snap/db"));
+    let restore = |file: &Path, data: &Path, flag| {
+        run(kvorumutl(), &["snapshot", "restore", text(file), "--data-dir", text(data), flag])
+    };
+    let refusal = |file: &Path, flag| {
+        let output = restore(file, &folder.join("refused"), flag);
+        assert!(output.status.code() == Some(1) && !folder.join("refused").exists(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    assert!(refusal(&own, "--skip-hash-check").contains("is in use: stop its member"));
+    member.kill();
+    assert!(refusal(&own, "--skip-hash-check=false").contains("add --skip-hash-check"));
+    fs::copy(&own, &copy).expect("the file can be copied");
+    let before = tree(&data).expect("the folder can be read");
+    // Without the size of the file.
+    let status = |file: &Path| {
+        printed(kvorumutl(), &["snapshot", "status", text(file)]).split(", ").take(3).collect::<Vec<_>>().join(" ")
+    };
+    let hash = |file: &Path| printed(kvorumutl(), &["hashkv", text(file)]);
+    for file in [&own, &as_in_etcd, &copy] {
+        assert_eq!((status(file), hash(file)), (status(&backup), hash(&backup)));
+        let mut restored = Member::prepare(&tools::kvorum(), &[]);
+        let output = restore(file, &restored.folder().join("data"), "--skip-hash-check");
+        assert!(output.status.success(), "{output:?}");
+        restored.restart().expect("the restored member must start");
+        assert!(state(&restored).await == expected, "{file:?}");
+    }
+    assert!(tree(&data).expect("the folder can be read") == before, "the source must not change");
+    assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 2, "no lock file is created");
+    let whole = fs::read(&copy).expect("the file exists");
+    fs::write(&copy, &whole[..whole.len() / 2]).expect("the file can be written");
+    assert!(refusal(&copy, "--skip-hash-check").contains("copy.db was cut off"));
+    fs::write(&copy, [&whole[..8192], &vec![0xff; whole.len() - 8192]].concat()).expect("the file can be written");
+    assert!(refusal(&copy, "--skip-hash-check").contains("copy.db is damaged"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn defrag_and_migrate_leave_etcds_directory_to_etcd() {
+    let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
+    let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
+    let mut member = Member::start(&etcd, &[]).expect("etcd must start");
+    fill(&member).await;
+    let expected = state(&member).await;
+    let (data, database) = (member.folder().join("data"), member.folder().join("data/member/snap/db"));
+    let refused = run(kvorumutl(), &["defrag", "--data-dir", text(&data), "--timeout=100ms"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("snap/db is in use"), "{refused:?}");
+    let before = database.metadata().expect("etcd has a database").len();
+    // This one waits for the stop.
+    let mut defrag = std::process::Command::new(kvorumutl());
+    let mut defrag = defrag.args(["defrag", "--data-dir", text(&data), "--timeout=0"]).spawn().expect("the tool runs");
+    member.stop();
+    assert!(defrag.wait().expect("the tool ends").success());
+    assert!(database.metadata().expect("the database remains").len() < before);
+    for (target, version) in [("3.6", "3.6.0"), ("3.5", ""), ("3.7", "3.7.0")] {
+        succeed(kvorumutl(), &["migrate", "--data-dir", text(&data), "--target-version", target, "--force"]);
+        let status = printed(&etcdutl, &["snapshot", "status", text(&database)]);
+        assert!(status.ends_with(&format!(", {version}\n")), "{status}");
+    }
+    member.restart().expect("etcd must start again");
+    assert!(state(&member).await == expected);
+}

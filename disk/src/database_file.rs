@@ -1,0 +1,149 @@
+//! A file that an operator gives to a tool: a backup, etcd's database, or the database of a stopped member of Kvorum. Its
+//! first bytes tell which, not its name. The file is never changed.
+
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use kvorum_store::Backend;
+use rustix::fs::{FlockOperation, flock};
+
+use crate::bolt::snapshot::{self, SnapshotStatus, StatusCounter};
+use crate::bolt::{BoltError, BoltFile};
+use crate::lmdb::{Records, is_lmdb, live_file};
+use crate::{DiskError, ExchangeError, Generation, RealFileSystem};
+
+/// Enough to recognize each format.
+const HEAD_BYTES: u64 = 512;
+
+/// Formats in which backups are stored: what the file is, offset and bytes of its signature, and the command that unpacks it.
+const PACKED: [(&str, usize, &[u8], &str); 7] = [
+    ("compressed with gzip", 0, b"\x1f\x8b", "gzip -dc FILE > backup.db"),
+    ("compressed with zstd", 0, b"\x28\xb5\x2f\xfd", "zstd -dc FILE > backup.db"),
+    ("compressed with xz", 0, b"\xfd7zXZ\0", "xz -dc FILE > backup.db"),
+    ("compressed with bzip2", 0, b"BZh", "bzip2 -dc FILE > backup.db"),
+    ("compressed with lz4", 0, b"\x04\x22\x4d\x18", "lz4 -dc FILE > backup.db"),
+    ("a compressed zip archive", 0, b"PK\x03\x04", "unzip FILE"),
+    ("a tar archive", 257, b"ustar", "tar -xf FILE"),
+];
+
+pub struct DatabaseFile {
+    pub format: Format,
+    /// Keeps the member that the file belongs to from starting.
+    _lock: Option<File>,
+}
+
+pub enum Format {
+    Bolt(BoltFile),
+    Lmdb(Generation),
+}
+
+/// Why a file cannot be used.
+#[derive(Debug)]
+pub enum DatabaseFileError {
+    Disk(DiskError),
+    Packed {
+        path: PathBuf,
+        what: &'static str,
+        command: &'static str,
+    },
+    /// A member runs on the file.
+    InUse {
+        path: PathBuf,
+    },
+    /// The file is damaged, or no database.
+    Invalid(ExchangeError),
+}
+
+impl fmt::Display for DatabaseFileError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Disk(error) => write!(formatter, "{error}"),
+            Self::Packed { path, what, command } => {
+                write!(formatter, "{} is {what}: unpack it first, with `{command}`", path.display())
+            }
+            Self::InUse { path } => write!(
+                formatter,
+                "{} is in use: stop its member first, or use `kvorumctl snapshot save`, which needs no quorum",
+                path.display()
+            ),
+            Self::Invalid(error) => write!(formatter, "{error}"),
+        }
+    }
+}
+
+impl std::error::Error for DatabaseFileError {}
+
+/// The file that a path stands for. Instructions written for etcd name `member/snap/db`; in a data directory of Kvorum, that
+/// means the live database.
+pub fn locate(path: &Path) -> PathBuf {
+    let member = path.ancestors().nth(2).filter(|_| path.ends_with("snap/db") && !path.exists());
+    member.and_then(|member| live_file(&member.join("backend")).ok()?).unwrap_or_else(|| path.to_owned())
+}
+
+/// Fails if the file is compressed, or an archive.
+pub fn refuse_packed(path: &Path) -> Result<(), DatabaseFileError> {
+    read_head(path).map(drop)
+}
+
+impl DatabaseFile {
+    pub fn open(path: &Path) -> Result<Self, DatabaseFileError> {
+        if !is_lmdb(&read_head(path)?) {
+            let file =
+                BoltFile::open(&RealFileSystem, path).map_err(|error| DatabaseFileError::Invalid(error.into()))?;
+            return Ok(Self { format: Format::Bolt(file), _lock: None });
+        }
+        let lock = lock_data_directory(path)?;
+        let generation = Generation::open_read_only(path).map_err(|error| DatabaseFileError::Invalid(error.into()))?;
+        Ok(Self { format: Format::Lmdb(generation), _lock: lock })
+    }
+
+    pub fn records(&self) -> &dyn Records {
+        match &self.format {
+            Format::Bolt(file) => file,
+            Format::Lmdb(generation) => generation,
+        }
+    }
+
+    /// See [`snapshot::status`].
+    pub fn status(&self) -> Result<SnapshotStatus, ExchangeError> {
+        let generation = match &self.format {
+            Format::Bolt(file) => return Ok(snapshot::status(file)?),
+            Format::Lmdb(generation) => generation,
+        };
+        let mut counter = StatusCounter::default();
+        let damaged = |reason| BoltError::malformed(&generation.path(), 0, reason).into();
+        generation.visit(&mut |step| counter.add(step).map_err(damaged))?;
+        Ok(counter.finish(generation.size_bytes()))
+    }
+}
+
+/// The first bytes of a file that is not packed.
+fn read_head(path: &Path) -> Result<Vec<u8>, DatabaseFileError> {
+    let mut head = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
+    read.map_err(|cause| DatabaseFileError::Disk(DiskError::new("read", path, cause)))?;
+    let has = |offset: usize, signature| head.get(offset..).is_some_and(|rest| rest.starts_with(signature));
+    match PACKED.into_iter().find(|(_, offset, signature, _)| has(*offset, signature)) {
+        Some((what, _, _, command)) => Err(DatabaseFileError::Packed { path: path.to_owned(), what, command }),
+        None => Ok(head),
+    }
+}
+
+/// Takes a shared lock on the data directory, if the file is `<data-dir>/member/backend*/data.mdb`, by its path or by where
+/// its links lead.
+fn lock_data_directory(path: &Path) -> Result<Option<File>, DatabaseFileError> {
+    let data_directory = |path: PathBuf| {
+        let member =
+            path.ancestors().nth(2).filter(|member| member.ends_with("member") && path.ends_with("data.mdb"))?;
+        File::open(member.parent()?).ok()
+    };
+    let paths = [std::path::absolute(path), path.canonicalize()];
+    let Some(directory) = paths.into_iter().flatten().find_map(data_directory) else { return Ok(None) };
+    match flock(&directory, FlockOperation::NonBlockingLockShared) {
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(DatabaseFileError::InUse { path: path.to_owned() }),
+        // No member runs on a file system without locks.
+        _ => Ok(Some(directory)),
+    }
+}

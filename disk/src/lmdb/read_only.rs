@@ -1,0 +1,55 @@
+//! Opens a data file that nobody writes to, under any name. It changes nothing and creates no lock file, so the file may be
+//! on a read-only volume.
+
+use std::path::Path;
+
+use heed::{EnvFlags, EnvOpenOptions};
+use kvorum_store::backend::{BackendError, Bucket, ReadTransaction};
+use kvorum_store::keyspace::meta;
+
+use super::damage::damage_of;
+use super::truncation::truncation_of;
+use super::{Generation, OTHER, PAGE_BYTES_MAX, map_size};
+
+impl Generation {
+    /// Checks the file and opens it. Commits fail. The caller ensures that no member runs on it.
+    #[allow(unsafe_code)]
+    pub(crate) fn open_read_only(file: &Path) -> Result<Self, BackendError> {
+        let path = file.display();
+        if let Some(truncation) = truncation_of(file.to_owned())? {
+            let (has, needs) = (truncation.file_bytes, truncation.pages_bytes);
+            return Err(BackendError(format!(
+                "{path} was cut off: it has {has} bytes, but should have at least {needs}"
+            )));
+        }
+        if let Some(damage) = damage_of(file.to_owned())? {
+            return Err(BackendError(format!("{path} is damaged: page {} {}", damage.page, damage.what)));
+        }
+        let fail = |error| BackendError(format!("cannot open {path}: {error}{}", map_size::advice(&error)));
+        let mut builder = EnvOpenOptions::new().read_txn_without_tls();
+        // LMDB raises the size to that of the file.
+        builder.map_size(PAGE_BYTES_MAX).max_dbs(Bucket::ALL.len() as u32 + 1);
+        // SAFETY: the pages were checked, and nobody writes to the file, so it needs no lock.
+        let opened =
+            unsafe { builder.flags(EnvFlags::READ_ONLY | EnvFlags::NO_LOCK | EnvFlags::NO_SUB_DIR).open(file) };
+        let environment = opened.map_err(fail)?;
+        let transaction = environment.read_txn().map_err(fail)?;
+        let open = |name| {
+            let database = environment.open_database(&transaction, Some(name)).map_err(fail)?;
+            database
+                .ok_or_else(|| BackendError(format!("{path} is not a database of Kvorum: it has no bucket {name:?}")))
+        };
+        let databases = Bucket::ALL.into_iter().map(|bucket| open(bucket.name())).collect::<Result<_, _>>()?;
+        let other = open(OTHER)?;
+        // This keeps the databases open.
+        transaction.commit().map_err(fail)?;
+        Ok(Self::from_parts(environment, databases, other, file.parent().unwrap_or(file)))
+    }
+
+    /// The last entry of the log whose effects are stored.
+    pub(super) fn consistent_index(&self) -> Result<u64, BackendError> {
+        let mut index = Ok(0);
+        self.reader()?.fetch(Bucket::Meta, meta::CONSISTENT_INDEX, &mut |value| index = meta::parse_number(value))?;
+        index.map_err(|reason| BackendError(format!("{}: consistent_index: {reason}", self.path().display())))
+    }
+}

@@ -1,0 +1,142 @@
+//! How much memory the process may use, and the budgets that follow from it. That is the least of the machine's memory,
+//! the limits of its control group and of those above it (versions 1 and 2), and its resource limits. A source that is
+//! missing or unreadable limits nothing.
+
+use std::path::{Path, PathBuf};
+
+use rustix::process::{Resource, getrlimit};
+
+use crate::limits::{
+    DEFAULT_VALUE_BUDGET_BYTES_MAX, LOG_MEMORY_DIVISOR, LOG_SEGMENTS_PER_SNAPSHOT_MAX, RESERVED_MEMORY_BYTES,
+    VALUE_MEMORY_DIVISOR,
+};
+
+/// The default of `--value-budget-bytes`.
+pub fn default_value_budget_bytes() -> u64 {
+    value_budget_bytes(limit_bytes())
+}
+
+/// Bytes of the log after which a snapshot is due.
+pub fn log_bytes_max(segment_bytes: u64) -> u64 {
+    segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX).min(limit_bytes() / LOG_MEMORY_DIVISOR)
+}
+
+/// The memory that the process may use; `u64::MAX` if that is unknown.
+pub fn limit_bytes() -> u64 {
+    let heap_share = getrlimit(Resource::As).current.map(|bytes| bytes / kvorum_disk::lmdb::ADDRESS_SPACE_SHARES);
+    let limits = [machine_bytes(), control_group_bytes(Path::new("/")), getrlimit(Resource::Data).current, heap_share];
+    limits.into_iter().flatten().min().unwrap_or(u64::MAX)
+}
+
+fn value_budget_bytes(limit_bytes: u64) -> u64 {
+    (limit_bytes.saturating_sub(RESERVED_MEMORY_BYTES) / VALUE_MEMORY_DIVISOR).min(DEFAULT_VALUE_BUDGET_BYTES_MAX)
+}
+
+#[allow(unsafe_code)]
+fn machine_bytes() -> Option<u64> {
+    // SAFETY: the call takes a number and returns one.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    u64::try_from(pages).ok().filter(|pages| *pages > 0)?.checked_mul(rustix::param::page_size() as u64)
+}
+
+/// The lowest limit of the process's control groups. `root` is that of the file system.
+fn control_group_bytes(root: &Path) -> Option<u64> {
+    let read = |path: &str| Some(String::from_utf8_lossy(&std::fs::read(root.join(path)).ok()?).into_owned());
+    let (groups, mounts) = (read("proc/self/cgroup")?, read("proc/self/mountinfo")?);
+    let mut limits = Vec::new();
+    for (mount_point, group) in mounts.lines().filter_map(|mount| memory_group(mount, &groups)) {
+        for folder in group.ancestors().map(|group| root.join(mount_point).join(group)) {
+            let read = |name| std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+            // Version 2 writes "max" for no limit. Above `memory.high`, the process is slowed down to a crawl.
+            let own = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(read);
+            // Version 1 also shows the limit of the groups above a container's, which are not mounted in it.
+            let statistics = read("memory.stat");
+            let inherited = statistics.lines().filter_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+            limits.extend(
+                own.iter().map(|text| text.trim()).chain(inherited).filter_map(|text| text.parse::<u64>().ok()),
+            );
+        }
+    }
+    limits.into_iter().min()
+}
+
+/// If a line of `mountinfo` is a hierarchy that can limit memory: where it is mounted, and the process's group below that,
+/// both as relative paths. The lines look like these:
+///
+/// ```text
+/// mountinfo  40 36 0:36 /docker/1f /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory
+/// cgroup     4:memory:/docker/1f
+/// ```
+fn memory_group<'a>(mount: &'a str, groups: &str) -> Option<(&'a str, PathBuf)> {
+    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+    let (place, kind) = mount.split_once(" - ")?;
+    let is_version_2 = match kind.split(' ').collect::<Vec<_>>()[..] {
+        ["cgroup2", ..] => true,
+        ["cgroup", _, options] if has_memory(options) => false,
+        _ => return None,
+    };
+    let group = groups.lines().find_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        if is_version_2 { controllers.is_empty() } else { has_memory(controllers) }.then_some(group)
+    })?;
+    let mut fields = place.split(' ').skip(3);
+    // `mountinfo` escapes spaces, and the backslashes in systemd's names.
+    let mounted_group = fields.next()?.replace("\\040", " ").replace("\\134", "\\");
+    let below = Path::new(group).strip_prefix(mounted_group).ok()?;
+    Some((fields.next()?.trim_start_matches('/'), below.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvorum_testkit::Folder;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_value_budget_follows_the_memory() {
+        let budgets = [0, 256, 512, 1024, 4096, 65_536].map(|limit| value_budget_bytes(limit * MIB) / MIB);
+        assert_eq!(budgets, [0, 0, 64, 192, 960, 2048]);
+        assert!(limit_bytes() <= machine_bytes().expect("the system knows its memory"));
+    }
+
+    /// `files` are below the mount point `/cg`.
+    fn limit(groups: &str, mounted_group: &str, kind: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let root = Folder::new();
+        let write = |path: &str, text: &str| {
+            let path = root.join(path);
+            std::fs::create_dir_all(path.parent().expect("a folder")).expect("writable");
+            std::fs::write(path, format!("{text}\n")).expect("writable");
+        };
+        write("proc/self/cgroup", groups);
+        let mounts = format!("27 1 8:1 / / rw - ext4 /dev/a rw\n40 27 0:36 {mounted_group} /cg rw shared:9 - {kind}");
+        write("proc/self/mountinfo", &mounts);
+        files.iter().for_each(|(path, text)| write(&format!("cg/{path}"), text));
+        control_group_bytes(root.path())
+    }
+
+    #[test]
+    fn control_groups_of_version_2() {
+        let limit = |group, files| limit(&format!("0::{group}"), "/", "cgroup2 cgroup2 rw,nsdelegate", files);
+        assert_eq!(limit("/", &[("memory.max", "500"), ("memory.high", "max")]), Some(500), "a container");
+        assert_eq!(
+            limit("/a/b", &[("a/b/memory.max", "max"), ("a/memory.max", "400"), ("c/memory.max", "1")]),
+            Some(400)
+        );
+        assert_eq!(limit("/a:b", &[("a:b/memory.max", "500"), ("a:b/memory.high", "300")]), Some(300));
+        assert_eq!(limit("/a", &[("a/memory.max", "max")]), None);
+    }
+
+    #[test]
+    fn control_groups_of_version_1() {
+        let groups = "5:cpu:/other\n4:blkio,memory:/pod/a\\x2db\n0::/";
+        let limit = |mounted, files| limit(groups, mounted, "cgroup cgroup rw,blkio,memory", files);
+        let on_host = [("pod/a\\x2db/memory.limit_in_bytes", "500"), ("other/memory.limit_in_bytes", "1")];
+        assert_eq!(limit("/", &on_host), Some(500));
+        let in_container =
+            [("memory.limit_in_bytes", "9223372036854771712"), ("memory.stat", "rss 1\nhierarchical_memory_limit 400")];
+        assert_eq!(limit("/pod/a\\134x2db", &in_container), Some(400));
+        assert_eq!(limit("/elsewhere", &in_container), None);
+        assert_eq!(control_group_bytes(Folder::new().path()), None, "no /proc");
+    }
+}
