@@ -1,1 +1,200 @@
 //! Members with little memory, few descriptors or tight disks, as in containers.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kvorum_api::etcdserverpb as pb;
+use kvorum_testkit::process::Member;
+use kvorum_testkit::wait::{eventually, soon};
+use kvorum_testkit::{Client, Folder, tools, usage};
+
+const MEGABYTE: usize = 1_000_000;
+
+fn server() -> PathBuf {
+    tools::server_under_test().expect("the workspace has a server")
+}
+
+/// Starts a member with this `ulimit`.
+fn start_limited(limit: &str, flags: &[&str]) -> Result<Member, String> {
+    let mut member = Member::prepare(&server(), flags);
+    let script = format!("ulimit {limit} && exec \"$0\" \"$@\"");
+    member.set_program(Path::new("sh"), &["-c", &script, &server().to_string_lossy()]);
+    member.restart().map(|_| member)
+}
+
+/// Starts a member in a mount namespace of its own, after a script that runs in its folder and finds the tools in `$TOOL`.
+/// `None` if the test is skipped.
+fn start_after_mounting(mut member: Member, script: &str) -> Option<Member> {
+    let mut probe = Command::new("unshare");
+    probe.args(["--mount", "mount", "-t", "tmpfs", "none"]).arg(member.folder().path());
+    tools::or_skip(tools::run(&mut probe).map_err(|error| format!("mounting needs root: {error}")))?;
+    let script = format!("set -e; cd \"$FOLDER\"; {script}; exec $BEFORE \"$0\" \"$@\"");
+    member.set_program(Path::new("unshare"), &["--mount", "sh", "-c", &script, &server().to_string_lossy()]);
+    let folder = member.folder().path().to_owned();
+    member.set_environment(vec![("FOLDER".to_owned(), folder.into()), ("TOOL".to_owned(), tools::kvorumutl().into())]);
+    member.restart().expect("the member must start");
+    Some(member)
+}
+
+/// A path in the member's folder, as the member sees it.
+fn as_mounted(member: &Member, name: &str) -> PathBuf {
+    format!("/proc/{}/root{}", member.process_id(), member.folder().file(name)).into()
+}
+
+async fn begin_backup(member: &Member) -> tonic::Streaming<pb::SnapshotResponse> {
+    // On a connection of its own, whose flow-control window it may fill.
+    let begun = Client::new(member.url()).maintenance().snapshot(pb::SnapshotRequest {}).await;
+    begun.expect("a backup begins").into_inner()
+}
+
+async fn read_to_end(mut stream: tonic::Streaming<pb::SnapshotResponse>) -> Result<Vec<u8>, tonic::Status> {
+    let mut contents = Vec::new();
+    while let Some(response) = stream.message().await? {
+        contents.extend_from_slice(&response.blob);
+    }
+    Ok(contents)
+}
+
+async fn put_megabytes(member: &Member, count: usize) {
+    for number in 0..count {
+        member.client().put(&format!("large/{number}"), vec![b'v'; MEGABYTE]).await;
+    }
+}
+
+#[tokio::test]
+async fn volumes_may_be_mount_points_below_a_closed_folder() {
+    let source = Member::start(&server(), &[]).expect("the member must start");
+    source.client().put("a", "1").await;
+    let backup = read_to_end(begin_backup(&source).await).await.expect("a backup");
+    // Without its capabilities, root has only the permissions of an owner.
+    let mount = "mkdir -p closed/data closed/log closed/export; for volume in closed/*; do mount -t tmpfs none $volume; \
+                 mkdir -m 0 $volume/lost+found; done; chmod 100 closed; BEFORE='setpriv --bounding-set=-all --inh-caps=-all'";
+    let restore = "$BEFORE \"$TOOL\" snapshot restore backup.db --data-dir closed/data";
+    let export = "$BEFORE \"$TOOL\" snapshot restore backup.db --data-dir plain; \
+                  $BEFORE \"$TOOL\" export --data-dir plain --to closed/export";
+    let inner_log = "mkdir -p closed/data/member/wal; mount -t tmpfs none closed/data/member/wal";
+    for (commands, data, log, expected) in [
+        ("true".to_owned(), "data", "log", None),
+        (format!("{restore} --wal-dir closed/log"), "data", "log", Some("1")),
+        (format!("{inner_log}; {restore}"), "data", "data/member/wal", Some("1")),
+        (export.to_owned(), "export", "export/member/wal", Some("1")),
+    ] {
+        let folder = Folder::new();
+        std::fs::write(folder.join("backup.db"), &backup).expect("the file can be written");
+        let flags = [format!("--data-dir=closed/{data}"), format!("--wal-dir=closed/{log}")];
+        let member = Member::prepare_in(folder, &server(), &flags.each_ref().map(String::as_str));
+        let Some(member) = start_after_mounting(member, &format!("{mount}; {commands}")) else { return };
+        assert_eq!(member.client().get("a").await.as_deref(), expected, "{commands}");
+        member.client().put("b", "2").await;
+        assert!(as_mounted(&member, &format!("closed/{data}/lost+found")).exists());
+    }
+}
+
+/// A member with more data than flow-control windows and queues hold, and this much free space for its database.
+async fn member_on_tight_disk(free_bytes: u64) -> Option<Member> {
+    let member = Member::prepare(&server(), &["--wal-dir=log-disk"]);
+    let member = start_after_mounting(member, "mkdir data; mount -t tmpfs -o size=40m none data")?;
+    put_megabytes(&member, 12).await;
+    // This waits until the database has all writes.
+    read_to_end(begin_backup(&member).await).await.ok();
+    let volume = rustix::fs::statvfs(as_mounted(&member, "data")).expect("the volume exists");
+    let filling = vec![1; (volume.f_bavail * volume.f_frsize - free_bytes) as usize];
+    std::fs::write(as_mounted(&member, "data/other"), filling).expect("the volume can be filled");
+    Some(member)
+}
+
+#[tokio::test]
+async fn a_backup_needs_no_free_space() {
+    let Some(member) = member_on_tight_disk(0).await else { return };
+    let backup = read_to_end(begin_backup(&member).await).await.expect("the backup is complete");
+    let file = member.folder().join("backup.db");
+    std::fs::write(&file, backup).expect("the file can be written");
+    let mut restore = Command::new(tools::kvorumutl());
+    restore.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(member.folder().join("restored"));
+    tools::run(&mut restore).expect("the backup is valid");
+}
+
+#[tokio::test]
+async fn a_slow_backup_leaves_the_member_its_disk() {
+    let Some(member) = member_on_tight_disk(16 * MEGABYTE as u64).await else { return };
+    let mut unread = begin_backup(&member).await;
+    unread.message().await.expect("the backup has begun");
+    put_megabytes(&member, 10).await;
+    soon(eventually(|| member.log().contains("aborted sending a database snapshot"))).await;
+    let aborted = read_to_end(unread).await.expect_err("the database has taken half of the free space");
+    assert!(
+        aborted.code() == tonic::Code::ResourceExhausted && aborted.message().contains("bytes are free"),
+        "{aborted}"
+    );
+    member.client().put("a", "1").await;
+}
+
+#[tokio::test]
+async fn limited_address_space_has_room_for_a_second_database() {
+    for gibibytes in [4, 18] {
+        let member = start_limited(&format!("-v {}", gibibytes << 20), &["--connection-threads=2"])
+            .expect("the member must start");
+        member.client().put("a", "1").await;
+        for _ in 0..2 {
+            member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
+        }
+        assert_eq!(member.client().get("a").await.as_deref(), Some("1"));
+    }
+}
+
+#[test]
+fn the_value_budget_follows_the_memory_limit_unless_it_is_given() {
+    for (flag, budget) in [("--name=default", 192 << 20), ("--value-budget-bytes=2147483648", 2_u64 << 30)] {
+        let member = start_limited("-v 3145728", &["--connection-threads=2", flag]).expect("the member must start");
+        assert!(member.log().contains(&format!("\"value-budget-bytes\":{budget},")), "{}", member.log());
+    }
+}
+
+#[tokio::test]
+async fn clients_of_many_threads_leave_the_log_its_descriptors() {
+    const LIMIT: u64 = 512;
+    let flags = ["--connection-threads=64", "--wal-segment-bytes=100000"];
+    let member = start_limited(&format!("-n {LIMIT}"), &flags).expect("the member must start");
+    member.client().put("a", "1").await;
+    let connect = |_| {
+        let mut stream = TcpStream::connect(&member.client().address).expect("the system queues the connection");
+        stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("a request is sent");
+        stream
+    };
+    let _idle: Vec<TcpStream> = (0..300).map(connect).collect();
+    let is_refusing =
+        || ["client connection limit reached", "failed to accept"].iter().any(|line| member.log().contains(line));
+    soon(eventually(is_refusing)).await;
+    put_megabytes(&member, 3).await;
+    let open = usage::descriptors(member.process_id()).expect("the member runs");
+    assert!(open < LIMIT - 100, "{open} descriptors are open");
+    let refused = start_limited(&format!("-n {LIMIT}"), &["--connection-threads=200"]).expect_err("too many threads");
+    assert!(refused.contains("--connection-threads 200 leaves no file descriptors"), "{refused}");
+}
+
+#[tokio::test]
+async fn data_that_fit_etcds_quota_fit_after_a_take_over() {
+    let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
+    for value_bytes in [100, 1400, 2100, 5000] {
+        let mut member = Member::start(&etcd, &[]).expect("etcd must start");
+        for batch in 0..4 {
+            let put = |number| {
+                let put = kvorum_testkit::client::put(&format!("{batch}/{number}"), vec![b'v'; value_bytes]);
+                pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+            };
+            let txn = pb::TxnRequest { success: (0..128).map(put).collect(), ..Default::default() };
+            member.client().kv().txn(txn).await.expect("keys are put");
+        }
+        member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("etcd's smallest file");
+        let quota = member.client().status().await.db_size;
+        member.stop();
+        member.set_program(&server(), &[]);
+        member.set_flags(vec![format!("--quota-backend-bytes={quota}")]);
+        member.restart().expect("the data are taken over");
+        member.client().put("a", "1").await;
+        let in_use = member.client().status().await.db_size_in_use;
+        assert!(in_use > 512 * value_bytes as i64 && in_use < quota, "{in_use} of {quota}");
+    }
+}
