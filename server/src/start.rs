@@ -279,7 +279,6 @@ fn snapshots(config: &Config, backend: &Arc<LmdbBackend>) -> Result<Snapshots, S
     Ok(Snapshots {
         backend: Arc::clone(backend),
         file_system: Arc::new(RealFileSystem),
-        folder: config.snapshot_dir(),
         directory,
         lease_checkpoint_interval_milliseconds: checkpoint_interval(config),
         receiving: AtomicBool::new(false),

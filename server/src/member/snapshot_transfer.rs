@@ -7,7 +7,7 @@
 //! [`crate::start::recovery`]).
 
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -38,7 +38,6 @@ const INTERRUPTED: &str = "the copy of the database was interrupted";
 pub struct Snapshots {
     pub backend: Arc<LmdbBackend>,
     pub file_system: Arc<dyn FileSystem>,
-    pub folder: PathBuf,
     pub directory: SnapDirectory,
     pub lease_checkpoint_interval_milliseconds: Option<u64>,
     /// Whether a database is being received; only one at a time is allowed.

@@ -546,7 +546,10 @@ impl Config {
             discovery,
             store: StoreConfig {
                 quota_backend_bytes: quota,
-                value_budget_bytes: values.unsigned("value-budget-bytes"),
+                value_budget_bytes: match values.is_given("value-budget-bytes") {
+                    true => values.unsigned("value-budget-bytes"),
+                    false => crate::member::memory::default_value_budget_bytes(),
+                },
                 auto_compaction: AutoCompaction::Off,
                 compaction_batch_limit: count(values, "compaction-batch-limit", 1000, 1000),
                 compaction_sleep_interval: delay(values, "compaction-sleep-interval", milliseconds(10)),

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::urls::Url;
 use kvorum_net::certificate::CertificateFields;
+use kvorum_net::identity;
 use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, TlsOptions, self_signed};
 use tokio::io::AsyncReadExt;
 
@@ -88,9 +89,8 @@ fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> Result<IncomingTls
     let incoming = IncomingTls::new(options.clone(), CHECKS)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     if let Some(path) = options.cert_file.as_ref().filter(|_| !options.self_signed)
-        && let Ok(Ok(blocks)) = std::fs::read(path).map(pem::parse_many)
-        && let Some(block) = blocks.iter().find(|block| block.tag() == "CERTIFICATE")
-        && let Ok(fields) = CertificateFields::parse(block.contents())
+        && let Ok(Ok(chain)) = std::fs::read(path).map(|file| identity::chain(&file))
+        && let Some(Ok(fields)) = chain.first().map(|der| CertificateFields::parse(der))
         && !fields.is_valid_at(i64::try_from(now).unwrap_or(i64::MAX))
     {
         let day =

@@ -8,6 +8,7 @@ use kvorum_store::backend::Bucket;
 use prost::Message as _;
 
 use super::{Findings, nearest_existing};
+use crate::member::memory;
 use crate::start::config::Config;
 
 /// What a page of bbolt holds for each record besides its key and value. LMDB needs a little less.
@@ -113,7 +114,7 @@ pub(super) fn check_memory(config: &Config, sizes: Option<Sizes>, findings: &mut
         findings
             .refuse("--memory-mlock locks all memory of the process: run with CAP_IPC_LOCK or `ulimit -l unlimited`");
     }
-    report_memory(memory_limit_bytes(), config.store.value_budget_bytes, sizes, findings);
+    report_memory(memory::limit_bytes(), config.store.value_budget_bytes, sizes, findings);
 }
 
 fn report_memory(limit: u64, budget: u64, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
@@ -130,13 +131,6 @@ fn report_memory(limit: u64, budget: u64, sizes: Option<Sizes>, findings: &mut F
     } else {
         findings.confirm(text);
     }
-}
-
-#[allow(unsafe_code)]
-fn memory_limit_bytes() -> u64 {
-    // SAFETY: the call takes a number and returns one.
-    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
-    u64::try_from(pages).map_or(u64::MAX, |pages| pages.saturating_mul(rustix::param::page_size() as u64))
 }
 
 /// Whether the process has no limit for locked memory, or Linux's capability to exceed it.

@@ -37,7 +37,8 @@ pub(super) fn with_fields(message: &str, fields: &[(&str, Value)]) -> String {
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     let auth = &config.auth;
     let tokens = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost);
-    let results = [descriptors::shares().map(drop), tokens.map(drop), check_initial_cluster(config)];
+    let threads = descriptors::check_threads(config.requests.connection_threads);
+    let results = [threads, tokens.map(drop), check_initial_cluster(config)];
     for reason in results.into_iter().filter_map(Result::err) {
         findings.refuse(reason);
     }

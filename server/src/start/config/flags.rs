@@ -105,7 +105,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("max-txn-ops", K::Unsigned, "128", Real, G::Member, "Largest number of operations in one transaction."),
     flag("max-request-bytes", K::Unsigned, "1572864", Real, G::Member, "Largest size of one client request, in bytes."),
     flag("max-concurrent-streams", K::Unsigned32, "4294967295", Real, G::Member, "Largest number of concurrent requests and watches on one client connection (0: the default)."),
-    flag("grpc-keepalive-min-time", K::Duration, "5s", Real, G::Member, "Shortest interval at which a client may send keepalive pings; one that sends more is disconnected (0: 5m)."),
+    flag("grpc-keepalive-min-time", K::Duration, "5s", Real, G::Member, "Shortest interval at which a client may send keepalive pings; one that sends more is disconnected (0: 5m). Does not apply to a TLS port that also serves pages."),
     flag("grpc-keepalive-interval", K::Duration, "2h", Real, G::Member, "Time without a message after which the server sends a keepalive ping to a client (0: 2h)."),
     flag("grpc-keepalive-timeout", K::Duration, "20s", Real, G::Member, "Time to wait for the answer to a keepalive ping before the connection is closed (0: 20s)."),
     flag("socket-reuse-port", K::Bool, "false", Real, G::Member, "Set SO_REUSEPORT on listening sockets, so that several processes can share a port."),
@@ -206,7 +206,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("unsafe-no-fsync", K::Bool, "false", Real, G::Unsafe, "Do not wait until data is on disk. Loses acknowledged writes when the machine crashes."),
 
     flag("console", K::Bool, "true", Real, G::Own, "Serve the web console at /console on the client URLs. It needs --enable-grpc-gateway."),
-    flag("value-budget-bytes", K::Unsigned, "2147483648", Real, G::Own, "Memory for current values, in bytes. Other values are read from the database."),
+    flag("value-budget-bytes", K::Unsigned, "2147483648", Real, G::Own, "Memory for current values, in bytes. Other values are read from the database. Unless given, it is at most a quarter of what the memory limit of the process has above 256 MiB."),
     flag("wal-segment-bytes", K::Unsigned, "64000000", Real, G::Own, "Size of one file of the write-ahead log, in bytes."),
     flag("audit-log", K::Text, "", Real, G::Own, "File in which this member records who changed what: one line of JSON for each entry of the log, without values and secrets. If empty, there is none."),
     flag("audit-log-failure", K::OneOf(&["continue", "refuse-writes"]), "continue", Real, G::Own, "What to do while the audit file cannot be written, for example on a full disk: 'continue', and lose lines if it lasts, or 'refuse-writes' of this member's clients."),
