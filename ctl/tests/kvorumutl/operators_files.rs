@@ -84,6 +84,11 @@ async fn a_numbered_copy_does_not_replace_the_database() {
         assert!(tree(&member).expect("the folder can be read") == before);
         fs::rename(member.join(name), &old).expect("the copy can be moved");
     }
+    // What two switches leave if the first failed to remove its predecessor.
+    fs::rename(member.join("backend"), member.join("backend.2")).expect("the database can be moved");
+    fs::rename(&old, member.join("backend")).expect("the copy can be moved");
+    server.restart().expect("the database with more entries is the current one");
+    assert_eq!(server.client().get("a").await.as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

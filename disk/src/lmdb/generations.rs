@@ -375,14 +375,16 @@ pub(super) fn clean_up(first: &Path) -> Result<PathBuf, BackendError> {
     Ok(generation_directory(first, newest))
 }
 
-/// Checks that older environments are what an interrupted switch leaves: the next number exists, and the newest one has
-/// all their entries. Otherwise the newest is an operator's copy, such as `backend.20250131`, and the older one is live.
+/// Checks that older environments are what an interrupted switch leaves: the newest one has more entries, or the
+/// same ones and the next number exists. Otherwise the newest is an operator's copy, such as `backend.20250131`, and the
+/// older one is live.
 fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), BackendError> {
     let file = |number| generation_directory(first, number).join(DATA_FILE);
     let index = |number| Generation::open_read_only(&file(number)).and_then(|generation| generation.consistent_index());
     for &older in numbers.iter().filter(|number| **number != newest && file(**number).exists()) {
         // An older one that cannot be read holds nothing to lose.
-        if !numbers.contains(&(older + 1)) || index(older).unwrap_or(0) > index(newest)? {
+        let (older_index, newest_index) = (index(older).unwrap_or(0), index(newest)?);
+        if older_index > newest_index || (older_index == newest_index && !numbers.contains(&(older + 1))) {
             return Err(BackendError(format!(
                 "{} is not the successor of {}, and only one can be current. Nothing was removed: move the copy out of that \
                  folder",
