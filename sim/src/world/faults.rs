@@ -73,6 +73,11 @@ pub struct MachineFaults {
     pub impaired_until: u64,
 }
 
+/// A second fault never ends the first one early: the events that it has blocked stay postponed.
+fn extend(end: &mut u64, until: u64) {
+    *end = until.max(*end);
+}
+
 impl Theme {
     /// The faults that come at random times. One that is listed twice comes twice as often.
     fn faults(self) -> &'static [Fault] {
@@ -192,9 +197,9 @@ impl World {
                 let faults = self.impair(machine, until + extra);
                 (faults.disk_slow_until, faults.extra_sync_delay) = (until, extra);
             }
-            Fault::StalledDisk => self.impair(machine, until).disk_stalled_until = until,
-            Fault::StalledApply => self.impair(machine, until).apply_stalled_until = until,
-            Fault::Pause => self.impair(machine, until).paused_until = until,
+            Fault::StalledDisk => extend(&mut self.impair(machine, until).disk_stalled_until, until),
+            Fault::StalledApply => extend(&mut self.impair(machine, until).apply_stalled_until, until),
+            Fault::Pause => extend(&mut self.impair(machine, until).paused_until, until),
             Fault::Isolation => self.isolate(machine, until),
             Fault::Partition => self.partition(until),
             Fault::BadLinks => self.block_some_links(machine, until),
@@ -216,7 +221,7 @@ impl World {
             Fault::FalseRefusal => self.refuse_falsely(machine),
             Fault::Transfer => return self.transfer(machine),
             Fault::Comeback => {
-                self.impair(machine, until).apply_stalled_until = until;
+                extend(&mut self.impair(machine, until).apply_stalled_until, until);
                 let delay = self.random.below(until - self.now);
                 self.after(delay, Event::Fault { fault: Fault::Transfer, machine });
                 return self.transfer(machine);
@@ -236,7 +241,7 @@ impl World {
     pub(super) fn impair(&mut self, machine: usize, until: u64) -> &mut MachineFaults {
         self.disturb(until);
         let faults = &mut self.machines[machine].faults;
-        faults.impaired_until = faults.impaired_until.max(until);
+        extend(&mut faults.impaired_until, until);
         faults
     }
 
@@ -254,7 +259,7 @@ impl World {
 
     fn isolate(&mut self, machine: usize, until: u64) {
         let faults = self.impair(machine, until + RECONNECT_MILLISECONDS_MAX);
-        faults.isolated_until = faults.isolated_until.max(until);
+        extend(&mut faults.isolated_until, until);
         let stalls = self.random.chance(700);
         self.links_of(machine).for_each(|(from, to)| self.block(from, to, stalls, until));
     }
@@ -266,10 +271,10 @@ impl World {
         let (length, asks_successor) = (self.random.between(2_500, 3_500), self.random.chance(600));
         let (until, reconnected) = (self.now + length, self.now + length + RECONNECT_MILLISECONDS_MAX);
         let faults = self.impair(machine, reconnected);
-        faults.isolated_until = faults.isolated_until.max(until);
+        extend(&mut faults.isolated_until, until);
         for (from, to) in self.links_of(machine) {
             let link = self.network.link(from, to);
-            link.stalled_until = link.stalled_until.max(until);
+            extend(&mut link.stalled_until, until);
             if asks_successor && from == machine {
                 link.break_streams(reconnected);
             }

@@ -68,3 +68,10 @@ fn a_promoted_learner_does_not_get_ahead_of_the_only_voter() {
     let report = run(&Options::from_seed(1_798_204_881_810_179));
     assert!(report.violation.is_none(), "{:?}", report.violation);
 }
+
+/// A member is paused again while it is paused, and its disk stalls.
+#[test]
+fn a_shorter_pause_does_not_end_a_longer_one() {
+    let report = run(&Options::from_seed(1_798_225_763_691_955));
+    assert!(report.violation.is_none(), "{:?}", report.violation);
+}
