@@ -258,10 +258,12 @@ fn a_compressed_snapshot_is_recognized_by_its_contents() {
     let folder = Folder::new();
     let (file, target) = (folder.join("backup.db"), folder.join("target"));
     let tar = [&[b'n'; 257][..], b"ustar"].concat();
-    let formats: [(&[u8], &str); 7] = [
+    let formats: [(&[u8], &str); 9] = [
         (b"\x1f\x8b\x08", "compressed with gzip: unpack it first, with `gzip -dc"),
         (b"\x28\xb5\x2f\xfd", "compressed with zstd"),
         (b"\xfd7zXZ\0", "compressed with xz"),
+        (b"\x50\x2a\x4d\x18", "compressed with pzstd"),
+        (b"\x5d\0\0\x80", "compressed with lzma"),
         (b"BZh9", "compressed with bzip2"),
         (b"\x04\x22\x4d\x18", "compressed with lz4"),
         (b"PK\x03\x04", "zip archive"),

@@ -42,6 +42,9 @@ async fn a_dead_members_database_serves_as_a_backup() {
         printed(kvorumutl(), &["snapshot", "status", text(file)]).split(", ").take(3).collect::<Vec<_>>().join(" ")
     };
     let hash = |file: &Path| printed(kvorumutl(), &["hashkv", text(file)]);
+    let mut relative = std::process::Command::new(kvorumutl());
+    relative.current_dir(data.join("member/snap")).args(["hashkv", "db"]);
+    assert_eq!(tools::run(&mut relative), Ok(hash(&backup)));
     for file in [&own, &as_in_etcd, &copy] {
         assert_eq!((status(file), hash(file)), (status(&backup), hash(&backup)));
         let mut restored = Member::prepare(&tools::kvorum(), &[]);
@@ -83,4 +86,20 @@ async fn defrag_and_migrate_leave_etcds_directory_to_etcd() {
     }
     member.restart().expect("etcd must start again");
     assert!(state(&member).await == expected);
+}
+
+#[test]
+fn a_defragmentation_by_root_leaves_the_database_to_its_owner() {
+    use std::os::unix::fs::{MetadataExt, chown};
+    const OWNER: u32 = 12_345;
+    let mut member = Member::start(&tools::kvorum(), &[]).expect("the server must start");
+    member.stop();
+    let data = member.folder().join("data");
+    let given = chown(data.join("member"), Some(OWNER), Some(OWNER));
+    let Some(()) = tools::or_skip(given.map_err(|error| format!("chown needs root: {error}"))) else { return };
+    succeed(kvorumutl(), &["defrag", "--data-dir", text(&data)]);
+    for name in ["", "data.mdb", "lock.mdb"] {
+        let file = data.join("member/backend.1").join(name).metadata().expect("it exists");
+        assert_eq!((file.uid(), file.gid()), (OWNER, OWNER), "{name}");
+    }
 }

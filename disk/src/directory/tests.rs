@@ -470,3 +470,13 @@ fn a_database_without_the_members_data_does_not_replace_them() {
     assert_eq!(settle(&RealFileSystem, &places).unwrap(), Settled::EmptyDatabaseRemoved);
     assert_eq!(find(&places).unwrap(), DirectoryContents::Nothing);
 }
+
+#[test]
+fn only_damage_is_a_reason_to_replace_a_member() {
+    let advises = |error: super::DirectoryError| error.to_string().contains(crate::REPLACE);
+    let path = std::path::Path::new("db");
+    let denied = crate::DiskError::new("open", path, std::io::ErrorKind::PermissionDenied.into());
+    assert!(!advises(crate::ExchangeError::from(denied).into()));
+    assert!(!advises(kvorum_store::BackendError("cannot create backend.1: No space left on device".to_owned()).into()));
+    assert!(advises(crate::bolt::BoltError::malformed(path, 3, "has no valid type").into()));
+}

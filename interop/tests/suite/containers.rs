@@ -133,7 +133,7 @@ async fn a_slow_backup_leaves_the_member_its_disk() {
 
 #[tokio::test]
 async fn limited_address_space_has_room_for_a_second_database() {
-    for gibibytes in [4, 18] {
+    for gibibytes in [1, 4, 18] {
         let member = start_limited(&format!("-v {}", gibibytes << 20), &["--connection-threads=2"])
             .expect("the member must start");
         member.client().put("a", "1").await;

@@ -56,6 +56,29 @@ fn status(etcdutl: &Path, file: &Path) -> Value {
     serde_json::from_str(&output).expect("etcdutl prints JSON")
 }
 
+/// `etcdutl` replaces the members in the database, but keeps the old cluster's `meta/confState`.
+#[tokio::test]
+async fn the_voters_after_a_restore_by_etcdutl_are_the_new_members() {
+    let Some(etcdctl) = tools::or_skip(tools::released("etcdctl")) else { return };
+    let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
+    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let old = Member::start(&server, &[]).expect("the server must start");
+    old.client().put("a", "1").await;
+    let file = old.folder().join("snapshot.db");
+    save(&etcdctl, &old, &file);
+
+    let mut new = Member::prepare(&server, &[]);
+    let mut restore = Command::new(&etcdutl);
+    restore.args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(new.folder().join("data"));
+    tools::run(restore.arg("--initial-cluster-token=new")).expect("the snapshot is restored");
+    for _ in 0..2 {
+        new.restart().expect("the member with the new id becomes the leader");
+        new.client().put("b", "2").await;
+        assert_eq!(new.client().get("a").await.as_deref(), Some("1"));
+        new.stop();
+    }
+}
+
 #[tokio::test]
 async fn etcd_is_restored_from_our_snapshot() {
     let Some(etcdctls) = tools::or_skip(tools::all_etcdctl()) else { return };

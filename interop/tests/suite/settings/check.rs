@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kvorum_testkit::certificates::{CertificateSpec, write, write_pair};
 use kvorum_testkit::process::{Member, Signal};
-use kvorum_testkit::wait::until;
+use kvorum_testkit::wait::{eventually_after, soon, until};
 use kvorum_testkit::{Folder, tools};
 
 use super::write_certificates;
@@ -103,6 +103,20 @@ async fn the_check_works_beside_etcd_and_predicts_the_take_over() {
     assert_finding(&flags(&member, &[]), 0, "ok data", "holds data of Kvorum");
 }
 
+#[tokio::test]
+async fn the_check_refuses_a_log_whose_database_is_elsewhere() {
+    let mut member = Member::start(&tools::kvorum(), &["--snapshot-count=1"]).expect("the member starts");
+    let snapshots = member.folder().join("data/member/snap");
+    // A second file shows that the first is recorded in the log.
+    let files = || std::fs::read_dir(&snapshots).expect("a folder").flatten().map(|file| file.path());
+    let has_two = || files().filter(|path| path.extension().is_some_and(|extension| extension == "snap")).count() >= 2;
+    soon(eventually_after(async || _ = member.client().put("key", "value").await, has_two)).await;
+    member.stop();
+    let elsewhere =
+        ["--data-dir", &member.folder().file("other"), "--wal-dir", &member.folder().file("data/member/wal")];
+    assert_finding(&flags(&member, &elsewhere), 1, "REFUSED data", "check --data-dir");
+}
+
 #[test]
 fn the_check_reports_settings_and_creates_nothing() {
     let folder = Folder::new();
@@ -111,6 +125,7 @@ fn the_check_reports_settings_and_creates_nothing() {
         line.split_whitespace().map(|flag| flag.replace('@', &folder.path().display().to_string())).collect::<Vec<_>>()
     };
     write(folder.path(), "etcd.yml", format!("Data-Dir: {}\nsnapshot_count: 5\n", folder.file("data")));
+    std::os::unix::fs::symlink(folder.join("unmounted/data"), folder.join("link")).expect("a link");
     let before = listing(folder.path());
     for (more, code, beginning, part) in [
         ("", 0, "warning data", "would start with an empty store"),
@@ -122,6 +137,12 @@ fn the_check_reports_settings_and_creates_nothing() {
         ("--auth-token=jwt,sign-method=RS256,priv-key=@/none", 1, "REFUSED settings", "--auth-token"),
         ("--log-outputs=@/none/log", 1, "REFUSED settings", "does not exist"),
         ("--data-dir=@/etcd.yml/data", 1, "REFUSED data", "is no directory"),
+        ("--data-dir=@/link", 1, "REFUSED data", "link"),
+        ("--listen-metrics-urls=http://0.0.0.0:1,http://127.0.0.1:1", 1, "REFUSED settings", "the same port"),
+        ("--listen-metrics-urls=http://127.0.0.1:2380", 1, "REFUSED settings", "the same port"),
+        ("--listen-metrics-urls=http://127.0.0.1:1,http://127.0.0.2:1", 0, "ok settings", "are valid"),
+        ("--listen-metrics-urls=unix://@/none/socket", 1, "REFUSED settings", "does not exist"),
+        ("--peer-cert-allowed-cn=", 0, "warning settings", "--peer-cert-allowed-cn is empty"),
     ] {
         assert_finding(&with(more), code, beginning, part);
     }
@@ -153,6 +174,7 @@ fn the_check_tries_the_certificates() {
         );
         line.split_whitespace().map(|flag| flag.replace('@', &folder.path().display().to_string())).collect::<Vec<_>>()
     };
+    let naming_others = |flags: Vec<String>| [flags, vec!["--peer-cert-allowed-cn=other".to_owned()]].concat();
     for (flags, code, beginning, part) in [
         (with("", "member", "member"), 0, "ok certificates", "the files for clients are usable"),
         (with("", "member", "expired"), 1, "REFUSED certificates", "for clients"),
@@ -162,6 +184,8 @@ fn the_check_tries_the_certificates() {
         (with("peer-", "expired", "expired"), 1, "REFUSED certificates", "cannot connect"),
         (with("peer-", "elsewhere", "elsewhere"), 1, "REFUSED certificates", "cannot connect"),
         (with("peer-", "server-only", "server-only"), 1, "REFUSED certificates", "clientAuth"),
+        (naming_others(with("peer-", "member", "member")), 0, "warning certificates", "the others must list it"),
+        (naming_others(with("peer-", "server-only", "server-only")), 1, "REFUSED certificates", "clientAuth"),
     ] {
         assert_finding(&flags, code, beginning, part);
     }
