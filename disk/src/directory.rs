@@ -116,9 +116,10 @@ impl fmt::Display for DirectoryError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disk(error) => write!(formatter, "{error}"),
-            Self::Database(error) => {
-                write!(formatter, "{error}. {REPLACE}")
+            Self::Database(error @ (ExchangeError::Backend(_) | ExchangeError::File(BoltError::Disk(_)))) => {
+                write!(formatter, "{error}. Check the owner, the permissions and the free space of the data directory")
             }
+            Self::Database(error) => write!(formatter, "{error}. {REPLACE}"),
             Self::Log(error) if error.is_damage() => {
                 write!(formatter, "write-ahead log: {error}. {REPLACE}")
             }

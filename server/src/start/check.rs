@@ -137,7 +137,8 @@ impl Findings<'_> {
 
 /// The path itself, or else the directory in which its first missing part would be created.
 fn nearest_existing(path: &Path) -> &Path {
-    path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
+    // A link counts, even if it leads nowhere.
+    path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."))
 }
 
 /// Whether this user may write to a path, or create it. The error names cause and remedy.

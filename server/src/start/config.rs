@@ -361,8 +361,8 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
     }
 }
 
-/// Applies variables and settings of files that have names of an older etcd. etcd 3.7 ignores them, so none of them
-/// prevents a start: one that would is ignored here too.
+/// Applies variables and settings of files that have names of an older etcd. etcd 3.7 ignores them, so one that
+/// would make the settings invalid is ignored here too.
 fn apply_leftovers(values: &mut Values, extras: &file::FileOnlySettings) -> Vec<Notice> {
     let check = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
     let leftovers = std::mem::take(&mut values.leftovers);

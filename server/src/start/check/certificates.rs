@@ -50,18 +50,35 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
     };
     let domain = config.discovery.srv_domain.trim_end_matches('.');
     options.domain = (!domain.is_empty() && options.trusted_ca_file.is_none()).then(|| domain.to_owned());
-    let outgoing = OutgoingTls::new(options.clone())?;
+    OutgoingTls::new(options.clone())?;
     if !listen.listen_peer_urls.iter().any(is_secure) {
         findings.confirm("no port for members has TLS");
         return Ok(());
     }
+    // Each member may allow only the names of the others.
+    let allowed = [std::mem::take(&mut options.allowed_cns), std::mem::take(&mut options.allowed_hostnames)].concat();
+    if !allowed.is_empty() && !is_alone {
+        findings.warn(format!(
+            "only {} may connect to this member; whether its own name is allowed is not known here: the others must list it",
+            allowed.join(", ")
+        ));
+    }
+    let outgoing = OutgoingTls::new(options.clone())?;
     let incoming = load(&options, findings)?;
     for url in listen.initial_advertise_peer_urls.iter().filter(|url| is_secure(url) && !url.host().is_empty()) {
         let outcome =
             wait_for(async || shake_hands(&incoming, &outgoing, url).await.map_err(|error| error.to_string()));
         if let Err(reason) = outcome.map_err(|error| error.to_string())? {
             let text = format!("a member with the same settings cannot connect to this one at {url}: {reason}");
-            findings.add(if is_alone { Verdict::Warning } else { Verdict::Refused }, text);
+            // Each member may trust only the authorities of the others.
+            findings.add(
+                if is_alone || reason.contains("signed by unknown authority") {
+                    Verdict::Warning
+                } else {
+                    Verdict::Refused
+                },
+                text,
+            );
             return Ok(());
         }
     }

@@ -15,7 +15,7 @@ use kvorum_store::keyspace::{alarm, cluster, members, meta};
 use kvorum_store::{Member, Version};
 
 use super::resources::Sizes;
-use super::{Findings, check_writable};
+use super::{Findings, Verdict, check_writable};
 use crate::member::data_loss;
 use crate::start::config::{ClusterState, Config};
 use crate::start::is_first_start;
@@ -49,10 +49,13 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         findings.refuse(format!("{} is no directory", data_dir.display()));
         return None;
     }
-    for reason in
-        [&places.member, &places.snapshots(), &places.wal].into_iter().filter_map(|path| check_writable(path).err())
-    {
+    let log_files = std::fs::read_dir(&places.wal).into_iter().flatten().flatten().map(|file| file.path());
+    let log_files = log_files.filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    let mut paths = [places.member.clone(), places.snapshots(), places.wal.clone()].into_iter().chain(log_files);
+    if let Err(reason) = paths.try_for_each(|path| check_writable(&path)) {
+        // What cannot be read would look damaged.
         findings.refuse(reason);
+        return None;
     }
     if let Ok(Some(note)) = data_loss::read_note(&RealFileSystem, &places.member)
         && !config.cluster.force_new_cluster
@@ -72,11 +75,14 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         Ok(_) if has_own => {
             findings.confirm(format!("{} holds data of Kvorum, which were not read", data_dir.display()))
         }
-        Ok(_) if !is_first_start(config).unwrap_or(true) => findings.warn(format!(
-            "{} holds a log, but {} no database: check --data-dir",
-            places.wal.display(),
-            data_dir.display()
-        )),
+        Ok(_) if !is_first_start(config).unwrap_or(true) => {
+            // Only a log without a snapshot still has all entries.
+            let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal);
+            let is_whole = snapshots.is_ok_and(|snapshots| snapshots.iter().all(|snapshot| snapshot.index == 0));
+            let (log, data) = (places.wal.display(), data_dir.display());
+            let text = format!("{log} holds a log, but {data} no database: check --data-dir");
+            findings.add(if is_whole { Verdict::Warning } else { Verdict::Refused }, text);
+        }
         Ok(_) if config.cluster.initial_cluster_state == ClusterState::Existing => {
             findings.warn(format!("{} holds no data: the member would join as a new one", shown(data_dir)));
         }

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener};
 use std::path::Path;
 
+use kvorum_base::urls::Url;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap;
 
@@ -63,7 +64,7 @@ fn check_initial_cluster(config: &Config) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// etcd may have the ports, so this only tries whether the addresses belong to this machine.
+/// etcd may have the ports, so this only tries whether the addresses belong to this machine, and compares them.
 fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
     let listen = &config.listen;
     let lists = [
@@ -72,19 +73,41 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
         &listen.listen_client_http_urls,
         &listen.listen_metrics_urls,
     ];
-    for url in lists.into_iter().flatten().filter(|url| url.socket_path().is_none()) {
-        if let Ok(address) = url.host().trim_matches(['[', ']']).parse::<IpAddr>()
-            && TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
-        {
+    let mut taken: Vec<(&Url, IpAddr, bool)> = Vec::new();
+    for (list, url) in lists.into_iter().flat_map(|list| list.iter().map(move |url| (list, url))) {
+        if let Some(path) = url.socket_path() {
+            if !path.starts_with('@') && !folder_of(Path::new(&path)).is_dir() {
+                findings.refuse(format!("cannot listen on {url}: its directory does not exist"));
+            }
+            continue;
+        }
+        let host = if url.host() == "localhost" { "127.0.0.1" } else { url.host().trim_matches(['[', ']']) };
+        let Ok(address) = host.parse::<IpAddr>() else { continue };
+        if TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
             findings.refuse(format!("cannot listen on {url}: {address} is no address of this machine"));
         }
+        let is_for_clients = std::ptr::eq(list, lists[0]) || std::ptr::eq(list, lists[2]);
+        let collides = |(other, other_address, is_other_for_clients): &&(&Url, IpAddr, bool)| {
+            // URLs for clients with the same address share one socket.
+            let is_shared = is_for_clients && *is_other_for_clients && other.host_port() == url.host_port();
+            let overlaps = address == *other_address || address.is_unspecified() || other_address.is_unspecified();
+            other.port() == url.port() && url.port() != Some(0) && overlaps && !is_shared
+        };
+        if let Some((other, ..)) = taken.iter().find(collides).filter(|_| !listen.socket_reuse_port) {
+            findings.refuse(format!("cannot listen on both {other} and {url}, which have the same port: remove one"));
+        }
+        taken.push((url, address, is_for_clients));
     }
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."))
 }
 
 fn check_outputs(config: &Config, findings: &mut Findings<'_>) {
     for output in &config.log.outputs {
         let LogOutput::File(path) = output else { continue };
-        let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
+        let folder = folder_of(path);
         match (check_writable(path), config.log.rotation) {
             (Err(reason), Some(_)) => findings.warn(format!("--log-outputs: {reason}")),
             (Err(reason), None) => findings.refuse(format!("--log-outputs: {reason}")),

@@ -52,6 +52,13 @@ impl Config {
                 vec![("name", LogValue::text(&self.name))],
             ));
         }
+        for name in ["client-cert-allowed-hostname", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"] {
+            if values.is_given(name) && values.texts(name).is_empty() {
+                let message =
+                    format!("--{name} is empty, so every name is allowed: list the names, or remove the flag");
+                notices.push(Notice::new(Level::Warn, &message, Vec::new()));
+            }
+        }
         if values.text("data-dir").is_empty() {
             let folder = self.files.data_dir.display().to_string();
             let message = "'data-dir' was empty; using default";
