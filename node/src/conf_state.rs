@@ -1,6 +1,7 @@
 //! Raft's configuration, its voters and learners: how changes affect it, and the JSON in which etcd stores it.
 
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState};
+use kvorum_store::Membership;
 use serde::Deserialize;
 
 /// The configuration after a change. Lists are sorted.
@@ -40,8 +41,21 @@ pub fn to_json(state: &ConfState) -> Vec<u8> {
     json.into_bytes()
 }
 
-/// Reads `meta/confState`.
-pub fn from_json(json: &[u8]) -> Result<ConfState, String> {
+/// The configuration of a database with this `meta/confState`. As in etcd, its members decide: `etcdutl snapshot restore`
+/// replaces them, but keeps the old cluster's key.
+pub fn of_database(json: &[u8], membership: &Membership) -> Result<ConfState, String> {
+    let stored = from_json(json)?;
+    if membership.members.is_empty() {
+        return Ok(stored);
+    }
+    let ids = |are_learners: bool| {
+        let members = membership.members.iter().filter(|(_, member)| member.is_learner == are_learners);
+        members.map(|(id, _)| *id).collect()
+    };
+    Ok(ConfState { voters: ids(false), learners: ids(true), ..stored })
+}
+
+fn from_json(json: &[u8]) -> Result<ConfState, String> {
     #[derive(Deserialize, Default)]
     #[serde(default)]
     struct Stored {
@@ -71,6 +85,14 @@ mod tests {
         let json = to_json(&state);
         assert_eq!(json, br#"{"voters":[1,2],"auto_leave":false}"#);
         assert_eq!(from_json(&json).expect("our own JSON"), state);
+    }
+
+    #[test]
+    fn the_members_of_a_database_override_its_stale_key() {
+        let member = |id, is_learner| (id, kvorum_store::Member { id, is_learner, ..Default::default() });
+        let members = [member(3, false), member(1, false), member(2, true)].into();
+        let state = of_database(br#"{"voters":[1]}"#, &Membership { members, ..Membership::default() }).expect("JSON");
+        assert_eq!((state.voters, state.learners), (vec![1, 3], vec![2]));
     }
 
     #[test]

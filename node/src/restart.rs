@@ -39,7 +39,8 @@ impl RecoveredLog {
             return Ok(None);
         }
         let json = restored.conf_state.as_deref().ok_or("the received database does not hold the members")?;
-        let conf_state = conf_state::from_json(json).map_err(|error| format!("database: {error}"))?;
+        let conf_state =
+            conf_state::of_database(json, &restored.membership).map_err(|error| format!("database: {error}"))?;
         self.snapshot = (index, term);
         self.conf_state = conf_state.clone();
         self.entries.clear();
@@ -66,7 +67,8 @@ impl RecoveredLog {
             ));
         }
         if let Some(json) = &restored.conf_state {
-            self.conf_state = conf_state::from_json(json).map_err(|error| format!("database: {error}"))?;
+            self.conf_state =
+                conf_state::of_database(json, &restored.membership).map_err(|error| format!("database: {error}"))?;
         }
         Ok(())
     }
@@ -111,8 +113,7 @@ mod tests {
             consistent_index,
             consistent_term,
             conf_state: Some(br#"{"voters":[1,2],"auto_leave":false}"#.to_vec()),
-            leases: Vec::new(),
-            compaction_pending: false,
+            ..Restored::default()
         }
     }
 

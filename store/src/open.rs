@@ -64,6 +64,7 @@ pub struct Restored {
     pub consistent_term: u64,
     /// JSON as it was stored.
     pub conf_state: Option<Vec<u8>>,
+    pub membership: Arc<Membership>,
     /// Sorted by id.
     pub leases: Vec<RestoredLease>,
     /// A compaction was under way: call [`Writer::compaction_step`] until it says there is no more.
@@ -247,7 +248,8 @@ impl Loaded {
         shared.records.write().clear();
         *shared.leases.write() = self.lease_table;
         *shared.alarms.write() = self.alarms;
-        *shared.membership.write() = Arc::new(self.membership);
+        let membership = Arc::new(self.membership);
+        *shared.membership.write() = Arc::clone(&membership);
         shared.change_auth(|auth| *auth = self.auth);
         *shared.hashes.write() = FinishedHashes::default();
         shared.publish_compact_revision(compact_revision);
@@ -260,6 +262,7 @@ impl Loaded {
             consistent_term: self.meta.consistent_term,
             compaction_pending: self.meta.compaction_pending(),
             conf_state: self.meta.conf_state,
+            membership,
             leases: self.leases,
         })
     }

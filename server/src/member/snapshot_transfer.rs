@@ -198,7 +198,7 @@ impl Snapshots {
 fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
     let json = exported.conf_state.as_deref().ok_or("the database does not hold the members yet")?;
     Ok(raftpb::SnapshotMetadata {
-        conf_state: Some(conf_state::from_json(json)?),
+        conf_state: Some(conf_state::of_database(json, &exported.membership)?),
         index: Some(exported.consistent_index),
         term: Some(exported.term),
     })
