@@ -18,10 +18,12 @@ use crate::{DiskError, ExchangeError, Generation, RealFileSystem};
 const HEAD_BYTES: u64 = 512;
 
 /// Formats in which backups are stored: what the file is, offset and bytes of its signature, and the command that unpacks it.
-const PACKED: [(&str, usize, &[u8], &str); 7] = [
+const PACKED: [(&str, usize, &[u8], &str); 9] = [
     ("compressed with gzip", 0, b"\x1f\x8b", "gzip -dc FILE > backup.db"),
     ("compressed with zstd", 0, b"\x28\xb5\x2f\xfd", "zstd -dc FILE > backup.db"),
     ("compressed with xz", 0, b"\xfd7zXZ\0", "xz -dc FILE > backup.db"),
+    ("compressed with pzstd", 0, b"\x50\x2a\x4d\x18", "zstd -dc FILE > backup.db"),
+    ("compressed with lzma", 0, b"\x5d\0\0", "xz -dc FILE > backup.db"),
     ("compressed with bzip2", 0, b"BZh", "bzip2 -dc FILE > backup.db"),
     ("compressed with lz4", 0, b"\x04\x22\x4d\x18", "lz4 -dc FILE > backup.db"),
     ("a compressed zip archive", 0, b"PK\x03\x04", "unzip FILE"),
@@ -78,7 +80,8 @@ impl std::error::Error for DatabaseFileError {}
 /// The file that a path stands for. Instructions written for etcd name `member/snap/db`; in a data directory of Kvorum, that
 /// means the live database.
 pub fn locate(path: &Path) -> PathBuf {
-    let member = path.ancestors().nth(2).filter(|_| path.ends_with("snap/db") && !path.exists());
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let member = absolute.ancestors().nth(2).filter(|_| absolute.ends_with("snap/db") && !path.exists());
     member.and_then(|member| live_file(&member.join("backend")).ok()?).unwrap_or_else(|| path.to_owned())
 }
 

@@ -25,10 +25,21 @@ use signals::StopRequests;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    save_address_space();
     log::report_panics();
     let code = run_command();
     log::flush();
     code
+}
+
+/// glibc reserves 64 MiB of address space for each thread that calls `malloc`, which only C libraries do here.
+#[allow(unsafe_code)]
+fn save_address_space() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if rustix::process::getrlimit(rustix::process::Resource::As).current.is_some() {
+        // SAFETY: the call takes two numbers, and no other thread runs yet.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
 }
 
 fn run_command() -> ExitCode {

@@ -25,7 +25,8 @@ pub const COMMAND: Command = Command {
     about: "Hold a lock that only one program has at a time",
     long: "Wait for a lock, print its key, and hold it until interrupted. With a command, hold it while the command runs, and\n\
            exit with its exit code; SIGTERM is passed on to it. The command finds the lock's key in ETCD_LOCK_KEY and the\n\
-           revision in ETCD_LOCK_REV. If the lock is lost, the command gets SIGTERM, and the exit code is 1.",
+           revision in ETCD_LOCK_REV. If the lock is lost, the command gets SIGTERM, and the exit code is 1.\n\
+           A script must pass the signal on to what it has started, with exec or trap.",
     examples: &[
         ("Hold a lock until interrupted", "kvorumctl lock nightly"),
         ("Run a command that must not run twice at a time", "kvorumctl lock nightly ./backup.sh"),

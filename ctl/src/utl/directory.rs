@@ -2,6 +2,7 @@
 //! `export`.
 
 use std::fs::File;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -106,6 +107,7 @@ pub(super) fn defrag(parsed: &Parsed) -> Result<String, Failure> {
     let (path, after) = match &member.backend {
         Some(backend) => {
             shrink(backend).map_err(|error| wrap(error.to_string()))?;
+            give_to_owner_of(&member.paths.member, backend.generation().directory());
             (member.paths.backend(), backend.size_bytes())
         }
         None => {
@@ -130,6 +132,15 @@ fn shrink(backend: &Arc<LmdbBackend>) -> Result<(), BackendError> {
     shrink.sync()?;
     let prepared = shrink.seal(backend.options())?;
     backend.switch(prepared)?.remove().map(drop)
+}
+
+/// Only root can do this, and only root needs it: the member's user must be able to open the new files.
+fn give_to_owner_of(member: &Path, folder: &Path) {
+    let Ok(owner) = member.metadata() else { return };
+    let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path());
+    for path in files.chain([folder.to_owned()]) {
+        drop(lchown(path, Some(owner.uid()), Some(owner.gid())));
+    }
 }
 
 pub(super) fn export(parsed: &Parsed) -> Result<String, Failure> {
