@@ -55,7 +55,8 @@ pub fn of_database(json: &[u8], membership: &Membership) -> Result<ConfState, St
     Ok(ConfState { voters: ids(false), learners: ids(true), ..stored })
 }
 
-fn from_json(json: &[u8]) -> Result<ConfState, String> {
+/// Reads `meta/confState`, which may be outdated: see [`of_database`].
+pub fn from_json(json: &[u8]) -> Result<ConfState, String> {
     #[derive(Deserialize, Default)]
     #[serde(default)]
     struct Stored {
