@@ -11,6 +11,7 @@ use super::{Consensus, HardState, LogEntry, Persist, SnapshotPosition, fences};
 /// One batch of raft's output. Its messages may be sent once everything up to `number` is durable.
 pub(super) struct Unpersisted {
     number: u64,
+    term: u64,
     /// Nothing to write: the batch is complete as soon as all earlier ones are.
     is_empty: bool,
     /// What becomes durable with this batch, if it has changed.
@@ -77,6 +78,7 @@ impl Consensus {
         self.unpersisted_bytes += entry_bytes;
         self.unpersisted.push_back(Unpersisted {
             number,
+            term: self.term(),
             is_empty,
             hard_state,
             entry_bytes,
@@ -213,7 +215,11 @@ impl Consensus {
             if !front.is_empty && number.is_none_or(|number| front.number > number) {
                 break;
             }
-            let done = self.unpersisted.pop_front().expect("front() returned it");
+            let mut done = self.unpersisted.pop_front().expect("front() returned it");
+            if done.term != self.term() {
+                // Such a request carries no term, but tells its leader that the sender has not voted in a later one.
+                done.messages.retain(|message| message.msg_type != MessageType::MsgReadIndex);
+            }
             self.outbox.extend(done.messages.into_iter().map(from_raft_message));
             self.durable = done.hard_state.unwrap_or(self.durable);
             self.unpersisted_bytes -= done.entry_bytes;

@@ -75,3 +75,10 @@ fn a_shorter_pause_does_not_end_a_longer_one() {
     let report = run(&Options::from_seed(1_798_225_763_691_955));
     assert!(report.violation.is_none(), "{:?}", report.violation);
 }
+
+/// A follower's request for a read index waits for the disk, while the follower enters a later term.
+#[test]
+fn a_request_for_a_read_index_does_not_outlive_its_term() {
+    let report = run(&Options::from_seed(1_798_227_591_491_574));
+    assert!(report.violation.is_none(), "{:?}", report.violation);
+}
