@@ -135,7 +135,13 @@ impl World {
             let reader = &self.running(leader).reader;
             let (revision, applied) = (reader.revision(), reader.applied_index());
             let wanted = *self.progress.catch_up_index.get_or_insert(applied);
-            if self.members().into_iter().all(|machine| self.running(machine).reader.applied_index() >= wanted) {
+            // A database that took long to arrive may reach `wanted`, and yet be too old for the leader's log.
+            let leading = self.machines[leader].running.as_ref().expect("the leader runs").raft.consensus();
+            let is_catching_up = (leading.progress().iter())
+                .any(|peer| (peer.is_probed || peer.in_snapshot) && peer.matched < leading.commit_index());
+            if !is_catching_up
+                && self.members().into_iter().all(|machine| self.running(machine).reader.applied_index() >= wanted)
+            {
                 let since = self.now + SETTLE_MILLISECONDS;
                 self.progress.steady = Some(Steady { since, leader, term, revision, is_probed: false });
             }

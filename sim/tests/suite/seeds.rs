@@ -82,3 +82,10 @@ fn a_request_for_a_read_index_does_not_outlive_its_term() {
     let report = run(&Options::from_seed(1_798_227_591_491_574));
     assert!(report.violation.is_none(), "{:?}", report.violation);
 }
+
+/// A member installs a database that is already too old, and needs a second one.
+#[test]
+fn a_member_that_needs_another_database_has_not_caught_up() {
+    let report = run(&Options::from_seed(1_798_229_581_226_138));
+    assert!(report.violation.is_none(), "{:?}", report.violation);
+}
