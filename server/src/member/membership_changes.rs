@@ -82,13 +82,17 @@ pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>)
 
 /// Like [`promote`], but never asks another member: fails with "not leader" on a follower.
 pub async fn promote_here(core: &Core, id: u64) -> Result<Vec<Member>, EtcdError> {
-    let progress: Option<Vec<(u64, u64)>> = {
+    let progress = || -> Option<Vec<(u64, u64)>> {
         let raft = core.raft();
         let consensus = raft.consensus();
         let pairs = || consensus.progress().iter().map(|peer| (peer.member_id, peer.matched)).collect();
         (consensus.role() == Role::Leader).then(pairs)
     };
-    reconfiguration::check_learner_ready(progress.as_deref(), core.config.member_id, id)?;
+    // Another member may have applied and acknowledged the learner's addition before the leader applies it.
+    if progress().is_some_and(|peers| peers.iter().all(|(peer, _)| *peer != id)) {
+        core.linearize().await?;
+    }
+    reconfiguration::check_learner_ready(progress().as_deref(), core.config.member_id, id)?;
     if core.config.strict_reconfig_check {
         reconfiguration::check_promote(&core.reader.members())?;
     }
@@ -123,10 +127,12 @@ pub async fn move_leader(core: &Core, target: u64) -> Result<(), EtcdError> {
     if core.leader() != core.config.member_id {
         return Err(EtcdError::NotLeader);
     }
-    let membership = core.reader.members();
-    if membership.members.get(&target).is_none_or(|member| member.is_learner) {
+    let is_voter = || core.reader.members().members.get(&target).is_some_and(|member| !member.is_learner);
+    // Another member may have applied and acknowledged a promotion before the leader applies it.
+    if !(is_voter() || (core.linearize().await.is_ok() && is_voter())) {
         return Err(EtcdError::BadLeaderTransferee);
     }
+    let membership = core.reader.members();
     let mut seen = core.status.watch_leader();
     let began = Instant::now();
     let (from, to) = (to_hex(core.config.member_id), to_hex(target));
