@@ -35,7 +35,10 @@ type Imports = BTreeMap<Vec<String>, BTreeMap<String, BTreeSet<String>>>;
 
 pub fn check() -> Result<(), String> {
     let mut found = BTreeSet::new();
-    for entry in fs::read_dir(workspace_root()).map_err(|error| error.to_string())? {
+    let folders = [".", "crates", "tests"].map(|folder| fs::read_dir(workspace_root().join(folder)));
+    for entry in
+        folders.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?.into_iter().flatten()
+    {
         let path = entry.map_err(|error| error.to_string())?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if !path.join("src").is_dir() {

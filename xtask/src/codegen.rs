@@ -1,4 +1,4 @@
-//! Generates `api/src/generated` from `api/proto`. The result is committed, so that building Kvorum needs neither
+//! Generates `crates/api/src/generated` from `crates/api/proto`. The result is committed, so that building Kvorum needs neither
 //! `protoc` nor a build script; `check` fails if it is stale. `write` also updates the book's reference pages, which tests of
 //! the server generate from its tables and compare.
 
@@ -46,7 +46,7 @@ pub fn check() -> Result<(), String> {
     Ok(())
 }
 
-/// Messages that contain passwords, their hashes or tokens. `api/src/secrets.rs` implements `Debug` for them without
+/// Messages that contain passwords, their hashes or tokens. `crates/api/src/secrets.rs` implements `Debug` for them without
 /// these.
 const SECRETS: [&str; 6] = [
     ".authpb.User",
@@ -58,7 +58,7 @@ const SECRETS: [&str; 6] = [
 ];
 
 fn generate() -> Result<Files, String> {
-    let source = workspace_root().join("api/proto");
+    let source = workspace_root().join("crates/api/proto");
     let mut protos: Vec<PathBuf> = fs::read_dir(&source)
         .map_err(|error| format!("{}: {error}", source.display()))?
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))
@@ -97,7 +97,7 @@ fn readable_names(text: &str) -> String {
 }
 
 fn generated_folder() -> PathBuf {
-    workspace_root().join("api/src/generated")
+    workspace_root().join("crates/api/src/generated")
 }
 
 pub fn workspace_root() -> PathBuf {

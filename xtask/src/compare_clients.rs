@@ -13,13 +13,13 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
     // Replaces `protoc`, which the build of `etcd-client` requires.
     succeed(Command::new(env!("CARGO")).args(["build", "--package", "kvorum-interop", "--bin", "interop-protoc"]))?;
     let theirs = target.join("etcd-client");
-    let manifest = workspace_root().join("interop/etcd-client/Cargo.toml");
+    let manifest = workspace_root().join("tests/clients/etcd-client/Cargo.toml");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--release", "--locked", "--bin", "load", "--manifest-path"]).arg(manifest);
     succeed(cargo.env("CARGO_TARGET_DIR", &theirs).env("PROTOC", target.join("debug/interop-protoc")))?;
     let go = target.join("go/load");
     let mut go_build = Command::new("go");
-    go_build.current_dir(workspace_root().join("tests/go")).args(["build", "-buildvcs=false", "-o"]).arg(&go);
+    go_build.current_dir(workspace_root().join("tests/clients/go")).args(["build", "-buildvcs=false", "-o"]).arg(&go);
     succeed(go_build.arg("./cmd/load"))?;
 
     let mut bench = Command::new(target.join("release/kvorum-bench"));

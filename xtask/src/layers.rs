@@ -43,7 +43,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// names.
 pub fn check() -> Result<(), String> {
     LAYERS.iter().try_for_each(|(name, allowed)| {
-        let path = workspace_root().join(name).join("Cargo.toml");
+        let folder = if ["client", "server", "ctl"].contains(name) { "." } else { "crates" };
+        let path = workspace_root().join(folder).join(name).join("Cargo.toml");
         let manifest = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         compare(name, allowed, &manifest)
     })

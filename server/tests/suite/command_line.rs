@@ -220,7 +220,7 @@ fn systemd_is_notified() {
     }
 }
 
-/// etcd can be started on the data afterwards (`interop/tests/suite/downgrade.rs`), and so can Kvorum. systemd is asked to wait
+/// etcd can be started on the data afterwards (`tests/interop/tests/suite/downgrade.rs`), and so can Kvorum. systemd is asked to wait
 /// for the conversion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_stop_during_a_downgrade_leaves_the_data_to_etcd() {

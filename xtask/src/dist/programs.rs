@@ -82,7 +82,7 @@ fn build(profile: &str, target: &Path, revision: &str) -> Result<PathBuf, String
     // Other profiles may add debug information, which names them.
     if profile == "dist" {
         let root = workspace_root();
-        let folders = [root.join("server/src"), root.join("store/src"), cargo_home, target.join(&triple)];
+        let folders = [root.join("server/src"), root.join("crates/store/src"), cargo_home, target.join(&triple)];
         for (name, _) in PROGRAMS {
             check_paths(&folder.join(name), &folders)?;
         }

@@ -358,9 +358,9 @@ fn callers_without_identity_are_refused_before_anything_else() {
 #[test]
 fn every_method_of_the_protocol_is_listed() {
     let texts = [
-        include_str!("../../../../api/proto/rpc.proto"),
-        include_str!("../../../../api/proto/lock.proto"),
-        include_str!("../../../../api/proto/election.proto"),
+        include_str!("../../../../crates/api/proto/rpc.proto"),
+        include_str!("../../../../crates/api/proto/lock.proto"),
+        include_str!("../../../../crates/api/proto/election.proto"),
     ];
     let (mut package, mut service) = ("", "");
     let mut count = 0;

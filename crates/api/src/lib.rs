@@ -1,0 +1,88 @@
+//! etcd's wire format: the messages and services of etcd 3.7, and the texts of its errors.
+//!
+//! Messages and services are generated from `crates/api/proto` by `cargo xtask codegen`. The only logic here is gRPC's framing
+//! of messages ([`framing`]) and protobuf's of fields ([`fields`], [`nested`]). The feature `grpc` adds the generated
+//! tonic clients and servers.
+
+#![allow(clippy::all)]
+
+pub mod descriptors;
+mod error;
+pub mod fields;
+pub mod framing;
+pub mod nested;
+mod raft_log;
+pub mod ranges;
+mod secrets;
+pub mod status;
+
+pub use error::{Code, EtcdError};
+pub use raft_log::{HardState, LogEntry};
+
+/// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.
+pub const ETCD_VERSION: &str = "3.7.1";
+
+/// The cluster version and storage version of this release.
+pub const STORAGE_VERSION: &str = "3.7.0";
+
+/// The client API and the requests that travel through the log.
+pub mod etcdserverpb {
+    include!("generated/etcdserverpb.rs");
+}
+
+/// Stored keys and events.
+pub mod mvccpb {
+    include!("generated/mvccpb.rs");
+}
+
+/// Users, roles, permissions.
+pub mod authpb {
+    include!("generated/authpb.rs");
+}
+
+/// Membership changes in the log.
+pub mod membershippb {
+    include!("generated/membershippb.rs");
+}
+
+/// Stored leases.
+pub mod leasepb {
+    include!("generated/leasepb.rs");
+}
+
+/// Raft entries and messages.
+pub mod raftpb {
+    include!("generated/raftpb.rs");
+}
+
+/// Records of the write-ahead log.
+pub mod walpb {
+    include!("generated/walpb.rs");
+}
+
+/// The envelope of a `.snap` file.
+pub mod snappb {
+    include!("generated/snappb.rs");
+}
+
+/// Locks that the server acquires for its caller.
+pub mod v3lockpb {
+    include!("generated/v3lockpb.rs");
+}
+
+/// Elections in which the server campaigns for its caller.
+pub mod v3electionpb {
+    include!("generated/v3electionpb.rs");
+}
+
+/// What Kvorum adds to etcd's API.
+pub mod kvorumpb {
+    include!("generated/kvorumpb.rs");
+}
+
+/// The standard gRPC health service.
+pub mod healthpb {
+    include!("generated/grpc.health.v1.rs");
+}
+
+pub use prost;
