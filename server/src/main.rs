@@ -47,7 +47,7 @@ fn run_command() -> ExitCode {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
         .collect();
-    kvorum_dns::look_up_without_libraries();
+    kvorum_net::dns::look_up_without_libraries();
     match arguments.split_first() {
         Some((first, [])) if first == manual::REQUEST => return print(&manual_page()),
         Some((first, rest)) if first == "demo-cluster" => return demo::run(rest),

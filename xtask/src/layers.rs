@@ -19,24 +19,23 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("disk", &["api", "base", "store"]),
     ("replica", &["api", "disk", "node", "store"]),
     ("gateway", &["api", "base"]),
-    ("dns", &[]),
     ("profiles", &[]),
     ("watch", &["api", "base", "store"]),
     ("cluster", &["api", "base", "node", "store"]),
-    ("net", &["api", "base", "dns"]),
+    ("net", &["api", "base"]),
     ("peer", &["api", "base", "cluster", "disk", "net", "node", "store"]),
     ("client", &["api", "net"]),
-    ("proxy", &["api", "base", "client", "dns", "net", "profiles"]),
+    ("proxy", &["api", "base", "client", "net", "profiles"]),
     // Of `proxy`, only the binary starts a subcommand.
     (
         "server",
         &[
-            "api", "base", "client", "cluster", "disk", "dns", "gateway", "net", "node", "peer", "profiles", "proxy",
+            "api", "base", "client", "cluster", "disk", "gateway", "net", "node", "peer", "profiles", "proxy",
             "replica", "store", "watch",
         ],
     ),
     // The tools link no server.
-    ("ctl", &["api", "base", "client", "cluster", "disk", "dns", "gateway", "node", "store"]),
+    ("ctl", &["api", "base", "client", "cluster", "disk", "gateway", "net", "node", "store"]),
 ];
 
 /// Fails when a shipped crate depends on a workspace crate that its row does not name, or no longer on one that it

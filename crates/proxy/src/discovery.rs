@@ -6,8 +6,8 @@ use std::time::Duration;
 use kvorum_base::golang::quote;
 use kvorum_base::urls::{Url, join_host_port, split_host_port};
 use kvorum_client::Tls;
-use kvorum_dns::clients::{self, ClientService};
-use kvorum_dns::{NameServers, Service};
+use kvorum_net::dns::clients::{self, ClientService};
+use kvorum_net::dns::{NameServers, Service};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 

@@ -1,7 +1,7 @@
 //! The flags of both subcommands, with etcd's names and defaults.
 
 use kvorum_base::flags::{Flag, Parsed};
-use kvorum_dns::NameServers;
+use kvorum_net::dns::NameServers;
 
 use crate::discovery::{Discovery, Found};
 

@@ -3,7 +3,7 @@
 
 use crate::command::{EXIT_ERROR, Failure};
 use kvorum_base::golang;
-use kvorum_dns::{NameServers, clients};
+use kvorum_net::dns::{NameServers, clients};
 
 /// Which SRV records to look up.
 #[derive(Clone, Copy, Debug)]

@@ -9,8 +9,8 @@ use kvorum_base::golang::quote;
 use kvorum_base::urls::Scheme;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::srv::OwnAddresses;
-use kvorum_dns::records::{record_name, service_name};
-use kvorum_dns::{LookupError, NameServers, Service};
+use kvorum_net::dns::records::{record_name, service_name};
+use kvorum_net::dns::{LookupError, NameServers, Service};
 
 /// Returns the configuration with the initial cluster from the SRV records of `--discovery-srv`; `None` without that flag.
 pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {

@@ -86,7 +86,7 @@ async fn do_names_match_address(resolver: &'static Resolver, address: IpAddr, na
 /// Finds all names of an address, and blocks. The C library would return only the first.
 fn reverse_lookup(address: IpAddr) -> std::io::Result<Vec<String>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(kvorum_dns::names_of(address)))
+    Ok(runtime.block_on(crate::dns::names_of(address)))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::NameServers;
+use crate::dns::NameServers;
 
 const HOSTS: &str = "/etc/hosts";
 

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout_at};
 
-use crate::records::{LookupError, Service, pointer_name, pointers, services};
+use crate::dns::records::{LookupError, Service, pointer_name, pointers, services};
 
 const CONFIGURATION: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;

@@ -1,8 +1,8 @@
 use kvorum_testkit::name_server::{NameServer, Service as Record};
 
 use super::*;
-use crate::clients;
-use crate::records::{RECORDS_MAX, record_name, service_name};
+use crate::dns::clients;
+use crate::dns::records::{RECORDS_MAX, record_name, service_name};
 
 fn record(priority: u16, weight: u16, port: u16, target: &str) -> Record {
     (priority, weight, port, target.to_owned())

@@ -5,7 +5,7 @@
 //! endpoints for clients ([`clients`]), reverse lookups ([`names_of`]), and a setting for the C library, which resolves host names
 //! ([`look_up_without_libraries`]).
 //!
-//! This is the only crate that queries name servers by itself. It decides nothing about clusters, and resolves no host
+//! This is the only module that queries name servers by itself. It decides nothing about clusters, and resolves no host
 //! names. All answers come from the network, so it must never panic, and it bounds their size and the time of a lookup.
 
 pub mod clients;

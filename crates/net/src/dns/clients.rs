@@ -1,7 +1,7 @@
 //! The endpoints for clients of a domain, as in etcdctl and in etcd's gateway.
 
-use crate::name_servers::NameServers;
-use crate::records::{LookupError, Service, record_name, service_name};
+use crate::dns::name_servers::NameServers;
+use crate::dns::records::{LookupError, Service, record_name, service_name};
 
 /// A member that accepts clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
