@@ -19,9 +19,9 @@
 
 use std::path::Path;
 
-use crate::start::config::{self, Command, Config, Failure};
 use crate::start::{self, Running};
 use kvorum_base::urls::Url;
+use kvorum_config::{self as config, Command, Config, Failure};
 
 #[doc(inline)]
 pub use crate::start::StartError;

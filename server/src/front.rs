@@ -9,13 +9,12 @@
 //! - [`services`] has one file for each gRPC service.
 //! - [`http`] answers plain HTTP requests: with one of the [`pages`], or through the JSON gateway, which calls the same
 //!   services over a [`reply_channel`]. [`member_health`] and [`variables`] supply the pages' data, [`browser_access`]
-//!   decides which web pages may make requests. [`console`] is the web page for people.
+//!   decides which web pages may make requests.
 
 pub mod browser_access;
 pub mod buffered_bytes;
 pub mod call_record;
 pub mod connection;
-pub mod console;
 pub mod ended_call;
 pub mod grpc;
 pub mod http;

@@ -3,7 +3,7 @@
 //! The other modules are for the binary `kvorum`, for tests and for fuzz targets of this workspace, and may change in any
 //! version:
 //!
-//! - `start`: configuration, logging, recovery from the data directory, ports, shutdown.
+//! - `start`: recovery from the data directory, ports, shutdown.
 //! - `member`: the member behind its locks, its background threads, and its connection to the other members.
 //! - `front`: connection threads, the gRPC services on them, and the plain HTTP pages.
 //!
@@ -17,22 +17,14 @@ pub mod embed;
 mod front;
 #[doc(hidden)]
 pub mod fuzz_entry;
-mod headers;
 #[allow(missing_docs, reason = "tests use some of it")]
 mod limits;
 #[doc(hidden)]
 pub mod member;
-#[cfg(test)]
-mod reference;
-#[allow(missing_docs, reason = "part of the configuration, which tests use")]
-mod rotating_file;
 #[doc(hidden)]
 pub mod service_manager;
 #[doc(hidden)]
 pub mod start;
 
 #[doc(hidden)]
-pub use start::{config, log};
-
-/// Kvorum's own version.
-const KVORUM_VERSION: &str = env!("CARGO_PKG_VERSION");
+pub use {kvorum_config as config, kvorum_telemetry::log};

@@ -1,32 +1,22 @@
 //! One member: the replica behind its locks, its background threads, and its connection to the other members. It knows
 //! neither client connections nor the configuration. In reading order:
 //!
-//! - [`core`]: proposes, writes the log, applies entries and delivers replies. [`authentication`] identifies callers;
-//!   [`metrics`] has the counters.
+//! - [`core`]: proposes, writes the log, applies entries and delivers replies.
 //! - [`background`]: commits of the backend, snapshots, compaction; [`defragmentation`],
 //!   [`quota_alarm`] and [`quota_recovery`], [`database_copies`] for operators, and [`housekeeping`], most of which
 //!   only the leader does.
-//! - [`memory`]: how much the process may use, and the budgets that follow from it.
-//! - [`audit`]: records who changed what.
 //! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
-//! - [`diagnostics`]: what this member can tell about itself. [`activity`] counts what clients do; [`timeline`] explains
-//!   slow requests; [`diagnosis`] finds what is wrong in the cluster.
-//! - [`traces`]: distributed tracing.
+//! - [`diagnostics`]: what this member can tell about itself.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`].
 
-pub mod activity;
-pub mod audit;
-pub mod authentication;
 pub mod background;
-pub mod condition;
 pub mod core;
 pub mod corruption;
 pub mod data_loss;
 pub mod database_copies;
 pub mod defragmentation;
-pub mod diagnosis;
 pub mod diagnostics;
 pub mod folder_lock;
 pub mod give_back;
@@ -36,8 +26,6 @@ pub mod leader;
 pub mod leases;
 pub mod mailbox;
 pub mod membership_changes;
-pub mod memory;
-pub mod metrics;
 pub mod misplaced_data;
 pub mod outgoing;
 #[cfg(test)]
@@ -46,9 +34,6 @@ pub mod peer_bridge;
 pub mod quota_alarm;
 pub mod quota_recovery;
 pub mod shared_job;
-pub mod slow_requests;
 pub mod snapshot_transfer;
 pub mod task_waits;
-pub mod timeline;
-pub mod traces;
 pub mod unreachable;

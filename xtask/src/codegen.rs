@@ -24,7 +24,7 @@ pub fn write() -> Result<(), String> {
     write_reference()
 }
 
-/// See `server/src/reference.rs`.
+/// See `tests/testkit/src/reference.rs`.
 fn write_reference() -> Result<(), String> {
     let tests = ["test", "--workspace", "--lib", "--quiet", "reference_page"];
     let status = Command::new(env!("CARGO")).args(tests).env("KVORUM_WRITE_REFERENCE", "1").status();

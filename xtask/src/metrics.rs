@@ -7,13 +7,14 @@ use std::path::Path;
 use crate::codegen::workspace_root;
 
 /// The macro call that declares the metrics, one `name: Kind` each.
-const DECLARATIONS: &str = "server/src/member/metrics.rs";
+const DECLARATIONS: &str = "crates/telemetry/src/metrics.rs";
 
 pub fn check() -> Result<(), String> {
     let root = workspace_root();
     let text = fs::read_to_string(root.join(DECLARATIONS)).map_err(|error| format!("{DECLARATIONS}: {error}"))?;
     let mut code = String::new();
     read_code(&root.join("server/src"), &mut code)?;
+    read_code(&root.join("crates/telemetry/src"), &mut code)?;
     let metrics = declared(&text);
     if metrics.len() < 40 {
         return Err(format!(

@@ -10,6 +10,7 @@ pub mod descriptors;
 mod error;
 pub mod fields;
 pub mod framing;
+mod methods;
 pub mod nested;
 mod raft_log;
 pub mod ranges;
@@ -17,6 +18,7 @@ mod secrets;
 pub mod status;
 
 pub use error::{Code, EtcdError};
+pub use methods::GrpcMethod;
 pub use raft_log::{HardState, LogEntry};
 
 /// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.

@@ -17,3 +17,6 @@ pub mod repeats;
 pub mod scheduling;
 pub mod units;
 pub mod urls;
+
+/// Kvorum's own version, which all its crates have.
+pub const KVORUM_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -7,7 +7,7 @@
 //! (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others connect to:
 //! the ports themselves (`listener`), which protocol a client speaks (`protocol`), where h2 differs from Go's server
 //! (`authority`, `bursts`, `pings`, `pinger`), a client's socket with all of that (`client_socket`), TLS for them and for
-//! connections to other members (`tls`), and what all their answers have in common (`grpc`, `pages`). With the feature
+//! connections to other members (`tls`), and what all their answers have in common (`grpc`, `headers`, `pages`). With the feature
 //! `dns`: SRV and PTR records (`dns`).
 //!
 //! This crate connects only to addresses that its callers name and to the system's name servers. It opens no files except
@@ -31,6 +31,8 @@ pub mod dns;
 pub mod gathering;
 #[cfg(feature = "member")]
 pub mod grpc;
+#[cfg(feature = "member")]
+pub mod headers;
 pub mod hpack;
 #[cfg(feature = "tls")]
 pub mod identity;

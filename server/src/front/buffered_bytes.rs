@@ -13,7 +13,8 @@ use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError};
 use tokio::time::Sleep;
 
-use crate::limits::{BufferLimits, LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX};
+use crate::limits::{LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX};
+use kvorum_config::limits::BufferLimits;
 
 /// The bytes buffered for one connection.
 pub struct BufferedBytes {

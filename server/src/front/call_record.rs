@@ -10,9 +10,10 @@ use kvorum_api::fields::bytes_field;
 use kvorum_store::{Reply, RequestKind};
 
 use crate::front::port::ConnectionInfo;
-use crate::member::metrics::{GrpcMethod, RequestType};
-use crate::member::slow_requests;
-use crate::member::traces::{CallTrace, StreamTrace};
+use kvorum_api::GrpcMethod;
+use kvorum_telemetry::metrics::RequestType;
+use kvorum_telemetry::slow_requests;
+use kvorum_telemetry::traces::{CallTrace, StreamTrace};
 
 /// Longer requests are not kept, only their beginning, which has the key.
 const KEPT_BYTES_MAX: usize = 4096;

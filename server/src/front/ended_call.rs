@@ -12,14 +12,16 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
 
 use crate::front::call_record::CallRecord;
-use crate::limits::{SLOW_REQUEST_LINES_PER_SECOND_MAX, TRACED_REQUEST_BYTES_MAX};
-use crate::member::activity::{CallNames, Load, StageTimes, ThreadActivity};
+use crate::limits::TRACED_REQUEST_BYTES_MAX;
 use crate::member::core::Core;
 use crate::member::diagnostics::unix_now;
-use crate::member::metrics::{GrpcMethod, RequestDurations, RequestType, is_proposal_failure};
-use crate::member::slow_requests::{SlowReason, shortened, warn_of_slow_apply};
-use crate::member::timeline::{Slow, Wait};
-use crate::member::traces::{TracedCall, is_described};
+use kvorum_api::GrpcMethod;
+use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
+use kvorum_telemetry::limits::SLOW_REQUEST_LINES_PER_SECOND_MAX;
+use kvorum_telemetry::metrics::{RequestDurations, RequestType, is_proposal_failure};
+use kvorum_telemetry::slow_requests::{SlowReason, shortened, warn_of_slow_apply};
+use kvorum_telemetry::timeline::{Slow, Wait};
+use kvorum_telemetry::traces::{TracedCall, is_described};
 
 /// Faster requests are not among the slowest of the day.
 const REMEMBERED_TIME_MIN: Duration = Duration::from_millis(10);

@@ -26,10 +26,11 @@ use crate::front::inflate_turns::{InflateTurns, Turn};
 use crate::front::payload::Payload;
 use crate::front::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use crate::front::stream_meter::StreamMeter;
-use crate::member::metrics::{GrpcCode, GrpcMethod, Metrics, RequestType};
 use crate::member::task_waits::TaskWaits;
-use crate::member::traces::{CallTrace, StreamTrace};
+use kvorum_api::GrpcMethod;
 use kvorum_store::Reply;
+use kvorum_telemetry::metrics::{GrpcCode, Metrics, RequestType};
+use kvorum_telemetry::traces::{CallTrace, StreamTrace};
 
 /// Starts a frame: reserves its head. The message is appended by the caller.
 pub fn begin_frame(capacity: usize) -> Vec<u8> {
@@ -548,7 +549,7 @@ mod tests {
         let serving = async {
             let mut connection = h2::server::Builder::new().handshake(far).await.expect("a handshake");
             let (_, respond) = connection.accept().await.expect("a request").expect("a valid request");
-            let buffered = BufferedBytes::new(&Rc::default(), crate::limits::BufferLimits::default());
+            let buffered = BufferedBytes::new(&Rc::default(), kvorum_config::limits::BufferLimits::default());
             let mut responder = Responder::new(respond, None, &buffered, CallRecord::new(None));
             accepted.send(()).expect("the client is waiting");
             tokio::select! {

@@ -20,7 +20,6 @@ use kvorum_net::pages::{failure, redirect_to_clean_path};
 
 use crate::front::browser_access::allow_origin;
 use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::console;
 use crate::front::member_health::MemberHealth;
 use crate::front::pages;
 use crate::front::port::{ConnectionConfig, ConnectionInfo, PortContent};
@@ -66,9 +65,9 @@ async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> Respo
             redirect.map(|page| ResponseBody::whole(page, &context.buffered))
         }
         (_, Some(path)) if config.gateway_calls.is_some() => gateway::serve(context, &path, head, body).await,
-        _ if config.has_console && console::has_page(head.uri.path()) => {
+        _ if config.has_console && kvorum_console::has_page(head.uri.path()) => {
             discard(body);
-            console::respond(head).map(|page| ResponseBody::whole(page, &context.buffered))
+            kvorum_console::respond(head).map(|page| ResponseBody::whole(page, &context.buffered))
         }
         _ if config.has_profiles && kvorum_profiles::has_page(head.uri.path()) => {
             let client_gone = async {

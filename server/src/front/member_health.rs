@@ -9,8 +9,8 @@ use crate::front::pages::{AlarmKind, HealthSource};
 use crate::front::services;
 use crate::front::variables;
 use crate::front::worker::Worker;
-use crate::member::metrics::{Labels, Metrics};
 use kvorum_base::ids::to_hex;
+use kvorum_telemetry::metrics::{Labels, Metrics};
 
 pub struct MemberHealth<'a> {
     worker: &'a Rc<Worker>,

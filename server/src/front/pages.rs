@@ -10,11 +10,11 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 
-use crate::member::metrics::{Labels, Metrics};
 use kvorum_api::ETCD_VERSION;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::parse_query;
 use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body, set_nosniff};
+use kvorum_telemetry::metrics::{Labels, Metrics};
 
 /// Supplies a member's state to the pages.
 pub trait HealthSource {

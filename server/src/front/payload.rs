@@ -96,7 +96,7 @@ pub fn claim(bytes: &[u8]) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::BufferLimits;
+    use kvorum_config::limits::BufferLimits;
 
     #[test]
     fn a_large_piece_is_claimed_once_and_only_by_its_own_bytes() {

@@ -9,7 +9,7 @@ use kvorum_net::tls::IncomingTls;
 use tokio::sync::Semaphore;
 
 use super::browser_access::Access;
-use crate::limits::ConnectionLimits;
+use kvorum_config::limits::ConnectionLimits;
 
 #[derive(Clone, Debug)]
 pub struct ConnectionConfig {

@@ -27,12 +27,12 @@ use kvorum_store::Caller;
 
 use crate::front::grpc::{MessageReader, Responder, Status};
 use crate::front::worker::{Worker, requester};
-use crate::member::audit::Requester;
-use crate::member::authentication::matrix::{self, DeferredCheck, RequiredIdentity};
-use crate::member::authentication::{Credentials, Identity};
 use crate::member::core::Core;
-use crate::member::metrics::GrpcMethod;
 use crate::member::task_waits;
+use kvorum_api::GrpcMethod;
+use kvorum_auth::matrix::{self, DeferredCheck, RequiredIdentity};
+use kvorum_auth::{Credentials, Identity};
+use kvorum_telemetry::audit::Requester;
 use watch::WatchStreams;
 
 /// A call's request headers, decoded.

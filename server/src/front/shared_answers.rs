@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvorum_api::status::Status;
 use parking_lot::Mutex;
 
-use crate::member::metrics::GrpcMethod;
+use kvorum_api::GrpcMethod;
 
 const AGE_MAX: Duration = Duration::from_secs(1);
 

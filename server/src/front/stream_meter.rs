@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::member::metrics::{GrpcCode, GrpcMethod, Metrics, RequestDurations};
+use kvorum_api::GrpcMethod;
+use kvorum_telemetry::metrics::{GrpcCode, Metrics, RequestDurations};
 
 /// A streaming call in progress. It ends when this is dropped.
 pub struct StreamMeter {

@@ -26,9 +26,6 @@ use crate::front::services::pending_reply::{self, ReplyOwner};
 use crate::front::shared_answers::SharedAnswers;
 use crate::front::stream_meter::StreamMeter;
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, PROVEN_TOKENS_MAX, RENEWAL_GROUPS_PER_THREAD};
-use crate::member::activity::{CallNames, Load, StageTimes, ThreadActivity};
-use crate::member::audit::{Audit, Requester};
-use crate::member::authentication::{self, Credentials, Identity, VerifiedToken, matrix};
 use crate::member::core::turns::CountedThread;
 use crate::member::core::{Core, Waiter};
 use crate::member::database_copies::Databases;
@@ -36,9 +33,13 @@ use crate::member::defragmentation::Defragmentation;
 use crate::member::hashes::HashTurns;
 use crate::member::leases::Renewer;
 use crate::member::mailbox::Reply;
-use crate::member::metrics::{GrpcCode, GrpcMethod, RequestDurations, RequestType};
-use crate::member::traces::{CallTrace, Traces};
+use kvorum_api::GrpcMethod;
+use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
 use kvorum_peer::Dialer;
+use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
+use kvorum_telemetry::audit::{Audit, Requester};
+use kvorum_telemetry::metrics::{GrpcCode, RequestDurations, RequestType};
+use kvorum_telemetry::traces::{CallTrace, Traces};
 use kvorum_watch::WatchHub;
 
 /// A unary call that waits for its log entry to be applied. Only the replica's reply ends it, also at its deadline.
@@ -265,7 +266,7 @@ impl Worker {
     pub fn identify_known(&self, credentials: &Credentials) -> Option<Result<Option<Identity>, EtcdError>> {
         let revision = self.auth().map_or(0, |auth| auth.revision());
         let Some(token) = credentials.token_header() else {
-            return Some(Ok(authentication::certified(credentials, revision)));
+            return Some(Ok(kvorum_auth::certified(credentials, revision)));
         };
         let mut verified_tokens = self.verified_tokens.borrow_mut();
         let identity = self.core.authenticator.confirm(self.core.now(), verified_tokens.get(token)?, revision);
@@ -284,7 +285,7 @@ impl Worker {
         let (now, timeout) = (self.core.now(), self.core.config.request_timeout);
         let verified_token = self.core.authenticator.prove(now, timeout, token).await.inspect_err(|error| {
             self.core.authenticator.refusals.report(|repeated| {
-                let token_fingerprint = authentication::fingerprint(token);
+                let token_fingerprint = kvorum_auth::fingerprint(token);
                 tracing::warn!(token_fingerprint, error = error.text(), repeated, "invalid auth token");
             });
         })?;

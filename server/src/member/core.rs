@@ -38,20 +38,20 @@ use kvorum_store::{Caller, Header, Reader, RequestKind};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-use crate::member::activity::Activity;
-use crate::member::audit::{Audit, Requester};
-use crate::member::authentication::{Authenticator, Identity};
-use crate::member::condition::Readings;
 use crate::member::core::locks::{Rank, Ranked, RankedGuard};
 use crate::member::mailbox::Mailbox;
-use crate::member::metrics::{Metrics, RequestType, is_proposal_failure};
 use crate::member::outgoing::{Outgoing, Peers};
 use crate::member::quota_alarm::{self, QuotaAlarm};
 use crate::member::task_waits;
-use crate::member::timeline::Timeline;
 use crate::member::unreachable::unreachable_members;
+use kvorum_auth::{Authenticator, Identity};
 use kvorum_base::ids::to_hex;
 use kvorum_peer::metrics::PeerMetrics;
+use kvorum_telemetry::activity::Activity;
+use kvorum_telemetry::audit::{Audit, Requester};
+use kvorum_telemetry::condition::Readings;
+use kvorum_telemetry::metrics::{Metrics, RequestType, is_proposal_failure};
+use kvorum_telemetry::timeline::Timeline;
 use kvorum_watch::WatchPublisher;
 
 use backend_progress::BackendProgress;

@@ -18,7 +18,8 @@ use kvorum_disk::lmdb::Exported;
 use kvorum_store::Backend;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
-use crate::limits::{CopyLimits, DATABASE_COPIES_MAX, DATABASE_PIECE_BYTES, DATABASE_PIECES_MAX};
+use crate::limits::{DATABASE_COPIES_MAX, DATABASE_PIECE_BYTES, DATABASE_PIECES_MAX};
+use kvorum_config::limits::CopyLimits;
 
 /// How often free disk space is checked while a copy exists.
 const SPACE_CHECK: Duration = Duration::from_millis(250);

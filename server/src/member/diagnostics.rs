@@ -18,9 +18,9 @@ use kvorum_peer::questions::{self, Unanswered};
 use kvorum_store::Member;
 use prost::Message;
 
-use crate::KVORUM_VERSION;
-use crate::member::condition::{READING_INTERVAL, Reading};
 use crate::member::core::Core;
+use kvorum_base::KVORUM_VERSION;
+use kvorum_telemetry::condition::{READING_INTERVAL, Reading};
 
 /// How long another member may take to answer, at each of its URLs.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
@@ -77,7 +77,7 @@ pub async fn watch_condition(core: &Core) {
 }
 
 fn read_counters(core: &Core) -> Reading {
-    Reading::now(core.now(), &core.metrics, &core.authenticator.passwords)
+    Reading::now(core.now(), &core.metrics, core.authenticator.passwords.work_done())
 }
 
 /// The last minute, and what is going on now.

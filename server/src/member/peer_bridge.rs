@@ -18,15 +18,15 @@ use kvorum_store::{Member, ReadError, check_untrusted};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
-use crate::member::authentication::matrix;
-use crate::member::authentication::{Credentials, Identity};
 use crate::member::core::Core;
 use crate::member::hashes::HashTurns;
-use crate::member::metrics::GrpcMethod;
 use crate::member::outgoing::Peers;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::member::{data_loss, diagnostics, leases, membership_changes};
+use kvorum_api::GrpcMethod;
 use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
+use kvorum_auth::matrix;
+use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::versions::Versions;
 use kvorum_peer::contract::{HASH_COMPACTED, HASH_FUTURE};

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use kvorum_base::golang::printable;
 
-use crate::start::config::{self, Command, Failure};
+use kvorum_config::{self as config, Command, Failure};
 
 /// What a finding means for the start, from harmless to fatal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

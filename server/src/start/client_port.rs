@@ -14,9 +14,9 @@ use crate::front::worker_thread::{Listeners, WorkerOptions};
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::quota_alarm::QuotaAlarm;
-use crate::start::config::Config;
 use crate::start::descriptors;
 use crate::start::ports::PortUrls;
+use kvorum_config::Config;
 
 /// A bound client port that does not accept connections yet.
 pub struct PendingClientPort {

@@ -13,8 +13,8 @@ use kvorum_cluster::registry::{ENTRIES_MAX, Keys, Registered, RegistryError, rea
 
 use super::StartError;
 use super::blocking::wait_for;
-use super::config::{Config, DiscoveryService};
 use crate::limits::DISCOVERY_ANSWER_BYTES_MAX;
+use kvorum_config::{Config, DiscoveryService};
 
 /// The pause before a retry doubles up to 2⁸ s.
 const DOUBLINGS_MAX: u32 = 8;

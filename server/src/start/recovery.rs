@@ -25,9 +25,7 @@ use crate::member::core::ReplicaParts;
 use crate::member::data_loss;
 use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
-use crate::member::memory;
 use crate::start::blocking::wait_for;
-use crate::start::config::{ClusterState, Config};
 use crate::start::srv_records::find_members;
 use crate::start::stored_versions::check_stored_versions;
 use crate::start::{StartError, clamp};
@@ -38,6 +36,8 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan, InitialCluster, Logged};
 use kvorum_cluster::forced::{self, Forced};
 use kvorum_cluster::versions;
+use kvorum_config::memory;
+use kvorum_config::{ClusterState, Config};
 use kvorum_peer::Dialer;
 use kvorum_peer::questions::HttpPeers;
 

@@ -17,9 +17,9 @@ use crate::member::housekeeping::Housekeeping;
 use crate::member::membership_changes;
 use crate::member::peer_bridge::PeerBridge;
 use crate::start::client_port::PendingClientPort;
-use crate::start::config::{AutoCompaction, Config};
 use crate::start::ports::PortUrls;
 use crate::start::{StartError, clamp};
+use kvorum_config::{AutoCompaction, Config};
 
 /// A running member. Dropping it stops it.
 pub struct Running {

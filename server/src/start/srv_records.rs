@@ -4,11 +4,11 @@ use tracing::{info, warn};
 
 use super::StartError;
 use super::blocking::wait_for;
-use super::config::Config;
 use kvorum_base::golang::quote;
 use kvorum_base::urls::Scheme;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::srv::OwnAddresses;
+use kvorum_config::Config;
 use kvorum_net::dns::records::{record_name, service_name};
 use kvorum_net::dns::{LookupError, NameServers, Service};
 

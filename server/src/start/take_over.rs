@@ -19,8 +19,8 @@ use kvorum_store::{Received, StoreConfig};
 
 use crate::service_manager;
 use crate::start::StartError;
-use crate::start::config::Config;
 use crate::start::stored_versions::check_stored_versions;
+use kvorum_config::Config;
 
 /// Time between two log lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

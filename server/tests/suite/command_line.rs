@@ -67,7 +67,7 @@ fn a_member_starts_with_the_sample_configuration_of_etcd() {
     let sample = tools::or_skip(tools::etcd_source()).map(|source| {
         std::fs::read_to_string(source.join("etcd.conf.yml.sample")).expect("the source contains the sample")
     });
-    let own = include_str!("../every-setting.yml").to_owned();
+    let own = include_str!("../../../crates/config/src/tests/every-setting.yml").to_owned();
     for text in [Some(own), sample].into_iter().flatten() {
         let mut member = Member::prepare(&tools::kvorum(), &[]);
         let peer_url = member.peer_url();

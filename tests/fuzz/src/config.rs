@@ -5,8 +5,8 @@
 //! program builds itself.
 
 use kvorum_base::urls::Url;
-use kvorum_server::config::{Command, Failure, parse};
-use kvorum_server::fuzz_entry::configuration::parse_text;
+use kvorum_config::parse_text;
+use kvorum_config::{Command, Failure, parse};
 
 use crate::input::Input;
 

@@ -11,8 +11,8 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use kvorum_net::authority::RepairedReader;
 use kvorum_net::hpack::{Decoder, encode_literal};
-use kvorum_server::fuzz_entry::headers::RepairedReader;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::input::Input;

@@ -16,8 +16,9 @@ use http::HeaderValue;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::mvccpb::KeyValue;
-use kvorum_server::fuzz_entry::requests::{MessageFrames, Status, parse_timeout, wrap};
-use kvorum_server::member::authentication::Identity;
+use kvorum_auth::Identity;
+use kvorum_net::grpc::{MessageFrames, parse_timeout};
+use kvorum_server::fuzz_entry::{Status, wrap};
 use kvorum_store::keyspace::key_value::KeyValueParts;
 use kvorum_store::{
     DecodeError, Header, RangeReply, Reply, check_delete_range, check_entry_data, check_put, check_range, check_txn,

@@ -15,10 +15,11 @@ use std::sync::OnceLock;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use kvorum_auth::jwt::Jwt;
+use kvorum_auth::tokens::SimpleTokens;
 use kvorum_net::certificate::{CertificateFields, Purpose, revoked_serials};
 use kvorum_net::pem::blocks;
 use kvorum_net::trust::Trusted;
-use kvorum_server::fuzz_entry::tokens::{Jwt, SimpleTokens};
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use crate::input::Input;

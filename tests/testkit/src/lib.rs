@@ -22,7 +22,8 @@
 //! Modules in reading order: [`embed`] and [`process`] start members, [`client`] sends requests to them, [`wait`] waits
 //! for results, [`folder`], [`ports`], [`certificates`] and [`name_server`] provide what members need, [`tools`] finds programs.
 //! [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has typical times.
-//! [`usage`] tells what a process costs. With the feature `traces`, `traces::Collector` takes the traces of members.
+//! [`usage`] tells what a process costs, [`reference`](mod@reference) compares generated pages.
+//! With the feature `traces`, `traces::Collector` takes the traces of members.
 
 pub mod certificates;
 pub mod client;
@@ -34,6 +35,7 @@ pub mod network;
 pub mod ports;
 pub mod process;
 pub mod profile;
+pub mod reference;
 pub mod slow_disk;
 pub mod tools;
 #[cfg(feature = "traces")]

@@ -35,8 +35,8 @@ use crate::front::reply_channel::{ReplyPart, ReplyReceiver};
 use crate::front::services::watch::WatchStreams;
 use crate::front::services::{self, Call};
 use crate::limits::JSON_SLICE_BYTES;
-use crate::member::authentication::Credentials;
-use crate::member::metrics::GrpcMethod;
+use kvorum_api::GrpcMethod;
+use kvorum_auth::Credentials;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 

@@ -16,8 +16,8 @@ use super::{Call, linearize};
 use crate::front::grpc::{Status, begin_frame, decode, finish_frame};
 use crate::front::worker::Worker;
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
-use crate::member::authentication::{Authenticator, Signer, passwords};
-use crate::member::metrics::GrpcMethod;
+use kvorum_api::GrpcMethod;
+use kvorum_auth::{Authenticator, Signer, passwords};
 
 /// etcd's error for a password login of a user without a password; it is not in its error table.
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";

@@ -11,9 +11,10 @@ use kvorum_api::kvorumpb::{
 
 use crate::front::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
+use crate::member::diagnostics;
 use crate::member::diagnostics::NoAnswer;
-use crate::member::metrics::GrpcMethod;
-use crate::member::{diagnosis, diagnostics};
+use kvorum_api::GrpcMethod;
+use kvorum_telemetry::diagnosis;
 
 pub async fn activity(worker: &Rc<Worker>, message: Bytes) -> Result<Bytes, Status> {
     let request: ActivityRequest = decode(&message)?;

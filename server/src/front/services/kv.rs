@@ -22,10 +22,11 @@ use crate::front::grpc::{
 };
 use crate::front::worker::{CallMeta, StreamedCall, Worker};
 use crate::limits::{BACKEND_SLICE_BYTES, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES, SPLIT_REPLY_BYTES_MIN};
-use crate::member::authentication::Identity;
-use crate::member::metrics::{GrpcMethod, RequestType};
+use kvorum_api::GrpcMethod;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::request_op::Request;
+use kvorum_auth::Identity;
+use kvorum_telemetry::metrics::RequestType;
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 

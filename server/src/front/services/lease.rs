@@ -20,9 +20,9 @@ use super::{Call, linearize};
 use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode, decode_streamed, frame_of};
 use crate::front::worker::Worker;
 use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
-use crate::member::activity::Load;
-use crate::member::authentication::Identity;
 use crate::member::leases::times;
+use kvorum_auth::Identity;
+use kvorum_telemetry::activity::Load;
 
 pub async fn grant(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let core = &worker.core;

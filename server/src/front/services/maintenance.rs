@@ -17,9 +17,9 @@ use kvorum_store::{Caller, Reply};
 use super::{Call, read_status};
 use crate::front::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
-use crate::member::authentication::Identity;
 use crate::member::membership_changes;
 use kvorum_api::ETCD_VERSION;
+use kvorum_auth::Identity;
 
 /// The status of this member. While it is short of space, administrators also see which key prefixes use the most.
 pub fn status(worker: &Rc<Worker>, call: &Call) -> Result<Bytes, Status> {

@@ -25,7 +25,7 @@ use crate::front::buffered_bytes::BufferedBytes;
 use crate::front::grpc::{Responder, Status};
 use crate::front::reply_channel::ReplyPart;
 use crate::front::worker::Worker;
-use crate::member::metrics::GrpcMethod;
+use kvorum_api::GrpcMethod;
 
 /// Makes the parts of one call.
 pub struct Parts<'a> {

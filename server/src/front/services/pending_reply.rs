@@ -14,7 +14,7 @@ use super::{Call, on_reader_pool, read_status, timed_read};
 use crate::front::grpc::{HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, begin_frame, finish_frame, finish_head};
 use crate::front::worker::Worker;
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
-use crate::member::metrics::GrpcMethod;
+use kvorum_api::GrpcMethod;
 
 /// The call that a pending reply belongs to.
 pub enum ReplyOwner {

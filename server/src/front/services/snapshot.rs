@@ -13,8 +13,8 @@ use super::Call;
 use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::limits::SNAPSHOT_BLOB_BYTES;
-use crate::member::activity::Load;
 use crate::member::database_copies::CopyEvent;
+use kvorum_telemetry::activity::Load;
 
 /// Why a stream was aborted.
 pub(super) enum StreamAborted {

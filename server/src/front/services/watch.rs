@@ -23,9 +23,9 @@ use super::Call;
 use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode_streamed};
 use crate::front::worker::Worker;
 use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
-use crate::member::activity::Load;
-use crate::member::authentication::{Credentials, Identity};
 use crate::member::core::Core;
+use kvorum_auth::{Credentials, Identity};
+use kvorum_telemetry::activity::Load;
 use kvorum_watch::{
     HeaderSource, HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, OutboxReceiver, PreviousRequest,
     Retries, StreamEnd, WatchGate, WatchPermits, reason, serve_stream,

@@ -17,10 +17,10 @@ use kvorum_replica::{ApplyAmount, InDoubt, Raft, RaftOutput};
 use super::delivery::Outputs;
 use super::turns::CountedThread;
 use super::{Core, Waiter};
-use crate::member::slow_requests::ApplyTiming;
-use crate::member::timeline::Stage;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_telemetry::slow_requests::ApplyTiming;
+use kvorum_telemetry::timeline::Stage;
 
 /// How long the log thread and the apply thread sleep if nothing wakes them.
 const IDLE_TIME: Duration = Duration::from_secs(1);

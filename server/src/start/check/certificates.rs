@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt;
 
 use super::{Findings, Verdict};
 use crate::start::blocking::wait_for;
-use crate::start::config::{Config, is_secure};
+use kvorum_config::{Config, is_secure};
 
 /// The address from which a member connects is not known here.
 const CHECKS: Checks = Checks { endpoint: "peer", addresses: false, protocols: &[] };

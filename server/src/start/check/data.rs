@@ -17,8 +17,8 @@ use kvorum_store::{Member, Version};
 use super::resources::Sizes;
 use super::{Findings, Verdict, check_writable};
 use crate::member::data_loss;
-use crate::start::config::{ClusterState, Config};
 use crate::start::is_first_start;
+use kvorum_config::{ClusterState, Config};
 
 /// How often files are read that etcd is changing.
 const READ_ATTEMPTS: usize = 5;

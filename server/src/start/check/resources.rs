@@ -8,8 +8,8 @@ use kvorum_store::backend::Bucket;
 use prost::Message as _;
 
 use super::{Findings, nearest_existing};
-use crate::member::memory;
-use crate::start::config::Config;
+use kvorum_config::Config;
+use kvorum_config::memory;
 
 /// What a page of bbolt holds for each record besides its key and value. LMDB needs a little less.
 const ELEMENT_BYTES: u64 = 16;

@@ -9,10 +9,10 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap;
 
 use super::{Findings, check_writable};
-use crate::member::authentication::Authenticator;
-use crate::start::config::{Config, Notice};
-use crate::start::log::{Level, LogOutput, Value};
 use crate::start::{descriptors, is_first_start};
+use kvorum_auth::Authenticator;
+use kvorum_config::{Config, Notice};
+use kvorum_telemetry::log::{Level, LogOutput, Value};
 
 /// Reports what the start would log as warnings.
 pub(super) fn report_notices(notices: &[Notice], findings: &mut Findings<'_>) {

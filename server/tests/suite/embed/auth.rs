@@ -3,12 +3,12 @@
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvorum_api::GrpcMethod;
 use kvorum_api::authpb::{Permission, UserAddOptions, permission};
 use kvorum_api::kvorumpb;
 use kvorum_api::prost::Message;
 use kvorum_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use kvorum_api::v3lockpb::{LockRequest, UnlockRequest};
-use kvorum_server::member::metrics::GrpcMethod;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};

@@ -207,7 +207,7 @@ fn either_server_accepts_the_tokens_that_the_other_signs() {
         tools::run(Command::new(&etcdctl).args(flags).args(line.split(' ')))
     };
     for (method, key) in [("ES512", "p521-sec1"), ("PS256", "rsa-1024")] {
-        let key = tools::workspace_root().join(format!("server/tests/keys/{key}.pem"));
+        let key = tools::workspace_root().join(format!("crates/auth/tests/keys/{key}.pem"));
         let tokens = format!("--auth-token=jwt,sign-method={method},priv-key={},ttl=1h", key.display());
         let members = [&kvorum, &etcd]
             .map(|server| Member::start(server, &[&tokens, "--bcrypt-cost=4"]).expect("the server must start"));

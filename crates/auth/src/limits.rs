@@ -1,0 +1,22 @@
+//! Every limit of authentication, and what happens when it is reached.
+
+/// Simple tokens that a member stores; while it stores this many, logins on it are refused.
+pub const SIMPLE_TOKENS_MAX: usize = 1_000_000;
+
+/// Unknown simple tokens whose calls wait, in case another member has just issued the token. When there are more, the
+/// oldest is refused. Each keeps its call in memory.
+pub const AWAITED_TOKENS_MAX: usize = 128;
+
+/// Logins and password changes waiting for a thread; further ones are refused. At etcd's default cost a thread handles
+/// about twenty per second.
+pub const PASSWORD_QUEUE_MAX: usize = 64;
+
+/// JSON Web Tokens waiting to be verified or signed; further ones are refused. A thread verifies about ten thousand per
+/// second.
+pub const SIGNATURE_QUEUE_MAX: usize = 1024;
+
+/// There is one password thread for this many cores, and at least one.
+pub const PASSWORD_THREADS_PER_CORE_DIVISOR: usize = 2;
+
+/// Log lines per second about refused logins and tokens; the next line shows how many were suppressed.
+pub const REFUSAL_LINES_PER_SECOND_MAX: u32 = 10;

@@ -1,0 +1,407 @@
+//! Parses the command line and the `ETCD_*` variables into one value per flag, by the rules of Go's `flag` package and
+//! etcd's environment. It knows the types of the values, but not their meaning.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::flags::{self, FLAGS, Flag, Kind};
+use super::gates::GateSettings;
+use super::old_names::{self, Now, OldName};
+use super::{Failure, Notice};
+use kvorum_base::golang::{self, NumberError, quote};
+use kvorum_base::urls::{self, Url};
+use kvorum_telemetry::log::{Level, Value as LogValue};
+
+const CONFLICT: &str = "conflicting environment variable is shadowed by corresponding command-line flag \
+                        (either unset environment variable or disable flag))";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Value {
+    Text(String),
+    Bool(bool),
+    Unsigned(u64),
+    Signed(i64),
+    Urls(Vec<Url>),
+    Texts(Vec<String>),
+    Gates(GateSettings),
+    Nothing,
+}
+
+/// Flags whose values are not logged.
+const SECRETS: &[&str] = &["discovery-password"];
+
+/// A command line for the log, without passwords.
+pub fn without_secrets(arguments: &[String]) -> Vec<String> {
+    let is_secret = |argument: &str| SECRETS.contains(&argument.trim_start_matches('-'));
+    let mut follows_secret = false;
+    let hide = |argument: &String| {
+        let is_value = std::mem::replace(&mut follows_secret, argument.starts_with('-') && is_secret(argument));
+        match argument.split_once('=') {
+            _ if is_value => HIDDEN.to_owned(),
+            Some((name, _)) if is_secret(name) => format!("{name}={HIDDEN}"),
+            _ => argument.clone(),
+        }
+    };
+    arguments.iter().map(hide).collect()
+}
+
+const HIDDEN: &str = "***";
+
+/// One value per flag, and the set of flags that were given explicitly.
+#[derive(Clone)]
+pub(super) struct Values {
+    values: BTreeMap<&'static str, Value>,
+    given: BTreeSet<&'static str>,
+    /// Flags that were given by a name from an older etcd.
+    pub old_names: Vec<OldName>,
+    /// Variables and settings of a file with such a name, and their values. They are not applied yet.
+    pub leftovers: Vec<(OldName, String)>,
+    /// The first argument that is not a flag, if any.
+    pub stray: Option<String>,
+}
+
+impl Values {
+    /// All flags at their defaults.
+    pub fn defaults() -> Values {
+        let values = FLAGS.iter().map(|flag| (flag.name, default_of(flag))).collect();
+        Values { values, given: BTreeSet::new(), old_names: Vec::new(), leftovers: Vec::new(), stray: None }
+    }
+
+    /// Parses a command line without the program name. The error is the text of a usage error, or `None` if help was
+    /// requested.
+    pub fn read_arguments(&mut self, arguments: &[String]) -> Result<(), Option<String>> {
+        let mut rest = arguments.iter();
+        while let Some(argument) = rest.next() {
+            let body = match argument.strip_prefix('-') {
+                Some(body) if !body.is_empty() => body,
+                _ => {
+                    self.stray = Some(argument.clone());
+                    return Ok(());
+                }
+            };
+            if body == "-" {
+                self.stray = rest.next().cloned();
+                return Ok(());
+            }
+            let body = body.strip_prefix('-').unwrap_or(body);
+            if body.starts_with(['-', '=']) {
+                return Err(Some(format!("bad flag syntax: {argument}")));
+            }
+            let (name, inline) = match body.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
+                None => (body, None),
+            };
+            let (flag, old) = (flags::find(name), old_names::find(name));
+            let is_switch = match (flag, old) {
+                (Some(flag), _) => matches!(flag.kind, Kind::Bool | Kind::Ignored),
+                (None, Some(old)) => old.is_switch(),
+                (None, None) => {
+                    let help = matches!(name, "help" | "h");
+                    return Err((!help).then(|| format!("flag provided but not defined: -{name}")));
+                }
+            };
+            let value = match inline {
+                Some(value) => value,
+                None if is_switch => "true",
+                None => rest.next().ok_or_else(|| Some(format!("flag needs an argument: -{name}")))?,
+            };
+            self.set_by_name(name, value).map_err(|reason| {
+                Some(if is_switch {
+                    format!("invalid boolean value {} for -{name}: {reason}", quote(value))
+                } else {
+                    format!("invalid value {} for flag -{name}: {reason}", quote(value))
+                })
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Reads the environment variables for flags. Messages that etcd would log about them are added to `notices`.
+    pub fn read_environment(
+        &mut self,
+        environment: &[(String, String)],
+        notices: &mut Vec<Notice>,
+    ) -> Result<(), Failure> {
+        let shadowed: BTreeSet<String> = self.given.iter().map(|name| variable_of(name)).collect();
+        let mut used = BTreeSet::new();
+        let mut invalid = None;
+        let mut in_name_order: Vec<&'static Flag> = FLAGS.iter().collect();
+        in_name_order.sort_by_key(|flag| flag.name);
+        for flag in in_name_order {
+            let variable = variable_of(flag.name);
+            let value = environment.iter().find(|(name, value)| *name == variable && !value.is_empty());
+            let Some((_, value)) = value.filter(|_| !shadowed.contains(&variable)) else { continue };
+            used.insert(variable.clone());
+            match self.set(flag, value) {
+                Ok(()) => {
+                    let shown = if SECRETS.contains(&flag.name) { HIDDEN } else { value };
+                    notices.push(Notice::new(
+                        Level::Info,
+                        "recognized and used environment variable",
+                        vec![("variable-name", LogValue::text(&variable)), ("variable-value", LogValue::text(shown))],
+                    ));
+                }
+                Err(reason) => invalid = Some(format!("invalid value {} for {variable}: {reason}", quote(value))),
+            }
+        }
+        for old in old_names::all() {
+            let variable = variable_of(old.name);
+            let Some((_, value)) = environment.iter().find(|(name, value)| *name == variable && !value.is_empty())
+            else {
+                continue;
+            };
+            used.insert(variable.clone());
+            self.leftovers.push((old, value.clone()));
+        }
+        for (name, value) in environment.iter().filter(|(name, _)| !used.contains(name)) {
+            if shadowed.contains(name) {
+                return Err(Failure::Fatal {
+                    message: CONFLICT.to_owned(),
+                    fields: vec![("environment-variable", LogValue::text(name))],
+                    notices: std::mem::take(notices),
+                });
+            }
+            if name.starts_with("ETCD_") {
+                let fields = vec![("environment-variable", LogValue::Text(format!("{name}={value}")))];
+                notices.push(Notice::new(Level::Warn, "unrecognized environment variable", fields));
+            }
+        }
+        match invalid {
+            Some(message) => Err(Failure::refused(message, std::mem::take(notices))),
+            None => Ok(()),
+        }
+    }
+
+    /// Applies a leftover, unless the flag that replaces it is given. The error says why its value has no effect.
+    pub fn apply_leftover(&mut self, old: OldName, text: &str) -> Result<(), String> {
+        let Some((flag, text)) = old.translate(text)? else { return Ok(()) };
+        let is_shadowed = match old.now {
+            Now::Gate(gate) => self.gates(flag.name).is_set(gate),
+            _ => self.is_given(flag.name),
+        };
+        if is_shadowed { Err(format!("--{} has precedence", flag.name)) } else { self.set(flag, &text) }
+    }
+
+    /// Where etcd treats a file differently from the same flags.
+    pub fn apply_rules_of_files(&mut self) {
+        // On the command line, --listen-client-urls requires this flag. In a file, the default remains valid.
+        self.keep_default("advertise-client-urls");
+        // Discovery replaces the default initial cluster even if the file spells it out. A service name alone does not.
+        let finds_members = !self.text("discovery-srv").is_empty() || !self.texts("discovery-endpoints").is_empty();
+        if finds_members && self.text("initial-cluster") == super::DEFAULT_INITIAL_CLUSTER {
+            self.given.remove("initial-cluster");
+        } else {
+            self.keep_default("initial-cluster");
+        }
+    }
+
+    pub fn is_given(&self, name: &str) -> bool {
+        self.given.contains(name)
+    }
+
+    pub fn is_default(&self, flag: &Flag) -> bool {
+        self.value(flag.name) == &default_of(flag)
+    }
+
+    pub fn text(&self, name: &str) -> String {
+        match self.value(name) {
+            Value::Text(text) => text.clone(),
+            other => wrong_kind(name, other),
+        }
+    }
+
+    pub fn bool(&self, name: &str) -> bool {
+        match self.value(name) {
+            Value::Bool(value) => *value,
+            other => wrong_kind(name, other),
+        }
+    }
+
+    pub fn unsigned(&self, name: &str) -> u64 {
+        match self.value(name) {
+            Value::Unsigned(value) => *value,
+            other => wrong_kind(name, other),
+        }
+    }
+
+    pub fn signed(&self, name: &str) -> i64 {
+        match self.value(name) {
+            Value::Signed(value) => *value,
+            other => wrong_kind(name, other),
+        }
+    }
+
+    pub fn urls(&self, name: &str) -> Vec<Url> {
+        match self.value(name) {
+            Value::Urls(urls) => urls.clone(),
+            other => wrong_kind(name, other),
+        }
+    }
+
+    pub fn texts(&self, name: &str) -> Vec<String> {
+        match self.value(name) {
+            Value::Texts(texts) => texts.clone(),
+            other => wrong_kind(name, other),
+        }
+    }
+
+    pub fn gates(&self, name: &str) -> &GateSettings {
+        match self.value(name) {
+            Value::Gates(gates) => gates,
+            other => wrong_kind(name, other),
+        }
+    }
+
+    fn value(&self, name: &str) -> &Value {
+        self.values.get(name).expect("every flag that the program asks for is in the table")
+    }
+
+    /// Marks a flag as given explicitly, with its current value.
+    pub fn keep_default(&mut self, name: &'static str) {
+        self.given.insert(name);
+    }
+
+    /// Sets a flag by its name, or by its name in an older etcd. There must be such a flag.
+    pub fn set_by_name(&mut self, name: &str, text: &str) -> Result<(), String> {
+        if let Some(flag) = flags::find(name) {
+            return self.set(flag, text);
+        }
+        let old = old_names::find(name).expect("the caller has found the flag");
+        self.old_names.push(old);
+        old.translate(text)?.map_or(Ok(()), |(flag, text)| self.set(flag, &text))
+    }
+
+    /// Sets a list whose items may contain commas.
+    pub fn set_texts(&mut self, flag: &'static Flag, mut texts: Vec<String>) {
+        texts.sort();
+        texts.dedup();
+        self.values.insert(flag.name, if texts.is_empty() { default_of(flag) } else { Value::Texts(texts) });
+        self.given.insert(flag.name);
+    }
+
+    pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), String> {
+        let old = self.values.get(flag.name).expect("defaults cover the table");
+        let value = parse_value(flag, text, old)?;
+        self.values.insert(flag.name, value);
+        self.given.insert(flag.name);
+        Ok(())
+    }
+}
+
+/// The variable for a flag: `--foo-bar` becomes `ETCD_FOO_BAR`.
+pub(super) fn variable_of(flag_name: &str) -> String {
+    format!("ETCD_{}", flag_name.replace('-', "_").to_ascii_uppercase())
+}
+
+/// Whether an environment variable sets a flag.
+pub fn is_variable(name: &str) -> bool {
+    FLAGS.iter().any(|flag| variable_of(flag.name) == name)
+}
+
+fn wrong_kind(name: &str, value: &Value) -> ! {
+    panic!("flag {name} is read as a different type than the table declares: {value:?}")
+}
+
+fn default_of(flag: &Flag) -> Value {
+    let empty = match flag.kind {
+        Kind::Urls => Value::Urls(Vec::new()),
+        Kind::TextSet | Kind::SomeOf(_) => Value::Texts(Vec::new()),
+        Kind::Gates => Value::Gates(GateSettings::default()),
+        Kind::Ignored => Value::Nothing,
+        _ => Value::Text(String::new()),
+    };
+    if flag.default.is_empty() {
+        return empty;
+    }
+    parse_value(flag, flag.default, &empty).expect("the defaults in the table parse; a test parses them all")
+}
+
+fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, String> {
+    let flag_error = |error: NumberError| error.reason.flag_text().to_owned();
+    Ok(match flag.kind {
+        Kind::Text => Value::Text(text.to_owned()),
+        Kind::Bool => Value::Bool(golang::parse_bool(text).map_err(flag_error)?),
+        Kind::Unsigned => Value::Unsigned(golang::parse_uint(text, 0).map_err(flag_error)?),
+        Kind::Signed => Value::Signed(golang::parse_int(text, 0).map_err(flag_error)?),
+        Kind::Unsigned32 => {
+            let number = golang::parse_uint(text, 0)?;
+            match u32::try_from(number) {
+                Ok(number) => Value::Unsigned(number.into()),
+                Err(_) => return Err(golang::out_of_range("ParseUint", text).into()),
+            }
+        }
+        Kind::Duration => Value::Signed(golang::parse_duration(text).map_err(|_| "parse error".to_owned())?),
+        // An empty text is allowed and keeps the old value.
+        Kind::Urls if text.is_empty() => old.clone(),
+        Kind::Urls => Value::Urls(urls::parse_list(text).map_err(|error| error.to_string())?),
+        Kind::TextSet => {
+            let mut texts: Vec<String> = text.split(',').map(str::to_owned).collect();
+            // Origins are URLs, which may have spaces around them.
+            if flag.name == "cors" {
+                texts = texts.iter().map(|origin| origin.trim().to_owned()).collect();
+            }
+            texts.sort();
+            texts.dedup();
+            // An empty value is the same as none, except for these flags, where etcd reports an error.
+            if texts == [""] && !matches!(flag.name, "log-outputs" | "discovery-endpoints") {
+                texts.clear();
+            }
+            Value::Texts(texts)
+        }
+        Kind::OneOf(allowed) if allowed.contains(&text) => Value::Text(text.to_owned()),
+        Kind::OneOf(_) => return Err("invalid value".to_owned()),
+        Kind::SomeOf(allowed) => match text.split(',').find(|part| !allowed.contains(part)) {
+            Some(part) => return Err(format!("invalid value {}", quote(part))),
+            None => Value::Texts(text.split(',').map(str::to_owned).collect()),
+        },
+        Kind::Gates => {
+            let mut gates = match old {
+                Value::Gates(gates) => gates.clone(),
+                _ => GateSettings::default(),
+            };
+            gates.add(text)?;
+            Value::Gates(gates)
+        }
+        Kind::Ignored => Value::Nothing,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_default_in_the_table_parses_and_names_are_unique() {
+        let values = Values::defaults();
+        assert_eq!(values.values.len(), FLAGS.len());
+        for flag in FLAGS {
+            assert!(values.is_default(flag), "{}", flag.name);
+            let accepts_empty = matches!(
+                flag.kind,
+                Kind::Text | Kind::Urls | Kind::TextSet | Kind::SomeOf(_) | Kind::Gates | Kind::Ignored
+            );
+            assert!(accepts_empty || !flag.default.is_empty(), "{} has no default", flag.name);
+        }
+    }
+
+    #[test]
+    fn passwords_are_not_logged() {
+        let hidden = |line: &str| without_secrets(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).join(" ");
+        for (line, shown) in [
+            ("--name a --discovery-password p -b", "--name a --discovery-password *** -b"),
+            ("-discovery-password=p=q --name=a", "-discovery-password=*** --name=a"),
+            ("--name discovery-password x", "--name discovery-password x"),
+        ] {
+            assert_eq!(hidden(line), shown);
+        }
+        let mut notices = Vec::new();
+        let environment = [("ETCD_DISCOVERY_PASSWORD".to_owned(), "secret".to_owned())];
+        Values::defaults().read_environment(&environment, &mut notices).expect("a valid variable");
+        assert!(notices.len() == 1 && !format!("{notices:?}").contains("secret"), "{notices:?}");
+    }
+
+    #[test]
+    fn variable_names() {
+        assert_eq!(variable_of("listen-client-urls"), "ETCD_LISTEN_CLIENT_URLS");
+        assert_eq!(variable_of("test.outputdir"), "ETCD_TEST.OUTPUTDIR");
+    }
+}

@@ -1,0 +1,194 @@
+//! The effective settings as the log lines and fields that etcd writes when it starts. Tools and people search for them.
+
+use std::path::{Path, PathBuf};
+
+use super::{AutoCompaction, Config, DEFAULT_QUOTA_BYTES, Notice, help};
+use kvorum_base::units;
+use kvorum_telemetry::log::{Level, Value};
+
+/// The largest quota and request for which etcd does not warn.
+const QUOTA_BYTES_RECOMMENDED: u64 = 8 << 30;
+const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
+
+type Fields = Vec<(&'static str, Value)>;
+
+impl Config {
+    /// The lines before a member opens its ports and data. `is_initialized`: it has a log from an earlier start.
+    pub fn start_lines(&self, is_initialized: bool) -> Vec<Notice> {
+        let mut lines = Vec::new();
+        let mut info = |message, fields| lines.push(Notice::new(Level::Info, message, fields));
+        let (message, kind) = match is_initialized {
+            true => ("server has already been initialized", "member"),
+            false => ("Initialize and start etcd server", "empty"),
+        };
+        info(message, vec![("data-dir", path(&self.files.data_dir)), ("dir-type", Value::text(kind))]);
+        let listen = &self.listen;
+        if listen.socket_reuse_address || listen.socket_reuse_port {
+            let (address, port) = (Value::Bool(listen.socket_reuse_address), Value::Bool(listen.socket_reuse_port));
+            info("configuring socket options", vec![("reuse-address", address), ("reuse-port", port)]);
+        }
+        info("configuring peer listeners", vec![("listen-peer-urls", Value::list(&listen.listen_peer_urls))]);
+        info("configuring client listeners", vec![("listen-client-urls", Value::list(&listen.listen_client_urls))]);
+        let mut fields = self.log_fields();
+        fields.push(("member-initialized", Value::Bool(is_initialized)));
+        for (name, value) in &mut fields {
+            // Only a first start reads them.
+            if is_initialized && matches!(*name, "initial-cluster" | "initial-cluster-token") {
+                *value = Value::text("");
+            }
+        }
+        info("starting an etcd server", fields);
+        if !self.cluster.corrupt_check_time.is_zero() {
+            info("enabled corruption checking", vec![("interval", Value::Duration(self.cluster.corrupt_check_time))]);
+        }
+        lines.extend(self.limit_lines());
+        lines
+    }
+
+    /// The fields of "starting an etcd server".
+    pub fn log_fields(&self) -> Fields {
+        [self.program_fields(), self.cluster_fields(), self.store_fields(), self.discovery_fields()].concat()
+    }
+
+    /// The URLs, as in "now serving peer/client/metrics".
+    pub fn url_fields(&self) -> Fields {
+        vec![
+            ("initial-advertise-peer-urls", Value::list(&self.listen.initial_advertise_peer_urls)),
+            ("listen-peer-urls", Value::list(&self.listen.listen_peer_urls)),
+            ("advertise-client-urls", Value::list(&self.listen.advertise_client_urls)),
+            ("listen-client-urls", Value::list(&self.listen.listen_client_urls)),
+            ("listen-metrics-urls", Value::list(&self.listen.listen_metrics_urls)),
+        ]
+    }
+
+    fn limit_lines(&self) -> Vec<Notice> {
+        let sizes = |bytes_name, name, bytes| {
+            vec![(bytes_name, Value::Unsigned(bytes)), (name, Value::Text(units::size(bytes)))]
+        };
+        let name = vec![("quota-name", Value::text("v3-applier"))];
+        let mut lines = Vec::new();
+        if self.requests.max_request_bytes > REQUEST_BYTES_RECOMMENDED {
+            let given = sizes("max-request-bytes", "max-request-size", self.requests.max_request_bytes);
+            let most = sizes("recommended-request-bytes", "recommended-request-size", REQUEST_BYTES_RECOMMENDED);
+            lines.push(Notice::new(Level::Warn, "exceeded recommended request limit", [given, most].concat()));
+        }
+        let Some(quota) = self.store.quota_backend_bytes else {
+            let fields = [name, vec![("quota-size-bytes", Value::Signed(-1))]].concat();
+            lines.push(Notice::new(Level::Info, "disabled backend quota", fields));
+            return lines;
+        };
+        let fields = [name, sizes("quota-size-bytes", "quota-size", quota)].concat();
+        if quota > QUOTA_BYTES_RECOMMENDED {
+            let most = sizes("quota-maximum-size-bytes", "quota-maximum-size", QUOTA_BYTES_RECOMMENDED);
+            lines.push(Notice::new(Level::Warn, "quota exceeds the maximum value", [fields.clone(), most].concat()));
+        }
+        let message = match quota {
+            DEFAULT_QUOTA_BYTES => "enabled backend quota with default value",
+            _ => "enabled backend quota",
+        };
+        lines.push(Notice::new(Level::Info, message, fields));
+        lines
+    }
+
+    fn program_fields(&self) -> Fields {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+        let threads = super::nonzero_or(self.requests.connection_threads as u64, cores);
+        vec![
+            ("etcd-version", Value::text(kvorum_api::ETCD_VERSION)),
+            ("kvorum-version", Value::text(kvorum_base::KVORUM_VERSION)),
+            ("git-sha", Value::text(help::git_revision())),
+            ("go-os", Value::text(std::env::consts::OS)),
+            ("go-arch", Value::text(help::go_architecture(std::env::consts::ARCH))),
+            ("max-cpu-set", Value::Unsigned(threads)),
+            ("max-cpu-available", Value::Unsigned(cores)),
+            ("name", Value::text(&self.name)),
+            ("data-dir", path(&self.files.data_dir)),
+            ("wal-dir", optional_path(self.files.wal_dir.as_ref())),
+            ("wal-dir-dedicated", optional_path(self.files.wal_dir.as_ref())),
+            ("member-dir", path(&self.member_dir())),
+        ]
+    }
+
+    fn cluster_fields(&self) -> Fields {
+        let (cluster, initial) = (&self.cluster, self.initial_cluster());
+        let mut members: Vec<&str> = initial.members.split(',').filter(|member| !member.is_empty()).collect();
+        members.sort_unstable();
+        let allowed = |names: &[String]| if names.is_empty() { Value::list(&["*"]) } else { Value::list(names) };
+        let ticks = u32::try_from(self.election_ticks()).unwrap_or(u32::MAX);
+        let timing = vec![
+            ("force-new-cluster", Value::Bool(cluster.force_new_cluster)),
+            ("heartbeat-interval", Value::Duration(cluster.heartbeat_interval)),
+            ("election-timeout", Value::Duration(cluster.heartbeat_interval.saturating_mul(ticks))),
+            ("initial-election-tick-advance", Value::Bool(cluster.initial_election_tick_advance)),
+            ("pre-vote", Value::Bool(cluster.pre_vote)),
+        ];
+        let rest = vec![
+            ("local-address", Value::Text(self.local_peer_address().map(|ip| ip.to_string()).unwrap_or_default())),
+            ("cors", allowed(&self.requests.cors)),
+            ("host-whitelist", allowed(&self.requests.host_whitelist)),
+            ("initial-cluster", Value::Text(members.join(","))),
+            ("initial-cluster-state", Value::text(cluster.initial_cluster_state.as_str())),
+            ("initial-cluster-token", Value::text(&initial.token)),
+            ("downgrade-check-interval", Value::Duration(cluster.downgrade_check_time)),
+            ("max-learners", Value::Signed(cluster.max_learners)),
+        ];
+        [timing, self.url_fields(), rest].concat()
+    }
+
+    fn store_fields(&self) -> Fields {
+        // etcd keeps a number of revisions as nanoseconds.
+        let (mode, retention) = match self.store.auto_compaction {
+            AutoCompaction::Off => ("periodic", std::time::Duration::ZERO),
+            AutoCompaction::Periodic(duration) => ("periodic", duration),
+            AutoCompaction::Revision(count) => ("revision", std::time::Duration::from_nanos(count.unsigned_abs())),
+        };
+        vec![
+            ("snapshot-count", Value::Unsigned(self.files.snapshot_count)),
+            ("max-wals", Value::Unsigned(self.files.max_wals)),
+            ("max-snapshots", Value::Unsigned(self.files.max_snapshots)),
+            ("snapshot-catchup-entries", Value::Unsigned(self.files.snapshot_catchup_entries)),
+            ("quota-backend-bytes", self.store.quota_backend_bytes.map_or(Value::Signed(-1), Value::Unsigned)),
+            ("max-request-bytes", Value::Unsigned(self.requests.max_request_bytes)),
+            ("max-concurrent-streams", Value::Unsigned(self.requests.max_concurrent_streams.into())),
+            ("feature-gates", Value::Text(self.feature_gates.changes())),
+            ("initial-corrupt-check", Value::Bool(self.feature_gates.initial_corrupt_check)),
+            ("corrupt-check-time-interval", Value::Duration(self.cluster.corrupt_check_time)),
+            ("compact-check-time-interval", Value::Duration(self.cluster.compact_hash_check_time)),
+            ("auto-compaction-mode", Value::text(mode)),
+            ("auto-compaction-retention", Value::Duration(retention)),
+            ("auto-compaction-interval", Value::Duration(retention)),
+            ("unsafe-no-fsync", Value::Bool(self.files.unsafe_no_fsync)),
+            ("value-budget-bytes", Value::Unsigned(self.store.value_budget_bytes)),
+            ("wal-segment-bytes", Value::Unsigned(self.files.wal_segment_bytes)),
+            ("v2-deprecation", Value::text("write-only")),
+        ]
+    }
+
+    fn discovery_fields(&self) -> Fields {
+        let service = &self.discovery.service;
+        vec![
+            ("discovery-srv", Value::text(&self.discovery.srv_domain)),
+            ("discovery-token", Value::text(&service.token)),
+            ("discovery-endpoints", Value::Text(service.endpoints.join(","))),
+            ("discovery-dial-timeout", Value::Duration(service.dial_timeout)),
+            ("discovery-request-timeout", Value::Duration(service.request_timeout)),
+            ("discovery-keepalive-time", Value::Duration(service.keepalive_time)),
+            ("discovery-keepalive-timeout", Value::Duration(service.keepalive_timeout)),
+            ("discovery-insecure-transport", Value::Bool(service.tls.insecure_transport)),
+            ("discovery-insecure-skip-tls-verify", Value::Bool(service.tls.insecure_skip_verify)),
+            ("discovery-cert", optional_path(service.tls.cert.as_ref())),
+            ("discovery-key", optional_path(service.tls.key.as_ref())),
+            ("discovery-cacert", optional_path(service.tls.cacert.as_ref())),
+            // A password may follow the name.
+            ("discovery-user", Value::text(service.user.split(':').next().unwrap_or_default())),
+        ]
+    }
+}
+
+fn path(path: &Path) -> Value {
+    Value::Text(path.display().to_string())
+}
+
+fn optional_path(given: Option<&PathBuf>) -> Value {
+    given.map_or_else(|| Value::text(""), |given| path(given))
+}

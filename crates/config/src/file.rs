@@ -1,0 +1,356 @@
+//! Reads a configuration file, which replaces command line and environment variables. The names are etcd's, in any letter
+//! case: those of the flags, and sections for TLS and sockets. Whatever does not count causes a warning, where etcd is
+//! silent: unknown names, the first of two equal ones, a second document.
+
+mod misplaced;
+
+use std::collections::HashMap;
+
+use super::Notice;
+use super::arguments::Values;
+use super::discovery::FileOnlyDiscovery;
+use super::flags::{self, Flag, Kind};
+use super::old_names::{self, OldName};
+use super::yaml::{self, Entries, Node, Type, Value};
+use kvorum_base::golang::{self, quote};
+use kvorum_net::tls::TlsOptions;
+use kvorum_telemetry::log::{Level, Value as LogValue};
+use misplaced::{Misplaced, is_off};
+
+/// What only a configuration file can say.
+#[derive(Clone, Default)]
+pub(super) struct FileOnlySettings {
+    pub client_allowed_cns: Vec<String>,
+    pub client_skip_san_verification: bool,
+    pub discovery: FileOnlyDiscovery,
+    pub misplaced: Vec<Misplaced>,
+}
+
+impl FileOnlySettings {
+    /// Adds the settings for clients.
+    pub fn apply(&self, client_tls: &mut TlsOptions) {
+        client_tls.allowed_cns.clone_from(&self.client_allowed_cns);
+        client_tls.skip_client_san_verification = self.client_skip_san_verification;
+    }
+}
+
+/// Flags that etcd does not read from a file.
+const NOT_IN_FILES: &[&str] = &[
+    "discovery-token",
+    "discovery-endpoints",
+    "discovery-dial-timeout",
+    "discovery-request-timeout",
+    "discovery-keepalive-time",
+    "discovery-keepalive-timeout",
+    "discovery-insecure-transport",
+    "discovery-insecure-skip-tls-verify",
+    "discovery-cert",
+    "discovery-key",
+    "discovery-cacert",
+    "discovery-user",
+    "discovery-password",
+    "discovery-fallback",
+    "raft-read-timeout",
+    "raft-write-timeout",
+    "socket-reuse-port",
+    "socket-reuse-address",
+    "config-file",
+    "version",
+];
+
+/// The settings of the TLS sections, with the names of the corresponding flags for clients and for peers.
+const SECURITY: &[(&str, &str, &str)] = &[
+    ("cert-file", "cert-file", "peer-cert-file"),
+    ("key-file", "key-file", "peer-key-file"),
+    ("client-cert-file", "client-cert-file", "peer-client-cert-file"),
+    ("client-key-file", "client-key-file", "peer-client-key-file"),
+    ("client-cert-auth", "client-cert-auth", "peer-client-cert-auth"),
+    ("trusted-ca-file", "trusted-ca-file", "peer-trusted-ca-file"),
+    ("auto-tls", "auto-tls", "peer-auto-tls"),
+    ("allowed-cn", "", "peer-cert-allowed-cn"),
+    ("allowed-hostname", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
+    ("skip-client-san-verification", "", "peer-skip-client-san-verification"),
+];
+
+/// The settings of the section `discovery-config` and the corresponding flags. Those without a flag are in
+/// [`FileOnlyDiscovery`].
+const DISCOVERY_CLIENT: &[(&str, &str)] = &[
+    ("endpoints", "discovery-endpoints"),
+    ("dial-timeout", "discovery-dial-timeout"),
+    ("request-timeout", "discovery-request-timeout"),
+    ("keepalive-time", "discovery-keepalive-time"),
+    ("keepalive-timeout", "discovery-keepalive-timeout"),
+];
+const DISCOVERY_SECURE: &[(&str, &str)] = &[
+    ("cert", "discovery-cert"),
+    ("key", "discovery-key"),
+    ("cacert", "discovery-cacert"),
+    ("insecure-transport", "discovery-insecure-transport"),
+    ("insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+];
+const DISCOVERY_AUTH: &[(&str, &str)] = &[("username", "discovery-user"), ("password", "discovery-password")];
+
+/// Fields of etcd's `TLSInfo` that a file can set, and that have no equivalent here.
+const UNSUPPORTED_TLS_FIELDS: &[&str] =
+    &["allowedcn", "allowedhostname", "ciphersuites", "emptycn", "insecureskipverify", "servername"];
+
+/// Reads the file into `values`, which contain the defaults. Errors mention the line, but not the file.
+pub(super) fn read(bytes: &[u8], values: &mut Values, notices: &mut Vec<Notice>) -> Result<FileOnlySettings, String> {
+    let document = yaml::parse(bytes)?;
+    let mut reader = Reader { values, notices, extras: FileOnlySettings::default() };
+    for repeat in &document.repeats {
+        reader.warn_of_repeat(&repeat.name, repeat.ignored_line, repeat.used_line);
+    }
+    if document.entries.is_empty() {
+        reader.notices.push(Notice::new(
+            Level::Warn,
+            "the configuration file has no settings; using the defaults",
+            Vec::new(),
+        ));
+    }
+    if let Some(line) = document.ignored_from {
+        let message = "ignored the rest of the configuration file: only its first YAML document is read";
+        reader.notices.push(Notice::new(Level::Warn, message, vec![line_field("line", line)]));
+    }
+    reader.each(&document.entries, Reader::setting)?;
+    let extras = reader.extras;
+    values.apply_rules_of_files();
+    Ok(extras)
+}
+
+struct Reader<'a> {
+    values: &'a mut Values,
+    notices: &'a mut Vec<Notice>,
+    extras: FileOnlySettings,
+}
+
+impl Reader<'_> {
+    fn setting(&mut self, name: &str, node: &Node) -> Result<(), String> {
+        match name {
+            "client-transport-security" => self.section(name, node, |this, name, node| this.tls(name, node, false)),
+            "peer-transport-security" => self.section(name, node, |this, name, node| this.tls(name, node, true)),
+            "clienttlsinfo" => self.section(name, node, |this, name, node| this.tls_info(name, node, "client")),
+            "peertlsinfo" => self.section(name, node, |this, name, node| this.tls_info(name, node, "peer")),
+            "socket-options" => self.section(name, node, |this, name, node| match name {
+                "reuse-port" | "reuse-address" => this.set(&format!("socket-{name}"), node),
+                _ => this.ignore(name, node, "socket-options has reuse-port and reuse-address"),
+            }),
+            "discovery-config" => self.section(name, node, Self::discovery),
+            // etcd replaces any value by its default.
+            "v2-deprecation" => {
+                self.values.keep_default("v2-deprecation");
+                Ok(())
+            }
+            _ if is_tls_setting(name) => {
+                self.extras.misplaced.extend(Misplaced::of(name, node, name.starts_with("peer-")));
+                self.ignore(name, node, "TLS settings belong in client-transport-security or peer-transport-security")
+            }
+            _ if NOT_IN_FILES.contains(&name) => {
+                self.ignore(name, node, "as in etcd, a file cannot set this flag here")
+            }
+            _ if flags::find(name).is_some_and(|flag| flag.kind != Kind::Ignored) => self.set(name, node),
+            _ => match (old_names::find(name), flags::find(&name.replace('_', "-"))) {
+                (Some(old), _) => {
+                    self.values.leftovers.extend(leftover(old, node).map(|text| (old, text)));
+                    Ok(())
+                }
+                (None, Some(flag)) if flag.name != name => self.ignore(name, node, &format!("write {}", flag.name)),
+                _ => self.ignore(name, node, "correct its name, or remove it"),
+            },
+        }
+    }
+
+    fn tls(&mut self, name: &str, node: &Node, is_for_peers: bool) -> Result<(), String> {
+        let Some((_, clients, peers)) = SECURITY.iter().find(|(known, _, _)| *known == name) else {
+            self.extras.misplaced.extend(Misplaced::of(name, node, is_for_peers));
+            let known: Vec<&str> = SECURITY.iter().map(|(known, _, _)| *known).collect();
+            return self.ignore(name, node, &format!("a TLS section has {}", known.join(", ")));
+        };
+        match name {
+            _ if is_for_peers => self.set(peers, node)?,
+            "allowed-cn" => self.extras.client_allowed_cns = texts(name, node)?,
+            "skip-client-san-verification" => self.extras.client_skip_san_verification = bool(name, node)?,
+            _ => self.set(clients, node)?,
+        }
+        Ok(())
+    }
+
+    /// etcd also reads the fields of its own structure by their names in Go. That is the only way to name a revocation
+    /// list in a file.
+    fn tls_info(&mut self, name: &str, node: &Node, side: &str) -> Result<(), String> {
+        match name {
+            "crlfile" => self.set(&format!("{side}-crl-file"), node),
+            _ if is_off(node) => Ok(()),
+            _ if UNSUPPORTED_TLS_FIELDS.contains(&name) => Err(format!(
+                "line {}: {name} is a field of etcd's Go code that Kvorum does not have; remove it, and use the settings of \
+                 {side}-transport-security",
+                node.line
+            )),
+            _ => self.ignore(name, node, &format!("use the section {side}-transport-security")),
+        }
+    }
+
+    fn discovery(&mut self, name: &str, node: &Node) -> Result<(), String> {
+        let size = |name: &str, node: &Node| match node.value {
+            Value::Null => Ok(0),
+            _ => integer(name, node).map(|bytes| u64::try_from(bytes).unwrap_or(0)),
+        };
+        match name {
+            "token" => self.set("discovery-token", node),
+            "client" => self.section(name, node, |this, name, node| match name {
+                "secure" => this.section(name, node, |this, name, node| match name {
+                    "server-name" => text(name, node).map(|text| this.extras.discovery.server_name = text),
+                    _ => this.set_listed(DISCOVERY_SECURE, name, node),
+                }),
+                "auth" => this.section(name, node, |this, name, node| match name {
+                    "token" => text(name, node).map(|text| this.extras.discovery.auth_token = text),
+                    _ => this.set_listed(DISCOVERY_AUTH, name, node),
+                }),
+                "max-request-bytes" => size(name, node).map(|bytes| this.extras.discovery.max_request_bytes = bytes),
+                "max-recv-bytes" => size(name, node).map(|bytes| this.extras.discovery.max_recv_bytes = bytes),
+                _ => this.set_listed(DISCOVERY_CLIENT, name, node),
+            }),
+            _ => self.ignore(name, node, "discovery-config has token and client"),
+        }
+    }
+
+    fn set_listed(&mut self, table: &[(&str, &str)], name: &str, node: &Node) -> Result<(), String> {
+        match table.iter().find(|(known, _)| *known == name) {
+            Some((_, flag)) => self.set(flag, node),
+            None => self.ignore(name, node, "correct its name, or remove it"),
+        }
+    }
+
+    fn section(
+        &mut self,
+        name: &str,
+        node: &Node,
+        read: impl FnMut(&mut Self, &str, &Node) -> Result<(), String>,
+    ) -> Result<(), String> {
+        match &node.value {
+            Value::Null => Ok(()),
+            Value::Map(entries) => self.each(entries, read),
+            _ => Err(wrong(name, node, "a section with settings of its own")),
+        }
+    }
+
+    /// Reads entries with their names in lower case. Of two spellings of a name, the one that sorts last counts.
+    fn each(
+        &mut self,
+        entries: &Entries,
+        mut read: impl FnMut(&mut Self, &str, &Node) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let mut lines = HashMap::new();
+        for (name, node) in entries {
+            let name = name.to_lowercase();
+            if matches!(node.value, Value::Scalar(..) | Value::List(_))
+                && let Some(ignored_line) = lines.insert(name.clone(), node.line)
+            {
+                self.warn_of_repeat(&name, ignored_line, node.line);
+            }
+            read(self, &name, node)?;
+        }
+        Ok(())
+    }
+
+    /// Sets a flag from a node, which must have the right type, as Go's decoder requires.
+    fn set(&mut self, name: &str, node: &Node) -> Result<(), String> {
+        let flag: &'static Flag = flags::find(name).expect("the tables of this module name flags");
+        let text = match flag.kind {
+            _ if matches!(node.value, Value::Null) => return Ok(()),
+            Kind::Bool => bool(name, node)?.to_string(),
+            Kind::Unsigned | Kind::Unsigned32 | Kind::Signed => integer(name, node)?.to_string(),
+            Kind::Duration => format!("{}ns", nanoseconds(name, node)?),
+            Kind::TextSet if !matches!(name, "cors" | "host-whitelist") => {
+                return texts(name, node).map(|texts| self.values.set_texts(flag, texts));
+            }
+            _ => text(name, node)?,
+        };
+        // These keep their defaults.
+        if matches!((name, text.as_str()), ("initial-cluster-state", "") | ("self-signed-cert-validity", "0")) {
+            return Ok(());
+        }
+        let invalid = |reason| format!("line {}: invalid value {} of {name}: {reason}", node.line, quote(&text));
+        self.values.set(flag, &text).map_err(invalid)
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "it ends the functions that read a setting")]
+    fn ignore(&mut self, name: &str, node: &Node, advice: &str) -> Result<(), String> {
+        let fields =
+            vec![("name", LogValue::text(name)), line_field("line", node.line), ("advice", LogValue::text(advice))];
+        self.notices.push(Notice::new(Level::Warn, "ignored an unknown setting in the configuration file", fields));
+        Ok(())
+    }
+
+    fn warn_of_repeat(&mut self, name: &str, ignored_line: usize, used_line: usize) {
+        let lines = [line_field("ignored-line", ignored_line), line_field("used-line", used_line)];
+        let fields = std::iter::once(("name", LogValue::text(name))).chain(lines).collect();
+        self.notices.push(Notice::new(Level::Warn, "a setting is in the configuration file twice", fields));
+    }
+}
+
+fn line_field(name: &'static str, line: usize) -> (&'static str, LogValue) {
+    (name, LogValue::Unsigned(line as u64))
+}
+
+fn is_tls_setting(name: &str) -> bool {
+    ["client-crl-file", "peer-crl-file", "crl-file", "ca-file", "peer-ca-file"].contains(&name)
+        || SECURITY.iter().any(|(entry, clients, peers)| [*entry, *clients, *peers].contains(&name) && !name.is_empty())
+}
+
+/// The value of a setting of an older etcd as it would be on a command line. etcd does not look at its type.
+fn leftover(old: OldName, node: &Node) -> Option<String> {
+    match &node.value {
+        Value::Null => None,
+        Value::Scalar(_, Type::Bool(value)) if old.is_switch() => Some(value.to_string()),
+        Value::Scalar(_, Type::Integer(value)) if old.is_duration() => Some(format!("{value}ns")),
+        Value::Scalar(_, Type::Integer(value)) => Some(value.to_string()),
+        Value::Scalar(text, _) => Some(text.to_string()),
+        Value::List(_) | Value::Map(_) => Some(texts(old.name, node).unwrap_or_default().join(",")),
+    }
+}
+
+fn wrong(name: &str, node: &Node, wanted: &str) -> String {
+    format!("line {}: {name} must be {wanted}", node.line)
+}
+
+/// A number or a truth value counts as the text that is written.
+fn text(name: &str, node: &Node) -> Result<String, String> {
+    match &node.value {
+        Value::Null => Ok(String::new()),
+        Value::Scalar(text, _) => Ok(text.to_string()),
+        Value::List(_) => Err(wrong(name, node, "text, with commas between several values, not a list")),
+        Value::Map(_) => Err(wrong(name, node, "text")),
+    }
+}
+
+fn texts(name: &str, node: &Node) -> Result<Vec<String>, String> {
+    match &node.value {
+        Value::Null => Ok(Vec::new()),
+        Value::List(items) => items.iter().map(|item| text(name, item)).collect(),
+        _ => Err(wrong(name, node, "a list, such as [a, b]")),
+    }
+}
+
+fn integer(name: &str, node: &Node) -> Result<i128, String> {
+    match node.value {
+        Value::Scalar(_, Type::Integer(value)) => Ok(value),
+        _ => Err(wrong(name, node, "a whole number, without quotes or a unit")),
+    }
+}
+
+fn nanoseconds(name: &str, node: &Node) -> Result<i128, String> {
+    integer(name, node).map_err(|_| {
+        let written = text(name, node).unwrap_or_default();
+        let example = golang::parse_duration(&written).map(|value| format!(": write {value} for {written}"));
+        wrong(name, node, &format!("a whole number of nanoseconds{}", example.unwrap_or_default()))
+    })
+}
+
+fn bool(name: &str, node: &Node) -> Result<bool, String> {
+    match node.value {
+        Value::Null => Ok(false),
+        Value::Scalar(_, Type::Bool(value)) => Ok(value),
+        _ => Err(wrong(name, node, "true or false, without quotes")),
+    }
+}

@@ -1,0 +1,110 @@
+//! The limits that are part of a configuration, and what happens when they are reached.
+
+use std::time::Duration;
+
+use kvorum_replica::limits::{UNSYNCED_BYTES_MAX, UNSYNCED_ENTRIES_MAX};
+
+/// When to abort a copy of the database that its client does not read. A program that embeds a member may change these
+/// limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyLimits {
+    /// Longest time that a client may read nothing. A client that forwards a backup over a slow line may pause for
+    /// minutes.
+    pub stall_max: Duration,
+    /// The same limit while other copies wait.
+    pub stall_max_while_others_wait: Duration,
+    /// With less free disk space than this, a copy is aborted once the database file has grown by more than is left.
+    pub free_bytes_min: u64,
+}
+
+impl Default for CopyLimits {
+    fn default() -> Self {
+        Self {
+            stall_max: Duration::from_secs(300),
+            stall_max_while_others_wait: Duration::from_secs(10),
+            free_bytes_min: 128 * 1024 * 1024,
+        }
+    }
+}
+
+/// Limits for proposals waiting for the disk; when either is exceeded, requests are refused with "too many
+/// requests". A program that embeds a member may change them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProposalLimits {
+    pub count: usize,
+    pub bytes: usize,
+}
+
+impl Default for ProposalLimits {
+    fn default() -> Self {
+        Self { count: UNSYNCED_ENTRIES_MAX, bytes: UNSYNCED_BYTES_MAX }
+    }
+}
+
+/// Limits for connections of unknown clients. A program that embeds a member may change them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionLimits {
+    /// How long a client may take to show which protocol it uses, and in HTTP/2 to send its settings.
+    pub preface_time: Duration,
+    /// How long the headers of a request to the HTTP pages may take, from its first byte. etcd allows five minutes.
+    pub page_head_time: Duration,
+    /// The same for the peer port. etcd allows five minutes for a whole request and five seconds for each read.
+    pub peer_head_time: Duration,
+    /// Largest number of client connections; while it is reached, no more are accepted. `None`: derived from the
+    /// process's limit of file descriptors, as in etcd.
+    pub client_connections: Option<usize>,
+    pub held: BufferLimits,
+}
+
+impl Default for ConnectionLimits {
+    fn default() -> Self {
+        Self {
+            preface_time: Duration::from_secs(10),
+            page_head_time: Duration::from_secs(30),
+            peer_head_time: Duration::from_secs(5),
+            client_connections: None,
+            held: BufferLimits::default(),
+        }
+    }
+}
+
+/// Limits for buffered bytes: replies that clients do not read and messages that they do not finish. When a limit is
+/// reached, further calls on the connection are refused with "too many requests".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BufferLimits {
+    pub connection_bytes: usize,
+    /// For all connections of a thread. Above it, connections that buffer more than `connection_bytes_floor` count as
+    /// full; above twice as much, those that buffer more than one large message (64 KiB).
+    pub thread_bytes: usize,
+    pub connection_bytes_floor: usize,
+}
+
+impl Default for BufferLimits {
+    fn default() -> Self {
+        Self {
+            // One reply that is assembled in memory may take several hundred megabytes, and its connection has other
+            // calls.
+            connection_bytes: 512 * 1024 * 1024,
+            thread_bytes: 1024 * 1024 * 1024,
+            connection_bytes_floor: 4 * 1024 * 1024,
+        }
+    }
+}
+
+/// Log segments that may fill up before the next snapshot is due, regardless of the number of entries. The snapshot
+/// allows old segments to be purged.
+pub const LOG_SEGMENTS_PER_SNAPSHOT_MAX: u64 = 4;
+
+/// A start reads the log after the last snapshot into memory. So a snapshot is also due when that takes one in this many
+/// bytes of the process's memory.
+pub const LOG_MEMORY_DIVISOR: u64 = 8;
+
+/// Memory that the default of `--value-budget-bytes` leaves to the rest of the member in any case.
+pub const RESERVED_MEMORY_BYTES: u64 = 256 * 1024 * 1024;
+
+/// By default, one in this many of the other bytes is for values. They are in memory twice while a database is received, and
+/// the index of keys and the system's cache of the file need room too.
+pub const VALUE_MEMORY_DIVISOR: u64 = 4;
+
+/// Largest default of `--value-budget-bytes`.
+pub const DEFAULT_VALUE_BUDGET_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024;

@@ -1,0 +1,226 @@
+//! The TLS flags: converts them into options, refuses invalid combinations, and warns about questionable ones. Texts
+//! are etcd's where etcd has one. A combination that etcd accepts but does not enforce on a port with TLS is refused.
+
+use super::arguments::Values;
+use super::{Config, ConfigError, Notice, error};
+use kvorum_base::urls::{Scheme, Url};
+use kvorum_net::tls::{TlsOptions, TlsVersion, Versions};
+use kvorum_telemetry::log::{Level, Value as LogValue};
+
+/// The TLS options for clients (prefix "") or for peers (prefix "peer-").
+pub(super) fn options(values: &Values, prefix: &str) -> Result<TlsOptions, ConfigError> {
+    let path = |name: &str| {
+        let text = values.text(&format!("{prefix}{name}"));
+        (!text.is_empty()).then(|| text.into())
+    };
+    let of_peers = prefix == "peer-";
+    let (crl_file, allowed_hostnames) = if of_peers {
+        (path("crl-file"), values.texts("peer-cert-allowed-hostname"))
+    } else {
+        (path("client-crl-file"), values.texts("client-cert-allowed-hostname"))
+    };
+    Ok(TlsOptions {
+        cert_file: path("cert-file"),
+        key_file: path("key-file"),
+        client_cert_file: path("client-cert-file"),
+        client_key_file: path("client-key-file"),
+        trusted_ca_file: path("trusted-ca-file"),
+        client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
+        crl_file,
+        allowed_cns: if of_peers { values.texts("peer-cert-allowed-cn") } else { Vec::new() },
+        allowed_hostnames,
+        skip_client_san_verification: of_peers && values.bool("peer-skip-client-san-verification"),
+        self_signed: false,
+        domain: None,
+        versions: versions(values)?,
+    })
+}
+
+fn versions(values: &Values) -> Result<Versions, ConfigError> {
+    let version = |name: &str| TlsVersion::parse(&values.text(name)).map_err(ConfigError);
+    let (min, max) = (version("tls-min-version")?, version("tls-max-version")?);
+    Ok(Versions { min, max, cipher_suites: values.texts("cipher-suites") })
+}
+
+/// The TLS options for clients or for peers, with the names of their flags.
+struct Side<'a> {
+    options: &'a TlsOptions,
+    auto: bool,
+    prefix: &'static str,
+    crl_flag: &'static str,
+    urls: Vec<&'a Url>,
+}
+
+impl Config {
+    fn tls_sides(&self) -> [Side<'_>; 2] {
+        let metrics = self.listen.listen_metrics_urls.iter().filter(|url| is_secure(url));
+        [
+            Side {
+                options: &self.listen.peer_tls,
+                auto: self.listen.peer_auto_tls,
+                prefix: "peer-",
+                crl_flag: "peer-crl-file",
+                urls: self.listen.listen_peer_urls.iter().collect(),
+            },
+            Side {
+                options: &self.listen.client_tls,
+                auto: self.listen.client_auto_tls,
+                prefix: "",
+                crl_flag: "client-crl-file",
+                urls: self
+                    .listen
+                    .listen_client_urls
+                    .iter()
+                    .chain(&self.listen.listen_client_http_urls)
+                    .chain(metrics)
+                    .collect(),
+            },
+        ]
+    }
+
+    pub(super) fn validate_tls(&self) -> Result<(), ConfigError> {
+        for side in self.tls_sides() {
+            side.options.versions.check().map_err(ConfigError)?;
+            if side.is_used() {
+                side.check_enforced()?;
+            }
+            side.check_files()?;
+        }
+        let has_certificate = |options: &TlsOptions, auto| auto || !options.is_empty();
+        if let Some(url) = self.listen.listen_peer_urls.iter().find(|url| is_secure(url))
+            && !has_certificate(&self.listen.peer_tls, self.listen.peer_auto_tls)
+        {
+            return error(format!(
+                "cannot listen on TLS for {}: KeyFile and CertFile are not presented",
+                url.host_port()
+            ));
+        }
+        if has_certificate(&self.listen.client_tls, self.listen.client_auto_tls) {
+            return Ok(());
+        }
+        let mut client_urls = self.listen.listen_client_urls.iter().chain(&self.listen.listen_client_http_urls);
+        if let Some(url) = client_urls.find(|url| is_secure(url)) {
+            return error(format!(
+                "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
+            ));
+        }
+        if self.listen.listen_metrics_urls.iter().any(is_secure) {
+            return error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
+        }
+        Ok(())
+    }
+
+    pub(super) fn tls_notices(&self) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        for side in self.tls_sides() {
+            let of_peers = side.prefix == "peer-";
+            let (scheme, field) = if of_peers { ("HTTP", "peer-url") } else { ("http or unix", "client-url") };
+            let mut warn = |message: String, url: &Url| {
+                let fields = vec![(field, LogValue::Text(url.to_string()))];
+                notices.push(Notice::new(Level::Warn, &message, fields));
+            };
+            for url in side.urls.iter().filter(|url| !is_secure(url)) {
+                if !side.options.is_empty() {
+                    warn(
+                        format!("scheme is {scheme} while key and cert files are present; ignoring key and cert files"),
+                        url,
+                    );
+                }
+                if side.options.client_cert_auth {
+                    let flag = format!("--{}client-cert-auth", side.prefix);
+                    warn(
+                        format!("scheme is {scheme} while {flag} is enabled; ignoring client cert auth for this URL"),
+                        url,
+                    );
+                }
+            }
+            if let Some(flag) = side.certificate_rule().filter(|_| !side.is_used()) {
+                let message = format!("{flag} has no effect on incoming connections: no port has TLS");
+                notices.push(Notice::new(Level::Warn, &message, Vec::new()));
+            }
+            if side.auto && !side.options.is_empty() {
+                let whose = if of_peers { "peer" } else { "client" };
+                let message = format!("ignoring {whose} auto TLS since certs given");
+                notices.push(Notice::new(Level::Warn, &message, Vec::new()));
+            }
+        }
+        // Both sides share the cipher suites, and `validate` has checked that they are usable.
+        let left = self.listen.client_tls.versions.check().unwrap_or_default();
+        if !left.is_empty() {
+            let message = "ignored cipher suites without forward secrecy, or with CBC or RC4: they are not supported";
+            notices.push(Notice::new(Level::Warn, message, vec![("cipher-suites", LogValue::List(left))]));
+        }
+        notices
+    }
+}
+
+impl Side<'_> {
+    /// Whether a port of this side has TLS.
+    fn is_used(&self) -> bool {
+        self.urls.iter().any(|url| is_secure(url))
+    }
+
+    /// The name of the first flag that only has a meaning if certificates of others are verified.
+    fn certificate_rule(&self) -> Option<String> {
+        let Side { options, prefix, crl_flag, .. } = self;
+        if options.crl_file.is_some() {
+            return Some(format!("--{crl_flag}"));
+        }
+        let who = if prefix.is_empty() { "client-" } else { prefix };
+        if !options.allowed_cns.is_empty() {
+            return Some(format!("--{who}cert-allowed-cn"));
+        }
+        (!options.allowed_hostnames.is_empty()).then(|| format!("--{who}cert-allowed-hostname"))
+    }
+
+    /// Refuses options that etcd accepts but does not enforce.
+    fn check_enforced(&self) -> Result<(), ConfigError> {
+        let Side { options, prefix, .. } = self;
+        if !options.allowed_cns.is_empty() && !options.allowed_hostnames.is_empty() {
+            return error(format!(
+                "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, hostnames={:?})",
+                options.allowed_cns, options.allowed_hostnames
+            ));
+        }
+        if let Some(flag) = self.certificate_rule()
+            && !options.demands_certificates()
+        {
+            return error(format!(
+                "{flag} needs --{prefix}trusted-ca-file or --{prefix}client-cert-auth: \
+                 without them no certificate is asked for"
+            ));
+        }
+        if self.auto && options.is_empty() && options.demands_certificates() {
+            return error(format!(
+                "--{prefix}auto-tls does not ask for certificates: it cannot be used with --{prefix}trusted-ca-file or \
+                 --{prefix}client-cert-auth. Remove these, or give --{prefix}cert-file and --{prefix}key-file"
+            ));
+        }
+        if options.is_empty() && (options.client_cert_file.is_some() || options.client_key_file.is_some()) {
+            return error(format!(
+                "--{prefix}client-cert-file and --{prefix}client-key-file need --{prefix}cert-file and --{prefix}key-file"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that certificate and key files come in pairs, if they are used. Peer certificates always are, since a
+    /// member also connects to others.
+    fn check_files(&self) -> Result<(), ConfigError> {
+        let is_used = self.prefix == "peer-" || self.is_used();
+        if self.options.is_empty() || !is_used {
+            return Ok(());
+        }
+        self.options.check_pairs().map_err(ConfigError)
+    }
+}
+
+/// Whether a port for members, or one for clients, has TLS.
+pub(super) fn is_used(config: &Config, is_for_peers: bool) -> bool {
+    let [peers, clients] = config.tls_sides();
+    if is_for_peers { peers.is_used() } else { clients.is_used() }
+}
+
+pub fn is_secure(url: &Url) -> bool {
+    matches!(url.scheme(), Scheme::Https | Scheme::Unixs)
+}

@@ -1,0 +1,174 @@
+//! The console: a web page at `/console` that shows the cluster and its keys. It is a program of its own that runs in the
+//! browser and calls the JSON gateway as the user who logs in, so the server only hands out its files and gives the
+//! console no rights. The files are in the folder `page`; `main.js` is where to start reading.
+//! `npx prettier --print-width 130` formats them.
+
+use std::hash::{DefaultHasher, Hasher};
+
+use bytes::Bytes;
+use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION};
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
+use kvorum_net::pages::failure;
+
+const PATH: &str = "/console";
+
+const HTML: &str = "text/html; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const STYLE: &str = "text/css; charset=utf-8";
+const PICTURE: &str = "image/svg+xml";
+
+struct File {
+    name: &'static str,
+    content_type: &'static str,
+    content: &'static str,
+}
+
+macro_rules! files {
+    ($($content_type:ident $name:literal,)*) => {
+        &[$(File {
+            name: $name,
+            content_type: $content_type,
+            content: include_str!(concat!("page/", $name)),
+        },)*]
+    };
+}
+
+const PAGE: &File = &File { name: "", content_type: HTML, content: include_str!("page/index.html") };
+
+/// What the page loads, from the folder `/console/`.
+const FILES: &[File] = files![
+    PICTURE "icon.svg",
+    STYLE "style.css",
+    SCRIPT "actions.js",
+    SCRIPT "api.js",
+    SCRIPT "bytes.js",
+    SCRIPT "chart.js",
+    SCRIPT "diff.js",
+    SCRIPT "dom.js",
+    SCRIPT "format.js",
+    SCRIPT "key.js",
+    SCRIPT "keys.js",
+    SCRIPT "kubernetes.js",
+    SCRIPT "leases.js",
+    SCRIPT "login.js",
+    SCRIPT "main.js",
+    SCRIPT "members.js",
+    SCRIPT "now.js",
+    SCRIPT "poll.js",
+    SCRIPT "protobuf.js",
+    SCRIPT "screen.js",
+    SCRIPT "stages.js",
+    SCRIPT "tree.js",
+    SCRIPT "users.js",
+    SCRIPT "values.js",
+];
+
+/// A browser that obeys these headers runs no script but the console's files, even if a key or value got into the page as
+/// HTML, and the page can neither talk to another server nor be shown within another page.
+const HEADERS: [(HeaderName, &str); 5] = [
+    (
+        http::header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
+    ),
+    (http::header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (http::header::REFERRER_POLICY, "no-referrer"),
+    (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+];
+
+/// Whether [`respond`] answers requests for this path.
+pub fn has_page(path: &str) -> bool {
+    path.strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Answers one request for a path of which [`has_page`] is true.
+pub fn respond(head: &Parts) -> Response<Bytes> {
+    let name = head.uri.path().strip_prefix(PATH).unwrap_or_default();
+    let file = match name.strip_prefix('/') {
+        None => PAGE,
+        // The page's links are relative to the path without the slash.
+        Some("") => return redirect(),
+        Some(name) => match FILES.iter().find(|file| file.name == name) {
+            Some(file) => file,
+            None => return failure(StatusCode::NOT_FOUND, "404 page not found"),
+        },
+    };
+    if head.method != Method::GET && head.method != Method::HEAD {
+        let mut response = failure(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        return response;
+    }
+    // Browsers ask whether their copy is still valid, so that nobody sees a page of two versions after an update.
+    let mut hasher = DefaultHasher::new();
+    hasher.write(file.content.as_bytes());
+    let tag = format!("\"{:016x}\"", hasher.finish());
+    let is_known = head.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
+    let content = if is_known { "" } else { file.content };
+    let mut response = Response::new(Bytes::from_static(content.as_bytes()));
+    if is_known {
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+    }
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(file.content_type));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    headers.insert(ETAG, HeaderValue::from_str(&tag).expect("hexadecimal digits are allowed"));
+    headers.extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}
+
+fn redirect() -> Response<Bytes> {
+    let mut response = Response::new(Bytes::new());
+    *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
+    response.headers_mut().insert(LOCATION, HeaderValue::from_static("../console"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The page must load quickly over a bad connection, too.
+    const BYTES_MAX: usize = 150_000;
+
+    fn get(path: &str, known: Option<HeaderValue>) -> Response<Bytes> {
+        let mut request = http::Request::get(path);
+        if let Some(known) = known {
+            request = request.header(IF_NONE_MATCH, known);
+        }
+        respond(&request.body(()).expect("a valid request").into_parts().0)
+    }
+
+    #[test]
+    fn the_page_is_small_and_loads_nothing_that_is_missing() {
+        let bytes: usize = FILES.iter().map(|file| file.content.len()).sum();
+        assert!(bytes + PAGE.content.len() < BYTES_MAX, "{bytes}");
+        let page = PAGE.content;
+        let linked: Vec<&str> = page.split('"').filter_map(|text| text.strip_prefix("console/")).collect();
+        for file in FILES {
+            assert!(linked.contains(&file.name), "index.html does not load {} in advance", file.name);
+        }
+        for name in linked {
+            assert_eq!(get(&format!("/console/{name}"), None).status(), StatusCode::OK, "{name}");
+        }
+        assert!(!page.contains("<style") && !page.contains(" style=") && !page.contains("<script>"), "inline code");
+    }
+
+    #[test]
+    fn every_file_has_the_policy_and_is_sent_once() {
+        for path in ["/console", "/console/main.js", "/console/style.css"] {
+            let response = get(path, None);
+            for (name, value) in HEADERS {
+                assert_eq!(response.headers().get(&name).and_then(|found| found.to_str().ok()), Some(value), "{path}");
+            }
+            let tag = response.headers()[ETAG].clone();
+            let again = get(path, Some(tag));
+            assert_eq!((again.status(), again.body().len()), (StatusCode::NOT_MODIFIED, 0));
+            assert_eq!(get(path, Some(HeaderValue::from_static("\"old\""))).status(), StatusCode::OK);
+        }
+        assert_eq!(get("/console/", None).headers()[LOCATION], "../console");
+        assert_eq!(get("/console/../Cargo.toml", None).status(), StatusCode::NOT_FOUND);
+        assert!(has_page("/console/x") && !has_page("/consoles"));
+    }
+}

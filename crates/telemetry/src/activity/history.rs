@@ -1,0 +1,136 @@
+//! The intervals of the last minute or hour.
+
+use std::collections::VecDeque;
+
+use kvorum_api::kvorumpb::{MemberActivity, Period};
+
+use super::thread::Gathered;
+use super::usage::Usages;
+
+/// Length of the intervals in milliseconds, and how many complete ones are remembered.
+const fn intervals_of(period: Period) -> (u64, usize) {
+    match period {
+        Period::Minute => (5_000, 12),
+        Period::Hour => (60_000, 60),
+    }
+}
+
+pub struct History {
+    interval_milliseconds: u64,
+    intervals_max: usize,
+    /// When the current interval began, in milliseconds since the member started.
+    began: u64,
+    current: Gathered,
+    /// Oldest first; each began one interval before the next.
+    complete: VecDeque<Gathered>,
+    /// The sums of the complete intervals, once somebody has asked for them.
+    usages: Option<Usages>,
+}
+
+impl History {
+    pub fn of(period: Period) -> Self {
+        let (interval_milliseconds, intervals_max) = intervals_of(period);
+        Self {
+            interval_milliseconds,
+            intervals_max,
+            began: 0,
+            current: Gathered::default(),
+            complete: VecDeque::new(),
+            usages: None,
+        }
+    }
+
+    /// Completes the intervals that have ended.
+    fn advance(&mut self, now: u64) {
+        let ended = (now.saturating_sub(self.began) / self.interval_milliseconds) as usize;
+        if ended == 0 {
+            return;
+        }
+        self.began += ended as u64 * self.interval_milliseconds;
+        self.usages = None;
+        self.complete.push_back(std::mem::take(&mut self.current));
+        let empty = (1..ended).take(self.intervals_max).map(|_| Gathered::default());
+        self.complete.extend(empty);
+        let old = self.complete.len().saturating_sub(self.intervals_max);
+        self.complete.drain(..old);
+    }
+
+    pub fn add(&mut self, now: u64, gathered: &Gathered) {
+        self.advance(now);
+        self.current.totals.add(&gathered.totals);
+        self.current.usages.add_all(&gathered.usages);
+    }
+
+    /// Writes the intervals, and the first names of each kind, into the answer. `unix_now` is the same moment as `now`,
+    /// in Unix time.
+    pub fn fill(&mut self, now: u64, unix_now: i64, names_max: usize, activity: &mut MemberActivity) {
+        self.advance(now);
+        let length = self.interval_milliseconds;
+        let since_began = now - self.began;
+        let ended = |position: usize| {
+            let intervals_later = (self.complete.len() - 1 - position) as u64;
+            unix_now - i64::try_from(since_began + intervals_later * length).unwrap_or(i64::MAX)
+        };
+        let complete = self.complete.iter().enumerate();
+        activity.intervals =
+            complete.map(|(position, gathered)| gathered.totals.interval(ended(position), length)).collect();
+        activity.intervals.push(self.current.totals.interval(unix_now, since_began));
+        let complete = self.complete.iter().map(|gathered| &gathered.usages);
+        let before = self.usages.get_or_insert_with(|| Usages::sum(complete));
+        Usages::sum([&*before, &self.current.usages].into_iter()).fill(names_max, activity);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::usage::{CallNames, Load};
+    use super::super::{StageTimes, ThreadActivity};
+    use super::*;
+    use kvorum_api::GrpcMethod;
+
+    fn put(history: &mut History, now: u64, key: &str) {
+        let mut thread = ThreadActivity::new(1);
+        let load = Load { calls: 1, microseconds: 10, ..Load::default() };
+        let names = CallNames {
+            method: GrpcMethod::Put,
+            user: None,
+            client: None,
+            key: Some(key.as_bytes()),
+            is_single_key: true,
+        };
+        let weight = thread.count(&load, false);
+        thread.add_details(&names, &load, &StageTimes::default(), weight);
+        history.add(now, &thread.take().expect("a call was counted"));
+    }
+
+    fn answer(history: &mut History, now: u64) -> (Vec<(i64, u32, u64)>, Vec<String>) {
+        let mut activity = MemberActivity::default();
+        history.fill(now, 1_000_000 + now as i64, 10, &mut activity);
+        let intervals = activity.intervals.iter();
+        let names = activity.prefixes.iter().map(|usage| usage.name.clone()).collect();
+        (
+            intervals
+                .map(|interval| (interval.ended_milliseconds - 1_000_000, interval.milliseconds, interval.calls))
+                .collect(),
+            names,
+        )
+    }
+
+    #[test]
+    fn intervals_follow_each_other_and_are_forgotten() {
+        let mut history = History::of(Period::Minute);
+        put(&mut history, 100, "a");
+        put(&mut history, 4_999, "b");
+        put(&mut history, 12_000, "c");
+        let (intervals, mut names) = answer(&mut history, 13_000);
+        assert_eq!(intervals, [(5_000, 5_000, 2), (10_000, 5_000, 0), (13_000, 3_000, 1)]);
+        names.sort();
+        assert_eq!(names, ["a", "b", "c"]);
+
+        let (intervals, names) = answer(&mut history, 66_000);
+        assert_eq!((intervals.len(), intervals[0]), (13, (10_000, 5_000, 0)));
+        assert_eq!(names, ["c"]);
+        let (intervals, names) = answer(&mut history, 1_000_000_000);
+        assert!(intervals.len() == 13 && names.is_empty() && intervals.iter().all(|(.., calls)| *calls == 0));
+    }
+}

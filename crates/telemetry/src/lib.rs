@@ -1,0 +1,22 @@
+//! What a member records about itself, for operators. In reading order:
+//!
+//! - [`metrics`] has the counters, [`log`] writes etcd's log lines, and [`audit`] records who changed what; both write a
+//!   [`rotating_file`].
+//! - [`activity`] counts what clients do. [`timeline`] remembers when each log entry passed each stage, with which
+//!   [`slow_requests`] explains a slow request.
+//! - [`condition`] tells how the process is doing, and [`diagnosis`] finds what is wrong in a cluster.
+//! - [`traces`]: distributed tracing.
+//!
+//! This crate observes. It decides nothing about replicated state, and knows neither the server nor its connections.
+
+pub mod activity;
+pub mod audit;
+pub mod condition;
+pub mod diagnosis;
+pub mod limits;
+pub mod log;
+pub mod metrics;
+pub mod rotating_file;
+pub mod slow_requests;
+pub mod timeline;
+pub mod traces;
