@@ -1,9 +1,7 @@
 //! Messages to systemd, for units with `Type=notify`. Does nothing if systemd has not started the process.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use kvorum_base::repeats::RepeatLimit;
@@ -15,11 +13,7 @@ const EXTENSION: Duration = Duration::from_secs(600);
 /// Sends a message, such as `READY=1`. Returns false if there is nobody to notify.
 pub fn notify(message: &str) -> io::Result<bool> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(false) };
-    let address = match socket.as_bytes() {
-        // An abstract socket, which has no file.
-        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
-        path => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(path))?,
-    };
+    let address = kvorum_net::local::address(&socket.to_string_lossy())?;
     UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(|_| true)
 }
 

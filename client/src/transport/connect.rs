@@ -4,8 +4,6 @@ mod http_proxy;
 
 use std::io;
 
-use tokio::net::UnixStream;
-
 use super::endpoint::{Address, Endpoint};
 use super::io::Duplex;
 use crate::config::Config;
@@ -57,11 +55,13 @@ async fn open(endpoint: &Endpoint, may_use_proxy: bool) -> io::Result<Box<dyn Du
             stream.set_nodelay(true)?;
             Box::new(stream)
         }
-        Address::Unix(path) => match path.strip_prefix('@') {
-            // An abstract name, as in Go. The system marks it with a zero byte.
-            Some(name) => Box::new(UnixStream::connect(format!("\0{name}")).await?),
-            None => Box::new(UnixStream::connect(path).await?),
-        },
+        #[cfg(unix)]
+        Address::Unix(path) => Box::new(kvorum_net::local::connect(path).await?),
+        #[cfg(not(unix))]
+        Address::Unix(path) => {
+            let text = format!("cannot connect to {path}: this system has no Unix sockets; use a host and a port");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+        }
     })
 }
 
@@ -76,7 +76,7 @@ async fn secure(_stream: Box<dyn Duplex>, _endpoint: &Endpoint, _config: &Config
     Err(io::Error::other("this build has no TLS: enable the feature `tls` of kvorum-client"))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixListener};

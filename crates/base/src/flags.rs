@@ -121,6 +121,7 @@ impl Word {
     }
 
     /// The argument in the form that paths and other programs take.
+    #[cfg(unix)]
     pub fn os_text(&self) -> &std::ffi::OsStr {
         std::os::unix::ffi::OsStrExt::from_bytes(&self.bytes)
     }

@@ -12,7 +12,6 @@ mod staging;
 mod take_over;
 
 use std::fmt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -133,9 +132,9 @@ impl std::error::Error for DirectoryError {}
 
 /// The id of the process that holds the lock on a file or folder, if the system reveals it.
 pub fn lock_holder(file: &std::fs::File) -> Option<u32> {
-    let metadata = file.metadata().ok()?;
-    let device = metadata.dev();
-    let wanted = format!("{:02x}:{:02x}:{}", rustix::fs::major(device), rustix::fs::minor(device), metadata.ino());
+    let status = rustix::fs::fstat(file).ok()?;
+    let device = status.st_dev;
+    let wanted = format!("{:02x}:{:02x}:{}", rustix::fs::major(device), rustix::fs::minor(device), status.st_ino);
     // A line such as `1: FLOCK  ADVISORY  WRITE 708 00:16:2034 0 EOF`. Only Linux has this file.
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     locks.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {

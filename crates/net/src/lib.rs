@@ -1,7 +1,8 @@
 //! The connection layer, shared by client, server and load generator, so that all of them check certificates
 //! and parse input alike.
 //!
-//! In reading order: name lookups and TCP connections ([`lookup`]), write batching ([`gathering`]) and header compression
+//! In reading order: name lookups and TCP connections ([`lookup`]), Unix sockets (`local`),
+//! write batching ([`gathering`]) and header compression
 //! ([`hpack`]). With the feature `tls`: files of certificates and keys (`pem`, `keys`, `certificate`, `identity`) and
 //! their verification (`trust`, `signatures`), all over calls to AWS-LC (`aws_lc`), and a byte stream with or without TLS
 //! (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others connect to:
@@ -40,6 +41,8 @@ pub mod identity;
 pub mod keys;
 #[cfg(feature = "member")]
 pub mod listener;
+#[cfg(unix)]
+pub mod local;
 pub mod lookup;
 #[cfg(feature = "member")]
 pub mod pages;

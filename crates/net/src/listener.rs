@@ -7,13 +7,12 @@ use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::os::unix::net::{SocketAddr as LocalAddress, UnixListener};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with, sockopt};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketType, connect, socket, sockopt};
 use tokio::net::TcpSocket;
 
 /// Connections that the kernel queues before they are accepted; it lowers this to its own maximum.
@@ -104,13 +103,11 @@ impl Drop for SocketFile {
 }
 
 impl Listener {
-    /// Opens a socket at a path. As in Go, a path that begins with `@` is an abstract name, without a file. A file that an
+    /// Opens a socket at a path, or with an abstract name (see [`crate::local`]). A file that an
     /// earlier run left is replaced; one that is in use, or no socket, is an error. The umask decides who may connect.
     pub fn bind_local(path: &str) -> io::Result<Listener> {
-        let (address, path) = match path.strip_prefix('@') {
-            Some(name) => (LocalAddress::from_abstract_name(name)?, None),
-            None => (LocalAddress::from_pathname(path)?, Some(Path::new(path))),
-        };
+        let address = crate::local::address(path)?;
+        let path = address.as_pathname();
         path.map_or(Ok(()), remove_stale)?;
         let socket = UnixListener::bind_addr(&address)?;
         socket.set_nonblocking(true)?;
@@ -159,9 +156,7 @@ impl Acceptor {
 
 /// Connects to a socket in the file system, or with an abstract name, see [`Listener::bind_local`].
 pub async fn connect_local(path: &str) -> io::Result<tokio::net::TcpStream> {
-    // A path that begins with a zero byte is an abstract name.
-    let path = path.strip_prefix('@').map_or_else(|| path.to_owned(), |name| format!("\0{name}"));
-    let stream = tokio::net::UnixStream::connect(path).await?;
+    let stream = crate::local::connect(path).await?;
     tokio::net::TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())
 }
 
@@ -177,6 +172,7 @@ pub fn set_nodelay(socket: &tokio::net::TcpStream) -> io::Result<()> {
 
 /// Sets the options of a connection that a client may leave idle. If the machine at its other end disappears, the
 /// connection ends: `timeout` after data or a probe was not acknowledged, as in grpc-go. Zero is the system's time.
+/// Other systems than Linux have no such timeout, and end the connection after their number of probes.
 pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> io::Result<()> {
     /// As on etcd's client port.
     const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -193,13 +189,14 @@ pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> 
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, interval)?;
     sockopt::set_tcp_keepintvl(socket, interval)?;
+    #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(socket, timeout.as_millis().min(i32::MAX as u128) as u32)?;
     socket.set_nodelay(true)
 }
 
 /// Whether a connection goes through a socket in the file system.
 pub fn is_local(socket: &tokio::net::TcpStream) -> bool {
-    sockopt::socket_domain(socket) == Ok(AddressFamily::UNIX)
+    rustix::net::getsockname(socket).is_ok_and(|address| address.address_family() == AddressFamily::UNIX)
 }
 
 /// Removes a socket file to which nobody listens.
@@ -213,8 +210,9 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         let text = "a file that is no socket is in the way: remove it or choose another path";
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
     }
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    let socket = socket(AddressFamily::UNIX, SocketType::STREAM, None)?;
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
+    rustix::io::ioctl_fionbio(&socket, true)?;
     match connect(&socket, &SocketAddrUnix::new(path)?) {
         Err(rustix::io::Errno::CONNREFUSED) => fs::remove_file(path),
         // Connected, or the queue of a busy listener is full.
@@ -223,7 +221,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -63,9 +63,11 @@ pub fn check_threads(threads: usize) -> Result<(), String> {
 /// Raises the process's limit to the highest value that the system allows, as Go programs do automatically.
 pub fn raise() {
     let limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
+    // Only macOS has no maximum, and refuses more than its `OPEN_MAX` then.
+    let highest = limit.maximum.unwrap_or(10_240);
+    if limit.current.is_some_and(|current| current < highest) {
         // If this fails, the current limit is sufficient to run.
-        let raised = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
+        let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(highest), maximum: limit.maximum });
         raised.unwrap_or(());
     }
 }

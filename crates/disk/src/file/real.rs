@@ -1,10 +1,9 @@
 //! The real file system.
 
-use std::ffi::CString;
 use std::fs;
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -77,18 +76,9 @@ impl FileSystem for RealFileSystem {
 }
 
 /// Free space for unprivileged processes on the file system that contains `path`.
-#[allow(unsafe_code)]
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: `statvfs` is plain data for which all zeros are valid; the path is NUL-terminated and outlives the call.
-    let (result, statistics) = unsafe {
-        let mut statistics: libc::statvfs = std::mem::zeroed();
-        (libc::statvfs(path.as_ptr(), &mut statistics), statistics)
-    };
-    if result != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(statistics.f_bavail * statistics.f_frsize)
+    let volume = rustix::fs::statvfs(path)?;
+    Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
 /// Writes a file's dirty pages to the disk and waits, without making them durable. Unlike fsync, this commits nothing
@@ -154,8 +144,18 @@ impl File for RealFile {
         Ok(begin.elapsed())
     }
 
+    /// Takes the lock that etcd takes on these systems, so that neither server opens the other's live log.
+    #[cfg(not(target_os = "linux"))]
+    fn try_lock(&self) -> io::Result<bool> {
+        match rustix::fs::flock(&self.0, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+            Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
+            result => Ok(result.map(|()| true)?),
+        }
+    }
+
     /// Takes an open-file-description lock on the whole file, as etcd does, so that neither server opens the other's
     /// live log. `flock` would not see that lock.
+    #[cfg(target_os = "linux")]
     #[allow(unsafe_code)]
     fn try_lock(&self) -> io::Result<bool> {
         // SAFETY: `flock` is plain data for which all zeros are valid; the call reads it and keeps no pointer.

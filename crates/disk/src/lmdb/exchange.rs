@@ -556,13 +556,11 @@ impl MappedRange {
 
     #[allow(unsafe_code)]
     fn release(&mut self) {
-        const PAGE_BYTES: usize = 4096;
-        let begin = self.lowest / PAGE_BYTES * PAGE_BYTES;
+        let begin = self.lowest - self.lowest % rustix::param::page_size();
         // SAFETY: everything between two addresses in LMDB's map belongs to that map, which is shared, read-only and
         // backed by a file: released pages are loaded again, with the same contents, when they are touched.
         let result = unsafe { libc::madvise(begin as *mut libc::c_void, self.highest - begin, libc::MADV_DONTNEED) };
-        // Errors are ignored: without the release the process only appears larger. (Systems with larger pages reject
-        // the address.)
+        // Errors are ignored: without the release the process only appears larger.
         let _ = result;
         (self.bytes, self.lowest, self.highest) = (0, 0, 0);
     }
