@@ -1,10 +1,9 @@
 //! `cargo xtask check`: everything that must hold before a change lands. Writes only build output.
 
-use std::process::Command;
 use std::time::Instant;
 
-use crate::compare::succeed;
-use crate::{book, circles, codegen, dependencies, layers, map, metrics, packages, pictures, readme, tests};
+use crate::cargo::{self, has_subcommand, succeed};
+use crate::{book, circles, codegen, map, metrics, packages, pictures, readme, tests};
 
 /// Runs every step and stops at the first that fails.
 pub fn run() -> Result<(), String> {
@@ -19,8 +18,7 @@ pub fn lint() -> Result<(), String> {
     step("the book is complete and its links lead somewhere", book::check)?;
     step("translated pages say the same as their originals", readme::check)?;
     step("pictures are fresh", pictures::check)?;
-    step("dependency policy", dependencies::check)?;
-    step("crates depend on lower layers only", layers::check)?;
+    step("dependencies and layers", dependencies)?;
     step("published crates are complete", packages::check)?;
     step("no circles of modules", circles::check)?;
     step("every metric is written", metrics::check)?;
@@ -32,6 +30,15 @@ pub fn lint() -> Result<(), String> {
     })
 }
 
+/// The rules are in `deny.toml`.
+fn dependencies() -> Result<(), String> {
+    if !has_subcommand("deny") && std::env::var("KVORUM_REQUIRE_TOOLS").as_deref() != Ok("1") {
+        println!("SKIPPED: cargo-deny not installed");
+        return Ok(());
+    }
+    cargo(&["deny", "--locked", "check", "--deny=warnings", "--hide-inclusion-graph", "bans", "licenses", "sources"])
+}
+
 fn step(name: &str, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let began = Instant::now();
     println!("== {name}");
@@ -41,5 +48,5 @@ fn step(name: &str, work: impl FnOnce() -> Result<(), String>) -> Result<(), Str
 }
 
 fn cargo(arguments: &[&str]) -> Result<(), String> {
-    succeed(Command::new(env!("CARGO")).args(arguments).current_dir(codegen::workspace_root()))
+    succeed(&mut cargo::cargo(arguments))
 }

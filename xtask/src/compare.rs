@@ -1,7 +1,8 @@
 //! `cargo xtask compare`: builds release binaries and runs `kvorum-bench compare`. It measures nothing itself.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use crate::cargo::{cargo, succeed, target_folder};
 
 /// Passes all arguments after the command's name to `kvorum-bench compare`.
 pub fn run(arguments: &[&str]) -> Result<(), String> {
@@ -21,22 +22,5 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
 }
 
 pub fn build(package: &str) -> Result<(), String> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    succeed(Command::new(cargo).args(["build", "--release", "--package", package]))
-}
-
-pub fn succeed(command: &mut Command) -> Result<(), String> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    match command.status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("{name}: {status}")),
-        Err(error) => Err(format!("{name}: {error}")),
-    }
-}
-
-/// The target folder of this build: the program is in `TARGET/PROFILE/`.
-pub fn target_folder() -> Result<PathBuf, String> {
-    let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    let target = program.parent().and_then(Path::parent);
-    target.map(Path::to_path_buf).ok_or_else(|| format!("{} is not in a target folder", program.display()))
+    succeed(&mut cargo(&["build", "--release", "--package", package]))
 }

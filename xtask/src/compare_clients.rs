@@ -3,8 +3,9 @@
 
 use std::process::Command;
 
+use crate::cargo::{succeed, target_folder};
 use crate::codegen::workspace_root;
-use crate::compare::{build, succeed, target_folder};
+use crate::compare::build;
 
 /// Passes all arguments after the command's name to `kvorum-bench compare-clients`.
 pub fn run(arguments: &[&str]) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: the packages of a release, for this machine's architecture: an archive, container images and a Debian
+//! `cargo xtask dist`: the packages of a release, for this machine's architecture or arm64: an archive, container images and a Debian
 //! package. docs/packages.md describes them.
 //!
 //! The same commit gives the same bytes, wherever it is built: times are the commit's, files belong to root and are sorted,
@@ -30,7 +30,7 @@ use programs::Program;
 /// Everything that is in several packages.
 struct Release {
     version: String,
-    /// As in `std::env::consts::ARCH`.
+    /// As in the compiler's names of targets.
     architecture: String,
     /// The time of the commit, in seconds since 1970.
     time: u64,
@@ -48,30 +48,35 @@ impl Release {
         match self.architecture.as_str() {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
-            "powerpc64" => "ppc64le",
+            "powerpc64le" => "ppc64le",
+            "armv7" => "arm",
+            "riscv64gc" => "riscv64",
             other => other,
         }
     }
 }
 
 pub fn run(arguments: &[&str]) -> Result<(), String> {
-    let source = programs::Source::from_arguments(arguments)?;
+    let others: Vec<&str> = arguments.iter().copied().filter(|argument| *argument != "--arm64").collect();
+    let source = programs::Source::from_arguments(&others)?;
+    let is_arm64 = others.len() < arguments.len();
+    let platform = programs::Platform::new(is_arm64)?;
     let (revision, time) = commit()?;
-    let metadata = linked::metadata()?;
+    let metadata = crate::cargo::metadata()?;
     let target = PathBuf::from(metadata["target_directory"].as_str().unwrap_or("target"));
-    let programs = programs::obtain(&source, &target, &revision)?;
+    let programs = programs::obtain(&source, &platform, &target, &revision)?;
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    let libraries = linked::libraries(&metadata)?;
+    let libraries = linked::libraries(&metadata, &platform)?;
     let release = Release {
         licences: linked::licences(&libraries)?,
         bill_of_materials: linked::bill_of_materials(&libraries, &version, time),
         version,
-        architecture: std::env::consts::ARCH.to_owned(),
+        architecture: platform.architecture().to_owned(),
         time,
         revision,
         programs,
     };
-    write(&target.join("packages"), &packages(&release)?)
+    write(&target.join(if is_arm64 { "packages-arm64" } else { "packages" }), &packages(&release)?)
 }
 
 /// The packages, each with its file name.

@@ -1,16 +1,20 @@
-//! `cargo xtask faults`, `migrate` and `year`: each builds release binaries and runs its harness in `interop`, which does all
-//! checks.
+//! `cargo xtask faults`, `migrate`, `year` and `simulate`: each builds a program with optimizations and runs it, with all
+//! arguments after the command's name. The program does all checks.
 
 use std::process::Command;
 
-/// Passes all arguments after the command's name to the harness.
+use crate::cargo::succeed;
+
+/// Runs a harness of `interop`.
 pub fn run(name: &str, arguments: &[&str]) -> Result<(), String> {
-    let mut harness = Command::new(env!("CARGO"));
-    harness.args(["run", "--release", "--quiet", "--package", "kvorum-interop", "--bin"]);
-    harness.arg(format!("interop-{name}")).arg("--").args(arguments);
-    match harness.status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("{name}: {status}")),
-        Err(error) => Err(format!("cargo: {error}")),
-    }
+    run_program(&["--release", "--package=kvorum-interop", &format!("--bin=interop-{name}")], arguments)
+}
+
+pub fn simulate(arguments: &[&str]) -> Result<(), String> {
+    run_program(&["--profile=simulate", "--package=kvorum-sim"], arguments)
+}
+
+/// Stays in the current folder, to which paths among the arguments are relative.
+fn run_program(program: &[&str], arguments: &[&str]) -> Result<(), String> {
+    succeed(Command::new(env!("CARGO")).args(["run", "--quiet"]).args(program).arg("--").args(arguments))
 }

@@ -2,23 +2,22 @@
 //! `compare` and `dist` write below the target folder.
 
 mod book;
+mod cargo;
 mod check;
 mod circles;
 mod codegen;
 mod compare;
 mod compare_clients;
-mod dependencies;
 mod descriptors;
 mod dist;
 mod harness;
-mod layers;
 mod map;
 mod metrics;
 mod mixed;
 mod packages;
 mod pictures;
+mod platforms;
 mod readme;
-mod simulate;
 mod tests;
 
 use std::process::ExitCode;
@@ -27,7 +26,7 @@ const USAGE: &str = "usage: cargo xtask <command>
 
 commands:
   book             check the book's contents, links and translations alone
-  check            what CI runs: lint, then test
+  check            lint, then test
   codegen          regenerate crates/api/src/generated from crates/api/proto, and the book's lists of flags and metrics
   codegen --check  fail if the generated files are stale
   compare --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--keys N] [--markdown]
@@ -38,11 +37,11 @@ commands:
                    measure what a change or a feature costs, with margins of error; use many short runs
   compare-clients --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--markdown]
                    compare the speed of our client with Go's clientv3 and the crate etcd-client, on etcd and Kvorum
-  dist [--profile NAME | --programs FOLDER]
+  dist [--arm64] [--profile NAME | --programs FOLDER]
                    make the packages of a release; the first build takes many minutes. See docs/packages.md
   faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N] [--rounds N]
                    inject faults into clusters of real processes under load, and check what clients saw
-  lint             check generated code, map, book, both READMEs, pictures, dependencies, layers, format and lints
+  lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny), format and lints
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
                    move live clusters from etcd to Kvorum and back under load, and print the effect on clients
   mixed [--etcd PATH] [--etcd36 PATH] [--kvorum PATH] [--operations N] [--slow]
@@ -51,9 +50,11 @@ commands:
                    run such clusters at full speed for N minutes, while leaders are moved and killed
   package          build the published crates from their packages, with the oldest supported Rust; takes minutes
   pictures         redraw the README's pictures from the measured figures
+  platforms [--run]
+                   check the types for Linux on arm64, macOS and Windows, or run tests for arm64 in an emulator
   simulate [--seconds N | --operations N | --seeds N] [--jobs N] [--keep-going] [--bug NAME] [--seed S] [--trace]
                    run simulated clusters with new seeds for N seconds (60), or repeat one seed
-  test [NAME...]   all tests, or those with one of these texts in their names; tests of several crates run at a time
+  test [NAME...]   all tests, or those with one of these texts in their names; faster with cargo-nextest
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
                    operate a cluster from its first start to the loss of its quorum, and print the effect on clients";
 
@@ -72,8 +73,10 @@ fn main() -> ExitCode {
         ["lint"] => check::lint(),
         ["package"] => packages::build(),
         ["pictures"] => pictures::write(),
+        ["platforms"] => platforms::check(),
+        ["platforms", "--run"] => platforms::run_on_arm64(),
         ["mixed", rest @ ..] => mixed::run(rest),
-        ["simulate", rest @ ..] => simulate::run(rest),
+        ["simulate", rest @ ..] => harness::simulate(rest),
         ["test", filters @ ..] => tests::run(filters),
         _ => Err(USAGE.to_owned()),
     };

@@ -1,13 +1,18 @@
 //! ARCHITECTURE.md must describe every crate of the workspace: an outdated map is worse than none.
 
 use std::fs;
+use std::path::Path;
 
 use crate::codegen::workspace_root;
 
 /// Fails when a workspace member has no section in ARCHITECTURE.md, or a section has no member.
 pub fn check() -> Result<(), String> {
-    let read = |name: &str| fs::read_to_string(workspace_root().join(name)).map_err(|error| format!("{name}: {error}"));
-    compare(&members(&read("Cargo.toml")?), &read("ARCHITECTURE.md")?)
+    let (root, metadata) = (workspace_root(), crate::cargo::metadata()?);
+    let packages = metadata["packages"].as_array().into_iter().flatten().filter(|package| package["source"].is_null());
+    let folders =
+        packages.filter_map(|package| Path::new(package["manifest_path"].as_str()?).parent()?.strip_prefix(&root).ok());
+    let members: Vec<String> = folders.map(|folder| folder.display().to_string()).collect();
+    compare(&members, &fs::read_to_string(root.join("ARCHITECTURE.md")).map_err(|error| error.to_string())?)
 }
 
 fn compare(members: &[String], map: &str) -> Result<(), String> {
@@ -24,19 +29,13 @@ fn compare(members: &[String], map: &str) -> Result<(), String> {
     }
 }
 
-fn members(manifest: &str) -> Vec<String> {
-    let list = manifest.split("\nmembers = [").nth(1).and_then(|rest| rest.split(']').next()).unwrap_or_default();
-    list.split('"').skip(1).step_by(2).map(str::to_owned).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn missing_and_extra_sections_are_reported() {
-        let names = members("[workspace]\nmembers = [\"api\", \"store\"]\n");
-        assert_eq!(names, ["api", "store"]);
+        let names = ["api", "store"].map(str::to_owned);
         assert!(compare(&names, "### `api`\n### `store`: more\n").is_ok());
         assert!(compare(&names, "### `api`\n").is_err());
         assert!(compare(&names, "### `api`\n### `store`\n### `gone`\n").is_err());

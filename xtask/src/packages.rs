@@ -12,8 +12,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::cargo::{metadata, succeed};
 use crate::codegen::workspace_root;
-use crate::compare::succeed;
 
 const ROOTS: &[&str] = &["kvorum-client", "kvorum-server"];
 
@@ -22,7 +22,7 @@ const NAMING_RUST: &[&str] = &["VERSIONS.md", "client/src/lib.rs"];
 
 /// Fails with the first crate that could not be published, and what it lacks.
 pub fn check() -> Result<(), String> {
-    let packages = Packages::read()?;
+    let packages = Packages::of(metadata()?)?;
     packages.check()?;
     let rust = &packages.rust_version;
     for page in NAMING_RUST {
@@ -43,7 +43,7 @@ fn document() -> Result<(), String> {
 
 /// Packs all crates that can be published, and builds each from its package, with the oldest supported Rust.
 pub fn build() -> Result<(), String> {
-    let packages = Packages::read()?;
+    let packages = Packages::of(metadata()?)?;
     packages.check()?;
     document()?;
     let mut command = Command::new(env!("CARGO"));
@@ -71,19 +71,6 @@ struct Packages {
 }
 
 impl Packages {
-    fn read() -> Result<Packages, String> {
-        let output = Command::new(env!("CARGO"))
-            .args(["metadata", "--format-version=1", "--locked"])
-            .current_dir(workspace_root())
-            .output()
-            .map_err(|error| format!("cargo metadata: {error}"))?;
-        if !output.status.success() {
-            return Err(format!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr)));
-        }
-        let metadata = serde_json::from_slice(&output.stdout).map_err(|error| format!("cargo metadata: {error}"))?;
-        Packages::of(metadata)
-    }
-
     fn of(mut metadata: Value) -> Result<Packages, String> {
         let Value::Array(all) = metadata["packages"].take() else {
             return Err("cargo metadata lists no packages".to_owned());
@@ -162,6 +149,9 @@ impl Packages {
             let (name, required) = (text(dependency, "name"), text(dependency, "req"));
             // Cargo removes dependencies of tests without a version.
             let is_removed = dependency["kind"] == "dev" && required == "*";
+            if is_removed && package["name"] == ROOTS[0] {
+                return Err(format!("the examples would build {name}; tests with a server are in client/tests"));
+            }
             let is_published = published.contains(name) && required == exact;
             if !is_removed && !is_published {
                 return Err(format!("{name} must be a published crate with version = \"{exact}\", not \"{required}\""));
@@ -227,6 +217,8 @@ mod tests {
         assert!(check_with("3/publish", Value::Null).starts_with("kvorum-sim: neither"));
         let inexact = "kvorum-api must be a published crate with version = \"=0.1.0\", not \"^0.1.0\"";
         assert!(check_with("0/dependencies/0/req", json!("^0.1.0")).ends_with(inexact));
+        let for_tests = json!({"name": "kvorum-sim", "req": "*", "kind": "dev", "path": "x"});
+        assert!(check_with("0/dependencies/0", for_tests).contains("the examples would build kvorum-sim"));
         assert!(
             check_with("1/dependencies/0/req", json!("=0.1.0"))
                 .starts_with("kvorum-server/Cargo.toml: kvorum-sim must")

@@ -48,7 +48,13 @@ pub fn or_skip<T>(tool: Result<T, String>) -> Option<T> {
             assert!(!is_thorough(), "{reason}, and {REQUIRE}=1 forbids skipping");
             // Not with `println!`, whose output is hidden when a test passes.
             let line = format!("SKIPPED: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
-            std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
+            // nextest hides standard error too, so `cargo xtask test` names a file.
+            let list = path_from_env("KVORUM_TEST_SKIPPED");
+            let written = match list.map(|path| std::fs::File::options().create(true).append(true).open(path)) {
+                Some(file) => file.and_then(|mut file| file.write_all(line.as_bytes())),
+                None => std::io::stderr().write_all(line.as_bytes()),
+            };
+            written.expect("a skipped test can be reported");
             None
         }
     }

@@ -9,20 +9,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use kvorum_base::calendar::utc_text;
 use serde_json::{Value, json};
 
-use super::programs::output;
+use super::programs::Platform;
+use crate::cargo::{cargo, output};
 use crate::codegen::workspace_root;
-
-/// What cargo reports about all packages of the workspace and their dependencies.
-pub fn metadata() -> Result<Value, String> {
-    let text = output(cargo().args(["metadata", "--locked", "--format-version", "1"]))?;
-    serde_json::from_str(&text).map_err(|error| format!("cargo metadata: {error}"))
-}
-
-fn cargo() -> Command {
-    let mut command = Command::new(env!("CARGO"));
-    command.current_dir(workspace_root());
-    command
-}
 
 /// A library that is linked into a program.
 pub struct Library {
@@ -37,13 +26,12 @@ pub struct Library {
 }
 
 /// The libraries in the programs, without those that only take part in the build, and without Kvorum's own.
-pub fn libraries(metadata: &Value) -> Result<Vec<Library>, String> {
-    let tree = cargo()
-        .args(["tree", "--locked", "--edges", "normal,no-proc-macro", "--prefix", "none", "--format", "{p}"])
-        .args(["--package", "kvorum-server", "--package", "kvorum-ctl"])
-        .output()
-        .map_err(|error| format!("cargo tree: {error}"))?;
-    let tree = String::from_utf8_lossy(&tree.stdout).into_owned();
+pub fn libraries(metadata: &Value, platform: &Platform) -> Result<Vec<Library>, String> {
+    let tree = output(
+        cargo(&["tree", "--target", &platform.triple])
+            .args(["--locked", "--edges", "normal,no-proc-macro", "--prefix", "none", "--format", "{p}"])
+            .args(["--package", "kvorum-server", "--package", "kvorum-ctl"]),
+    )?;
     let linked: BTreeSet<(&str, &str)> = tree
         .lines()
         .filter_map(|line| {
@@ -71,19 +59,22 @@ pub fn libraries(metadata: &Value) -> Result<Vec<Library>, String> {
             libraries.push(Library { name, version, licence, checksum, texts });
         }
     }
-    libraries.push(c_library()?);
+    libraries.push(c_library(platform.compiler)?);
     libraries.sort_by(|left, right| (&left.name, &left.version).cmp(&(&right.name, &right.version)));
     Ok(libraries)
 }
 
-/// The GNU C library of this machine.
-fn c_library() -> Result<Library, String> {
-    let version = output(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
-    let version = version.trim().strip_prefix("glibc ").ok_or("the C library of this machine is not glibc")?;
+/// The GNU C library that a C compiler links.
+fn c_library(compiler: &str) -> Result<Library, String> {
+    let macros = output(Command::new(compiler).args(["-E", "-dM", "-include", "features.h", "-x", "c", "/dev/null"]))?;
+    let number = |name: &str| {
+        let value = macros.lines().find_map(|line| line.strip_prefix(&format!("#define {name} ")));
+        value.ok_or_else(|| format!("the C library of {compiler} is not glibc"))
+    };
     let text = include_str!("../../../packaging/LGPL-2.1.txt");
     Ok(Library {
         name: "glibc".to_owned(),
-        version: version.to_owned(),
+        version: format!("{}.{}", number("__GLIBC__")?, number("__GLIBC_MINOR__")?),
         licence: "LGPL-2.1-or-later".to_owned(),
         checksum: None,
         texts: BTreeMap::from([("COPYING.LIB".to_owned(), text.to_owned())]),

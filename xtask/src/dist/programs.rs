@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::cargo::output;
 use crate::codegen::workspace_root;
+use crate::platforms::{ARM64, ARM64_COMPILER, ARM64_EMULATOR};
 
 /// A program with what belongs to it.
 pub struct Program {
@@ -25,6 +27,43 @@ const SHELLS: [&str; 4] = ["bash", "fish", "powershell", "zsh"];
 /// cargo does not compile libraries again for another commit.
 const C_COMPILE_TIME: &str = "0";
 
+/// What the programs are built for.
+pub struct Platform {
+    /// The compiler's name for it.
+    pub triple: String,
+    /// The C compiler, which also links.
+    pub compiler: &'static str,
+    /// What runs the programs, if this machine cannot.
+    emulator: Option<&'static str>,
+}
+
+impl Platform {
+    /// This machine, or arm64.
+    pub fn new(is_arm64: bool) -> Result<Self, String> {
+        let version = output(Command::new("rustc").arg("-vV"))?;
+        let host = version.lines().find_map(|line| line.strip_prefix("host: "));
+        let host = host.ok_or("rustc does not say for which machine it builds")?;
+        Ok(if is_arm64 && host != ARM64 {
+            Self { triple: ARM64.to_owned(), compiler: ARM64_COMPILER, emulator: Some(ARM64_EMULATOR) }
+        } else {
+            Self { triple: host.to_owned(), compiler: "cc", emulator: None }
+        })
+    }
+
+    /// The first part of the triple, such as `x86_64`.
+    pub fn architecture(&self) -> &str {
+        self.triple.split('-').next().unwrap_or_default()
+    }
+
+    /// What a program for this platform prints.
+    fn ask(&self, program: &Path, arguments: &[&str]) -> Result<String, String> {
+        match self.emulator {
+            Some(emulator) => output(Command::new(emulator).arg(program).args(arguments)),
+            None => output(Command::new(program).args(arguments)),
+        }
+    }
+}
+
 /// Where the programs come from.
 pub enum Source {
     /// Built with this profile of cargo.
@@ -39,35 +78,35 @@ impl Source {
             [] => Ok(Self::Profile("dist".to_owned())),
             ["--profile", name] => Ok(Self::Profile((*name).to_owned())),
             ["--programs", folder] => Ok(Self::Folder(folder.into())),
-            _ => Err("usage: cargo xtask dist [--profile NAME | --programs FOLDER]".to_owned()),
+            _ => Err("usage: cargo xtask dist [--arm64] [--profile NAME | --programs FOLDER]".to_owned()),
         }
     }
 }
 
-pub fn obtain(source: &Source, target: &Path, revision: &str) -> Result<Vec<Program>, String> {
+pub fn obtain(source: &Source, platform: &Platform, target: &Path, revision: &str) -> Result<Vec<Program>, String> {
     let folder = match source {
-        Source::Profile(profile) => build(profile, target, revision)?,
+        Source::Profile(profile) => build(profile, platform, target, revision)?,
         Source::Folder(folder) => folder.clone(),
     };
-    PROGRAMS.iter().map(|(name, etcd_name)| load(&folder, name, etcd_name)).collect()
+    PROGRAMS.iter().map(|(name, etcd_name)| load(platform, &folder, name, etcd_name)).collect()
 }
 
 /// Builds the programs and returns their folder. They contain the C library, so they run on any Linux, and in an empty image.
-fn build(profile: &str, target: &Path, revision: &str) -> Result<PathBuf, String> {
-    let triple = host()?;
+fn build(profile: &str, platform: &Platform, target: &Path, revision: &str) -> Result<PathBuf, String> {
+    let triple = &platform.triple;
     let cargo_home = std::env::var_os("CARGO_HOME")
         .map_or_else(|| PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cargo"), PathBuf::from);
     let paths = [(cargo_home.join("registry/src"), "/cargo"), (target.to_owned(), "/target")];
-    let folder = target.join(&triple).join(if profile == "dev" { "debug" } else { profile });
+    let folder = target.join(triple).join(if profile == "dev" { "debug" } else { profile });
     let mapped = |option: &str| -> Vec<String> {
         paths.iter().map(|(path, name)| format!("{option}={}={name}", path.display())).collect()
     };
-    let mut rust_flags = vec!["-Ctarget-feature=+crt-static".to_owned()];
+    let mut rust_flags = vec!["-Ctarget-feature=+crt-static".to_owned(), format!("-Clinker={}", platform.compiler)];
     rust_flags.extend(mapped("--remap-path-prefix"));
     println!("building with the profile {profile}; a first build takes many minutes");
     let status = Command::new(env!("CARGO"))
         .current_dir(workspace_root())
-        .args(["build", "--locked", "--profile", profile, "--target", &triple, "--bins"])
+        .args(["build", "--locked", "--profile", profile, "--target", triple, "--bins"])
         .args(["--package", "kvorum-server", "--package", "kvorum-ctl"])
         .env("CARGO_TARGET_DIR", target)
         .env("CARGO_ENCODED_RUSTFLAGS", rust_flags.join("\u{1f}"))
@@ -82,7 +121,7 @@ fn build(profile: &str, target: &Path, revision: &str) -> Result<PathBuf, String
     // Other profiles may add debug information, which names them.
     if profile == "dist" {
         let root = workspace_root();
-        let folders = [root.join("server/src"), root.join("crates/store/src"), cargo_home, target.join(&triple)];
+        let folders = [root.join("server/src"), root.join("crates/store/src"), cargo_home, target.join(triple)];
         for (name, _) in PROGRAMS {
             check_paths(&folder.join(name), &folders)?;
         }
@@ -100,34 +139,18 @@ fn check_paths(program: &Path, folders: &[PathBuf]) -> Result<(), String> {
     }
 }
 
-/// The compiler's name of this machine.
-fn host() -> Result<String, String> {
-    let version = output(Command::new("rustc").arg("-vV"))?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned).ok_or_else(|| "rustc does not say for which machine it builds".to_owned())
-}
-
-fn load(folder: &Path, name: &'static str, etcd_name: &'static str) -> Result<Program, String> {
+fn load(platform: &Platform, folder: &Path, name: &'static str, etcd_name: &'static str) -> Result<Program, String> {
     let path = folder.join(name);
-    let completions = |shell| Ok((shell, output(Command::new(&path).args(["completion", shell]))?));
+    let completions = |shell| Ok((shell, platform.ask(&path, &["completion", shell])?));
     Ok(Program {
         name,
         etcd_name,
         binary: fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?,
-        manual: output(Command::new(&path).arg("__manual"))?,
+        manual: platform.ask(&path, &["__manual"])?,
         completions: if name == "kvorum" {
             Vec::new()
         } else {
             SHELLS.into_iter().map(completions).collect::<Result<_, String>>()?
         },
     })
-}
-
-/// What a command prints.
-pub fn output(command: &mut Command) -> Result<String, String> {
-    let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
-    if !output.status.success() {
-        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr)));
-    }
-    String::from_utf8(output.stdout).map_err(|error| format!("{command:?}: {error}"))
 }
