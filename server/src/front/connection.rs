@@ -12,31 +12,30 @@ use std::time::{Duration, Instant};
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
 use http::{HeaderValue, Request};
+use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_auth::Credentials;
 use kvorum_net::bursts::{self, Bodies, Body};
 use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::grpc::{CallHeaders, MessageFrames};
 use kvorum_net::listener;
-use kvorum_net::stream::Stream;
-use tokio::net::TcpStream;
-
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::call_record::CallRecord;
-use crate::front::grpc::{MessageReader, Responder, Status};
-use crate::front::http::{HttpContext, http1, http2};
-use crate::front::inflate_turns::InflateTurns;
-use crate::front::payload::Payload;
-use crate::front::port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
-use crate::front::services::watch::WatchStreams;
-use crate::front::services::{self, Call};
-use crate::front::socket::{Flusher, GatheringSocket, gather};
-use crate::front::worker::Worker;
-use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES};
-use kvorum_api::EtcdError;
-use kvorum_api::GrpcMethod;
-use kvorum_auth::Credentials;
 use kvorum_net::pinger::Pinger;
 use kvorum_net::protocol::{self, Protocol};
+use kvorum_net::stream::Stream;
 use kvorum_net::tls::{Accepted, IncomingTls};
+use tokio::net::TcpStream;
+
+use crate::front::http::{HttpContext, http1, http2};
+use crate::front::services::watch::WatchStreams;
+use crate::front::services::{self, Call};
+use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::call_record::CallRecord;
+use crate::front::transport::grpc::{MessageReader, Responder, Status};
+use crate::front::transport::inflate_turns::InflateTurns;
+use crate::front::transport::payload::Payload;
+use crate::front::transport::port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
+use crate::front::transport::socket::{Flusher, GatheringSocket, gather};
+use crate::front::worker::Worker;
+use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES};
 
 /// Requests accepted from one connection before other tasks of the thread run.
 const ACCEPTS_PER_TURN_MAX: usize = 512;

@@ -6,7 +6,10 @@ pub mod http2;
 
 mod body;
 mod gateway;
+mod member_health;
+mod pages;
 mod shared_stream;
+mod variables;
 mod websocket;
 
 use std::future::poll_fn;
@@ -18,14 +21,13 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use kvorum_net::pages::{failure, redirect_to_clean_path};
 
-use crate::front::browser_access::allow_origin;
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::member_health::MemberHealth;
-use crate::front::pages;
-use crate::front::port::{ConnectionConfig, ConnectionInfo, PortContent};
+use crate::front::transport::browser_access::allow_origin;
+use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::port::{ConnectionConfig, ConnectionInfo, PortContent};
 use crate::front::worker::Worker;
 use crate::limits::REQUEST_END_SECONDS_MAX;
 use body::{RequestBody, ResponseBody};
+use member_health::MemberHealth;
 use shared_stream::SharedStream;
 
 /// What the requests of one connection share.

@@ -11,9 +11,9 @@ mod lease;
 mod lock;
 mod maintenance;
 mod parts;
-pub(crate) mod pending_reply;
 mod queue;
 mod range_stream;
+pub mod shared_answers;
 mod snapshot;
 pub mod watch;
 
@@ -22,17 +22,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::{Code, EtcdError};
+use kvorum_api::{Code, EtcdError, GrpcMethod};
+use kvorum_auth::matrix::{self, DeferredCheck, RequiredIdentity};
+use kvorum_auth::{Credentials, Identity};
 use kvorum_store::Caller;
+use kvorum_telemetry::audit::Requester;
 
-use crate::front::grpc::{MessageReader, Responder, Status};
+use crate::front::transport::grpc::{MessageReader, Responder, Status};
 use crate::front::worker::{Worker, requester};
 use crate::member::core::Core;
 use crate::member::task_waits;
-use kvorum_api::GrpcMethod;
-use kvorum_auth::matrix::{self, DeferredCheck, RequiredIdentity};
-use kvorum_auth::{Credentials, Identity};
-use kvorum_telemetry::audit::Requester;
 use watch::WatchStreams;
 
 /// A call's request headers, decoded.

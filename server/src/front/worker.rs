@@ -10,21 +10,28 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
-use kvorum_api::EtcdError;
 use kvorum_api::kvorumpb::LaggingWatcher;
+use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
+use kvorum_peer::Dialer;
 use kvorum_replica::Outcome;
 use kvorum_replica::requests::Proposal;
 use kvorum_store::{Access, AuthState, Reader};
+use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
+use kvorum_telemetry::audit::{Audit, Requester};
+use kvorum_telemetry::metrics::{GrpcCode, RequestDurations, RequestType};
+use kvorum_telemetry::traces::{CallTrace, Traces};
+use kvorum_watch::WatchHub;
 use slab::Slab;
 use tokio::sync::Semaphore;
 
-use crate::front::call_record::{CallRecord, add_wait};
-use crate::front::ended_call::EndedCall;
-use crate::front::grpc::{Responder, Status, StreamResponder, begin_frame, finish_frame};
 use crate::front::services::Call;
-use crate::front::services::pending_reply::{self, ReplyOwner};
-use crate::front::shared_answers::SharedAnswers;
-use crate::front::stream_meter::StreamMeter;
+use crate::front::services::kv::pending_reply::{self, ReplyOwner};
+use crate::front::services::shared_answers::SharedAnswers;
+use crate::front::thread::ended_call::EndedCall;
+use crate::front::transport::call_record::{CallRecord, add_wait};
+use crate::front::transport::grpc::{Responder, Status, StreamResponder, begin_frame, finish_frame};
+use crate::front::transport::stream_meter::StreamMeter;
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, PROVEN_TOKENS_MAX, RENEWAL_GROUPS_PER_THREAD};
 use crate::member::core::turns::CountedThread;
 use crate::member::core::{Core, Waiter};
@@ -33,14 +40,6 @@ use crate::member::defragmentation::Defragmentation;
 use crate::member::hashes::HashTurns;
 use crate::member::leases::Renewer;
 use crate::member::mailbox::Reply;
-use kvorum_api::GrpcMethod;
-use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
-use kvorum_peer::Dialer;
-use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
-use kvorum_telemetry::audit::{Audit, Requester};
-use kvorum_telemetry::metrics::{GrpcCode, RequestDurations, RequestType};
-use kvorum_telemetry::traces::{CallTrace, Traces};
-use kvorum_watch::WatchHub;
 
 /// A unary call that waits for its log entry to be applied. Only the replica's reply ends it, also at its deadline.
 struct PendingCall {
@@ -82,7 +81,7 @@ pub struct Worker {
     verified_tokens: RefCell<HashMap<HeaderValue, VerifiedToken>>,
     /// The cached users, roles and permissions, with their generation.
     auth: RefCell<(u64, ThreadAuth)>,
-    /// Bytes buffered for all connections of the thread, see [`crate::front::buffered_bytes`].
+    /// Bytes buffered for all connections of the thread, see [`crate::front::transport::buffered_bytes`].
     pub buffered_bytes: Rc<Cell<usize>>,
     /// Limits how many replies of several slices are built at the same time.
     pub long_ranges: Arc<Semaphore>,

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::task::LocalSet;
-
-use crate::front::connection;
-use crate::front::port::{ConnectionConfig, Port};
-use crate::front::services::watch::{CoreHeader, StoreHistory, StorePermits};
-use crate::front::worker::{Resources, Worker};
-use crate::limits::{READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
-use crate::member::core::Core;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::scheduling;
 use kvorum_net::listener::{Acceptor, Listener};
 use kvorum_watch::WatchConfig;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::LocalSet;
+
+use crate::front::connection;
+use crate::front::services::watch::{CoreHeader, StoreHistory, StorePermits};
+use crate::front::transport::port::{ConnectionConfig, Port};
+use crate::front::worker::{Resources, Worker};
+use crate::limits::{READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
+use crate::member::core::Core;
 
 /// Configuration of the connection threads.
 #[derive(Clone)]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_core::Stream;
 use hyper::body::{Body, Frame, SizeHint};
 
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::payload::Payload;
+use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::payload::Payload;
 
 /// The connection failed, or the rest of a response cannot be supplied.
 #[derive(Debug)]

@@ -17,8 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::body::Interrupted;
 use super::shared_stream::SharedStream;
 use super::{HttpContext, answer, websocket};
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::port::{ConnectionConfig, ConnectionInfo};
+use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::port::{ConnectionConfig, ConnectionInfo};
 use crate::front::worker::Worker;
 use crate::limits::CLOSE_MILLISECONDS_MAX;
 

@@ -15,8 +15,8 @@ use kvorum_net::bursts::Body;
 
 use super::body::{Interrupted, RequestBody, ResponseBody};
 use super::{HttpContext, answer};
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::payload::Payload;
+use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::payload::Payload;
 
 /// Answers a request that is not a gRPC call, in its own task.
 pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {

@@ -24,7 +24,7 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
 use super::{HttpContext, gateway, refuse};
-use crate::front::port::PortContent;
+use crate::front::transport::port::PortContent;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 
 /// Appended to the client's key to compute the answer (RFC 6455).

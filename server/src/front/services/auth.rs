@@ -9,15 +9,14 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::{
     AuthStatusRequest, AuthenticateRequest, InternalAuthenticateRequest, InternalRaftRequest,
 };
-use kvorum_api::{Code, EtcdError};
+use kvorum_api::{Code, EtcdError, GrpcMethod};
+use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token};
 
 use super::{Call, linearize};
-use crate::front::grpc::{Status, begin_frame, decode, finish_frame};
+use crate::front::transport::grpc::{Status, begin_frame, decode, finish_frame};
 use crate::front::worker::Worker;
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
-use kvorum_api::GrpcMethod;
-use kvorum_auth::{Authenticator, Signer, passwords};
 
 /// etcd's error for a password login of a user without a password; it is not in its error table.
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";

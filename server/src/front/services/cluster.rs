@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb::{
 };
 
 use super::{Call, linearize};
-use crate::front::grpc::{Status, decode, frame_of};
+use crate::front::transport::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::member::membership_changes;
 

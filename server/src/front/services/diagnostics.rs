@@ -4,17 +4,16 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_util::future::join;
+use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, MemberActivity, SlowRequest,
     SlowRequestsRequest, SlowRequestsResponse,
 };
-
-use crate::front::grpc::{Status, decode, frame_of};
-use crate::front::worker::Worker;
-use crate::member::diagnostics;
-use crate::member::diagnostics::NoAnswer;
-use kvorum_api::GrpcMethod;
 use kvorum_telemetry::diagnosis;
+
+use crate::front::transport::grpc::{Status, decode, frame_of};
+use crate::front::worker::Worker;
+use crate::member::diagnostics::{self, NoAnswer};
 
 pub async fn activity(worker: &Rc<Worker>, message: Bytes) -> Result<Bytes, Status> {
     let request: ActivityRequest = decode(&message)?;

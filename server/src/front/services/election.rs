@@ -19,7 +19,7 @@ use super::Call;
 use super::parts::Parts;
 use super::queue::{self, if_created_at};
 use super::snapshot::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
-use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
+use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
 use crate::front::worker::Worker;
 
 fn missing_leader_key() -> Status {

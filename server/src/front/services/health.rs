@@ -11,7 +11,7 @@ use kvorum_api::healthpb::health_check_response::ServingStatus;
 use kvorum_api::healthpb::{HealthCheckRequest, HealthCheckResponse, HealthListResponse};
 
 use super::Call;
-use crate::front::grpc::{MessageReader, Responder, Status, decode, frame_of};
+use crate::front::transport::grpc::{MessageReader, Responder, Status, decode, frame_of};
 use crate::front::worker::Worker;
 
 fn response(status: ServingStatus) -> HealthCheckResponse {

@@ -9,12 +9,12 @@ use kvorum_api::kvorumpb::{
 };
 use kvorum_api::ranges::prefix_end;
 use kvorum_store::{Access, FolderItem, FolderQuery};
+use kvorum_telemetry::audit::find_change;
 
 use super::{Call, linearize, on_reader_pool};
-use crate::front::grpc::{Status, decode, frame_of};
+use crate::front::transport::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::limits::{FOLDER_ENTRIES_MAX, LISTED_REVISIONS_MAX, SEPARATOR_BYTES_MAX};
-use kvorum_telemetry::audit::find_change;
 
 const ENTRIES_DEFAULT: usize = 100;
 const REVISIONS_DEFAULT: usize = 10;

@@ -1,34 +1,35 @@
 //! The KV service: ranges are answered from memory on the connection thread, all writes go through the log.
 
+pub mod pending_reply;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_auth::Identity;
 use kvorum_store::{
     Access, Caller, DecodeError, Progress, RangeCursor, RangeMeasurement, RangeReply, Reply, RequestKind,
     check_delete_range, check_put, check_range, check_txn, decode_txn, is_read_only, is_serializable_txn, put_cost,
     txn_cost,
 };
+use kvorum_telemetry::metrics::RequestType;
+use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::pending_reply::{self, ReplyOwner};
 use super::{Call, on_reader_pool, read_status, timed_read};
-use crate::front::grpc::{
+use crate::front::transport::grpc::{
     HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, decode, finish_frame, finish_head,
     malformed,
 };
 use crate::front::worker::{CallMeta, StreamedCall, Worker};
 use crate::limits::{BACKEND_SLICE_BYTES, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES, SPLIT_REPLY_BYTES_MIN};
-use kvorum_api::GrpcMethod;
-use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
-use kvorum_api::etcdserverpb::request_op::Request;
-use kvorum_auth::Identity;
-use kvorum_telemetry::metrics::RequestType;
-use prost::Message;
-use tokio::sync::OwnedSemaphorePermit;
+use pending_reply::ReplyOwner;
 
 /// Field tags of `InternalRaftRequest` (length-delimited).
 const PUT_TAG: u8 = 4 << 3 | 2;

@@ -13,16 +13,18 @@ use kvorum_api::etcdserverpb::{
     LeaseTimeToLiveResponse, ResponseHeader,
 };
 use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
+use kvorum_auth::Identity;
 use kvorum_store::{Access, Reply, quota_cost};
+use kvorum_telemetry::activity::Load;
 use tokio::sync::SemaphorePermit;
 
 use super::{Call, linearize};
-use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode, decode_streamed, frame_of};
+use crate::front::transport::grpc::{
+    MessageReader, Responder, Status, StreamResponder, decode, decode_streamed, frame_of,
+};
 use crate::front::worker::Worker;
 use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
 use crate::member::leases::times;
-use kvorum_auth::Identity;
-use kvorum_telemetry::activity::Load;
 
 pub async fn grant(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let core = &worker.core;

@@ -5,21 +5,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::Code;
 use kvorum_api::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashResponse, InternalRaftRequest,
     MoveLeaderRequest, MoveLeaderResponse, StatusResponse,
 };
+use kvorum_api::{Code, ETCD_VERSION};
+use kvorum_auth::Identity;
 use kvorum_store::{Caller, Reply};
 
 use super::{Call, read_status};
-use crate::front::grpc::{Status, decode, frame_of};
+use crate::front::transport::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::member::membership_changes;
-use kvorum_api::ETCD_VERSION;
-use kvorum_auth::Identity;
 
 /// The status of this member. While it is short of space, administrators also see which key prefixes use the most.
 pub fn status(worker: &Rc<Worker>, call: &Call) -> Result<Bytes, Status> {

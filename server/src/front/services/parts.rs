@@ -16,16 +16,15 @@ use kvorum_api::etcdserverpb::{
     TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use kvorum_api::framing::Unframer;
-use kvorum_api::{Code, EtcdError, mvccpb};
+use kvorum_api::{Code, EtcdError, GrpcMethod, mvccpb};
 use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
 use super::{Call, authorize, watch};
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::grpc::{Responder, Status};
-use crate::front::reply_channel::ReplyPart;
+use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::grpc::{Responder, Status};
+use crate::front::transport::reply_channel::ReplyPart;
 use crate::front::worker::Worker;
-use kvorum_api::GrpcMethod;
 
 /// Makes the parts of one call.
 pub struct Parts<'a> {

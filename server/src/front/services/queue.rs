@@ -17,7 +17,7 @@ use kvorum_api::{Code, EtcdError};
 
 use super::deadline_reached;
 use super::parts::Parts;
-use crate::front::grpc::{Responder, Status};
+use crate::front::transport::grpc::{Responder, Status};
 
 /// The lease of a caller that brings none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;

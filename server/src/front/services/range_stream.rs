@@ -13,7 +13,9 @@ use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range}
 use super::kv::is_in_key_order;
 use super::snapshot::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
 use super::{Call, linearize, on_reader_pool, read_status};
-use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, begin_frame, decode, finish_frame};
+use crate::front::transport::grpc::{
+    MessageReader, Responder, Status, StreamResponder, begin_frame, decode, finish_frame,
+};
 use crate::front::worker::Worker;
 use crate::limits::RANGE_SLICE_BYTES;
 

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kvorum_api::{Code, EtcdError};
 use kvorum_disk::bolt::snapshot::RunningDigest;
+use kvorum_telemetry::activity::Load;
 
 use super::Call;
-use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
+use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::limits::SNAPSHOT_BLOB_BYTES;
 use crate::member::database_copies::CopyEvent;
-use kvorum_telemetry::activity::Load;
 
 /// Why a stream was aborted.
 pub(super) enum StreamAborted {

@@ -15,21 +15,21 @@ use futures_util::stream::FuturesUnordered;
 use kvorum_api::etcdserverpb::WatchRequest;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::{Code, EtcdError};
+use kvorum_auth::{Credentials, Identity};
 use kvorum_store::event::key_of;
 use kvorum_store::{Access, Caller, HistoryError, KvBytes, ReadError, Reader};
-use tokio::sync::oneshot;
-
-use super::Call;
-use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode_streamed};
-use crate::front::worker::Worker;
-use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
-use crate::member::core::Core;
-use kvorum_auth::{Credentials, Identity};
 use kvorum_telemetry::activity::Load;
 use kvorum_watch::{
     HeaderSource, HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, OutboxReceiver, PreviousRequest,
     Retries, StreamEnd, WatchGate, WatchPermits, reason, serve_stream,
 };
+use tokio::sync::oneshot;
+
+use super::Call;
+use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode_streamed};
+use crate::front::worker::Worker;
+use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
+use crate::member::core::Core;
 
 /// The request halves of one connection's Watch streams. The connection's task reads them at the end of the turn in
 /// which it received the client's bytes; proposals of that turn are made afterwards. So a watch sees a put that was

@@ -12,25 +12,25 @@ use bytes::{Buf, Bytes};
 use futures_core::Stream;
 use h2::SendStream;
 use http::HeaderValue;
-use kvorum_api::Code;
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
-pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
-pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
+use kvorum_api::{Code, GrpcMethod};
 use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
-
-use crate::front::buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage};
-use crate::front::call_record::{CallRecord, add_wait};
-use crate::front::inflate_turns::{InflateTurns, Turn};
-use crate::front::payload::Payload;
-use crate::front::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
-use crate::front::stream_meter::StreamMeter;
-use crate::member::task_waits::TaskWaits;
-use kvorum_api::GrpcMethod;
 use kvorum_store::Reply;
 use kvorum_telemetry::metrics::{GrpcCode, Metrics, RequestType};
 use kvorum_telemetry::traces::{CallTrace, StreamTrace};
+
+use super::buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage};
+use super::call_record::{CallRecord, add_wait};
+use super::inflate_turns::{InflateTurns, Turn};
+use super::payload::Payload;
+use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
+use super::stream_meter::StreamMeter;
+use crate::member::task_waits::TaskWaits;
+
+pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
+pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
 
 /// Starts a frame: reserves its head. The message is appended by the caller.
 pub fn begin_frame(capacity: usize) -> Vec<u8> {

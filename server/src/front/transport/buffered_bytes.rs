@@ -11,10 +11,10 @@ use std::task::Context;
 
 use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError};
+use kvorum_config::limits::BufferLimits;
 use tokio::time::Sleep;
 
 use crate::limits::{LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX};
-use kvorum_config::limits::BufferLimits;
 
 /// The bytes buffered for one connection.
 pub struct BufferedBytes {

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::{Code, EtcdError};
+use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_store::{PendingReply, Progress, ReadError, Reply, ReplyPieces};
 
-use super::{Call, on_reader_pool, read_status, timed_read};
-use crate::front::grpc::{HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, begin_frame, finish_frame, finish_head};
+use crate::front::services::Call;
+use crate::front::services::{on_reader_pool, read_status, timed_read};
+use crate::front::transport::grpc::{
+    HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, begin_frame, finish_frame, finish_head,
+};
 use crate::front::worker::Worker;
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
-use kvorum_api::GrpcMethod;
 
 /// The call that a pending reply belongs to.
 pub enum ReplyOwner {

@@ -3,14 +3,14 @@
 use std::rc::Rc;
 
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType};
-use kvorum_store::Reader;
-
-use crate::front::pages::{AlarmKind, HealthSource};
-use crate::front::services;
-use crate::front::variables;
-use crate::front::worker::Worker;
 use kvorum_base::ids::to_hex;
+use kvorum_store::Reader;
 use kvorum_telemetry::metrics::{Labels, Metrics};
+
+use super::pages::{AlarmKind, HealthSource};
+use super::variables;
+use crate::front::services;
+use crate::front::worker::Worker;
 
 pub struct MemberHealth<'a> {
     worker: &'a Rc<Worker>,

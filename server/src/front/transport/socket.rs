@@ -14,7 +14,7 @@ use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::gathering::GatheredWrites;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::front::payload;
+use super::payload;
 use crate::limits::GO_AWAY_MILLISECONDS;
 
 /// The half that h2 owns. Its `poll_flush` does nothing; [`Flusher::poll_flush`] sends the data.

@@ -4,24 +4,24 @@ use std::cell::{OnceCell, RefCell};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{SlowRequest, Stage};
 use kvorum_api::status::Status;
 use kvorum_base::calendar::utc_text;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
-
-use crate::front::call_record::CallRecord;
-use crate::limits::TRACED_REQUEST_BYTES_MAX;
-use crate::member::core::Core;
-use crate::member::diagnostics::unix_now;
-use kvorum_api::GrpcMethod;
 use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
 use kvorum_telemetry::limits::SLOW_REQUEST_LINES_PER_SECOND_MAX;
 use kvorum_telemetry::metrics::{RequestDurations, RequestType, is_proposal_failure};
 use kvorum_telemetry::slow_requests::{SlowReason, shortened, warn_of_slow_apply};
 use kvorum_telemetry::timeline::{Slow, Wait};
 use kvorum_telemetry::traces::{TracedCall, is_described};
+
+use crate::front::transport::call_record::CallRecord;
+use crate::limits::TRACED_REQUEST_BYTES_MAX;
+use crate::member::core::Core;
+use crate::member::diagnostics::unix_now;
 
 /// Faster requests are not among the slowest of the day.
 const REMEMBERED_TIME_MIN: Duration = Duration::from_millis(10);

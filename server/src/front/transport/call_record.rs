@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_api::GrpcMethod;
 use kvorum_api::fields::bytes_field;
 use kvorum_store::{Reply, RequestKind};
-
-use crate::front::port::ConnectionInfo;
-use kvorum_api::GrpcMethod;
 use kvorum_telemetry::metrics::RequestType;
 use kvorum_telemetry::slow_requests;
 use kvorum_telemetry::traces::{CallTrace, StreamTrace};
+
+use super::port::ConnectionInfo;
 
 /// Longer requests are not kept, only their beginning, which has the key.
 const KEPT_BYTES_MAX: usize = 4096;

@@ -1,5 +1,5 @@
 //! Response bytes as handed to h2. The socket below h2 only gets slices; a large payload is also left here for
-//! [`crate::front::socket`], which can then keep a reference instead of copying it. This module never decides what is
+//! [`crate::front::transport::socket`], which can then keep a reference instead of copying it. This module never decides what is
 //! sent, nor when.
 
 use std::cell::RefCell;
@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
 
-use crate::front::buffered_bytes::{BufferedBytes, BufferedBytesGuard};
+use super::buffered_bytes::{BufferedBytes, BufferedBytesGuard};
 
 /// Smaller payloads are copied: that is cheaper than one more segment in the system call.
 const SHARED_BYTES_MIN: usize = 4 * 1024;

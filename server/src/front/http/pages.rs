@@ -9,7 +9,6 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
-
 use kvorum_api::ETCD_VERSION;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::parse_query;

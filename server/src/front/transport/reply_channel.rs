@@ -11,8 +11,8 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::status::Status;
 
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::payload::Payload;
+use super::buffered_bytes::BufferedBytes;
+use super::payload::Payload;
 
 #[derive(Default)]
 struct Channel {

@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kvorum_config::limits::ConnectionLimits;
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_net::tls::IncomingTls;
 use tokio::sync::Semaphore;
 
 use super::browser_access::Access;
-use kvorum_config::limits::ConnectionLimits;
 
 #[derive(Clone, Debug)]
 pub struct ConnectionConfig {

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_api::GrpcMethod;
 use kvorum_api::status::Status;
 use parking_lot::Mutex;
-
-use kvorum_api::GrpcMethod;
 
 const AGE_MAX: Duration = Duration::from_secs(1);
 

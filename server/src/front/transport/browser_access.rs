@@ -7,9 +7,8 @@
 use bytes::Bytes;
 use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri};
-use kvorum_net::pages::failure;
-
 use kvorum_base::golang::quote;
+use kvorum_net::pages::failure;
 
 /// The origins and hosts that the operator allows. An empty list or a `*` allows all.
 #[derive(Clone, Debug, Default)]
