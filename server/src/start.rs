@@ -25,8 +25,8 @@ use kvorum_disk::{LmdbBackend, RealFileSystem, SnapDirectory};
 use kvorum_store::Backend;
 use parking_lot::Mutex;
 
+use crate::front::resources::Resources;
 use crate::front::services::shared_answers::SharedAnswers;
-use crate::front::worker::Resources;
 use crate::member::background::BackendThread;
 use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
 use crate::member::corruption::{self, CoreView};

@@ -24,10 +24,12 @@ use kvorum_net::stream::Stream;
 use kvorum_net::tls::{Accepted, IncomingTls};
 use tokio::net::TcpStream;
 
-use crate::front::http::{HttpContext, http1, http2};
+use crate::front::dispatch;
+use crate::front::http::context::HttpContext;
+use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
-use crate::front::services::{self, Call};
 use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::call::{Call, deadline_reached};
 use crate::front::transport::call_record::CallRecord;
 use crate::front::transport::grpc::{MessageReader, Responder, Status};
 use crate::front::transport::inflate_turns::InflateTurns;
@@ -266,11 +268,11 @@ fn begin_call(
     };
     let call = Call { method, deadline, credentials, identity: None, require_leader, client: info.remote };
     if streaming {
-        return services::begin_stream(worker, call, messages, respond, watches);
+        return dispatch::begin_stream(worker, call, messages, respond, watches);
     }
     match messages.poll_message(context) {
         Poll::Ready(message) => {
-            services::begin_received(worker, call, message, respond);
+            dispatch::begin_received(worker, call, message, respond);
             if !messages.is_at_end() {
                 tokio::task::spawn_local(await_request_end(messages));
             }
@@ -280,13 +282,13 @@ fn begin_call(
             tokio::task::spawn_local(async move {
                 let message = tokio::select! {
                     message = poll_fn(|context| messages.poll_message(context)) => message,
-                    () = services::deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
+                    () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
                 };
                 respond.restart_clock();
                 if let (true, Some(Ok(message))) = (has_encoding, &message) {
                     respond.count_request(message.len());
                 }
-                services::begin_received(&worker, call, message, respond);
+                dispatch::begin_received(&worker, call, message, respond);
                 await_request_end(messages).await;
             });
         }

@@ -13,32 +13,28 @@ use http::{HeaderMap, HeaderValue};
 use kvorum_api::kvorumpb::LaggingWatcher;
 use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
-use kvorum_peer::Dialer;
 use kvorum_replica::Outcome;
 use kvorum_replica::requests::Proposal;
 use kvorum_store::{Access, AuthState, Reader};
 use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
 use kvorum_telemetry::audit::{Audit, Requester};
 use kvorum_telemetry::metrics::{GrpcCode, RequestDurations, RequestType};
-use kvorum_telemetry::traces::{CallTrace, Traces};
+use kvorum_telemetry::traces::CallTrace;
 use kvorum_watch::WatchHub;
 use slab::Slab;
 use tokio::sync::Semaphore;
 
-use crate::front::services::Call;
+use crate::front::resources::Resources;
 use crate::front::services::kv::pending_reply::{self, ReplyOwner};
-use crate::front::services::shared_answers::SharedAnswers;
 use crate::front::thread::ended_call::EndedCall;
+use crate::front::transport::call::Call;
 use crate::front::transport::call_record::{CallRecord, add_wait};
 use crate::front::transport::grpc::{Responder, Status, StreamResponder, begin_frame, finish_frame};
 use crate::front::transport::stream_meter::StreamMeter;
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, PROVEN_TOKENS_MAX, RENEWAL_GROUPS_PER_THREAD};
 use crate::member::core::turns::CountedThread;
 use crate::member::core::{Core, Waiter};
-use crate::member::database_copies::Databases;
-use crate::member::defragmentation::Defragmentation;
 use crate::member::hashes::HashTurns;
-use crate::member::leases::Renewer;
 use crate::member::mailbox::Reply;
 
 /// A unary call that waits for its log entry to be applied. Only the replica's reply ends it, also at its deadline.
@@ -90,19 +86,6 @@ pub struct Worker {
     pub hashes: HashTurns,
     durations: Arc<RequestDurations>,
     activity: RefCell<ThreadActivity>,
-}
-
-/// What only some services use, shared by all connection threads.
-pub struct Resources {
-    /// Copies of the database for clients.
-    pub databases: Databases,
-    pub defragmentation: Defragmentation,
-    /// `None`: calls are not traced.
-    pub traces: Option<Traces>,
-    /// Sends questions to other members.
-    pub dialer: Dialer,
-    pub renewer: Arc<Renewer>,
-    pub answers: SharedAnswers,
 }
 
 /// How often the thread looks for calls whose deadline has passed.

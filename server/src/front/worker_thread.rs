@@ -15,9 +15,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::LocalSet;
 
 use crate::front::connection;
-use crate::front::services::watch::{CoreHeader, StoreHistory, StorePermits};
+use crate::front::resources::Resources;
+use crate::front::thread::watch_hub::{CoreHeader, StoreHistory, StorePermits};
 use crate::front::transport::port::{ConnectionConfig, Port};
-use crate::front::worker::{Resources, Worker};
+use crate::front::worker::Worker;
 use crate::limits::{READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::member::core::Core;
 

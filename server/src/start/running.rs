@@ -9,7 +9,7 @@ use kvorum_base::urls::Url;
 use tokio::sync::oneshot;
 use tracing::info;
 
-use crate::front::worker::Resources;
+use crate::front::resources::Resources;
 use crate::front::worker_thread::{self, Listeners, WorkerOptions};
 use crate::member::background::{self, BackendThread};
 use crate::member::core::Core;

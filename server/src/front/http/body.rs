@@ -3,13 +3,16 @@
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::{FutureExt, StreamExt};
 use hyper::body::{Body, Frame, SizeHint};
 
 use crate::front::transport::buffered_bytes::BufferedBytes;
 use crate::front::transport::payload::Payload;
+use crate::limits::REQUEST_END_SECONDS_MAX;
 
 /// The connection failed, or the rest of a response cannot be supplied.
 #[derive(Debug)]
@@ -70,4 +73,17 @@ impl Body for ResponseBody {
             Self::Stream(_) => SizeHint::default(),
         }
     }
+}
+
+/// Reads the rest of a request body without using it. Many clients read a response only after they have sent the whole
+/// request, and some lose a response that arrives before.
+pub fn discard(mut body: RequestBody) {
+    // Most requests have no body.
+    if body.next().now_or_never().is_some_and(|data| data.is_none()) {
+        return;
+    }
+    tokio::task::spawn_local(async move {
+        let end = async { while body.next().await.is_some_and(|data| data.is_ok()) {} };
+        drop(tokio::time::timeout(Duration::from_secs(REQUEST_END_SECONDS_MAX), end).await);
+    });
 }

@@ -1,7 +1,6 @@
 //! Serves the client API as JSON. A request becomes a call of the same services as gRPC's, with the same authorization,
 //! limits and metrics; [`kvorum_gateway`] converts the messages.
 
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -25,12 +24,13 @@ use kvorum_gateway::{routes, status};
 use kvorum_net::grpc::{CallHeaders, parse_timeout};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::HttpContext;
-use super::body::{Interrupted, RequestBody, ResponseBody};
+use super::body::{Interrupted, RequestBody, ResponseBody, discard};
+use super::context::HttpContext;
 use super::shared_stream::SharedStream;
+use crate::front::dispatch;
 use crate::front::services::watch::WatchStreams;
-use crate::front::services::{self, Call};
 use crate::front::transport::buffered_bytes::{BufferedBytes, IncompleteMessage};
+use crate::front::transport::call::{Call, deadline_reached};
 use crate::front::transport::call_record::CallRecord;
 use crate::front::transport::grpc::{MessageReader, Messages, Responder, Status};
 use crate::front::transport::payload::Payload;
@@ -53,23 +53,14 @@ thread_local! {
 /// The prefix of headers that become metadata of the call.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
-/// The path that the gateway serves for this one, if any.
-pub fn route(path: &str) -> Option<Cow<'_, str>> {
-    if path.starts_with(routes::PREFIX) {
-        return Some(path.into());
-    }
-    let old = path.strip_prefix("/v3beta/")?;
-    Some(format!("{}{old}", routes::PREFIX).into())
-}
-
-/// Answers a request for a path from [`route`].
+/// Answers a request for a path from [`gateway_route`](super::context::gateway_route).
 pub async fn serve(context: &HttpContext, path: &str, head: &Parts, body: RequestBody) -> Response<ResponseBody> {
     let Some(method) = routes::find(path).and_then(GrpcMethod::from_path) else {
-        super::discard(body);
+        discard(body);
         return failure(context, &Status::new(Code::NotFound, "Not Found"), false);
     };
     if head.method != Method::POST {
-        super::discard(body);
+        discard(body);
         return failure(context, &Status::new(Code::Unimplemented, "Method Not Allowed"), false);
     }
     let mut reply = match begin(context, method, &head.headers, body).await {
@@ -96,7 +87,7 @@ async fn begin(
 ) -> Result<GatewayReply, Status> {
     let HttpContext { worker, config, info, buffered, client } = context;
     if buffered.is_full() {
-        super::discard(body);
+        discard(body);
         return Err(EtcdError::RequestTooManyRequests.into());
     }
     let call = Call { client: info.remote, ..call(method, headers)? };
@@ -109,12 +100,12 @@ async fn begin(
     };
     let prepared = tokio::select! {
         prepared = preparing => prepared,
-        () = services::deadline_reached(call.deadline) => Err(Status::deadline_exceeded()),
+        () = deadline_reached(call.deadline) => Err(Status::deadline_exceeded()),
     };
     let (message, permit) = match prepared {
         Ok(prepared) => prepared,
         Err(status) => {
-            super::discard(messages.body);
+            discard(messages.body);
             return Err(status);
         }
     };
@@ -125,14 +116,14 @@ async fn begin(
     let (mut respond, replies) = Responder::for_member(buffered, CallRecord::new(Some(Rc::clone(info))));
     respond.set_trace(worker.begin_trace(method, headers));
     match message {
-        Some(message) if !is_stream => services::begin_received(worker, call, Some(Ok(message)), respond),
+        Some(message) if !is_stream => dispatch::begin_received(worker, call, Some(Ok(message)), respond),
         message => {
             let messages: Messages = match message {
                 Some(message) => Box::pin(futures_util::stream::iter([Ok(message)])),
                 // As in etcd, invalid JSON ends the requests of a stream, and not the stream.
                 None => Box::pin(messages.take_while(|message| std::future::ready(message.is_ok()))),
             };
-            services::begin_stream(worker, call, MessageReader::from_member(messages), respond, &watches);
+            dispatch::begin_stream(worker, call, MessageReader::from_member(messages), respond, &watches);
         }
     }
     Ok(GatewayReply {

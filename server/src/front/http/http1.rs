@@ -15,8 +15,10 @@ use kvorum_net::stream::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::body::Interrupted;
+use super::context::HttpContext;
+use super::router::answer;
 use super::shared_stream::SharedStream;
-use super::{HttpContext, answer, websocket};
+use super::websocket;
 use crate::front::transport::buffered_bytes::BufferedBytes;
 use crate::front::transport::port::{ConnectionConfig, ConnectionInfo};
 use crate::front::worker::Worker;

@@ -14,7 +14,8 @@ use hyper::body::Body as _;
 use kvorum_net::bursts::Body;
 
 use super::body::{Interrupted, RequestBody, ResponseBody};
-use super::{HttpContext, answer};
+use super::context::HttpContext;
+use super::router::answer;
 use crate::front::transport::buffered_bytes::BufferedBytes;
 use crate::front::transport::payload::Payload;
 

@@ -9,7 +9,7 @@ use kvorum_telemetry::metrics::{Labels, Metrics};
 
 use super::pages::{AlarmKind, HealthSource};
 use super::variables;
-use crate::front::services;
+use crate::front::thread::reads::linearize;
 use crate::front::worker::Worker;
 
 pub struct MemberHealth<'a> {
@@ -44,7 +44,7 @@ impl HealthSource for MemberHealth<'_> {
         if let Some(reason) = self.worker.core.stuck() {
             return Err(format!("this member cannot take writes: {reason}"));
         }
-        services::linearize(&self.worker.core).await.map_err(|status| status.message.into_owned())
+        linearize(&self.worker.core).await.map_err(|status| status.message.into_owned())
     }
 
     async fn serializable_read(&self) -> Result<(), String> {

@@ -22,8 +22,9 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use super::body::ResponseBody;
+use super::context::{HttpContext, gateway_route, refuse};
+use super::gateway;
 use super::shared_stream::SharedStream;
-use super::{HttpContext, gateway, refuse};
 use crate::front::transport::port::PortContent;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 
@@ -36,7 +37,7 @@ pub fn is_requested(context: &HttpContext, head: &Parts) -> bool {
         && context.config.gateway_calls.is_some()
         && has_token(&head.headers, CONNECTION, "upgrade")
         && has_token(&head.headers, UPGRADE, "websocket")
-        && gateway::route(head.uri.path()).is_some()
+        && gateway_route(head.uri.path()).is_some()
 }
 
 fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
@@ -81,7 +82,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
         WebSocketStream::from_partially_read(connection, received.into(), Role::Server, Some(config)).await;
     let (sender, mut receiver) = mpsc::channel(1);
     let body = futures_util::stream::poll_fn(move |context| receiver.poll_recv(context));
-    let path = gateway::route(head.uri.path()).expect("the path was checked");
+    let path = gateway_route(head.uri.path()).expect("the path was checked");
     let response = stream::once(gateway::serve(context, &path, &head, Box::pin(body)));
     let mut output = pin!(response.flat_map(|response| BodyDataStream::new(response.into_body())));
     // Pieces of the request that the call has not read yet. Until it has, no more are read from the client.

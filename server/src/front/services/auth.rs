@@ -13,7 +13,8 @@ use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token};
 
-use super::{Call, linearize};
+use crate::front::thread::reads::linearize;
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{Status, begin_frame, decode, finish_frame};
 use crate::front::worker::Worker;
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};

@@ -8,7 +8,8 @@ use kvorum_api::etcdserverpb::{
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
 
-use super::{Call, linearize};
+use crate::front::thread::reads::linearize;
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::member::membership_changes;

@@ -15,10 +15,10 @@ use kvorum_api::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 
-use super::Call;
 use super::parts::Parts;
 use super::queue::{self, if_created_at};
-use super::snapshot::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
+use crate::front::thread::streams::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
 use crate::front::worker::Worker;
 

@@ -10,7 +10,7 @@ use kvorum_api::Code;
 use kvorum_api::healthpb::health_check_response::ServingStatus;
 use kvorum_api::healthpb::{HealthCheckRequest, HealthCheckResponse, HealthListResponse};
 
-use super::Call;
+use crate::front::transport::call::{Call, deadline_reached};
 use crate::front::transport::grpc::{MessageReader, Responder, Status, decode, frame_of};
 use crate::front::worker::Worker;
 
@@ -67,7 +67,7 @@ pub async fn watch(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader
                 }
                 return;
             }
-            () = super::deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
+            () = deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
             () = poll_fn(|context| stream.poll_reset(context)) => return,
             changed = changes.changed(), if is_known => {
                 if changed.is_err() {

@@ -11,7 +11,9 @@ use kvorum_api::ranges::prefix_end;
 use kvorum_store::{Access, FolderItem, FolderQuery};
 use kvorum_telemetry::audit::find_change;
 
-use super::{Call, linearize, on_reader_pool};
+use crate::front::thread::reader_pool::on_reader_pool;
+use crate::front::thread::reads::linearize;
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::limits::{FOLDER_ENTRIES_MAX, LISTED_REVISIONS_MAX, SEPARATOR_BYTES_MAX};

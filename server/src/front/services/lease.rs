@@ -18,7 +18,9 @@ use kvorum_store::{Access, Reply, quota_cost};
 use kvorum_telemetry::activity::Load;
 use tokio::sync::SemaphorePermit;
 
-use super::{Call, linearize};
+use crate::front::thread::reads::linearize;
+use crate::front::thread::streams::leader_lost;
+use crate::front::transport::call::{Call, deadline_reached};
 use crate::front::transport::grpc::{
     MessageReader, Responder, Status, StreamResponder, decode, decode_streamed, frame_of,
 };
@@ -160,8 +162,8 @@ pub async fn keep_alive(worker: &Rc<Worker>, call: &Call, mut messages: MessageR
 async fn interruption(worker: &Worker, call: &Call) -> Status {
     let mut stop = worker.core.lifecycle.watch_stop();
     tokio::select! {
-        () = super::deadline_reached(call.deadline) => Status::deadline_exceeded(),
-        () = super::leader_lost(&worker.core, call) => EtcdError::NoLeader.into(),
+        () = deadline_reached(call.deadline) => Status::deadline_exceeded(),
+        () = leader_lost(&worker.core, call) => EtcdError::NoLeader.into(),
         _ = stop.wait_for(|stopping| *stopping) => EtcdError::Stopped.into(),
     }
 }

@@ -15,7 +15,8 @@ use kvorum_api::{Code, ETCD_VERSION};
 use kvorum_auth::Identity;
 use kvorum_store::{Caller, Reply};
 
-use super::{Call, read_status};
+use crate::front::thread::reader_pool::read_status;
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{Status, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::member::membership_changes;

@@ -20,8 +20,10 @@ use kvorum_api::{Code, EtcdError, GrpcMethod, mvccpb};
 use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
-use super::{Call, authorize, watch};
+use super::watch;
+use crate::front::dispatch::authorize;
 use crate::front::transport::buffered_bytes::BufferedBytes;
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{Responder, Status};
 use crate::front::transport::reply_channel::ReplyPart;
 use crate::front::worker::Worker;

@@ -15,8 +15,8 @@ use kvorum_api::mvccpb::KeyValue;
 use kvorum_api::mvccpb::event::EventType;
 use kvorum_api::{Code, EtcdError};
 
-use super::deadline_reached;
 use super::parts::Parts;
+use crate::front::transport::call::deadline_reached;
 use crate::front::transport::grpc::{Responder, Status};
 
 /// The lease of a caller that brings none, as in etcd.

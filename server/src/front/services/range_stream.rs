@@ -10,9 +10,11 @@ use kvorum_api::Code;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range};
 
-use super::kv::is_in_key_order;
-use super::snapshot::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
-use super::{Call, linearize, on_reader_pool, read_status};
+use super::kv::range_reply::is_in_key_order;
+use crate::front::thread::reader_pool::{on_reader_pool, read_status};
+use crate::front::thread::reads::linearize;
+use crate::front::thread::streams::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{
     MessageReader, Responder, Status, StreamResponder, begin_frame, decode, finish_frame,
 };

@@ -5,22 +5,16 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kvorum_api::Code;
 use kvorum_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use kvorum_api::{Code, EtcdError};
 use kvorum_disk::bolt::snapshot::RunningDigest;
-use kvorum_telemetry::activity::Load;
 
-use super::Call;
+use crate::front::thread::streams::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
 use crate::front::worker::Worker;
 use crate::limits::SNAPSHOT_BLOB_BYTES;
 use crate::member::database_copies::CopyEvent;
-
-/// Why a stream was aborted.
-pub(super) enum StreamAborted {
-    ClientGone,
-    Failed(Status),
-}
 
 pub async fn serve(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
     let request = match poll_fn(|context| messages.poll_message(context)).await {
@@ -36,21 +30,6 @@ pub async fn serve(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader
     let sent = send(worker, call, &mut stream).await;
     worker.core.metrics.backend_snapshot_seconds.observe_duration(began.elapsed());
     end_stream(stream, sent);
-}
-
-/// Begins the stream of a server-streaming call. `None` if the client is gone.
-pub(super) fn open_stream(worker: &Worker, call: &Call, respond: Responder) -> Option<StreamResponder> {
-    worker.count_stream(call, call.identity.as_ref(), &Load::ONE_CALL);
-    respond.stream()
-}
-
-/// Ends the stream of a server-streaming call.
-pub(super) fn end_stream(stream: StreamResponder, outcome: Result<(), StreamAborted>) {
-    match outcome {
-        Ok(()) => stream.finish(Ok(())),
-        Err(StreamAborted::Failed(status)) => stream.finish(Err(status)),
-        Err(StreamAborted::ClientGone) => {}
-    }
 }
 
 fn no_space(reason: String) -> StreamAborted {
@@ -143,38 +122,5 @@ async fn send_unless_stalled(
             tracing::warn!(reason, "aborted sending a database snapshot to a client");
             Err(StreamAborted::Failed(Status::new(Code::DeadlineExceeded, reason)))
         }
-    }
-}
-
-pub(super) async fn send_frame(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
-    frame: Bytes,
-) -> Result<(), StreamAborted> {
-    worker.core.metrics.client_sent_bytes_total.add(frame.len() as u64);
-    worker.count_stream(call, call.identity.as_ref(), &Load::sent(frame.len()));
-    let mut stop = worker.core.lifecycle.watch_stop();
-    // `send` itself detects that the client disconnected.
-    tokio::select! {
-        sent = stream.send(frame) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },
-        () = super::deadline_reached(call.deadline) => Err(StreamAborted::Failed(Status::deadline_exceeded())),
-        _ = stop.wait_for(|stopping| *stopping) => Err(StreamAborted::Failed(EtcdError::Stopped.into())),
-    }
-}
-
-/// Runs `work`, unless the stream ends first.
-pub(super) async fn unless_aborted<T>(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
-    work: impl Future<Output = T>,
-) -> Result<T, StreamAborted> {
-    let mut stop = worker.core.lifecycle.watch_stop();
-    tokio::select! {
-        done = work => Ok(done),
-        () = poll_fn(|context| stream.poll_reset(context)) => Err(StreamAborted::ClientGone),
-        () = super::deadline_reached(call.deadline) => Err(StreamAborted::Failed(Status::deadline_exceeded())),
-        _ = stop.wait_for(|stopping| *stopping) => Err(StreamAborted::Failed(EtcdError::Stopped.into())),
     }
 }

@@ -1,5 +1,4 @@
-//! The Watch service: connects an HTTP/2 stream to the [`WatchHub`](kvorum_watch::WatchHub) of its thread, and the hub
-//! to the store's history.
+//! The Watch service: connects an HTTP/2 stream to the [`WatchHub`](kvorum_watch::WatchHub) of its thread.
 //!
 //! The connection's task reads the requests ([`WatchStreams`]); each stream has a task that sends its responses.
 
@@ -7,7 +6,6 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -16,20 +14,16 @@ use kvorum_api::etcdserverpb::WatchRequest;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Credentials, Identity};
-use kvorum_store::event::key_of;
-use kvorum_store::{Access, Caller, HistoryError, KvBytes, ReadError, Reader};
+use kvorum_store::{Access, Caller};
 use kvorum_telemetry::activity::Load;
-use kvorum_watch::{
-    HeaderSource, HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, OutboxReceiver, PreviousRequest,
-    Retries, StreamEnd, WatchGate, WatchPermits, reason, serve_stream,
-};
+use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, reason, serve_stream};
 use tokio::sync::oneshot;
 
-use super::Call;
+use crate::front::thread::streams::leader_lost;
+use crate::front::transport::call::{Call, deadline_reached};
 use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode_streamed};
 use crate::front::worker::Worker;
 use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
-use crate::member::core::Core;
 
 /// The request halves of one connection's Watch streams. The connection's task reads them at the end of the turn in
 /// which it received the client's bytes; proposals of that turn are made afterwards. So a watch sees a put that was
@@ -160,12 +154,12 @@ async fn respond_from(
 ) {
     let mut stop = worker.core.lifecycle.watch_stop();
     // Responses must not restart its timer.
-    let mut leader_lost = pin!(super::leader_lost(&worker.core, &call));
+    let mut leader_lost = pin!(leader_lost(&worker.core, &call));
     loop {
         let frames = tokio::select! {
             frames = poll_fn(|context| receiver.poll_next(context)) => frames,
             () = poll_fn(|context| stream.poll_reset(context)) => return,
-            () = super::deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
+            () = deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
             () = &mut leader_lost => return stream.finish(Err(EtcdError::NoLeader.into())),
             _ = stop.wait_for(|stopping| *stopping) => return stream.finish(Err(EtcdError::Stopped.into())),
         };
@@ -200,70 +194,4 @@ pub(super) fn gate(worker: &Rc<Worker>, caller_identity: CallerIdentity) -> Rc<W
         }
         Ok(identity.map(|identity| identity.user))
     })
-}
-
-/// Answers permission checks from the store.
-pub struct StorePermits(pub Reader);
-
-impl WatchPermits for StorePermits {
-    fn generation(&self) -> u64 {
-        self.0.auth_generation()
-    }
-
-    fn permits(&self, user: Option<&str>, key: &[u8], range_end: &[u8]) -> bool {
-        self.0.auth().permits(user.unwrap_or_default(), Access::Read, key, range_end)
-    }
-}
-
-/// Supplies the fields of the response headers.
-pub struct CoreHeader(pub Arc<Core>);
-
-impl HeaderSource for CoreHeader {
-    fn cluster_id(&self) -> u64 {
-        self.0.config.cluster_id
-    }
-
-    fn member_id(&self) -> u64 {
-        self.0.config.member_id
-    }
-
-    fn raft_term(&self) -> u64 {
-        #[cfg(test)]
-        self.0.panic_points.strike(crate::member::panic_points::PanicPoint::WatchHeader);
-        self.0.term()
-    }
-}
-
-/// Reads the store's history on the thread's reader pool.
-pub struct StoreHistory(pub Reader);
-
-impl HistorySource for StoreHistory {
-    fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
-        let reader = self.0.clone();
-        read(move || match reader.history(from, revisions_max) {
-            Ok(history) => Ok(HistoryWindow { batches: history.batches, next: history.next }),
-            Err(HistoryError::Compacted(revision)) => Err(HistoryFailure::Compacted(revision)),
-            Err(HistoryError::Backend(error)) => Err(HistoryFailure::Backend(error.to_string())),
-        })
-    }
-
-    fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>> {
-        let reader = self.0.clone();
-        read(move || requests.iter().map(|request| previous_value(&reader, request)).collect())
-    }
-}
-
-fn previous_value(reader: &Reader, request: &PreviousRequest) -> Result<Option<KvBytes>, HistoryFailure> {
-    // Not read through `request.stored`: etcd omits values from before the compaction, even if they still exist.
-    match reader.value_before(key_of(&request.kv), request.revision) {
-        Ok(value) => Ok(value),
-        // etcd omits `prev_kv` if it is compacted.
-        Err(ReadError::Compacted | ReadError::FutureRevision) => Ok(None),
-        Err(ReadError::Backend(error)) => Err(HistoryFailure::Backend(error.to_string())),
-    }
-}
-
-fn read<T: Send + 'static>(work: impl FnOnce() -> Result<T, HistoryFailure> + Send + 'static) -> HistoryFuture<T> {
-    let task = tokio::task::spawn_blocking(work);
-    Box::pin(async move { task.await.map_err(|error| HistoryFailure::Backend(error.to_string()))? })
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_store::{PendingReply, Progress, ReadError, Reply, ReplyPieces};
 
-use crate::front::services::Call;
-use crate::front::services::{on_reader_pool, read_status, timed_read};
+use crate::front::thread::reader_pool::{on_reader_pool, read_status, timed_read};
+use crate::front::transport::call::Call;
 use crate::front::transport::grpc::{
     HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, begin_frame, finish_frame, finish_head,
 };

@@ -1,0 +1,76 @@
+//! Decides who answers a plain HTTP request.
+
+use std::future::poll_fn;
+
+use http::request::Parts;
+use http::{Method, Response, StatusCode};
+use kvorum_net::pages::{failure, redirect_to_clean_path};
+
+use super::body::{RequestBody, ResponseBody, discard};
+use super::context::{HttpContext, gateway_route, refuse};
+use super::member_health::MemberHealth;
+use super::{gateway, pages};
+use crate::front::transport::browser_access::allow_origin;
+use crate::front::transport::port::PortContent;
+
+/// Answers one request.
+pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> Response<ResponseBody> {
+    let HttpContext { worker, config, info, .. } = context;
+    let redirect = redirect_to_clean_path(&head.uri);
+    if info.serves == PortContent::Metrics {
+        discard(body);
+        let source = MemberHealth::new(worker);
+        let page = match redirect {
+            Some(redirect) => redirect,
+            None => pages::respond_to_metrics_port(&source, &worker.core.metrics, &head.method, target(head)).await,
+        };
+        return page.map(|page| ResponseBody::whole(page, &context.buffered));
+    }
+    if let Some(refused) = refuse(context, head) {
+        discard(body);
+        return refused;
+    }
+    let mut response = match (redirect, gateway_route(head.uri.path())) {
+        _ if head.method == Method::OPTIONS => {
+            discard(body);
+            Response::new(ResponseBody::empty())
+        }
+        (Some(redirect), _) => {
+            discard(body);
+            redirect.map(|page| ResponseBody::whole(page, &context.buffered))
+        }
+        (_, Some(path)) if config.gateway_calls.is_some() => gateway::serve(context, &path, head, body).await,
+        _ if config.has_console && kvorum_console::has_page(head.uri.path()) => {
+            discard(body);
+            kvorum_console::respond(head).map(|page| ResponseBody::whole(page, &context.buffered))
+        }
+        _ if config.has_profiles && kvorum_profiles::has_page(head.uri.path()) => {
+            let client_gone = async {
+                match &context.client {
+                    Some(client) => poll_fn(|context| client.poll_closed_by_client(false, context)).await,
+                    None => std::future::pending().await,
+                }
+            };
+            let page = tokio::select! {
+                page = kvorum_profiles::respond(head, body) => page,
+                () = client_gone => failure(StatusCode::REQUEST_TIMEOUT, "the client has gone"),
+            };
+            page.map(|page| ResponseBody::whole(page, &context.buffered))
+        }
+        _ => {
+            discard(body);
+            let source = MemberHealth::new(worker);
+            let page = pages::respond(&source, &worker.core.metrics, &head.method, target(head)).await;
+            page.map(|page| ResponseBody::whole(page, &context.buffered))
+        }
+    };
+    if let Some(origin) = config.access.allowed_origin(&head.headers) {
+        allow_origin(response.headers_mut(), origin);
+    }
+    response
+}
+
+/// Path and query.
+fn target(head: &Parts) -> &str {
+    head.uri.path_and_query().map_or("/", |target| target.as_str())
+}

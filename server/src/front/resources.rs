@@ -1,0 +1,23 @@
+//! What the member has for its services besides the core, shared by all connection threads.
+
+use std::sync::Arc;
+
+use kvorum_peer::Dialer;
+use kvorum_telemetry::traces::Traces;
+
+use crate::front::services::shared_answers::SharedAnswers;
+use crate::member::database_copies::Databases;
+use crate::member::defragmentation::Defragmentation;
+use crate::member::leases::Renewer;
+
+pub struct Resources {
+    /// Copies of the database for clients.
+    pub databases: Databases,
+    pub defragmentation: Defragmentation,
+    /// `None`: calls are not traced.
+    pub traces: Option<Traces>,
+    /// Sends questions to other members.
+    pub dialer: Dialer,
+    pub renewer: Arc<Renewer>,
+    pub answers: SharedAnswers,
+}

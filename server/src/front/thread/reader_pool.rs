@@ -1,0 +1,32 @@
+//! Reads of the database, which would block the connection thread.
+
+use std::time::Instant;
+
+use kvorum_api::Code;
+
+use crate::front::transport::grpc::{Responder, Status};
+
+/// Runs a read that may touch the backend on the thread's reader pool.
+pub async fn on_reader_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| Status::new(Code::Internal, format!("cannot read the database: {error}")))
+}
+
+/// As [`on_reader_pool`], for the reply to a call, whose record tells the time.
+pub async fn timed_read<T: Send + 'static>(
+    respond: &mut Responder,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let began = Instant::now();
+    let read = on_reader_pool(work).await;
+    respond.note_database(began.elapsed());
+    read
+}
+
+pub fn read_status(error: &kvorum_store::ReadError) -> Status {
+    match error.etcd() {
+        Some(error) => error.into(),
+        None => Status::new(Code::Unknown, error.to_string()),
+    }
+}
