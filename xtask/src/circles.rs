@@ -11,11 +11,6 @@ use crate::codegen::workspace_root;
 /// Circles that are allowed, each with its reason.
 const EXPLAINED: &[(&str, &[&str], &str)] = &[
     (
-        "server/front",
-        &["services", "worker"],
-        "the worker is what its connections share, and services answer through it",
-    ),
-    (
         "store",
         &["apply", "auth", "kv", "open", "reader", "reply", "shared"],
         "one state behind one writer and many readers",

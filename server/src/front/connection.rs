@@ -2,7 +2,6 @@
 //! protocols apart; with TLS, the negotiated protocol does.
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,22 +20,17 @@ use kvorum_net::listener;
 use kvorum_net::pinger::Pinger;
 use kvorum_net::protocol::{self, Protocol};
 use kvorum_net::stream::Stream;
-use kvorum_net::tls::{Accepted, IncomingTls};
+use kvorum_net::tls::Accepted;
 use tokio::net::TcpStream;
 
-use crate::front::dispatch;
+use crate::front::dispatch::Dispatcher;
 use crate::front::http::context::HttpContext;
 use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
-use crate::front::transport::buffered_bytes::BufferedBytes;
-use crate::front::transport::call::{Call, deadline_reached};
-use crate::front::transport::call_record::CallRecord;
-use crate::front::transport::grpc::{MessageReader, Responder, Status};
-use crate::front::transport::inflate_turns::InflateTurns;
-use crate::front::transport::payload::Payload;
-use crate::front::transport::port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
-use crate::front::transport::socket::{Flusher, GatheringSocket, gather};
-use crate::front::worker::Worker;
+use crate::front::transport::{
+    BufferedBytes, Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns,
+    MessageReader, Payload, Port, PortContent, Responder, Status, deadline_reached, gather,
+};
 use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES};
 
 /// Requests accepted from one connection before other tasks of the thread run.
@@ -44,10 +38,7 @@ const ACCEPTS_PER_TURN_MAX: usize = 512;
 
 /// State that the calls of one HTTP/2 connection share.
 struct ConnectionContext {
-    worker: Rc<Worker>,
-    config: Rc<ConnectionConfig>,
-    info: Rc<ConnectionInfo>,
-    buffered: Rc<BufferedBytes>,
+    http: HttpContext,
     bodies: Bodies,
     inflating: InflateTurns,
     watches: WatchStreams,
@@ -58,7 +49,13 @@ pub const PROTOCOLS: &[&[u8]] = &[HTTP2, b"http/1.1"];
 const HTTP2: &[u8] = b"h2";
 
 /// Serves one connection until it closes.
-pub async fn serve(worker: Rc<Worker>, stream: TcpStream, port: Arc<Port>, config: Rc<ConnectionConfig>) {
+pub async fn serve(
+    dispatcher: Rc<Dispatcher>,
+    config: Rc<ConnectionConfig>,
+    buffered: Rc<BufferedBytes>,
+    stream: TcpStream,
+    port: Arc<Port>,
+) {
     if listener::set_client_options(&stream, config.keepalive.timeout).is_err() {
         return;
     }
@@ -72,41 +69,31 @@ pub async fn serve(worker: Rc<Worker>, stream: TcpStream, port: Arc<Port>, confi
         },
     };
     #[cfg(test)]
-    worker.core.panic_points.strike(crate::member::panic_points::PanicPoint::Connection);
-    match (&port.tls, preface) {
-        (Some(tls), Protocol::Tls) => serve_tls(worker, tls, stream, port.serves, remote, config).await,
-        (_, preface) => {
-            let info =
-                ConnectionInfo { serves: port.serves, remote, is_secure: false, client_certificate_common_name: None };
-            let has_calls = matches!(port.serves, PortContent::Everything | PortContent::Calls);
-            if preface == Protocol::Http2 && has_calls {
-                serve_http2(worker, Stream::Plain(stream), config, info.into()).await;
-            } else if port.serves != PortContent::Calls {
-                http1::serve(worker, Stream::Plain(stream), config, info.into()).await;
-            }
+    dispatcher.context.core.panic_points.strike(crate::member::panic_points::PanicPoint::Connection);
+    let serves = port.serves;
+    let mut info = ConnectionInfo { serves, remote, is_secure: false, client_certificate_common_name: None };
+    let (stream, is_http2) = match (&port.tls, preface) {
+        (Some(tls), Protocol::Tls) => {
+            let Some(Accepted { stream, protocol, certificate }) = tls.accept(stream).await else { return };
+            let name = certificate.filter(|_| tls.names_users()).map(|certificate| certificate.common_name);
+            (info.is_secure, info.client_certificate_common_name) = (true, name.map(Arc::from));
+            (stream, protocol.as_deref() == Some(HTTP2))
         }
-    }
-}
-
-async fn serve_tls(
-    worker: Rc<Worker>,
-    tls: &IncomingTls,
-    stream: TcpStream,
-    serves: PortContent,
-    remote: Option<SocketAddr>,
-    config: Rc<ConnectionConfig>,
-) {
-    let Some(Accepted { stream, protocol, certificate }) = tls.accept(stream).await else { return };
-    let name = certificate.filter(|_| tls.names_users()).map(|certificate| certificate.common_name);
-    let info = ConnectionInfo { serves, remote, is_secure: true, client_certificate_common_name: name.map(Arc::from) };
-    if protocol.as_deref() == Some(HTTP2) {
-        serve_http2(worker, stream, config, info.into()).await;
+        (_, preface) => {
+            let has_calls = matches!(serves, PortContent::Everything | PortContent::Calls);
+            (Stream::Plain(stream), preface == Protocol::Http2 && has_calls)
+        }
+    };
+    let http = HttpContext { dispatcher, config, info: info.into(), buffered, client: None };
+    if is_http2 {
+        serve_http2(http, stream).await;
     } else if serves != PortContent::Calls {
-        http1::serve(worker, stream, config, info.into()).await;
+        http1::serve(http, stream).await;
     }
 }
 
-async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionConfig>, info: Rc<ConnectionInfo>) {
+async fn serve_http2(http: HttpContext, stream: Stream) {
+    let HttpContext { dispatcher, config, info, .. } = &http;
     // etcd serves a TLS port that has pages with Go's HTTP server, which allows any number of pings.
     let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
     let (socket, flusher) = gather(ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min)));
@@ -127,7 +114,7 @@ async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionCo
     .await;
     let Some(mut connection) = connection else { return };
     let mut keepalive = Pinger::new(connection.ping_pong(), &config.keepalive);
-    let mut shutdown_signal = worker.core.lifecycle.watch_leaving();
+    let mut shutdown_signal = dispatcher.context.core.lifecycle.watch_leaving();
     let mut shutdown = pin!(async move {
         // An error means that the core is gone, which is a shutdown too.
         drop(shutdown_signal.wait_for(|shutdown| *shutdown).await);
@@ -135,16 +122,8 @@ async fn serve_http2(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionCo
     let mut stopping = false;
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));
-    let buffered = BufferedBytes::new(&worker.buffered_bytes, config.limits.held);
-    let mut connection_context = ConnectionContext {
-        worker,
-        config,
-        info,
-        buffered,
-        bodies: Bodies::default(),
-        inflating: InflateTurns::default(),
-        watches: WatchStreams::default(),
-    };
+    let (bodies, inflating, watches) = Default::default();
+    let mut connection_context = ConnectionContext { http, bodies, inflating, watches };
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -216,7 +195,8 @@ fn begin_call(
     if bursts::is_canceled(&mut respond) {
         return;
     }
-    let ConnectionContext { worker, config, info, buffered, bodies, inflating, watches } = connection_context;
+    let ConnectionContext { http, bodies, inflating, watches } = connection_context;
+    let HttpContext { dispatcher, config, info, buffered, .. } = http;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
     let answer_type = headers.answer_type();
@@ -226,14 +206,7 @@ fn begin_call(
         PortContent::Pages | PortContent::Metrics => true,
     };
     if is_page {
-        let context = HttpContext {
-            worker: Rc::clone(worker),
-            config: Rc::clone(config),
-            info: Rc::clone(info),
-            buffered: Rc::clone(buffered),
-            client: None,
-        };
-        return http2::begin(context, Request::from_parts(head, bodies.add(body)), respond);
+        return http2::begin(http.clone(), Request::from_parts(head, bodies.add(body)), respond);
     }
     let mut respond = Responder::new(respond, answer_type, buffered, CallRecord::new(Some(Rc::clone(info))));
     let timeout = match headers.check(&head.method) {
@@ -248,8 +221,13 @@ fn begin_call(
     if headers.client_api_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
         return respond.fail(&EtcdError::InvalidClientAPIVersion.into());
     }
-    worker.core.metrics.client_requests.count(method, headers.client_api_version.map(HeaderValue::as_bytes));
-    respond.set_trace(worker.begin_trace(method, &head.headers));
+    dispatcher
+        .context
+        .core
+        .metrics
+        .client_requests
+        .count(method, headers.client_api_version.map(HeaderValue::as_bytes));
+    respond.set_trace(dispatcher.begin_trace(method, &head.headers));
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let require_leader = headers.requires_leader();
     let streaming = method.is_streaming();
@@ -257,28 +235,28 @@ fn begin_call(
     let frames = MessageFrames::new(config.message_bytes_max, headers.encoding, !streaming);
     let mut messages = MessageReader::new(body, frames, buffered, inflating);
     if buffered.is_full() {
-        worker.finish(method, respond, Err(EtcdError::RequestTooManyRequests.into()));
+        dispatcher.context.replies.fail(method, respond, EtcdError::RequestTooManyRequests);
         tokio::task::spawn_local(await_request_end(messages));
         return;
     }
     // Authentication may be enabled while a stream is open; a unary call ends before.
-    let credentials = match streaming || worker.reader.auth_generation() != 0 {
+    let credentials = match streaming || dispatcher.context.callers.are_checked() {
         true => Credentials::of_call(&head.headers, info.client_certificate_common_name.as_ref()),
         false => Credentials::default(),
     };
     let call = Call { method, deadline, credentials, identity: None, require_leader, client: info.remote };
     if streaming {
-        return dispatch::begin_stream(worker, call, messages, respond, watches);
+        return dispatcher.begin_stream(call, messages, respond, watches);
     }
     match messages.poll_message(context) {
         Poll::Ready(message) => {
-            dispatch::begin_received(worker, call, message, respond);
+            dispatcher.begin_unary(call, message, respond);
             if !messages.is_at_end() {
                 tokio::task::spawn_local(await_request_end(messages));
             }
         }
         Poll::Pending => {
-            let (worker, has_encoding) = (Rc::clone(worker), headers.encoding.is_some());
+            let (dispatcher, has_encoding) = (Rc::clone(dispatcher), headers.encoding.is_some());
             tokio::task::spawn_local(async move {
                 let message = tokio::select! {
                     message = poll_fn(|context| messages.poll_message(context)) => message,
@@ -288,7 +266,7 @@ fn begin_call(
                 if let (true, Some(Ok(message))) = (has_encoding, &message) {
                     respond.count_request(message.len());
                 }
-                dispatch::begin_received(&worker, call, message, respond);
+                dispatcher.begin_unary(call, message, respond);
                 await_request_end(messages).await;
             });
         }

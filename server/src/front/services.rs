@@ -1,4 +1,6 @@
-//! The gRPC services.
+//! The gRPC services, a file for each. A service takes only the parts of its [`thread`](super::thread) that it uses, and
+//! does not know [`dispatch`](super::dispatch). [`lock`] and [`election`] keep a [`queue`] of keys, with calls of other
+//! services as their [`parts`].
 
 pub mod auth;
 pub mod cluster;
@@ -11,7 +13,7 @@ pub mod lease;
 pub mod lock;
 pub mod maintenance;
 pub mod parts;
-pub mod queue;
+mod queue;
 pub mod range_stream;
 pub mod shared_answers;
 pub mod snapshot;

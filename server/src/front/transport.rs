@@ -7,14 +7,29 @@
 //! - [`socket`] gathers writes into few system calls. [`payload`] and [`buffered_bytes`] limit how much memory a slow
 //!   client can use, [`inflate_turns`] how much time its compressed requests take.
 
-pub mod browser_access;
-pub mod buffered_bytes;
-pub mod call;
-pub mod call_record;
-pub mod grpc;
-pub mod inflate_turns;
-pub mod payload;
-pub mod port;
-pub mod reply_channel;
-pub mod socket;
-pub mod stream_meter;
+mod browser_access;
+mod buffered_bytes;
+mod call;
+mod call_record;
+mod grpc;
+mod inflate_turns;
+mod payload;
+mod port;
+mod reply_channel;
+mod socket;
+mod stream_meter;
+
+pub use browser_access::{Access, allow_origin};
+pub use buffered_bytes::{BufferedBytes, IncompleteMessage};
+pub use call::{Call, deadline_reached};
+pub use call_record::{CallRecord, add_wait};
+pub use grpc::{
+    HEAD_BYTES, MESSAGE_BYTES_MAX, MessageReader, Messages, Responder, Status, StreamResponder, begin_frame, decode,
+    decode_streamed, finish_frame, finish_head, frame_of, frame_of_reply, malformed,
+};
+pub use inflate_turns::InflateTurns;
+pub use payload::Payload;
+pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
+pub use reply_channel::{ReplyPart, ReplyReceiver};
+pub use socket::{Flusher, GatheringSocket, gather};
+pub use stream_meter::StreamMeter;

@@ -14,11 +14,9 @@ use kvorum_watch::WatchConfig;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::LocalSet;
 
-use crate::front::connection;
 use crate::front::resources::Resources;
-use crate::front::thread::watch_hub::{CoreHeader, StoreHistory, StorePermits};
-use crate::front::transport::port::{ConnectionConfig, Port};
-use crate::front::worker::Worker;
+use crate::front::transport::{BufferedBytes, ConnectionConfig, Port};
+use crate::front::{connection, worker};
 use crate::limits::{READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::member::core::Core;
 
@@ -94,12 +92,8 @@ async fn run(
     mut streams: mpsc::UnboundedReceiver<AcceptedConnection>,
     options: WorkerOptions,
 ) {
-    let header = Rc::new(CoreHeader(Arc::clone(&core)));
-    let history = Rc::new(StoreHistory(core.reader.clone()));
-    let permits = Rc::new(StorePermits(core.reader.clone()));
-    let hub = core.publisher.attach(options.watch, header, history, permits);
-    let worker = Worker::new(Arc::clone(&core), resources, index, hub);
-    worker.spawn_tasks();
+    let dispatcher = worker::start(&core, resources, index, options.watch);
+    let buffered_by_thread = Rc::default();
     let config = Rc::new(options.connection);
     let mut stop = core.lifecycle.watch_stop();
     let mut connections = tokio::task::JoinSet::new();
@@ -111,7 +105,8 @@ async fn run(
         };
         // A socket that cannot be registered is closed, so the client notices.
         if let Ok(stream) = tokio::net::TcpStream::from_std(stream) {
-            let serving = connection::serve(Rc::clone(&worker), stream, port, Rc::clone(&config));
+            let buffered = BufferedBytes::new(&buffered_by_thread, config.limits.held);
+            let serving = connection::serve(Rc::clone(&dispatcher), Rc::clone(&config), buffered, stream, port);
             let core = Arc::clone(&core);
             connections.spawn_local(async move {
                 let _open = core.records.activity.open_connection();

@@ -304,6 +304,11 @@ impl Core {
         })
     }
 
+    /// The same, with the revision that this member has applied.
+    pub fn current_header(&self) -> Option<ResponseHeader> {
+        self.response_header(self.reader.revision())
+    }
+
     pub fn term(&self) -> u64 {
         self.status.term()
     }

@@ -8,8 +8,7 @@ use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig};
 use tokio::sync::{Semaphore, oneshot};
 use tracing::info;
 
-use crate::front::transport::browser_access::Access;
-use crate::front::transport::port::ConnectionConfig;
+use crate::front::transport::{Access, ConnectionConfig};
 use crate::front::worker_thread::{Listeners, WorkerOptions};
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::member::core::lifecycle::Lifecycle;

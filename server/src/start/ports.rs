@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tracing::info;
 
 use crate::front::connection::PROTOCOLS;
-use crate::front::transport::port::{Port, PortContent};
+use crate::front::transport::{Port, PortContent};
 use crate::front::worker_thread::Listeners;
 use crate::start::StartError;
 use kvorum_base::golang::io_error_text;

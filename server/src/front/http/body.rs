@@ -10,8 +10,7 @@ use futures_core::Stream;
 use futures_util::{FutureExt, StreamExt};
 use hyper::body::{Body, Frame, SizeHint};
 
-use crate::front::transport::buffered_bytes::BufferedBytes;
-use crate::front::transport::payload::Payload;
+use crate::front::transport::{BufferedBytes, Payload};
 use crate::limits::REQUEST_END_SECONDS_MAX;
 
 /// The connection failed, or the rest of a response cannot be supplied.

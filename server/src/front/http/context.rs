@@ -10,13 +10,13 @@ use kvorum_net::pages::failure;
 
 use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
-use crate::front::transport::buffered_bytes::BufferedBytes;
-use crate::front::transport::port::{ConnectionConfig, ConnectionInfo};
-use crate::front::worker::Worker;
+use crate::front::dispatch::Dispatcher;
+use crate::front::transport::{BufferedBytes, ConnectionConfig, ConnectionInfo};
 
 /// What the requests of one connection share.
+#[derive(Clone)]
 pub struct HttpContext {
-    pub worker: Rc<Worker>,
+    pub dispatcher: Rc<Dispatcher>,
     pub config: Rc<ConnectionConfig>,
     pub info: Rc<ConnectionInfo>,
     pub buffered: Rc<BufferedBytes>,
@@ -26,7 +26,7 @@ pub struct HttpContext {
 
 /// The response to a request that this connection may not make, whatever it asks for.
 pub fn refuse(context: &HttpContext, head: &Parts) -> Option<Response<ResponseBody>> {
-    let HttpContext { worker, config, info, .. } = context;
+    let HttpContext { dispatcher, config, info, .. } = context;
     let refused = if !info.is_secure {
         config.access.refuse(&head.uri, &head.headers)?
     } else {
@@ -34,7 +34,7 @@ pub fn refuse(context: &HttpContext, head: &Parts) -> Option<Response<ResponseBo
         // nobody.
         let names_user = info.client_certificate_common_name.as_ref().is_some_and(|name| !name.is_empty());
         let is_call = config.gateway_calls.is_some() && gateway_route(head.uri.path()).is_some();
-        if !names_user || !is_call || worker.reader.auth_generation() == 0 {
+        if !names_user || !is_call || !dispatcher.context.callers.are_checked() {
             return None;
         }
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";

@@ -27,14 +27,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::body::{Interrupted, RequestBody, ResponseBody, discard};
 use super::context::HttpContext;
 use super::shared_stream::SharedStream;
-use crate::front::dispatch;
 use crate::front::services::watch::WatchStreams;
-use crate::front::transport::buffered_bytes::{BufferedBytes, IncompleteMessage};
-use crate::front::transport::call::{Call, deadline_reached};
-use crate::front::transport::call_record::CallRecord;
-use crate::front::transport::grpc::{MessageReader, Messages, Responder, Status};
-use crate::front::transport::payload::Payload;
-use crate::front::transport::reply_channel::{ReplyPart, ReplyReceiver};
+use crate::front::transport::{
+    BufferedBytes, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart, ReplyReceiver,
+    Responder, Status, deadline_reached,
+};
 use crate::limits::JSON_SLICE_BYTES;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -85,7 +82,7 @@ async fn begin(
     headers: &HeaderMap,
     body: RequestBody,
 ) -> Result<GatewayReply, Status> {
-    let HttpContext { worker, config, info, buffered, client } = context;
+    let HttpContext { dispatcher, config, info, buffered, client } = context;
     if buffered.is_full() {
         discard(body);
         return Err(EtcdError::RequestTooManyRequests.into());
@@ -110,20 +107,20 @@ async fn begin(
         }
     };
     let version = headers.get("grpc-metadata-client-api-version");
-    worker.core.metrics.client_requests.count(method, version.map(HeaderValue::as_bytes));
+    dispatcher.context.core.metrics.client_requests.count(method, version.map(HeaderValue::as_bytes));
     let is_stream = method.is_streaming();
     let watches = WatchStreams::default();
     let (mut respond, replies) = Responder::for_member(buffered, CallRecord::new(Some(Rc::clone(info))));
-    respond.set_trace(worker.begin_trace(method, headers));
+    respond.set_trace(dispatcher.begin_trace(method, headers));
     match message {
-        Some(message) if !is_stream => dispatch::begin_received(worker, call, Some(Ok(message)), respond),
+        Some(message) if !is_stream => dispatcher.begin_unary(call, Some(Ok(message)), respond),
         message => {
             let messages: Messages = match message {
                 Some(message) => Box::pin(futures_util::stream::iter([Ok(message)])),
                 // As in etcd, invalid JSON ends the requests of a stream, and not the stream.
                 None => Box::pin(messages.take_while(|message| std::future::ready(message.is_ok()))),
             };
-            dispatch::begin_stream(worker, call, MessageReader::from_member(messages), respond, &watches);
+            dispatcher.begin_stream(call, MessageReader::from_member(messages), respond, &watches);
         }
     }
     Ok(GatewayReply {

@@ -19,16 +19,12 @@ use super::context::HttpContext;
 use super::router::answer;
 use super::shared_stream::SharedStream;
 use super::websocket;
-use crate::front::transport::buffered_bytes::BufferedBytes;
-use crate::front::transport::port::{ConnectionConfig, ConnectionInfo};
-use crate::front::worker::Worker;
 use crate::limits::CLOSE_MILLISECONDS_MAX;
 
 /// Serves one connection until it closes.
-pub async fn serve(worker: Rc<Worker>, stream: Stream, config: Rc<ConnectionConfig>, info: Rc<ConnectionInfo>) {
-    let stream = SharedStream::new(stream, config.limits.page_head_time);
-    let buffered = BufferedBytes::new(&worker.buffered_bytes, config.limits.held);
-    let context = Rc::new(HttpContext { worker, config, info, buffered, client: Some(stream.clone()) });
+pub async fn serve(context: HttpContext, stream: Stream) {
+    let stream = SharedStream::new(stream, context.config.limits.page_head_time);
+    let context = Rc::new(HttpContext { client: Some(stream.clone()), ..context });
     let upgraded = Rc::new(RefCell::new(None));
     let service = service_fn(|request: Request<Incoming>| {
         let (context, upgraded, stream) = (Rc::clone(&context), Rc::clone(&upgraded), stream.clone());

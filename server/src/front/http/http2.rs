@@ -16,8 +16,7 @@ use kvorum_net::bursts::Body;
 use super::body::{Interrupted, RequestBody, ResponseBody};
 use super::context::HttpContext;
 use super::router::answer;
-use crate::front::transport::buffered_bytes::BufferedBytes;
-use crate::front::transport::payload::Payload;
+use crate::front::transport::{BufferedBytes, Payload};
 
 /// Answers a request that is not a gRPC call, in its own task.
 pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {

@@ -1,110 +1,92 @@
 //! Reads a member's state for the health and metrics pages.
 
-use std::rc::Rc;
-
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType};
 use kvorum_base::ids::to_hex;
-use kvorum_store::Reader;
 use kvorum_telemetry::metrics::{Labels, Metrics};
 
 use super::pages::{AlarmKind, HealthSource};
 use super::variables;
-use crate::front::thread::reads::linearize;
-use crate::front::worker::Worker;
+use crate::front::thread::linearize;
+use crate::member::core::Core;
 
-pub struct MemberHealth<'a> {
-    worker: &'a Rc<Worker>,
-}
-
-impl<'a> MemberHealth<'a> {
-    pub fn new(worker: &'a Rc<Worker>) -> Self {
-        Self { worker }
-    }
-
-    fn reader(&self) -> &Reader {
-        &self.worker.reader
-    }
-}
-
-impl HealthSource for MemberHealth<'_> {
+impl HealthSource for Core {
     fn has_leader(&self) -> bool {
-        self.worker.core.leader() != 0
+        self.leader() != 0
     }
 
     fn is_learner(&self) -> bool {
-        self.worker.core.status.is_learner()
+        self.status.is_learner()
     }
 
     fn alarms(&self) -> Vec<AlarmKind> {
-        self.reader().alarms().iter().map(|alarm| alarm_kind(alarm.alarm)).collect()
+        self.reader.alarms().iter().map(|alarm| alarm_kind(alarm.alarm)).collect()
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {
         // Reads need no disk, so by themselves they say nothing about writes.
-        if let Some(reason) = self.worker.core.stuck() {
+        if let Some(reason) = self.stuck() {
             return Err(format!("this member cannot take writes: {reason}"));
         }
-        linearize(&self.worker.core).await.map_err(|status| status.message.into_owned())
+        linearize(self).await.map_err(|status| status.message.into_owned())
     }
 
     async fn serializable_read(&self) -> Result<(), String> {
-        if self.worker.core.is_stopping() {
+        if self.is_stopping() {
             return Err(kvorum_api::EtcdError::Stopped.text().to_owned());
         }
         Ok(())
     }
 
     fn cluster_version(&self) -> Option<String> {
-        self.reader().cluster_version()
+        self.reader.cluster_version()
     }
 
     fn storage_version(&self) -> Option<String> {
-        self.reader().storage_version()
+        self.reader.storage_version()
     }
 
     fn variables(&self) -> String {
-        variables::render(&self.worker.core)
+        variables::render(self)
     }
 
     fn metric_labels(&self) -> Labels {
-        let membership = self.reader().members();
+        let membership = self.reader.members();
         let members = membership.members.keys().map(|id| (to_hex(*id), true));
         Labels {
             known_peers: members.chain(membership.removed.iter().map(|id| (to_hex(*id), false))).collect(),
-            server_id: to_hex(self.worker.core.config.member_id),
+            server_id: to_hex(self.config.member_id),
             cluster_version: self.cluster_version().map(|version| major_minor(&version)),
-            feature_gates: self.worker.core.config.feature_gates.clone(),
-            peers: self.worker.core.peer_metrics(),
-            alarms: self.reader().alarms().iter().map(alarm_labels).collect(),
+            feature_gates: self.config.feature_gates.clone(),
+            peers: self.peer_metrics(),
+            alarms: self.reader.alarms().iter().map(alarm_labels).collect(),
         }
     }
 
     fn refresh_metrics(&self, metrics: &Metrics) {
-        let core = &self.worker.core;
         let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        let leads = core.leader() == core.config.member_id;
-        metrics.has_leader.set(i64::from(core.leader() != 0));
+        let leads = self.leader() == self.config.member_id;
+        metrics.has_leader.set(i64::from(self.leader() != 0));
         metrics.is_leader.set(i64::from(leads));
-        metrics.is_learner.set(i64::from(core.status.is_learner()));
-        metrics.proposals_pending.set(gauge(core.pending_proposals() as u64));
-        metrics.proposals_committed_total.set(gauge(core.status.commit_index()));
-        metrics.proposals_applied_total.set(gauge(self.reader().applied_index()));
-        metrics.db_total_size_bytes.set(gauge(core.backend.size_bytes()));
-        metrics.db_total_size_in_use_bytes.set(gauge(core.backend.in_use_bytes()));
-        metrics.quota_backend_bytes.set(core.config.quota_bytes.map_or(-1, gauge));
-        metrics.current_revision.set(self.reader().revision());
-        metrics.auth_revision.set(gauge(self.reader().auth().revision()));
-        metrics.compact_revision.set(self.reader().compact_revision());
-        let operations = self.reader().operations();
+        metrics.is_learner.set(i64::from(self.status.is_learner()));
+        metrics.proposals_pending.set(gauge(self.pending_proposals() as u64));
+        metrics.proposals_committed_total.set(gauge(self.status.commit_index()));
+        metrics.proposals_applied_total.set(gauge(self.reader.applied_index()));
+        metrics.db_total_size_bytes.set(gauge(self.backend.size_bytes()));
+        metrics.db_total_size_in_use_bytes.set(gauge(self.backend.in_use_bytes()));
+        metrics.quota_backend_bytes.set(self.config.quota_bytes.map_or(-1, gauge));
+        metrics.current_revision.set(self.reader.revision());
+        metrics.auth_revision.set(gauge(self.reader.auth().revision()));
+        metrics.compact_revision.set(self.reader.compact_revision());
+        let operations = self.reader.operations();
         metrics.put_total.set(gauge(operations.puts));
         metrics.total_put_size_bytes.set(gauge(operations.put_bytes));
         metrics.delete_total.set(gauge(operations.deletes));
         metrics.txn_total.set(gauge(operations.txns));
         metrics.range_total.set(gauge(operations.ranges + metrics.grpc.ranges()));
         metrics.compaction_keys_total.set(gauge(operations.removed_revisions));
-        let statistics = self.reader().statistics();
+        let statistics = self.reader.statistics();
         metrics.keys_total.set(i64::try_from(statistics.keys).unwrap_or(i64::MAX));
-        let watch = core.publisher.statistics();
+        let watch = self.publisher.statistics();
         metrics.watch_stream_total.set(watch.streams);
         metrics.watcher_total.set(watch.watchers);
         metrics.slow_watcher_total.set(watch.slow_watchers);

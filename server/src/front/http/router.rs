@@ -2,29 +2,29 @@
 
 use std::future::poll_fn;
 
+use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use kvorum_net::pages::{failure, redirect_to_clean_path};
 
 use super::body::{RequestBody, ResponseBody, discard};
 use super::context::{HttpContext, gateway_route, refuse};
-use super::member_health::MemberHealth;
 use super::{gateway, pages};
-use crate::front::transport::browser_access::allow_origin;
-use crate::front::transport::port::PortContent;
+use crate::front::transport::{PortContent, allow_origin};
 
 /// Answers one request.
 pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> Response<ResponseBody> {
-    let HttpContext { worker, config, info, .. } = context;
+    let HttpContext { dispatcher, config, info, buffered, .. } = context;
+    let core = &*dispatcher.context.core;
+    let whole = |page: Response<Bytes>| page.map(|page| ResponseBody::whole(page, buffered));
     let redirect = redirect_to_clean_path(&head.uri);
     if info.serves == PortContent::Metrics {
         discard(body);
-        let source = MemberHealth::new(worker);
         let page = match redirect {
             Some(redirect) => redirect,
-            None => pages::respond_to_metrics_port(&source, &worker.core.metrics, &head.method, target(head)).await,
+            None => pages::respond_to_metrics_port(core, &core.metrics, &head.method, target(head)).await,
         };
-        return page.map(|page| ResponseBody::whole(page, &context.buffered));
+        return whole(page);
     }
     if let Some(refused) = refuse(context, head) {
         discard(body);
@@ -37,12 +37,12 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
         }
         (Some(redirect), _) => {
             discard(body);
-            redirect.map(|page| ResponseBody::whole(page, &context.buffered))
+            whole(redirect)
         }
         (_, Some(path)) if config.gateway_calls.is_some() => gateway::serve(context, &path, head, body).await,
         _ if config.has_console && kvorum_console::has_page(head.uri.path()) => {
             discard(body);
-            kvorum_console::respond(head).map(|page| ResponseBody::whole(page, &context.buffered))
+            whole(kvorum_console::respond(head))
         }
         _ if config.has_profiles && kvorum_profiles::has_page(head.uri.path()) => {
             let client_gone = async {
@@ -55,13 +55,12 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
                 page = kvorum_profiles::respond(head, body) => page,
                 () = client_gone => failure(StatusCode::REQUEST_TIMEOUT, "the client has gone"),
             };
-            page.map(|page| ResponseBody::whole(page, &context.buffered))
+            whole(page)
         }
         _ => {
             discard(body);
-            let source = MemberHealth::new(worker);
-            let page = pages::respond(&source, &worker.core.metrics, &head.method, target(head)).await;
-            page.map(|page| ResponseBody::whole(page, &context.buffered))
+            let page = pages::respond(core, &core.metrics, &head.method, target(head)).await;
+            whole(page)
         }
     };
     if let Some(origin) = config.access.allowed_origin(&head.headers) {

@@ -25,7 +25,7 @@ use super::body::ResponseBody;
 use super::context::{HttpContext, gateway_route, refuse};
 use super::gateway;
 use super::shared_stream::SharedStream;
-use crate::front::transport::port::PortContent;
+use crate::front::transport::PortContent;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 
 /// Appended to the client's key to compute the answer (RFC 6455).

@@ -1,8 +1,6 @@
 //! The Auth service: users, roles and logins. All requests except AuthStatus go through the log, even those that only
 //! read, as in etcd. Passwords are hashed and checked on other threads before anything is proposed.
 
-use std::rc::Rc;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -13,20 +11,19 @@ use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token};
 
-use crate::front::thread::reads::linearize;
-use crate::front::transport::call::Call;
-use crate::front::transport::grpc::{Status, begin_frame, decode, finish_frame};
-use crate::front::worker::Worker;
+use crate::front::thread::linearize;
+use crate::front::transport::{Call, Status, decode, frame_of_reply};
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
+use crate::member::core::Core;
 
 /// etcd's error for a password login of a user without a password; it is not in its error table.
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 
-pub async fn propose_request(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+pub async fn propose_request(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let request = decode_request(call.method, message)?;
     check_names(&request)?;
-    let applied = worker.core.propose_for(call.identity.as_ref(), request).await?;
-    Ok(frame(worker, &applied))
+    let applied = core.propose_for(call.identity.as_ref(), request).await?;
+    Ok(frame(core, &applied))
 }
 
 fn decode_request(method: GrpcMethod, message: Bytes) -> Result<InternalRaftRequest, Status> {
@@ -67,22 +64,22 @@ fn check_names(request: &InternalRaftRequest) -> Result<(), EtcdError> {
 }
 
 /// Whether authentication is enabled, and the auth revision.
-pub async fn status(worker: &Rc<Worker>, message: Bytes) -> Result<Bytes, Status> {
+pub async fn status(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let AuthStatusRequest {} = decode(&message)?;
-    linearize(&worker.core).await?;
-    let auth = worker.reader.auth();
+    linearize(core).await?;
+    let auth = core.reader.auth();
     let reply = Reply::AuthStatus { enabled: auth.is_enabled(), revision: auth.revision() };
-    Ok(frame(worker, &Applied { reply, revision: worker.reader.revision(), pending: None }))
+    Ok(frame(core, &Applied { reply, revision: core.reader.revision(), pending: None }))
 }
 
 /// Adds a user or changes a password. Only the password's hash is proposed.
-pub async fn propose_with_password(worker: &Rc<Worker>, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+pub async fn propose_with_password(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let mut request = decode_request(call.method, message)?;
     check_names(&request)?;
-    check_admin_before_hashing(worker, call).await?;
+    check_admin_before_hashing(core, call).await?;
     let hashed = |password: String| async move {
-        let cost = worker.core.authenticator.bcrypt_cost;
-        let hashed = worker.core.authenticator.passwords.run(move || passwords::hash(&password, cost)).await?;
+        let cost = core.authenticator.bcrypt_cost;
+        let hashed = core.authenticator.passwords.run(move || passwords::hash(&password, cost)).await?;
         hashed.map(|hash| STANDARD.encode(hash)).map_err(|text| Status::new(Code::Unknown, text))
     };
     if let Some(add) = &mut request.auth_user_add
@@ -96,16 +93,16 @@ pub async fn propose_with_password(worker: &Rc<Worker>, call: &Call, message: By
             change.hashed_password = hashed(std::mem::take(&mut change.password)).await?;
         }
     }
-    let applied = worker.core.propose_for(call.identity.as_ref(), request).await?;
-    Ok(frame(worker, &applied))
+    let applied = core.propose_for(call.identity.as_ref(), request).await?;
+    Ok(frame(core, &applied))
 }
 
 /// Checks the caller's permission before a password is hashed, since hashing is expensive. If this member's copy of the
 /// permissions refuses, it may be out of date, so the check is repeated after a linearizable wait.
-async fn check_admin_before_hashing(worker: &Rc<Worker>, call: &Call) -> Result<(), Status> {
-    let check = || worker.reader.auth().check_admin(call.caller());
+async fn check_admin_before_hashing(core: &Core, call: &Call) -> Result<(), Status> {
+    let check = || core.reader.auth().check_admin(call.caller());
     if check().is_err() {
-        linearize(&worker.core).await?;
+        linearize(core).await?;
         check()?;
     }
     Ok(())
@@ -113,14 +110,13 @@ async fn check_admin_before_hashing(worker: &Rc<Worker>, call: &Call) -> Result<
 
 /// Checks the password, then proposes the login so that every member learns the token. Starts again if users, roles or
 /// permissions changed meanwhile, since the password may have changed too.
-pub async fn authenticate(worker: &Rc<Worker>, message: Bytes) -> Result<Bytes, Status> {
+pub async fn authenticate(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let login: AuthenticateRequest = decode(&message)?;
-    let core = &worker.core;
     linearize(core).await?;
     for _ in 0..LOGIN_ATTEMPTS_MAX {
-        let auth = worker.reader.auth();
+        let auth = core.reader.auth();
         let checked_revision = auth.revision();
-        check_password(worker, &login, auth.password_hash(&login.name))
+        check_password(core, &login, auth.password_hash(&login.name))
             .await
             .inspect_err(|status| log_refused_login(&core.authenticator, &login.name, status))?;
         let request = InternalAuthenticateRequest {
@@ -130,9 +126,9 @@ pub async fn authenticate(worker: &Rc<Worker>, message: Bytes) -> Result<Bytes, 
         };
         let request = InternalRaftRequest { authenticate: Some(request), ..InternalRaftRequest::default() };
         let mut applied = core.propose(request).await?;
-        if worker.reader.auth().revision() == checked_revision {
-            sign(worker, &login.name, &mut applied).await?;
-            return Ok(frame(worker, &applied));
+        if core.reader.auth().revision() == checked_revision {
+            sign(&core.authenticator, &login.name, &mut applied).await?;
+            return Ok(frame(core, &applied));
         }
         tracing::info!("revision when password checked became stale; retrying");
     }
@@ -140,11 +136,10 @@ pub async fn authenticate(worker: &Rc<Worker>, message: Bytes) -> Result<Bytes, 
 }
 
 async fn check_password(
-    worker: &Rc<Worker>,
+    core: &Core,
     login: &AuthenticateRequest,
     hash: Result<Option<&[u8]>, EtcdError>,
 ) -> Result<(), Status> {
-    let core = &worker.core;
     let Some(hash) = hash?.map(<[u8]>::to_vec) else { return Err(Status::new(Code::Unknown, NO_PASSWORD)) };
     if !core.authenticator.has_room(core.now()) {
         return Err(EtcdError::RequestTooManyRequests.into());
@@ -166,11 +161,10 @@ fn log_refused_login(authenticator: &Authenticator, user: &str, status: &Status)
 }
 
 /// Signs a JSON Web Token and puts it into the reply. Simple tokens come with the log entry.
-async fn sign(worker: &Rc<Worker>, user: &str, applied: &mut Applied) -> Result<(), Status> {
+async fn sign(authenticator: &Authenticator, user: &str, applied: &mut Applied) -> Result<(), Status> {
     let Reply::Authenticated { token, auth_revision } = &mut applied.reply else {
         unreachable!("a login is answered with a token");
     };
-    let authenticator = &worker.core.authenticator;
     match authenticator.signer() {
         Signer::Log => Ok(()),
         Signer::Nobody => Err(EtcdError::AuthFailed.into()),
@@ -183,9 +177,6 @@ async fn sign(worker: &Rc<Worker>, user: &str, applied: &mut Applied) -> Result<
     }
 }
 
-fn frame(worker: &Rc<Worker>, applied: &Applied) -> Bytes {
-    let header = worker.core.header(applied.revision);
-    let mut frame = begin_frame(applied.reply.encoded_len(&header));
-    applied.reply.encode(&header, &mut frame);
-    finish_frame(frame)
+fn frame(core: &Core, applied: &Applied) -> Bytes {
+    frame_of_reply(&core.header(applied.revision), &applied.reply)
 }

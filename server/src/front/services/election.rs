@@ -1,9 +1,6 @@
 //! The Election service: campaigns for a caller that brings its lease and keeps it alive. It leads until it resigns or the
 //! lease ends.
 
-use std::future::poll_fn;
-use std::rc::Rc;
-
 use bytes::Bytes;
 use kvorum_api::Code;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -17,10 +14,8 @@ use kvorum_api::v3electionpb::{
 
 use super::parts::Parts;
 use super::queue::{self, if_created_at};
-use crate::front::thread::streams::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
-use crate::front::transport::call::Call;
-use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
-use crate::front::worker::Worker;
+use crate::front::thread::{Replies, ServerStream, StreamAborted};
+use crate::front::transport::{MessageReader, Responder, Status, decode, frame_of};
 
 fn missing_leader_key() -> Status {
     Status::new(Code::Unknown, "\"leader\" field must be provided")
@@ -88,23 +83,18 @@ fn first_candidate(name: &[u8]) -> RangeRequest {
 }
 
 /// Streams the leader's values, and those of the next leaders.
-pub async fn observe(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
-    let request = match poll_fn(|context| messages.poll_message(context)).await {
-        Some(message) => message.and_then(|message| decode::<LeaderRequest>(&message)),
-        None => Err(Status::new(Code::Internal, "EOF")),
-    };
-    let request = match request {
+pub async fn observe(parts: &Parts<'_>, replies: &Replies, mut messages: MessageReader, respond: Responder) {
+    let request: LeaderRequest = match messages.request().await {
         Ok(request) => request,
         Err(status) => return respond.fail(&status),
     };
-    let parts = Parts::new(worker, call, &respond);
-    let Some(mut stream) = open_stream(worker, call, respond) else { return };
-    let aborted = send_values(&parts, &request.name, &mut stream).await;
-    end_stream(stream, Err(aborted));
+    let Some(mut stream) = ServerStream::open(replies, parts.call, respond) else { return };
+    let aborted = send_values(parts, &request.name, &mut stream).await;
+    stream.end(Err(aborted));
 }
 
 /// Returns when the stream ends.
-async fn send_values(parts: &Parts<'_>, name: &[u8], stream: &mut StreamResponder) -> StreamAborted {
+async fn send_values(parts: &Parts<'_>, name: &[u8], stream: &mut ServerStream<'_>) -> StreamAborted {
     loop {
         if let Err(aborted) = send_values_of_one(parts, name, stream).await {
             return aborted;
@@ -113,24 +103,27 @@ async fn send_values(parts: &Parts<'_>, name: &[u8], stream: &mut StreamResponde
 }
 
 /// Sends the values of the current leader until it changes, or waits until there is one.
-async fn send_values_of_one(parts: &Parts<'_>, name: &[u8], stream: &mut StreamResponder) -> Result<(), StreamAborted> {
-    let Parts { worker, call, .. } = parts;
-    let found = unless_aborted(worker, call, stream, parts.range(&first_candidate(name))).await?;
-    let RangeResponse { header, mut kvs, .. } = found.map_err(StreamAborted::Failed)?;
+async fn send_values_of_one(
+    parts: &Parts<'_>,
+    name: &[u8],
+    stream: &mut ServerStream<'_>,
+) -> Result<(), StreamAborted> {
+    let found = stream.unless_aborted(parts.range(&first_candidate(name))).await?;
+    let RangeResponse { header, mut kvs, .. } = found?;
     let next_revision = header.map_or(0, |header| header.revision + 1);
     let leader = kvs.pop();
     let (key, range_end) = leader.as_ref().map_or_else(|| queue::range_of(name), |kv| (kv.key.clone(), Bytes::new()));
     let has_leader = leader.is_some();
     if has_leader {
-        send_frame(worker, call, stream, frame_of(&LeaderResponse { header, kv: leader })).await?;
+        stream.send(frame_of(&LeaderResponse { header, kv: leader })).await?;
     }
     let mut events = parts.watch(&[(&key, &range_end)], next_revision).await;
     loop {
-        let event = unless_aborted(worker, call, stream, events.next()).await?.map_err(StreamAborted::Failed)?;
+        let event = stream.unless_aborted(events.next()).await??;
         if !has_leader || event.r#type() == EventType::Delete {
             return Ok(());
         }
-        let header = worker.core.response_header(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
-        send_frame(worker, call, stream, frame_of(&LeaderResponse { header, kv: event.kv })).await?;
+        let header = parts.core.response_header(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
+        stream.send(frame_of(&LeaderResponse { header, kv: event.kv })).await?;
     }
 }

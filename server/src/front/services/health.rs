@@ -3,16 +3,14 @@
 
 use std::collections::HashMap;
 use std::future::poll_fn;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use kvorum_api::Code;
 use kvorum_api::healthpb::health_check_response::ServingStatus;
 use kvorum_api::healthpb::{HealthCheckRequest, HealthCheckResponse, HealthListResponse};
 
-use crate::front::transport::call::{Call, deadline_reached};
-use crate::front::transport::grpc::{MessageReader, Responder, Status, decode, frame_of};
-use crate::front::worker::Worker;
+use crate::front::transport::{Call, MessageReader, Responder, Status, deadline_reached, decode, frame_of};
+use crate::member::core::lifecycle::Lifecycle;
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
@@ -22,38 +20,33 @@ fn status(sends_clients_away: bool) -> ServingStatus {
     if sends_clients_away { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
 
-fn current(worker: &Worker) -> HealthCheckResponse {
-    let sends_clients_away = *worker.core.lifecycle.watch_sends_clients_away().borrow();
+fn current(lifecycle: &Lifecycle) -> HealthCheckResponse {
+    let sends_clients_away = *lifecycle.watch_sends_clients_away().borrow();
     response(status(sends_clients_away))
 }
 
 /// Answers for the empty service name, which means the whole server; others are unknown.
-pub fn check(worker: &Worker, message: Bytes) -> Result<Bytes, Status> {
+pub fn check(lifecycle: &Lifecycle, message: Bytes) -> Result<Bytes, Status> {
     let request: HealthCheckRequest = decode(&message)?;
     if request.service.is_empty() {
-        return Ok(frame_of(&current(worker)));
+        return Ok(frame_of(&current(lifecycle)));
     }
     Err(Status::new(Code::NotFound, "unknown service"))
 }
 
-pub fn list(worker: &Worker) -> Bytes {
-    frame_of(&HealthListResponse { statuses: HashMap::from([(String::new(), current(worker))]) })
+pub fn list(lifecycle: &Lifecycle) -> Bytes {
+    frame_of(&HealthListResponse { statuses: HashMap::from([(String::new(), current(lifecycle))]) })
 }
 
 /// Sends the status and each change of it; the last one is NOT_SERVING at shutdown.
-pub async fn watch(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
-    let request = match poll_fn(|context| messages.poll_message(context)).await {
-        Some(Ok(message)) => decode::<HealthCheckRequest>(&message),
-        Some(Err(status)) => Err(status),
-        None => Err(Status::new(Code::Internal, "EOF")),
-    };
-    let mut changes = worker.core.lifecycle.watch_sends_clients_away();
-    let is_known = match request {
+pub async fn watch(lifecycle: &Lifecycle, call: &Call, mut messages: MessageReader, respond: Responder) {
+    let is_known = match messages.request::<HealthCheckRequest>().await {
         Ok(request) => request.service.is_empty(),
         Err(status) => return respond.fail(&status),
     };
     let Some(mut stream) = respond.stream() else { return };
-    let mut stop = worker.core.lifecycle.watch_stop();
+    let mut changes = lifecycle.watch_sends_clients_away();
+    let mut stop = lifecycle.watch_stop();
     loop {
         let sends_clients_away = *changes.borrow_and_update();
         let next = if is_known { status(sends_clients_away) } else { ServingStatus::ServiceUnknown };

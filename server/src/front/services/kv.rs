@@ -1,163 +1,222 @@
-//! The KV service: ranges are answered from memory on the connection thread, all writes go through the log.
+//! The KV service: ranges are answered from memory on the connection thread, all writes go through the log. A call with a
+//! short reply needs no task of its own.
 
 pub mod log_entry;
-pub mod pending_reply;
+mod pending_reply;
 pub mod range_reply;
+mod store_reply;
 
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_replica::Outcome;
 use kvorum_store::{
     Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn, is_read_only,
     is_serializable_txn, put_cost, txn_cost,
 };
 use kvorum_telemetry::metrics::RequestType;
 
-use crate::front::transport::call::Call;
-use crate::front::transport::grpc::{Responder, decode, malformed};
-use crate::front::worker::{CallMeta, Worker};
+use crate::front::thread::{CallContext, Proposals, Reads, raise_no_space};
+use crate::front::transport::{Call, Responder, Status, decode, frame_of_reply, malformed};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
-use pending_reply::ReplyOwner;
-use range_reply::begin_range;
+use store_reply::{ReplyOwner, StoreReply};
 
-pub fn range(worker: &Rc<Worker>, call: Call, message: Bytes, mut respond: Responder) {
-    let request: RangeRequest = match decode(&message) {
-        Ok(request) => request,
-        Err(status) => return worker.finish(call.method, respond, Err(status)),
-    };
-    if worker.core.status.is_learner() && !request.serializable {
-        return worker.finish(call.method, respond, Err(EtcdError::NotSupportedForLearner.into()));
-    }
-    if let Err(error) = check_range(&request) {
-        return worker.finish(call.method, respond, Err(error.into()));
-    }
-    respond.measure_as(RequestType::Kind(RequestKind::Range));
-    if request.serializable {
-        return begin_range(worker, call, &request, respond);
-    }
-    worker.linearize(call.deadline, move |worker, waited, confirmed| {
-        respond.note_confirmation(waited);
-        match confirmed {
-            Ok(()) => begin_range(worker, call, &request, respond),
-            Err(status) => worker.finish(call.method, respond, Err(status)),
+pub struct Kv {
+    pub context: Rc<CallContext>,
+    pub proposals: Proposals<PendingWrite>,
+    pub reads: Reads<PendingRead>,
+}
+
+/// A call that waits for its log entry to be applied.
+pub struct PendingWrite {
+    pub respond: Responder,
+    deadline: Instant,
+    method: GrpcMethod,
+    /// See [`Work::PhysicalCompaction`].
+    is_physical: bool,
+}
+
+/// A call that waits for the leader's confirmation.
+pub struct PendingRead {
+    call: Call,
+    request: ReadRequest,
+    respond: Responder,
+}
+
+enum ReadRequest {
+    Range(RangeRequest),
+    Txn(TxnRequest),
+}
+
+/// What a valid request needs.
+enum Work {
+    Read(ReadRequest),
+    /// The request in its [`canonical`] form.
+    Write(Bytes),
+    /// The same for a compaction that is answered only when its revisions are gone.
+    PhysicalCompaction(Bytes),
+    /// A write of this cost exceeds the quota. As in etcd, that raises the NOSPACE alarm, unless its caller may not write.
+    NoSpace(u64),
+}
+
+impl Kv {
+    /// Starts a Range, Put, DeleteRange, Txn or Compact.
+    pub fn begin(&self, call: Call, message: Bytes, respond: Responder) {
+        let work = match call.method {
+            GrpcMethod::Range => self.range(&message),
+            GrpcMethod::Put => self.put(&call, message),
+            GrpcMethod::DeleteRange => delete_range(message),
+            GrpcMethod::Compact => compact(message),
+            _ => self.txn(&call, &message),
+        };
+        match work {
+            Ok(Work::Read(request)) => self.read(PendingRead { call, request, respond }),
+            Ok(Work::Write(message)) => self.propose(&call, &message, false, respond),
+            Ok(Work::PhysicalCompaction(message)) => self.propose(&call, &message, true, respond),
+            Ok(Work::NoSpace(cost)) => {
+                let context = Rc::clone(&self.context);
+                tokio::task::spawn_local(async move {
+                    raise_no_space(&context.core, cost).await;
+                    context.replies.fail(call.method, respond, EtcdError::NoSpace);
+                });
+            }
+            Err(status) => self.context.replies.fail(call.method, respond, status),
         }
-    });
-}
-
-pub fn put(worker: &Rc<Worker>, call: Call, message: Bytes, respond: Responder) {
-    let request: PutRequest = match decode(&message) {
-        Ok(request) => request,
-        Err(status) => return worker.finish(call.method, respond, Err(status)),
-    };
-    if let Err(error) = check_put(&request) {
-        return worker.finish(call.method, respond, Err(error.into()));
     }
-    let cost = put_cost(&request);
-    if !worker.core.has_room(cost) {
-        let permitted = worker.check_keys(&call, Access::Write, &request.key, &[]);
-        return refuse_for_space(worker, call, cost, permitted, respond);
-    }
-    propose(worker, call, PUT_TAG, &canonical(&request, message), respond, false);
-}
 
-pub fn delete_range(worker: &Rc<Worker>, call: Call, message: Bytes, respond: Responder) {
-    let request: DeleteRangeRequest = match decode(&message) {
-        Ok(request) => request,
-        Err(status) => return worker.finish(call.method, respond, Err(status)),
-    };
-    match check_delete_range(&request) {
-        Ok(()) => propose(worker, call, DELETE_RANGE_TAG, &canonical(&request, message), respond, false),
-        Err(error) => worker.finish(call.method, respond, Err(error.into())),
-    }
-}
-
-pub fn txn(worker: &Rc<Worker>, call: Call, message: Bytes, mut respond: Responder) {
-    let request: TxnRequest = match decode_txn(&message) {
-        Ok(request) => request,
-        // etcd counts each nesting level as an operation.
-        Err(DecodeError::NestedTooDeeply) => {
-            return worker.finish(call.method, respond, Err(EtcdError::TooManyOps.into()));
+    fn range(&self, message: &Bytes) -> Result<Work, Status> {
+        let request: RangeRequest = decode(message)?;
+        if self.context.core.status.is_learner() && !request.serializable {
+            return Err(EtcdError::NotSupportedForLearner.into());
         }
-        Err(DecodeError::Malformed(error)) => return worker.finish(call.method, respond, Err(malformed(&error))),
-    };
-    if let Err(error) = check_txn(&request, worker.core.config.max_txn_ops) {
-        return worker.finish(call.method, respond, Err(error.into()));
+        check_range(&request)?;
+        Ok(Work::Read(ReadRequest::Range(request)))
     }
-    if !is_read_only(&request) {
+
+    fn put(&self, call: &Call, message: Bytes) -> Result<Work, Status> {
+        let request: PutRequest = decode(&message)?;
+        check_put(&request)?;
+        let cost = put_cost(&request);
+        if !self.context.core.has_room(cost) {
+            self.context.callers.check_keys(call, Access::Write, &request.key, &[])?;
+            return Ok(Work::NoSpace(cost));
+        }
+        Ok(Work::Write(canonical(&request, message)))
+    }
+
+    fn txn(&self, call: &Call, message: &Bytes) -> Result<Work, Status> {
+        let request = decode_txn(message).map_err(|error| match error {
+            // etcd counts each nesting level as an operation.
+            DecodeError::NestedTooDeeply => EtcdError::TooManyOps.into(),
+            DecodeError::Malformed(error) => malformed(&error),
+        })?;
+        check_txn(&request, self.context.core.config.max_txn_ops)?;
+        if is_read_only(&request) {
+            return Ok(Work::Read(ReadRequest::Txn(request)));
+        }
         let cost = txn_cost(&request);
-        if !worker.core.has_room(cost) {
-            let permitted = check_txn_permission(worker, &call, &request);
-            return refuse_for_space(worker, call, cost, permitted, respond);
+        if !self.context.core.has_room(cost) {
+            self.context.callers.check_txn(call, &request)?;
+            return Ok(Work::NoSpace(cost));
         }
-        return propose(worker, call, TXN_TAG, &canonical_txn(&request, &message), respond, false);
+        Ok(Work::Write(canonical_txn(&request, message)))
     }
-    respond.measure_as(RequestType::ReadOnlyTxn);
-    if is_serializable_txn(&request) {
-        return begin_read_only_txn(worker, call, request, respond);
+
+    /// Answers a read immediately, unless the leader must be confirmed first.
+    fn read(&self, mut read: PendingRead) {
+        let (request_type, is_serializable) = match &read.request {
+            ReadRequest::Range(range) => (RequestType::Kind(RequestKind::Range), range.serializable),
+            ReadRequest::Txn(txn) => (RequestType::ReadOnlyTxn, is_serializable_txn(txn)),
+        };
+        read.respond.measure_as(request_type);
+        if is_serializable || self.context.core.is_linearized() {
+            return self.answer_read(read, Duration::ZERO, Ok(()));
+        }
+        self.reads.gather(read.call.deadline, read);
     }
-    worker.linearize(call.deadline, move |worker, waited, confirmed| {
+
+    /// Answers a read that may be served, or whose confirmation has failed.
+    pub fn answer_read(&self, read: PendingRead, waited: Duration, confirmed: Result<(), Status>) {
+        let PendingRead { call, request, mut respond } = read;
         respond.note_confirmation(waited);
-        match confirmed {
-            Ok(()) => begin_read_only_txn(worker, call, request, respond),
-            Err(status) => worker.finish(call.method, respond, Err(status)),
+        let CallContext { core, callers, .. } = &*self.context;
+        let permitted = confirmed.and_then(|()| match &request {
+            ReadRequest::Range(range) => Ok(callers.check_keys(&call, Access::Read, &range.key, &range.range_end)?),
+            ReadRequest::Txn(txn) => Ok(callers.check_txn(&call, txn)?),
+        });
+        let reply = StoreReply { context: Rc::clone(&self.context), owner: ReplyOwner::ReadOnly(call), respond };
+        match (permitted, request) {
+            (Err(status), _) => reply.fail(status),
+            (Ok(()), ReadRequest::Range(range)) => range_reply::answer(reply, &range),
+            (Ok(()), ReadRequest::Txn(txn)) => pending_reply::answer(reply, core.reader.read_only_txn(txn)),
         }
-    });
-}
-
-fn check_txn_permission(worker: &Worker, call: &Call, request: &TxnRequest) -> Result<(), EtcdError> {
-    worker.auth().map_or(Ok(()), |auth| worker.reader.check_txn_permission(&auth, call.caller(), request))
-}
-
-fn begin_read_only_txn(worker: &Rc<Worker>, call: Call, request: TxnRequest, respond: Responder) {
-    if let Err(error) = check_txn_permission(worker, &call, &request) {
-        return worker.finish(call.method, respond, Err(error.into()));
     }
-    let pending = worker.reader.read_only_txn(request);
-    pending_reply::answer(worker, ReplyOwner::ReadOnly(call), pending, respond);
-}
 
-pub fn compact(worker: &Rc<Worker>, call: Call, message: Bytes, respond: Responder) {
-    match decode::<CompactionRequest>(&message) {
-        Ok(request) => {
-            propose(worker, call, COMPACTION_TAG, &canonical(&request, message), respond, request.physical);
+    /// Wraps an encoded request in an `InternalRaftRequest` and proposes it.
+    fn propose(&self, call: &Call, message: &Bytes, is_physical: bool, mut respond: Responder) {
+        let (core, method) = (&self.context.core, call.method);
+        let (tag, kind) = match method {
+            GrpcMethod::Put => (PUT_TAG, RequestKind::Put),
+            GrpcMethod::DeleteRange => (DELETE_RANGE_TAG, RequestKind::DeleteRange),
+            GrpcMethod::Compact => (COMPACTION_TAG, RequestKind::Compaction),
+            _ => (TXN_TAG, RequestKind::Txn),
+        };
+        let id = core.ids.next_id();
+        let data = wrap(tag, message, id, call.identity.as_ref());
+        if let Some(error) = core.write_refusal() {
+            return self.context.replies.fail(method, respond, error);
         }
-        Err(status) => worker.finish(call.method, respond, Err(status)),
+        if data.len() > core.config.max_request_bytes {
+            return self.context.replies.fail(method, respond, EtcdError::RequestTooLarge);
+        }
+        let requester = core.audit.as_ref().and_then(|_| respond.requester());
+        respond.measure_as(RequestType::Kind(kind));
+        // A call that has not waited for its login began a moment ago, which saves reading the clock.
+        let now =
+            respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
+        let server_deadline = now + core.config.request_timeout;
+        let deadline = call.deadline.map_or(server_deadline, |deadline| deadline.min(server_deadline));
+        self.proposals.gather(id, data, deadline, requester, PendingWrite { respond, deadline, method, is_physical });
+    }
+
+    /// Answers a write with what became of its proposal.
+    pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: u64) {
+        let PendingWrite { mut respond, deadline, method, is_physical } = write;
+        respond.note_entry(entry_index);
+        let applied = match outcome {
+            Ok(applied) => applied,
+            Err(error) => return self.context.replies.fail(method, respond, error),
+        };
+        if let Some(pending) = applied.pending {
+            let owner = ReplyOwner::AppliedEntry { method, deadline };
+            return pending_reply::answer(StoreReply { context: Rc::clone(&self.context), owner, respond }, *pending);
+        }
+        respond.note_reply(&applied.reply);
+        let frame = frame_of_reply(&self.context.core.header(applied.revision), &applied.reply);
+        if !is_physical {
+            return self.context.replies.finish(method, respond, Ok(frame));
+        }
+        let context = Rc::clone(&self.context);
+        tokio::task::spawn_local(async move {
+            let finished = context.core.backend.wait_for_compaction(|| context.core.is_stopping());
+            // It may take minutes, so only the caller sets a limit.
+            let finished = respond.unless_canceled(finished).await.unwrap_or(Err(EtcdError::Timeout));
+            context.replies.finish(method, respond, finished.map(|()| frame).map_err(Status::from));
+        });
     }
 }
 
-/// Wraps an encoded request in an `InternalRaftRequest` and proposes it.
-fn propose(worker: &Rc<Worker>, call: Call, tag: u8, message: &Bytes, respond: Responder, physical: bool) {
-    let id = worker.core.ids.next_id();
-    let kind = match call.method {
-        GrpcMethod::Put => RequestKind::Put,
-        GrpcMethod::DeleteRange => RequestKind::DeleteRange,
-        GrpcMethod::Compact => RequestKind::Compaction,
-        _ => RequestKind::Txn,
-    };
-    let meta = CallMeta { method: call.method, request_type: RequestType::Kind(kind), deadline: call.deadline };
-    let data = wrap(tag, message, id, call.identity.as_ref());
-    worker.propose(id, data, respond, &meta, physical);
+fn delete_range(message: Bytes) -> Result<Work, Status> {
+    let request: DeleteRangeRequest = decode(&message)?;
+    check_delete_range(&request)?;
+    Ok(Work::Write(canonical(&request, message)))
 }
 
-/// Refuses a request that exceeds the quota, after raising the NOSPACE alarm for the cluster, as etcd does. A caller
-/// without write permission gets the permission error instead and raises no alarm.
-fn refuse_for_space(worker: &Rc<Worker>, call: Call, cost: u64, permitted: Result<(), EtcdError>, respond: Responder) {
-    if let Err(error) = permitted {
-        return worker.finish(call.method, respond, Err(error.into()));
-    }
-    let worker = Rc::clone(worker);
-    tokio::task::spawn_local(async move {
-        raise_no_space(&worker.core, cost).await;
-        worker.finish(call.method, respond, Err(EtcdError::NoSpace.into()));
-    });
-}
-
-/// Proposes the NOSPACE alarm for this member, which has no space for a request of this cost.
-pub(super) async fn raise_no_space(core: &crate::member::core::Core, cost: u64) {
-    core.quota_alarm.note_refused(cost);
-    if let Err(error) = core.propose(core.no_space_request()).await {
-        tracing::warn!(error = %error, "failed to raise alarm");
-    }
+fn compact(message: Bytes) -> Result<Work, Status> {
+    let request: CompactionRequest = decode(&message)?;
+    let message = canonical(&request, message);
+    Ok(if request.physical { Work::PhysicalCompaction(message) } else { Work::Write(message) })
 }

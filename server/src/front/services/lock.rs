@@ -8,7 +8,7 @@ use kvorum_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRespo
 
 use super::parts::Parts;
 use super::queue;
-use crate::front::transport::grpc::{Responder, Status, decode, frame_of};
+use crate::front::transport::{Responder, Status, decode, frame_of};
 
 pub async fn lock(parts: &Parts<'_>, message: &Bytes, respond: &mut Responder) -> Result<Bytes, Status> {
     let request: LockRequest = decode(message)?;

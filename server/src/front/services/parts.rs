@@ -20,26 +20,27 @@ use kvorum_api::{Code, EtcdError, GrpcMethod, mvccpb};
 use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
-use super::watch;
-use crate::front::dispatch::authorize;
-use crate::front::transport::buffered_bytes::BufferedBytes;
-use crate::front::transport::call::Call;
-use crate::front::transport::grpc::{Responder, Status};
-use crate::front::transport::reply_channel::ReplyPart;
-use crate::front::worker::Worker;
+use super::watch::Watch;
+use crate::front::transport::{BufferedBytes, Call, ReplyPart, Responder, Status};
+use crate::member::core::Core;
+
+/// Authorizes a unary call and passes it to its service.
+pub type BeginPart<'a> = dyn Fn(Call, Bytes, Responder) + 'a;
 
 /// Makes the parts of one call.
 pub struct Parts<'a> {
-    pub worker: &'a Rc<Worker>,
+    pub core: &'a Core,
     pub call: &'a Call,
+    begin: &'a BeginPart<'a>,
+    watch: &'a Watch,
     /// Counts the replies to the parts.
     buffered: Rc<BufferedBytes>,
 }
 
 impl<'a> Parts<'a> {
     /// For the call that `respond` answers.
-    pub fn new(worker: &'a Rc<Worker>, call: &'a Call, respond: &Responder) -> Self {
-        Self { worker, call, buffered: Rc::clone(respond.buffered()) }
+    pub fn new(begin: &'a BeginPart<'a>, watch: &'a Watch, call: &'a Call, respond: &Responder) -> Self {
+        Self { core: &watch.context.core, call, begin, watch, buffered: Rc::clone(respond.buffered()) }
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
@@ -62,7 +63,7 @@ impl<'a> Parts<'a> {
         let (respond, mut replies) = Responder::for_part(&self.buffered);
         // The caller is identified again for each part, since a lock may take long.
         let call = Call { method, ..self.call.clone() };
-        authorize(self.worker, call, request.encode_to_vec().into(), respond);
+        (self.begin)(call, request.encode_to_vec().into(), respond);
         let mut reply = Unframer::default();
         loop {
             match poll_fn(|context| replies.poll_next(context)).await {
@@ -86,12 +87,12 @@ impl<'a> Parts<'a> {
             Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) })
         };
         let requests: Vec<Result<WatchRequest, Status>> = keys.iter().map(create).collect();
-        let (outbox, receiver) = self.worker.hub.outbox(self.call.client);
-        let identity = self.worker.identify(&self.call.credentials).await;
-        let gate = watch::gate(self.worker, Rc::new(identity.into()));
+        let (outbox, receiver) = self.watch.hub.outbox(self.call.client);
+        let identity = self.watch.context.callers.identify(&self.call.credentials).await;
+        let gate = self.watch.gate(Rc::new(identity.into()));
         // The stream of requests stays open, and with it the watches.
         let requests = iter(requests).chain(pending());
-        let service = Box::pin(serve_stream(Rc::clone(&self.worker.hub), requests, outbox, gate, Rc::default()));
+        let service = Box::pin(serve_stream(Rc::clone(&self.watch.hub), requests, outbox, gate, Rc::default()));
         Events { service, receiver, responses: Unframer::default(), events: VecDeque::new() }
     }
 }

@@ -16,8 +16,7 @@ use kvorum_api::mvccpb::event::EventType;
 use kvorum_api::{Code, EtcdError};
 
 use super::parts::Parts;
-use crate::front::transport::call::deadline_reached;
-use crate::front::transport::grpc::{Responder, Status};
+use crate::front::transport::{Responder, Status, deadline_reached};
 
 /// The lease of a caller that brings none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;
@@ -87,7 +86,7 @@ pub async fn wait_for_turn(
     place: &mut Place,
     respond: &mut Responder,
 ) -> Result<bool, Status> {
-    let lifecycle = &parts.worker.core.lifecycle;
+    let lifecycle = &parts.core.lifecycle;
     let (_delay, mut leaving) = (lifecycle.delay_stop(), lifecycle.watch_leaving());
     let waiting = async {
         tokio::select! {

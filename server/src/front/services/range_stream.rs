@@ -2,47 +2,31 @@
 //! revision; header, count and `more` come with the last (etcd 3.7, `v3rpc/key.go`). Pieces are limited by bytes here;
 //! etcd's by a growing number of keys.
 
-use std::future::poll_fn;
-use std::rc::Rc;
-
 use bytes::Bytes;
 use kvorum_api::Code;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range};
 
 use super::kv::range_reply::is_in_key_order;
-use crate::front::thread::reader_pool::{on_reader_pool, read_status};
-use crate::front::thread::reads::linearize;
-use crate::front::thread::streams::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
-use crate::front::transport::call::Call;
-use crate::front::transport::grpc::{
-    MessageReader, Responder, Status, StreamResponder, begin_frame, decode, finish_frame,
-};
-use crate::front::worker::Worker;
+use crate::front::thread::{CallContext, ServerStream, StreamAborted, linearize, on_reader_pool, read_status};
+use crate::front::transport::{Call, MessageReader, Responder, Status, begin_frame, finish_frame};
 use crate::limits::RANGE_SLICE_BYTES;
 
 /// `RangeStreamResponse.range_response` (field 1, length-delimited).
 const RANGE_RESPONSE_TAG: u8 = 1 << 3 | 2;
 
-pub async fn serve(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
-    let request = match poll_fn(|context| messages.poll_message(context)).await {
-        Some(message) => message.and_then(|message| decode::<RangeRequest>(&message)),
-        None => Err(Status::new(Code::Internal, "EOF")),
-    };
-    let cursor = match request {
-        Ok(request) => begin(worker, call, &request).await,
-        Err(status) => Err(status),
-    };
-    let cursor = match cursor {
+pub async fn serve(context: &CallContext, call: &Call, mut messages: MessageReader, respond: Responder) {
+    let cursor = match begin(context, call, &mut messages).await {
         Ok(cursor) => cursor,
         Err(status) => return respond.fail(&status),
     };
-    let Some(mut stream) = open_stream(worker, call, respond) else { return };
-    let sent = send(worker, call, cursor, &mut stream).await;
-    end_stream(stream, sent);
+    let Some(mut stream) = ServerStream::open(&context.replies, call, respond) else { return };
+    let sent = send(context, call, cursor, &mut stream).await;
+    stream.end(sent);
 }
 
-async fn begin(worker: &Rc<Worker>, call: &Call, request: &RangeRequest) -> Result<RangeCursor, Status> {
+async fn begin(context: &CallContext, call: &Call, messages: &mut MessageReader) -> Result<RangeCursor, Status> {
+    let request = &messages.request::<RangeRequest>().await?;
     check_range(request)?;
     if !is_in_key_order(request) {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders"));
@@ -53,17 +37,17 @@ async fn begin(worker: &Rc<Worker>, call: &Call, request: &RangeRequest) -> Resu
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support revision filters"));
     }
     if !request.serializable {
-        linearize(&worker.core).await?;
+        linearize(&context.core).await?;
     }
-    worker.check_keys(call, Access::Read, &request.key, &request.range_end)?;
-    worker.reader.range(request).map_err(|error| read_status(&error))
+    context.callers.check_keys(call, Access::Read, &request.key, &request.range_end)?;
+    context.core.reader.range(request).map_err(|error| read_status(&error))
 }
 
 async fn send(
-    worker: &Rc<Worker>,
+    context: &CallContext,
     call: &Call,
     mut cursor: RangeCursor,
-    stream: &mut StreamResponder,
+    stream: &mut ServerStream<'_>,
 ) -> Result<(), StreamAborted> {
     let failed = |error: &ReadError| StreamAborted::Failed(read_status(error));
     let mut progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| failed(&error))?;
@@ -76,25 +60,25 @@ async fn send(
                     let progress = cursor.advance_slice_with_backend(RANGE_SLICE_BYTES);
                     progress.map(|progress| (progress, cursor))
                 });
-                let read = unless_aborted(worker, call, stream, read).await?.map_err(StreamAborted::Failed)?;
+                let read = stream.unless_aborted(read).await??;
                 (progress, cursor) = read.map_err(|error| failed(&error))?;
                 continue;
             }
         };
         if !piece.is_empty() {
-            send_frame(worker, call, stream, frame(&piece)).await?;
+            stream.send(frame(&piece)).await?;
         }
         // Let other requests of the thread run.
         tokio::task::yield_now().await;
         progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| failed(&error))?;
     }
     let last = cursor.finish();
-    worker.check_auth_revision(call).map_err(|error| StreamAborted::Failed(error.into()))?;
-    let header = worker.core.header(last.revision);
+    context.callers.check_auth_revision(call)?;
+    let header = context.core.header(last.revision);
     let reply = Reply::Range(last);
     let mut message = Vec::with_capacity(reply.encoded_len(&header));
     reply.encode(&header, &mut message);
-    send_frame(worker, call, stream, frame(&message)).await
+    stream.send(frame(&message)).await
 }
 
 /// Wraps an encoded `RangeResponse` in a `RangeStreamResponse` frame. A part of a response's keys is itself a valid

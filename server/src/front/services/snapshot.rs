@@ -1,7 +1,5 @@
 //! `Maintenance.Snapshot`: streams the database as blobs; the last blob is its SHA-256.
 
-use std::future::poll_fn;
-use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -9,27 +7,28 @@ use kvorum_api::Code;
 use kvorum_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kvorum_disk::bolt::snapshot::RunningDigest;
 
-use crate::front::thread::streams::{StreamAborted, end_stream, open_stream, send_frame, unless_aborted};
-use crate::front::transport::call::Call;
-use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
-use crate::front::worker::Worker;
+use crate::front::thread::{Replies, ServerStream, StreamAborted};
+use crate::front::transport::{Call, MessageReader, Responder, Status, frame_of};
 use crate::limits::SNAPSHOT_BLOB_BYTES;
-use crate::member::database_copies::CopyEvent;
+use crate::member::core::Core;
+use crate::member::database_copies::{CopyEvent, Databases};
 
-pub async fn serve(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
-    let request = match poll_fn(|context| messages.poll_message(context)).await {
-        Some(Ok(message)) => decode::<SnapshotRequest>(&message),
-        Some(Err(status)) => Err(status),
-        None => Err(Status::new(Code::Internal, "EOF")),
-    };
-    if let Err(status) = request {
+pub async fn serve(
+    core: &Core,
+    databases: &Databases,
+    replies: &Replies,
+    call: &Call,
+    mut messages: MessageReader,
+    respond: Responder,
+) {
+    if let Err(status) = messages.request::<SnapshotRequest>().await {
         return respond.fail(&status);
     }
-    let Some(mut stream) = open_stream(worker, call, respond) else { return };
+    let Some(mut stream) = ServerStream::open(replies, call, respond) else { return };
     let began = Instant::now();
-    let sent = send(worker, call, &mut stream).await;
-    worker.core.metrics.backend_snapshot_seconds.observe_duration(began.elapsed());
-    end_stream(stream, sent);
+    let sent = send(core, databases, &mut stream).await;
+    core.metrics.backend_snapshot_seconds.observe_duration(began.elapsed());
+    stream.end(sent);
 }
 
 fn no_space(reason: String) -> StreamAborted {
@@ -37,17 +36,15 @@ fn no_space(reason: String) -> StreamAborted {
     StreamAborted::Failed(Status::new(Code::ResourceExhausted, reason))
 }
 
-async fn send(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) -> Result<(), StreamAborted> {
-    let (core, databases) = (&worker.core, &worker.resources.databases);
+async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
     let began = Instant::now();
     let prepare = async {
         let permit = databases.turn().await;
         core.backend.wait_for_commit(|| core.is_stopping()).await.map(|()| permit)
     };
-    let _permit =
-        unless_aborted(worker, call, stream, prepare).await?.map_err(|error| StreamAborted::Failed(error.into()))?;
+    let _permit = stream.unless_aborted(prepare).await??;
     tokio::select! {
-        sent = send_copy(worker, call, stream) => sent?,
+        sent = send_copy(databases, stream) => sent?,
         reason = databases.space_runs_out() => return Err(no_space(reason)),
     }
     let took = format!("{:?}", began.elapsed());
@@ -55,11 +52,11 @@ async fn send(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) ->
     Ok(())
 }
 
-async fn send_copy(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) -> Result<(), StreamAborted> {
-    let mut copy = worker.resources.databases.copy();
+async fn send_copy(databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
+    let mut copy = databases.copy();
     let mut sending = None;
     loop {
-        let event = unless_aborted(worker, call, stream, copy.recv()).await?;
+        let event = stream.unless_aborted(copy.recv()).await?;
         match event {
             Some(CopyEvent::Begun(exported)) => {
                 tracing::info!(
@@ -80,7 +77,7 @@ async fn send_copy(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponde
                     let blob = piece.slice(begin..piece.len().min(begin + SNAPSHOT_BLOB_BYTES));
                     sending.remaining_bytes -= blob.len() as u64;
                     let frame = sending.frame(blob);
-                    send_unless_stalled(worker, call, stream, frame).await?;
+                    send_unless_stalled(databases, stream, frame).await?;
                 }
             }
             Some(CopyEvent::Ended) => break,
@@ -93,7 +90,7 @@ async fn send_copy(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponde
     }
     let sending = sending.expect("a copy sends `Begun` before it ends");
     let digest = Bytes::copy_from_slice(&sending.digest.clone().finish());
-    send_unless_stalled(worker, call, stream, sending.frame(digest)).await
+    send_unless_stalled(databases, stream, sending.frame(digest)).await
 }
 
 struct Sending {
@@ -110,14 +107,13 @@ impl Sending {
 }
 
 async fn send_unless_stalled(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
+    databases: &Databases,
+    stream: &mut ServerStream<'_>,
     frame: Bytes,
 ) -> Result<(), StreamAborted> {
     tokio::select! {
-        sent = send_frame(worker, call, stream, frame) => sent,
-        () = worker.resources.databases.stalled() => {
+        sent = stream.send(frame) => sent,
+        () = databases.stalled() => {
             let reason = "the client stopped reading the database snapshot";
             tracing::warn!(reason, "aborted sending a database snapshot to a client");
             Err(StreamAborted::Failed(Status::new(Code::DeadlineExceeded, reason)))

@@ -1,4 +1,4 @@
-//! The Watch service: connects an HTTP/2 stream to the [`WatchHub`](kvorum_watch::WatchHub) of its thread.
+//! The Watch service: connects an HTTP/2 stream to the [`WatchHub`] of its thread.
 //!
 //! The connection's task reads the requests ([`WatchStreams`]); each stream has a task that sends its responses.
 
@@ -16,13 +16,11 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Credentials, Identity};
 use kvorum_store::{Access, Caller};
 use kvorum_telemetry::activity::Load;
-use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, reason, serve_stream};
+use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, reason, serve_stream};
 use tokio::sync::oneshot;
 
-use crate::front::thread::streams::leader_lost;
-use crate::front::transport::call::{Call, deadline_reached};
-use crate::front::transport::grpc::{MessageReader, Responder, Status, StreamResponder, decode_streamed};
-use crate::front::worker::Worker;
+use crate::front::thread::{CallContext, interruption};
+use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
 
 /// The request halves of one connection's Watch streams. The connection's task reads them at the end of the turn in
@@ -56,7 +54,7 @@ type PendingIdentity = Pin<Box<dyn Future<Output = Result<Option<Identity>, Etcd
 /// The decoded requests of a stream. The caller is identified before each request that creates a watcher.
 struct Requests {
     messages: MessageReader,
-    worker: Rc<Worker>,
+    context: Rc<CallContext>,
     credentials: Credentials,
     caller_identity: CallerIdentity,
     /// A request that waits until its caller is identified.
@@ -71,17 +69,17 @@ impl Requests {
         if !creates {
             return None;
         }
-        if let Some(identity) = self.worker.identify_known(&self.credentials) {
+        if let Some(identity) = self.context.callers.identify_known(&self.credentials) {
             *self.caller_identity.borrow_mut() = identity;
             return None;
         }
-        if self.worker.reader.auth_generation() == 0 {
+        if !self.context.callers.are_checked() {
             // Authentication is disabled, so the token cannot be checked and is ignored.
             *self.caller_identity.borrow_mut() = Ok(None);
             return None;
         }
-        let (worker, credentials) = (Rc::clone(&self.worker), self.credentials.clone());
-        Some(Box::pin(async move { worker.identify(&credentials).await }))
+        let (context, credentials) = (Rc::clone(&self.context), self.credentials.clone());
+        Some(Box::pin(async move { context.callers.identify(&credentials).await }))
     }
 }
 
@@ -114,84 +112,83 @@ impl Stream for Requests {
     }
 }
 
-/// Starts a Watch stream, which lasts until the client disconnects or the member stops.
-pub fn begin(worker: &Rc<Worker>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
-    let Some(stream) = respond.stream() else { return };
-    let (outbox, receiver) = worker.hub.outbox(call.client);
-    let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
-    let requests = Requests {
-        messages,
-        worker: Rc::clone(worker),
-        credentials: call.credentials.clone(),
-        caller_identity: Rc::clone(&caller_identity),
-        unidentified: None,
-        requests_left: Rc::clone(&streams.requests_left),
-    };
-    let service = serve_stream(
-        Rc::clone(&worker.hub),
-        requests,
-        outbox,
-        gate(worker, Rc::clone(&caller_identity)),
-        Rc::clone(&streams.retries),
-    );
-    let (ended, end) = oneshot::channel();
-    streams.reading.push(Box::pin(async move {
-        // The task that sends the responses may have ended already.
-        drop(ended.send(service.await));
-    }));
-    worker.count_stream(&call, None, &Load::ONE_CALL);
-    tokio::task::spawn_local(respond_from(Rc::clone(worker), call, caller_identity, stream, receiver, end));
+pub struct Watch {
+    pub context: Rc<CallContext>,
+    pub hub: Rc<WatchHub>,
 }
 
-/// Sends the outbox's responses, and finally the stream's status.
-async fn respond_from(
-    worker: Rc<Worker>,
-    call: Call,
-    caller_identity: CallerIdentity,
-    mut stream: StreamResponder,
-    mut receiver: OutboxReceiver,
-    end: oneshot::Receiver<StreamEnd<Status>>,
-) {
-    let mut stop = worker.core.lifecycle.watch_stop();
-    // Responses must not restart its timer.
-    let mut leader_lost = pin!(leader_lost(&worker.core, &call));
-    loop {
-        let frames = tokio::select! {
-            frames = poll_fn(|context| receiver.poll_next(context)) => frames,
-            () = poll_fn(|context| stream.poll_reset(context)) => return,
-            () = deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
-            () = &mut leader_lost => return stream.finish(Err(EtcdError::NoLeader.into())),
-            _ = stop.wait_for(|stopping| *stopping) => return stream.finish(Err(EtcdError::Stopped.into())),
+impl Watch {
+    /// Starts a Watch stream, which lasts until the client disconnects or the member stops.
+    pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
+        let Some(stream) = respond.stream() else { return };
+        let (outbox, receiver) = self.hub.outbox(call.client);
+        let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
+        let requests = Requests {
+            messages,
+            context: Rc::clone(&self.context),
+            credentials: call.credentials.clone(),
+            caller_identity: Rc::clone(&caller_identity),
+            unidentified: None,
+            requests_left: Rc::clone(&streams.requests_left),
         };
-        let Some(frames) = frames else { break };
-        worker.core.metrics.client_sent_bytes_total.add(frames.len() as u64);
-        if let Ok(identity) = &*caller_identity.borrow() {
-            worker.count_stream(&call, identity.as_ref(), &Load::sent(frames.len()));
-        }
-        if !stream.send_messages(frames, receiver.last_messages()).await {
-            return;
-        }
+        let gate = self.gate(Rc::clone(&caller_identity));
+        let service = serve_stream(Rc::clone(&self.hub), requests, outbox, gate, Rc::clone(&streams.retries));
+        let (ended, end) = oneshot::channel();
+        streams.reading.push(Box::pin(async move {
+            // The task that sends the responses may have ended already.
+            drop(ended.send(service.await));
+        }));
+        self.context.replies.count_stream(&call, None, &Load::ONE_CALL);
+        tokio::task::spawn_local(Rc::clone(self).respond_from(call, caller_identity, stream, receiver, end));
     }
-    drop(receiver);
-    let status = match end.await {
-        Ok(StreamEnd::RequestFailed(status)) if status.code != Code::Canceled => status,
-        Ok(StreamEnd::HistoryFailed(reason)) => Status::new(Code::Unavailable, reason),
-        // An `Err` means that the connection closed.
-        Ok(StreamEnd::RequestFailed(_) | StreamEnd::ReceiverGone) | Err(_) => EtcdError::WatchCanceled.into(),
-    };
-    stream.finish(Err(status));
-}
 
-/// Checks whether the caller may create a watcher, as etcd does. A failure that etcd has no reason for, such as an
-/// unknown user, is reported as "permission denied".
-pub(super) fn gate(worker: &Rc<Worker>, caller_identity: CallerIdentity) -> Rc<WatchGate> {
-    let worker = Rc::clone(worker);
-    Rc::new(move |key, range_end| {
-        let identity = caller_identity.borrow().clone().map_err(reason)?;
-        if let Some(auth) = worker.auth() {
-            let caller = identity.as_ref().map_or(Caller::NOBODY, Identity::caller);
-            auth.check_keys(caller, Access::Read, key, range_end).map_err(reason)?;
+    /// Sends the outbox's responses, and finally the stream's status.
+    async fn respond_from(
+        self: Rc<Self>,
+        call: Call,
+        caller_identity: CallerIdentity,
+        mut stream: StreamResponder,
+        mut receiver: OutboxReceiver,
+        end: oneshot::Receiver<StreamEnd<Status>>,
+    ) {
+        // Responses must not restart its timer.
+        let mut interrupted = pin!(interruption(&self.context.core, &call));
+        loop {
+            let frames = tokio::select! {
+                frames = poll_fn(|context| receiver.poll_next(context)) => frames,
+                () = poll_fn(|context| stream.poll_reset(context)) => return,
+                status = &mut interrupted => return stream.finish(Err(status)),
+            };
+            let Some(frames) = frames else { break };
+            self.context.core.metrics.client_sent_bytes_total.add(frames.len() as u64);
+            if let Ok(identity) = &*caller_identity.borrow() {
+                self.context.replies.count_stream(&call, identity.as_ref(), &Load::sent(frames.len()));
+            }
+            if !stream.send_messages(frames, receiver.last_messages()).await {
+                return;
+            }
         }
-        Ok(identity.map(|identity| identity.user))
-    })
+        drop(receiver);
+        let status = match end.await {
+            Ok(StreamEnd::RequestFailed(status)) if status.code != Code::Canceled => status,
+            Ok(StreamEnd::HistoryFailed(reason)) => Status::new(Code::Unavailable, reason),
+            // An `Err` means that the connection closed.
+            Ok(StreamEnd::RequestFailed(_) | StreamEnd::ReceiverGone) | Err(_) => EtcdError::WatchCanceled.into(),
+        };
+        stream.finish(Err(status));
+    }
+
+    /// Checks whether the caller may create a watcher, as etcd does. A failure that etcd has no reason for, such as an
+    /// unknown user, is reported as "permission denied".
+    pub(super) fn gate(&self, caller_identity: CallerIdentity) -> Rc<WatchGate> {
+        let context = Rc::clone(&self.context);
+        Rc::new(move |key, range_end| {
+            let identity = caller_identity.borrow().clone().map_err(reason)?;
+            if let Some(auth) = context.callers.auth() {
+                let caller = identity.as_ref().map_or(Caller::NOBODY, Identity::caller);
+                auth.check_keys(caller, Access::Read, key, range_end).map_err(reason)?;
+            }
+            Ok(identity.map(|identity| identity.user))
+        })
+    }
 }

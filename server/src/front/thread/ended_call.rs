@@ -18,7 +18,7 @@ use kvorum_telemetry::slow_requests::{SlowReason, shortened, warn_of_slow_apply}
 use kvorum_telemetry::timeline::{Slow, Wait};
 use kvorum_telemetry::traces::{TracedCall, is_described};
 
-use crate::front::transport::call_record::CallRecord;
+use crate::front::transport::CallRecord;
 use crate::limits::TRACED_REQUEST_BYTES_MAX;
 use crate::member::core::Core;
 use crate::member::diagnostics::unix_now;

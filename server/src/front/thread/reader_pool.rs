@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use kvorum_api::Code;
 
-use crate::front::transport::grpc::{Responder, Status};
+use crate::front::transport::{Responder, Status};
 
 /// Runs a read that may touch the backend on the thread's reader pool.
 pub async fn on_reader_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {

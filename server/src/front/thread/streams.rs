@@ -1,16 +1,15 @@
 //! How streaming calls send their responses, and what ends them early.
 
 use std::future::poll_fn;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_telemetry::activity::Load;
 
-use crate::front::transport::call::{Call, deadline_reached};
-use crate::front::transport::grpc::{Responder, Status, StreamResponder};
-use crate::front::worker::Worker;
+use super::replies::Replies;
+use crate::front::transport::{Call, Responder, Status, StreamResponder, deadline_reached};
 use crate::member::core::Core;
+use crate::member::core::lifecycle::Lifecycle;
 
 /// Why a stream was aborted.
 pub enum StreamAborted {
@@ -18,57 +17,73 @@ pub enum StreamAborted {
     Failed(Status),
 }
 
-/// Begins the stream of a server-streaming call. `None` if the client is gone.
-pub fn open_stream(worker: &Worker, call: &Call, respond: Responder) -> Option<StreamResponder> {
-    worker.count_stream(call, call.identity.as_ref(), &Load::ONE_CALL);
-    respond.stream()
-}
-
-/// Ends the stream of a server-streaming call.
-pub fn end_stream(stream: StreamResponder, outcome: Result<(), StreamAborted>) {
-    match outcome {
-        Ok(()) => stream.finish(Ok(())),
-        Err(StreamAborted::Failed(status)) => stream.finish(Err(status)),
-        Err(StreamAborted::ClientGone) => {}
+impl<E: Into<Status>> From<E> for StreamAborted {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
     }
 }
 
-pub async fn send_frame(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
-    frame: Bytes,
-) -> Result<(), StreamAborted> {
-    worker.core.metrics.client_sent_bytes_total.add(frame.len() as u64);
-    worker.count_stream(call, call.identity.as_ref(), &Load::sent(frame.len()));
-    let mut stop = worker.core.lifecycle.watch_stop();
-    // `send` itself detects that the client disconnected.
-    tokio::select! {
-        sent = stream.send(frame) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },
-        () = deadline_reached(call.deadline) => Err(StreamAborted::Failed(Status::deadline_exceeded())),
-        _ = stop.wait_for(|stopping| *stopping) => Err(StreamAborted::Failed(EtcdError::Stopped.into())),
+/// The responses of a call in which only the server streams.
+pub struct ServerStream<'a> {
+    replies: &'a Replies,
+    call: &'a Call,
+    stream: StreamResponder,
+}
+
+impl<'a> ServerStream<'a> {
+    /// `None` if the client is gone.
+    pub fn open(replies: &'a Replies, call: &'a Call, respond: Responder) -> Option<Self> {
+        replies.count_stream(call, call.identity.as_ref(), &Load::ONE_CALL);
+        Some(Self { replies, call, stream: respond.stream()? })
+    }
+
+    pub async fn send(&mut self, frame: Bytes) -> Result<(), StreamAborted> {
+        self.replies.core.metrics.client_sent_bytes_total.add(frame.len() as u64);
+        self.replies.count_stream(self.call, self.call.identity.as_ref(), &Load::sent(frame.len()));
+        // `send` itself detects that the client disconnected.
+        tokio::select! {
+            sent = self.stream.send(frame) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },
+            status = deadline_or_stop(&self.replies.core.lifecycle, self.call) => Err(status.into()),
+        }
+    }
+
+    /// Runs `work`, unless the stream ends first.
+    pub async fn unless_aborted<T>(&mut self, work: impl Future<Output = T>) -> Result<T, StreamAborted> {
+        tokio::select! {
+            done = work => Ok(done),
+            () = poll_fn(|context| self.stream.poll_reset(context)) => Err(StreamAborted::ClientGone),
+            status = deadline_or_stop(&self.replies.core.lifecycle, self.call) => Err(status.into()),
+        }
+    }
+
+    pub fn end(self, outcome: Result<(), StreamAborted>) {
+        match outcome {
+            Ok(()) => self.stream.finish(Ok(())),
+            Err(StreamAborted::Failed(status)) => self.stream.finish(Err(status)),
+            Err(StreamAborted::ClientGone) => {}
+        }
     }
 }
 
-/// Runs `work`, unless the stream ends first.
-pub async fn unless_aborted<T>(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
-    work: impl Future<Output = T>,
-) -> Result<T, StreamAborted> {
-    let mut stop = worker.core.lifecycle.watch_stop();
+/// Completes when a watch or keep-alive stream must end: only then does its client try another member.
+pub async fn interruption(core: &Core, call: &Call) -> Status {
     tokio::select! {
-        done = work => Ok(done),
-        () = poll_fn(|context| stream.poll_reset(context)) => Err(StreamAborted::ClientGone),
-        () = deadline_reached(call.deadline) => Err(StreamAborted::Failed(Status::deadline_exceeded())),
-        _ = stop.wait_for(|stopping| *stopping) => Err(StreamAborted::Failed(EtcdError::Stopped.into())),
+        status = deadline_or_stop(&core.lifecycle, call) => status,
+        () = leader_lost(core, call) => EtcdError::NoLeader.into(),
+    }
+}
+
+async fn deadline_or_stop(lifecycle: &Lifecycle, call: &Call) -> Status {
+    let mut stop = lifecycle.watch_stop();
+    tokio::select! {
+        () = deadline_reached(call.deadline) => Status::deadline_exceeded(),
+        _ = stop.wait_for(|stopping| *stopping) => EtcdError::Stopped.into(),
     }
 }
 
 /// Completes when a stream that requires a leader must end: there was no leader for three election timeouts, as in
 /// etcd. Other streams end when the member refuses clients.
-pub async fn leader_lost(core: &Core, call: &Call) {
+async fn leader_lost(core: &Core, call: &Call) {
     if !call.require_leader {
         // The sender lives as long as the member.
         let mut refuses = core.lifecycle.watch_refuses_clients();

@@ -1,17 +1,26 @@
 //! Connects the thread's watch hub to the member: to its history, its permissions and the fields of its headers.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use kvorum_store::event::key_of;
 use kvorum_store::{Access, HistoryError, KvBytes, ReadError, Reader};
 use kvorum_watch::{
-    HeaderSource, HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, WatchPermits,
+    HeaderSource, HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, WatchConfig, WatchHub,
+    WatchPermits,
 };
 
 use crate::member::core::Core;
 
+/// Creates the hub of this thread.
+pub fn attach_watch_hub(core: &Arc<Core>, config: WatchConfig) -> Rc<WatchHub> {
+    let header = Rc::new(CoreHeader(Arc::clone(core)));
+    let history = Rc::new(StoreHistory(core.reader.clone()));
+    core.publisher.attach(config, header, history, Rc::new(StorePermits(core.reader.clone())))
+}
+
 /// Answers permission checks from the store.
-pub struct StorePermits(pub Reader);
+struct StorePermits(Reader);
 
 impl WatchPermits for StorePermits {
     fn generation(&self) -> u64 {
@@ -24,7 +33,7 @@ impl WatchPermits for StorePermits {
 }
 
 /// Supplies the fields of the response headers.
-pub struct CoreHeader(pub Arc<Core>);
+struct CoreHeader(Arc<Core>);
 
 impl HeaderSource for CoreHeader {
     fn cluster_id(&self) -> u64 {
@@ -43,7 +52,7 @@ impl HeaderSource for CoreHeader {
 }
 
 /// Reads the store's history on the thread's reader pool.
-pub struct StoreHistory(pub Reader);
+struct StoreHistory(Reader);
 
 impl HistorySource for StoreHistory {
     fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {

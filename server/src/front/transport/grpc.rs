@@ -17,7 +17,8 @@ use kvorum_api::framing::head;
 use kvorum_api::{Code, GrpcMethod};
 use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
-use kvorum_store::Reply;
+use kvorum_store::{Header, Reply};
+use kvorum_telemetry::audit::Requester;
 use kvorum_telemetry::metrics::{GrpcCode, Metrics, RequestType};
 use kvorum_telemetry::traces::{CallTrace, StreamTrace};
 
@@ -49,6 +50,13 @@ pub fn finish_frame(frame: Vec<u8>) -> Bytes {
 pub fn finish_head(mut frame: Vec<u8>, message_bytes: usize) -> Bytes {
     frame[..HEAD_BYTES].copy_from_slice(&head(message_bytes));
     Bytes::from(frame)
+}
+
+/// Frames a reply of the store.
+pub fn frame_of_reply(header: &Header, reply: &Reply) -> Bytes {
+    let mut frame = begin_frame(reply.encoded_len(header));
+    reply.encode(header, &mut frame);
+    finish_frame(frame)
 }
 
 /// The response half of a unary call.
@@ -96,22 +104,22 @@ impl Responder {
 
     /// For a call that is part of another one, as those that take a lock. The metrics count only the whole.
     pub fn for_part(buffered: &Rc<BufferedBytes>) -> (Self, ReplyReceiver) {
-        let (sender, receiver) = reply_channel(buffered);
-        (
-            Self {
-                receiver: Receiver::Member(sender),
-                buffered: Rc::clone(buffered),
-                record: None,
-                meter: None,
-                request: None,
-            },
-            receiver,
-        )
+        let (sender, replies) = reply_channel(buffered);
+        let (receiver, buffered) = (Receiver::Member(sender), Rc::clone(buffered));
+        (Self { receiver, buffered, record: None, meter: None, request: None }, replies)
     }
 
     /// What is known of the call for metrics and the log.
     pub fn record(&self) -> Option<&CallRecord> {
         self.record.as_deref()
+    }
+
+    /// The client, for the audit file. Parts of a call are made for the client of the whole.
+    pub fn requester(&self) -> Option<Requester> {
+        match &self.record {
+            Some(record) => Some(Requester { client: record.remote(), user: record.user.clone() }),
+            None => Requester::current(),
+        }
     }
 
     /// Traces the call, if there is a trace.
@@ -416,6 +424,12 @@ impl MessageReader {
             metrics.grpc.received(*method);
         }
         polled
+    }
+
+    /// Reads the request of a call in which only the server streams.
+    pub async fn request<M: prost::Message + Default + Described>(&mut self) -> Result<M, Status> {
+        let message = poll_fn(|context| self.poll_message(context)).await;
+        decode(&message.unwrap_or_else(|| Err(Status::new(Code::Internal, "EOF")))?)
     }
 
     /// Whether the body has ended: no more frames will come.

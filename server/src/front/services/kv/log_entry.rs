@@ -110,7 +110,7 @@ mod tests {
     use kvorum_api::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
     use kvorum_store::decode_txn;
 
-    use crate::front::transport::grpc::decode;
+    use crate::front::transport::decode;
 
     /// If a transaction's operation is set twice, some etcd releases merge both and others keep the last.
     #[test]

@@ -1,0 +1,127 @@
+//! Sends the reply of a range or a transaction once it is read from the store: as one frame, in pieces, or as a stream.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kvorum_api::{Code, EtcdError, GrpcMethod};
+use kvorum_store::{RangeReply, ReadError, Reply};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::front::thread::{CallContext, StreamedCall, read_status};
+use crate::front::transport::{
+    Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head, frame_of_reply,
+};
+use crate::limits::SPLIT_REPLY_BYTES_MIN;
+
+/// A call whose reply is being read.
+pub struct StoreReply {
+    pub context: Rc<CallContext>,
+    pub owner: ReplyOwner,
+    pub respond: Responder,
+}
+
+impl StoreReply {
+    /// Waits until a reply of several slices may be built.
+    pub async fn turn(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.context.replies.long_turns).acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    pub fn fail(self, status: Status) {
+        self.context.replies.fail(self.owner.method(), self.respond, status);
+    }
+
+    pub fn fail_to_read(self, error: &ReadError) {
+        let status = self.owner.status(error);
+        self.fail(status);
+    }
+
+    /// Sends a reply as one frame.
+    pub fn send(mut self, revision: i64, reply: &Reply) {
+        if let Err(status) = self.check_auth_revision() {
+            return self.fail(status);
+        }
+        self.respond.note_reply(reply);
+        let frame = frame_of_reply(&self.context.core.header(revision), reply);
+        self.context.replies.finish(self.owner.method(), self.respond, Ok(frame));
+    }
+
+    /// Sends a range: a small one as one frame, a large one in the pieces it was encoded in.
+    pub fn send_range(mut self, mut pieces: Vec<Bytes>, last: RangeReply) {
+        if pieces.is_empty() && last.kvs.len() < SPLIT_REPLY_BYTES_MIN {
+            return self.send(last.revision, &Reply::Range(last));
+        }
+        if let Err(status) = self.check_auth_revision() {
+            return self.fail(status);
+        }
+        self.respond.note_keys(last.count);
+        let (mut head, header) = (begin_frame(64), self.context.core.header(last.revision));
+        pieces.push(Bytes::from(last.split(&header, &mut head)));
+        let message_bytes = head.len() - HEAD_BYTES + pieces.iter().map(Bytes::len).sum::<usize>();
+        if let Err(status) = check_size(message_bytes) {
+            return self.fail(status);
+        }
+        pieces.insert(0, finish_head(head, message_bytes));
+        self.context.replies.finish_pieces(self.owner.method(), self.respond, pieces);
+    }
+
+    /// Begins a reply that is sent at the client's pace. `None` if the call has ended instead.
+    pub fn stream(mut self, message_bytes: usize) -> Option<(StreamedCall, StreamResponder)> {
+        if let Err(status) = self.check_auth_revision().and_then(|()| check_size(message_bytes)) {
+            self.fail(status);
+            return None;
+        }
+        let streamed = self.context.replies.begin_streamed(self.owner.method(), &mut self.respond, message_bytes);
+        Some((streamed, self.respond.stream()?))
+    }
+
+    fn check_auth_revision(&self) -> Result<(), Status> {
+        match &self.owner {
+            ReplyOwner::AppliedEntry { .. } => Ok(()),
+            ReplyOwner::ReadOnly(call) => Ok(self.context.callers.check_auth_revision(call)?),
+        }
+    }
+}
+
+pub fn check_size(message_bytes: usize) -> Result<(), Status> {
+    if message_bytes > MESSAGE_BYTES_MAX { Err(Status::message_too_large(message_bytes)) } else { Ok(()) }
+}
+
+/// The call that a reply belongs to.
+pub enum ReplyOwner {
+    /// A write whose entry is applied, even if its reply fails. It never gets DEADLINE_EXCEEDED, after which Go's
+    /// client repeats even a transaction.
+    AppliedEntry { method: GrpcMethod, deadline: Instant },
+    /// A read-only call. Its permissions are checked again at the end.
+    ReadOnly(Call),
+}
+
+impl ReplyOwner {
+    fn method(&self) -> GrpcMethod {
+        match self {
+            Self::AppliedEntry { method, .. } => *method,
+            Self::ReadOnly(call) => call.method,
+        }
+    }
+
+    pub fn check_deadline(&self) -> Result<(), Status> {
+        let now = Instant::now();
+        match self {
+            Self::AppliedEntry { deadline, .. } if *deadline <= now => Err(EtcdError::Timeout.into()),
+            Self::ReadOnly(Call { deadline: Some(deadline), .. }) if *deadline <= now => {
+                Err(Status::deadline_exceeded())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub fn status(&self, error: &ReadError) -> Status {
+        match self {
+            Self::AppliedEntry { .. } => {
+                Status::new(Code::Unknown, format!("the request was applied, but its reply could not be read: {error}"))
+            }
+            Self::ReadOnly(_) => read_status(error),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Proposes the writes of one turn of the event loop as a batch, and keeps their calls until the replica replies. Only that
+//! reply ends a call, also at its deadline.
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kvorum_replica::requests::Proposal;
+use kvorum_telemetry::audit::Requester;
+use slab::Slab;
+
+use super::flush_signal::FlushSignal;
+use crate::member::core::{Core, Waiter};
+
+/// `T` is a call that waits for its log entry to be applied.
+pub struct Proposals<T> {
+    core: Arc<Core>,
+    /// The number of the connection thread.
+    worker: usize,
+    flush: Rc<FlushSignal>,
+    gathered: RefCell<Vec<Proposal<Waiter>>>,
+    /// Their clients by request id, for the audit file.
+    requesters: RefCell<Vec<(u64, Requester)>>,
+    waiting: RefCell<Slab<T>>,
+}
+
+impl<T> Proposals<T> {
+    pub fn new(core: Arc<Core>, worker: usize, flush: Rc<FlushSignal>) -> Self {
+        let (gathered, requesters, waiting) = Default::default();
+        Self { core, worker, flush, gathered, requesters, waiting }
+    }
+
+    /// Adds an encoded request to this turn's batch.
+    pub fn gather(&self, id: u64, data: Bytes, deadline: Instant, requester: Option<Requester>, call: T) {
+        if let Some(requester) = requester {
+            self.requesters.borrow_mut().push((id, requester));
+        }
+        let waiter = Waiter::Slot { worker: self.worker, slot: self.waiting.borrow_mut().insert(call) };
+        self.gathered.borrow_mut().push(Proposal { id, data, deadline: self.core.deadline_at(deadline), waiter });
+        self.flush.set();
+    }
+
+    /// Passes the batch to raft.
+    pub fn flush(&self) {
+        if self.gathered.borrow().is_empty() {
+            return;
+        }
+        if let Some(audit) = &self.core.audit {
+            audit.requesters.note(self.requesters.borrow_mut().drain(..));
+        }
+        self.core.propose_all(&mut self.gathered.borrow_mut());
+    }
+
+    /// Takes the call that a reply in the mailbox names.
+    pub fn take(&self, slot: usize) -> T {
+        self.waiting.borrow_mut().remove(slot)
+    }
+
+    /// Withdraws the proposals of canceled calls, if they still wait for a leader.
+    pub fn withdraw(&self, is_canceled: impl Fn(&mut T) -> bool) {
+        if self.core.raft().held_requests() == 0 {
+            return;
+        }
+        let mut waiting = self.waiting.borrow_mut();
+        let canceled: HashSet<usize> =
+            waiting.iter_mut().filter_map(|(slot, call)| is_canceled(call).then_some(slot)).collect();
+        let has_left = |waiter: &Waiter| match waiter {
+            Waiter::Slot { worker, slot } => *worker == self.worker && canceled.contains(slot),
+            _ => false,
+        };
+        self.core.with_raft(|raft, _, output| raft.withdraw(has_left, output));
+    }
+}
+
+/// Proposes the NOSPACE alarm for this member, which has no space for a request of this cost.
+pub async fn raise_no_space(core: &Core, cost: u64) {
+    core.quota_alarm.note_refused(cost);
+    if let Err(error) = core.propose(core.no_space_request()).await {
+        tracing::warn!(error = %error, "failed to raise alarm");
+    }
+}

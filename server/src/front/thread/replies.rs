@@ -1,0 +1,189 @@
+//! Sends the reply of a call, and counts the call in the metrics, the log, the audit file and the member's records.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kvorum_api::kvorumpb::LaggingWatcher;
+use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_auth::Identity;
+use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
+use kvorum_telemetry::audit::{Audit, Requester};
+use kvorum_telemetry::metrics::{GrpcCode, RequestDurations};
+use kvorum_watch::WatchHub;
+use tokio::sync::Semaphore;
+
+use super::ended_call::EndedCall;
+use crate::front::transport::{
+    Call, CallRecord, HEAD_BYTES, Responder, Status, StreamMeter, StreamResponder, add_wait,
+};
+use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD};
+use crate::member::core::Core;
+
+pub struct Replies {
+    pub(super) core: Arc<Core>,
+    /// The number of the connection thread.
+    worker: usize,
+    durations: Arc<RequestDurations>,
+    activity: RefCell<ThreadActivity>,
+    /// Limits how many replies of several slices are built at the same time.
+    pub long_turns: Arc<Semaphore>,
+}
+
+impl Replies {
+    pub fn new(core: Arc<Core>, worker: usize) -> Self {
+        let durations = core.metrics.durations.for_thread();
+        let activity = RefCell::new(ThreadActivity::new(worker as u64));
+        Self { core, worker, durations, activity, long_turns: Arc::new(Semaphore::new(LONG_RANGES_PER_THREAD)) }
+    }
+
+    /// Answers a unary call.
+    pub fn finish(&self, method: GrpcMethod, respond: Responder, result: Result<Bytes, Status>) {
+        match result {
+            Ok(frame) => {
+                self.note_success(method, &respond, frame.len());
+                respond.reply(frame);
+            }
+            Err(status) => self.fail(method, respond, status),
+        }
+    }
+
+    /// Answers a unary call with an error.
+    pub fn fail(&self, method: GrpcMethod, respond: Responder, error: impl Into<Status>) {
+        let status = error.into();
+        if respond.record().is_some() {
+            self.core.metrics.grpc.unary(method, GrpcCode::from_number(status.code as i32));
+        }
+        if let Some(audit) = &self.core.audit {
+            note_denial(audit, method, &respond, &status);
+        }
+        self.note_end(method, &respond, Err(&status));
+        respond.fail(&status);
+    }
+
+    /// Answers a read with a message in several pieces and counts it; refuses if the client leaves too much unread.
+    pub fn finish_pieces(&self, method: GrpcMethod, respond: Responder, pieces: Vec<Bytes>) {
+        if respond.is_full() {
+            return self.fail(method, respond, EtcdError::RequestTooManyRequests);
+        }
+        self.note_success(method, &respond, pieces.iter().map(Bytes::len).sum());
+        respond.reply_pieces(pieces);
+    }
+
+    fn note_success(&self, method: GrpcMethod, respond: &Responder, bytes: usize) {
+        if respond.record().is_some() {
+            self.core.metrics.grpc.unary(method, GrpcCode::OK);
+            self.core.metrics.client_sent_bytes_total.add(bytes as u64);
+        }
+        self.note_end(method, respond, Ok(bytes));
+    }
+
+    /// Counts a call that ends, and logs it if it was slow.
+    fn note_end(&self, method: GrpcMethod, respond: &Responder, result: Result<usize, &Status>) {
+        let Some(record) = respond.record() else { return };
+        let ended = EndedCall::new(&self.core, method, record, result);
+        ended.observe(&self.durations);
+        ended.log_if_slow();
+        ended.count(&self.activity);
+        ended.trace();
+    }
+
+    /// Begins a reply that is sent at the client's pace: for the metrics and the log the call ends now, for the member's
+    /// records when the result is dropped.
+    pub fn begin_streamed(self: &Rc<Self>, method: GrpcMethod, respond: &mut Responder, bytes: usize) -> StreamedCall {
+        let record = respond.take_record();
+        if let Some(record) = &record {
+            let ended = EndedCall::new(&self.core, method, record, Ok(bytes));
+            ended.observe(&self.durations);
+            ended.log_if_slow();
+        }
+        StreamedCall { replies: Rc::clone(self), method, record, bytes, left: HEAD_BYTES + bytes }
+    }
+
+    /// Counts a streaming call in the metrics, until the result is dropped.
+    pub fn begin_stream(&self, method: GrpcMethod) -> StreamMeter {
+        StreamMeter::begin(&self.core.metrics, &self.durations, method)
+    }
+
+    /// Counts what happens in a streaming call: for its length, it counts as no time.
+    pub fn count_stream(&self, call: &Call, identity: Option<&Identity>, load: &Load) {
+        let mut activity = self.activity.borrow_mut();
+        let weight = activity.count(load, false);
+        if weight > 0 {
+            let names = CallNames {
+                method: call.method,
+                user: identity.map(|identity| identity.user.as_bytes()),
+                client: call.client.map(|client| client.ip()),
+                key: None,
+                is_single_key: false,
+            };
+            activity.add_details(&names, load, &StageTimes::default(), weight);
+        }
+    }
+
+    /// Adds what this thread has counted, and the watchers that lag, to the member's records.
+    pub fn collect_activity(&self, hub: &WatchHub) {
+        let lagging = hub.lagging(LAGGING_WATCHERS_MAX).into_iter().map(|watcher| LaggingWatcher {
+            client: watcher.client.map(|client| client.to_string()).unwrap_or_default(),
+            user: watcher.user.as_deref().unwrap_or_default().to_owned(),
+            key: Bytes::from_owner(watcher.key),
+            range_end: watcher.range_end.into(),
+            behind: watcher.behind,
+        });
+        let counted = &mut self.activity.borrow_mut();
+        self.core.records.activity.collect(self.core.now(), self.worker, counted, lagging.collect());
+    }
+}
+
+/// A call whose reply is sent at the client's pace.
+pub struct StreamedCall {
+    replies: Rc<Replies>,
+    method: GrpcMethod,
+    record: Option<Box<CallRecord>>,
+    bytes: usize,
+    /// Bytes that were announced and are not sent yet.
+    pub left: usize,
+}
+
+impl StreamedCall {
+    /// Sends a part of the reply. Returns false once the client has disconnected.
+    pub async fn send(&mut self, stream: &mut StreamResponder, piece: Bytes) -> bool {
+        self.left = self.left.saturating_sub(piece.len());
+        self.replies.core.metrics.client_sent_bytes_total.add(piece.len() as u64);
+        let began = Instant::now();
+        let is_sent = stream.send(piece).await;
+        if let Some(record) = &mut self.record {
+            add_wait(&mut record.waited.client, began.elapsed());
+        }
+        is_sent
+    }
+
+    /// Counts the call in the metrics once its reply is complete.
+    pub fn record_success(&self) {
+        self.replies.core.metrics.grpc.unary(self.method, GrpcCode::OK);
+    }
+}
+
+impl Drop for StreamedCall {
+    fn drop(&mut self) {
+        if let Some(record) = &self.record {
+            let ended = EndedCall::new(&self.replies.core, self.method, record, Ok(self.bytes));
+            ended.count(&self.replies.activity);
+            ended.trace();
+        }
+    }
+}
+
+/// Records a refused login, or a call that its user may not make.
+fn note_denial(audit: &Audit, method: GrpcMethod, respond: &Responder, status: &Status) {
+    let denials =
+        [EtcdError::PermissionDenied, EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthFailed];
+    let Some(error) = denials.into_iter().find(|error| error.text() == status.message) else { return };
+    // An entry of the log has its own line.
+    let Some(record) = respond.record().filter(|record| record.entry_index == 0) else { return };
+    let name = if method == GrpcMethod::Authenticate { record.login_name() } else { None };
+    let requester = Requester { client: record.remote(), user: record.user.clone().or(name.map(Arc::from)) };
+    audit.note_denial(method.path(), &record.content(method), &requester, error);
+}
