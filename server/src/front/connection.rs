@@ -227,7 +227,7 @@ fn begin_call(
         .metrics
         .client_requests
         .count(method, headers.client_api_version.map(HeaderValue::as_bytes));
-    respond.set_trace(dispatcher.begin_trace(method, &head.headers));
+    respond.note(|record| record.trace = dispatcher.begin_trace(method, &head.headers));
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let require_leader = headers.requires_leader();
     let streaming = method.is_streaming();
@@ -262,7 +262,9 @@ fn begin_call(
                     message = poll_fn(|context| messages.poll_message(context)) => message,
                     () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
                 };
-                respond.restart_clock();
+                // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the list
+                // of the slowest requests.
+                respond.note(|record| record.began = Instant::now());
                 if let (true, Some(Ok(message))) = (has_encoding, &message) {
                     respond.count_request(message.len());
                 }

@@ -20,7 +20,7 @@ use crate::front::services::parts::Parts;
 use crate::front::services::watch::{Watch, WatchStreams};
 use crate::front::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
 use crate::front::thread::CallContext;
-use crate::front::transport::{Call, MessageReader, Responder, Status, deadline_reached};
+use crate::front::transport::{Call, MessageReader, Responder, Status, add_wait, deadline_reached};
 use crate::member::core::Core;
 use crate::member::hashes::HashTurns;
 use crate::member::task_waits;
@@ -50,7 +50,7 @@ impl Dispatcher {
                 self.context.replies.fail(call.method, respond, Status::deadline_exceeded());
             }
             Some(Ok(message)) => {
-                respond.note_request(&message);
+                respond.note(|record| record.note_request(&message));
                 self.context.core.metrics.client_received_bytes_total.add(message.len() as u64);
                 self.authorize(call, message, respond);
             }
@@ -88,7 +88,10 @@ impl Dispatcher {
         mut respond: Responder,
     ) {
         let user = identity.as_ref().ok().and_then(Option::as_ref).map(|identity| &identity.user);
-        respond.note_caller(user, waited);
+        respond.note(|record| {
+            record.user = user.cloned();
+            add_wait(&mut record.waited.login, waited);
+        });
         match identity.and_then(|identity| self.context.callers.admit(&mut call, identity, &message)) {
             Ok(()) => self.dispatch(call, message, respond),
             Err(error) => self.context.replies.fail(call.method, respond, status_of(call.method, error.into())),
@@ -110,7 +113,7 @@ impl Dispatcher {
         if has_parts(call.method) {
             tokio::task::spawn_local(Requester::work_for(requester, async move {
                 let (result, waits) = task_waits::observe(this.answer_in_parts(&call, &message, &mut respond)).await;
-                respond.note_task(waits);
+                respond.note(|record| record.note_task(waits));
                 this.context.replies.finish(call.method, respond, result);
             }));
             return;
@@ -127,7 +130,7 @@ impl Dispatcher {
                 respond.unless_canceled(work).await.unwrap_or_else(left)
             } else {
                 let (result, waits) = task_waits::observe(work).await;
-                respond.note_task(waits);
+                respond.note(|record| record.note_task(waits));
                 result
             };
             this.context.replies.finish(call.method, respond, result);

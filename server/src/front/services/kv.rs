@@ -20,7 +20,7 @@ use kvorum_store::{
 use kvorum_telemetry::metrics::RequestType;
 
 use crate::front::thread::{CallContext, Proposals, Reads, raise_no_space};
-use crate::front::transport::{Call, Responder, Status, decode, frame_of_reply, malformed};
+use crate::front::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
 use store_reply::{ReplyOwner, StoreReply};
 
@@ -131,7 +131,7 @@ impl Kv {
             ReadRequest::Range(range) => (RequestType::Kind(RequestKind::Range), range.serializable),
             ReadRequest::Txn(txn) => (RequestType::ReadOnlyTxn, is_serializable_txn(txn)),
         };
-        read.respond.measure_as(request_type);
+        read.respond.note(|record| record.measured_as = Some(request_type));
         if is_serializable || self.context.core.is_linearized() {
             return self.answer_read(read, Duration::ZERO, Ok(()));
         }
@@ -141,7 +141,7 @@ impl Kv {
     /// Answers a read that may be served, or whose confirmation has failed.
     pub fn answer_read(&self, read: PendingRead, waited: Duration, confirmed: Result<(), Status>) {
         let PendingRead { call, request, mut respond } = read;
-        respond.note_confirmation(waited);
+        respond.note(|record| add_wait(&mut record.waited.confirmation, waited));
         let CallContext { core, callers, .. } = &*self.context;
         let permitted = confirmed.and_then(|()| match &request {
             ReadRequest::Range(range) => Ok(callers.check_keys(&call, Access::Read, &range.key, &range.range_end)?),
@@ -173,7 +173,7 @@ impl Kv {
             return self.context.replies.fail(method, respond, EtcdError::RequestTooLarge);
         }
         let requester = core.audit.as_ref().and_then(|_| respond.requester());
-        respond.measure_as(RequestType::Kind(kind));
+        respond.note(|record| record.measured_as = Some(RequestType::Kind(kind)));
         // A call that has not waited for its login began a moment ago, which saves reading the clock.
         let now =
             respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
@@ -185,7 +185,7 @@ impl Kv {
     /// Answers a write with what became of its proposal.
     pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: u64) {
         let PendingWrite { mut respond, deadline, method, is_physical } = write;
-        respond.note_entry(entry_index);
+        respond.note(|record| record.entry_index = entry_index);
         let applied = match outcome {
             Ok(applied) => applied,
             Err(error) => return self.context.replies.fail(method, respond, error),
@@ -194,7 +194,7 @@ impl Kv {
             let owner = ReplyOwner::AppliedEntry { method, deadline };
             return pending_reply::answer(StoreReply { context: Rc::clone(&self.context), owner, respond }, *pending);
         }
-        respond.note_reply(&applied.reply);
+        respond.note(|record| record.note_reply(&applied.reply));
         let frame = frame_of_reply(&self.context.core.header(applied.revision), &applied.reply);
         if !is_physical {
             return self.context.replies.finish(method, respond, Ok(frame));

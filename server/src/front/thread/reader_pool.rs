@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use kvorum_api::Code;
 
-use crate::front::transport::{Responder, Status};
+use crate::front::transport::{Responder, Status, add_wait};
 
 /// Runs a read that may touch the backend on the thread's reader pool.
 pub async fn on_reader_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
@@ -20,7 +20,7 @@ pub async fn timed_read<T: Send + 'static>(
 ) -> Result<T, Status> {
     let began = Instant::now();
     let read = on_reader_pool(work).await;
-    respond.note_database(began.elapsed());
+    respond.note(|record| add_wait(&mut record.waited.database, began.elapsed()));
     read
 }
 

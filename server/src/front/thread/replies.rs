@@ -44,7 +44,7 @@ impl Replies {
         match result {
             Ok(frame) => {
                 self.note_success(method, &respond, frame.len());
-                respond.reply(frame);
+                respond.reply([frame]);
             }
             Err(status) => self.fail(method, respond, status),
         }
@@ -69,7 +69,7 @@ impl Replies {
             return self.fail(method, respond, EtcdError::RequestTooManyRequests);
         }
         self.note_success(method, &respond, pieces.iter().map(Bytes::len).sum());
-        respond.reply_pieces(pieces);
+        respond.reply(pieces);
     }
 
     fn note_success(&self, method: GrpcMethod, respond: &Responder, bytes: usize) {

@@ -14,6 +14,7 @@ use kvorum_telemetry::slow_requests;
 use kvorum_telemetry::traces::{CallTrace, StreamTrace};
 
 use super::port::ConnectionInfo;
+use crate::member::task_waits::TaskWaits;
 
 /// Longer requests are not kept, only their beginning, which has the key.
 const KEPT_BYTES_MAX: usize = 4096;
@@ -105,6 +106,14 @@ impl CallRecord {
             Reply::Txn(txn) => Counts { operations: txn.responses.len(), keys: deleted_keys(reply) },
             _ => Counts::default(),
         };
+    }
+
+    /// Notes what the task that answered the call waited for.
+    pub fn note_task(&mut self, waits: TaskWaits) {
+        add_wait(&mut self.waited.confirmation, waits.confirmation);
+        if let Some(index) = waits.entry {
+            (self.entry_index, self.is_in_log) = (index, true);
+        }
     }
 
     /// The client's address.

@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_core::Stream;
@@ -19,16 +18,15 @@ use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use kvorum_store::{Header, Reply};
 use kvorum_telemetry::audit::Requester;
-use kvorum_telemetry::metrics::{GrpcCode, Metrics, RequestType};
-use kvorum_telemetry::traces::{CallTrace, StreamTrace};
+use kvorum_telemetry::metrics::{GrpcCode, Metrics};
+use kvorum_telemetry::traces::StreamTrace;
 
 use super::buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage};
-use super::call_record::{CallRecord, add_wait};
+use super::call_record::CallRecord;
 use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
-use crate::member::task_waits::TaskWaits;
 
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
 pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
@@ -122,10 +120,10 @@ impl Responder {
         }
     }
 
-    /// Traces the call, if there is a trace.
-    pub fn set_trace(&mut self, trace: Option<Box<CallTrace>>) {
+    /// Adds to what is known of the call, unless it is a part of another.
+    pub fn note(&mut self, add: impl FnOnce(&mut CallRecord)) {
         if let Some(record) = &mut self.record {
-            record.trace = trace;
+            add(record);
         }
     }
 
@@ -134,90 +132,14 @@ impl Responder {
         self.meter = Some(Box::new(meter));
     }
 
-    /// Notes the request, of which the log may need a description.
-    pub fn note_request(&mut self, message: &Bytes) {
-        if let Some(record) = &mut self.record {
-            record.note_request(message);
-        }
-    }
-
     /// Counts an inflated request as buffered until it is answered, because it has cost its client next to nothing.
     pub fn count_request(&mut self, bytes: usize) {
         self.request = Some(Box::new(BufferedBytesGuard::new(&self.buffered, bytes)));
     }
 
-    /// Lets the call begin now. As in etcd, the time until a request has arrived does not count: any client could
-    /// otherwise fill the list of the slowest requests.
-    pub fn restart_clock(&mut self) {
-        if let Some(record) = &mut self.record {
-            record.began = std::time::Instant::now();
-        }
-    }
-
-    /// Notes the reply, of which the log may need the size.
-    pub fn note_reply(&mut self, reply: &Reply) {
-        if let Some(record) = &mut self.record {
-            record.note_reply(reply);
-        }
-    }
-
-    /// Notes how many keys a range matches whose reply is sent in pieces.
-    pub fn note_keys(&mut self, keys: i64) {
-        if let Some(record) = &mut self.record {
-            record.note_keys(keys);
-        }
-    }
-
-    /// Notes the log entry that was applied for the request.
-    pub fn note_entry(&mut self, index: u64) {
-        if let Some(record) = &mut self.record {
-            record.entry_index = index;
-        }
-    }
-
-    /// Notes what the task that answered the call waited for.
-    pub fn note_task(&mut self, waits: TaskWaits) {
-        self.note_confirmation(waits.confirmation);
-        if let Some(record) = &mut self.record
-            && let Some(index) = waits.entry
-        {
-            record.entry_index = index;
-            record.is_in_log = true;
-        }
-    }
-
-    /// Notes how long a linearizable read waited for the leader's confirmation.
-    pub fn note_confirmation(&mut self, waited: Duration) {
-        if let Some(record) = &mut self.record {
-            add_wait(&mut record.waited.confirmation, waited);
-        }
-    }
-
-    /// Notes who is calling, and how long it took to find out.
-    pub fn note_caller(&mut self, user: Option<&Arc<str>>, waited: Duration) {
-        if let Some(record) = &mut self.record {
-            record.user = user.cloned();
-            add_wait(&mut record.waited.login, waited);
-        }
-    }
-
-    /// Notes how long another thread took to read from the database.
-    pub fn note_database(&mut self, waited: Duration) {
-        if let Some(record) = &mut self.record {
-            add_wait(&mut record.waited.database, waited);
-        }
-    }
-
     /// Takes what is known of the call, for a reply that is streamed.
     pub fn take_record(&mut self) -> Option<Box<CallRecord>> {
         self.record.take()
-    }
-
-    /// Counts the duration of the call as that of this type of request.
-    pub fn measure_as(&mut self, request_type: RequestType) {
-        if let Some(record) = &mut self.record {
-            record.measured_as = Some(request_type);
-        }
     }
 
     /// Counts the bytes of the reply until they are sent.
@@ -251,20 +173,8 @@ impl Responder {
         self.poll_canceled(&mut Context::from_waker(std::task::Waker::noop())).is_ready()
     }
 
-    /// Sends a framed message and status 0. If the client has disconnected, nothing is sent and nothing reported.
-    pub fn reply(self, frame: Bytes) {
-        let (mut respond, content_type) = match self.receiver {
-            Receiver::Connection { respond, content_type } => (respond, content_type),
-            Receiver::Member(sender) => return sender.reply(vec![frame]),
-        };
-        let Ok(mut stream) = respond.send_response(head_of(content_type), false) else { return };
-        if stream.send_data(Payload::new(frame, &self.buffered), false).is_ok() {
-            drop(stream.send_trailers(trailers(None)));
-        }
-    }
-
-    /// As [`Self::reply`], for a framed message in several pieces.
-    pub fn reply_pieces(self, pieces: Vec<Bytes>) {
+    /// Sends the pieces of a framed message, and status 0. If the client has disconnected, nothing is sent or reported.
+    pub fn reply(self, pieces: impl IntoIterator<Item = Bytes>) {
         let (mut respond, content_type) = match self.receiver {
             Receiver::Connection { respond, content_type } => (respond, content_type),
             Receiver::Member(sender) => return sender.reply(pieces),

@@ -57,7 +57,7 @@ fn wake(waker: &mut Option<Waker>) {
 
 impl ReplySender {
     /// Sends a complete reply without waiting.
-    pub fn reply(self, pieces: Vec<Bytes>) {
+    pub fn reply(self, pieces: impl IntoIterator<Item = Bytes>) {
         let pieces = pieces.into_iter().map(|piece| Payload::new(piece, &self.buffered));
         self.channel.borrow_mut().pieces.extend(pieces);
         self.finish(Ok(()));

@@ -42,7 +42,7 @@ impl StoreReply {
         if let Err(status) = self.check_auth_revision() {
             return self.fail(status);
         }
-        self.respond.note_reply(reply);
+        self.respond.note(|record| record.note_reply(reply));
         let frame = frame_of_reply(&self.context.core.header(revision), reply);
         self.context.replies.finish(self.owner.method(), self.respond, Ok(frame));
     }
@@ -55,7 +55,7 @@ impl StoreReply {
         if let Err(status) = self.check_auth_revision() {
             return self.fail(status);
         }
-        self.respond.note_keys(last.count);
+        self.respond.note(|record| record.note_keys(last.count));
         let (mut head, header) = (begin_frame(64), self.context.core.header(last.revision));
         pieces.push(Bytes::from(last.split(&header, &mut head)));
         let message_bytes = head.len() - HEAD_BYTES + pieces.iter().map(Bytes::len).sum::<usize>();
