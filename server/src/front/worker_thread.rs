@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::scheduling;
-use kvorum_net::listener::{Acceptor, Listener};
+use kvorum_net::listener::Listener;
 use kvorum_watch::WatchConfig;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::LocalSet;
@@ -60,17 +60,8 @@ pub fn start_all(
             let _guard = guarded.guard();
             let local = LocalSet::new();
             local.block_on(&runtime, async move {
-                if let Some((listeners, later_listeners, senders)) = acceptor {
-                    let connection_permits =
-                        Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
-                    spawn_acceptors(&core, listeners, &senders, &connection_permits);
-                    let core = Arc::clone(&core);
-                    tokio::task::spawn_local(async move {
-                        // An error means that the member stopped before it started to serve.
-                        if let Ok(listeners) = later_listeners.await {
-                            spawn_acceptors(&core, listeners, &senders, &connection_permits);
-                        }
-                    });
+                if let Some((listeners, later_listeners, threads)) = acceptor {
+                    start_accepting(Arc::clone(&core), listeners, later_listeners, threads, options.connections_max);
                 }
                 run(core, resources, index, receiver, options).await;
             });
@@ -84,6 +75,7 @@ pub fn start_all(
 
 /// An accepted connection for a thread, with its permit from the connection limit.
 type AcceptedConnection = (Arc<Port>, TcpStream, OwnedSemaphorePermit);
+type Threads = Vec<mpsc::UnboundedSender<AcceptedConnection>>;
 
 async fn run(
     core: Arc<Core>,
@@ -120,35 +112,34 @@ async fn run(
     drop(tokio::time::timeout(Duration::from_millis(STOP_GRACE_MILLISECONDS), finish).await);
 }
 
-fn spawn_acceptors(
-    core: &Arc<Core>,
-    listeners: Listeners,
-    senders: &[mpsc::UnboundedSender<AcceptedConnection>],
-    connection_permits: &Arc<Semaphore>,
+fn start_accepting(
+    core: Arc<Core>,
+    first: Listeners,
+    later: oneshot::Receiver<Listeners>,
+    threads: Threads,
+    max: usize,
 ) {
-    for (port, listener) in listeners {
-        let senders = senders.to_vec();
-        let connection_permits = Arc::clone(connection_permits);
-        let core = Arc::clone(core);
-        tokio::task::spawn_local(async move {
-            match listener.into_acceptor() {
-                Ok(listener) => accept(&port, &listener, &senders, &connection_permits).await,
-                Err(error) => core.fail(format!("cannot listen on a client port: {error}")),
-            }
-        });
-    }
+    let permits = Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS)));
+    let open = move |listeners: Listeners| {
+        for (port, listener) in listeners {
+            tokio::task::spawn_local(accept(Arc::clone(&core), port, listener, threads.clone(), Arc::clone(&permits)));
+        }
+    };
+    open(first);
+    // An error means that the member stopped before it started to serve.
+    tokio::task::spawn_local(async move { open(later.await.unwrap_or_default()) });
 }
 
-async fn accept(
-    port: &Arc<Port>,
-    listener: &Acceptor,
-    senders: &[mpsc::UnboundedSender<AcceptedConnection>],
-    connection_permits: &Arc<Semaphore>,
-) {
+/// Accepts the connections of one port, and hands them to the threads in turn.
+async fn accept(core: Arc<Core>, port: Arc<Port>, listener: Listener, threads: Threads, permits: Arc<Semaphore>) {
+    let listener = match listener.into_acceptor() {
+        Ok(listener) => listener,
+        Err(error) => return core.fail(format!("cannot listen on a client port: {error}")),
+    };
     let (full, failures) = (RepeatLimit::per_minute(1), RepeatLimit::per_minute(1));
     let mut next = 0;
     loop {
-        if connection_permits.available_permits() == 0 {
+        if permits.available_permits() == 0 {
             full.report(|repeated| {
                 tracing::warn!(
                     repeated,
@@ -157,12 +148,12 @@ async fn accept(
                 );
             });
         }
-        let Ok(permit) = Arc::clone(connection_permits).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok(stream) => {
                 // A receiver is dropped only at shutdown.
-                drop(senders[next].send((Arc::clone(port), stream, permit)));
-                next = (next + 1) % senders.len();
+                drop(threads[next].send((Arc::clone(&port), stream, permit)));
+                next = (next + 1) % threads.len();
             }
             Err(error) => {
                 // Usually the process is out of file descriptors; connections that close free some.

@@ -4,7 +4,7 @@ use kvorum_api::etcdserverpb::{AlarmMember, AlarmType};
 use kvorum_base::ids::to_hex;
 use kvorum_telemetry::metrics::{Labels, Metrics};
 
-use super::pages::{AlarmKind, HealthSource};
+use super::pages::HealthSource;
 use super::variables;
 use crate::front::thread::linearize;
 use crate::member::core::Core;
@@ -18,7 +18,7 @@ impl HealthSource for Core {
         self.status.is_learner()
     }
 
-    fn alarms(&self) -> Vec<AlarmKind> {
+    fn alarms(&self) -> Vec<&'static str> {
         self.reader.alarms().iter().map(|alarm| alarm_kind(alarm.alarm)).collect()
     }
 
@@ -96,12 +96,9 @@ impl HealthSource for Core {
 }
 
 /// The alarm's kind, as the health pages name it.
-fn alarm_kind(alarm: i32) -> AlarmKind {
-    match AlarmType::try_from(alarm) {
-        Ok(AlarmType::Nospace) => AlarmKind::NoSpace,
-        Ok(AlarmType::Corrupt) => AlarmKind::Corrupt,
-        Ok(AlarmType::None) | Err(_) => AlarmKind::Unknown,
-    }
+fn alarm_kind(alarm: i32) -> &'static str {
+    let kind = AlarmType::try_from(alarm).ok().filter(|kind| *kind != AlarmType::None);
+    kind.map_or("UNKNOWN", |kind| kind.as_str_name())
 }
 
 /// The labels of an alarm's metric: the member id in hexadecimal, and the kind.

@@ -20,8 +20,8 @@ pub trait HealthSource {
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
-    /// The kinds of the active alarms.
-    fn alarms(&self) -> Vec<AlarmKind>;
+    /// The kinds of the active alarms: `NOSPACE`, `CORRUPT` or `UNKNOWN`.
+    fn alarms(&self) -> Vec<&'static str>;
     /// Does a linearizable read of one key, within the request timeout; its error is etcd's text. Also fails while the
     /// member is stuck and cannot take writes.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>>;
@@ -37,23 +37,6 @@ pub trait HealthSource {
     fn metric_labels(&self) -> Labels;
     /// Called before the metrics page is written, to update gauges that are only measured on request.
     fn refresh_metrics(&self, _metrics: &Metrics) {}
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AlarmKind {
-    NoSpace,
-    Corrupt,
-    Unknown,
-}
-
-impl AlarmKind {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            AlarmKind::NoSpace => "NOSPACE",
-            AlarmKind::Corrupt => "CORRUPT",
-            AlarmKind::Unknown => "UNKNOWN",
-        }
-    }
 }
 
 /// The checks of `/livez` and `/readyz`, in the order of their verbose output (etcd's order is random).
@@ -80,9 +63,7 @@ impl Check {
 
     async fn run(self, source: &impl HealthSource) -> Result<(), String> {
         match self {
-            Check::DataCorruption if source.alarms().contains(&AlarmKind::Corrupt) => {
-                Err("alarm activated: CORRUPT".to_owned())
-            }
+            Check::DataCorruption if source.alarms().contains(&"CORRUPT") => Err("alarm activated: CORRUPT".to_owned()),
             Check::NonLearner if source.is_learner() => Err("not supported for learner".to_owned()),
             Check::DataCorruption | Check::NonLearner => Ok(()),
             Check::SerializableRead => source.serializable_read().await,
@@ -172,9 +153,9 @@ async fn health(source: &impl HealthSource, metrics: &Metrics, query: &[(String,
     let excluded: Vec<&str> = excluded(query).collect();
     let first_serializable = query.iter().find(|(name, _)| name == "serializable");
     let serializable = first_serializable.is_some_and(|(_, value)| value == "true");
-    let alarm = source.alarms().into_iter().find(|alarm| !excluded.contains(&alarm.as_str()));
+    let alarm = source.alarms().into_iter().find(|alarm| !excluded.contains(alarm));
     let reason = if let Some(alarm) = alarm {
-        Some(format!("ALARM {}", alarm.as_str()))
+        Some(format!("ALARM {alarm}"))
     } else if !serializable && !source.has_leader() {
         Some("RAFT NO LEADER".to_owned())
     } else {

@@ -20,11 +20,10 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
     let redirect = redirect_to_clean_path(&head.uri);
     if info.serves == PortContent::Metrics {
         discard(body);
-        let page = match redirect {
+        return whole(match redirect {
             Some(redirect) => redirect,
             None => pages::respond_to_metrics_port(core, &core.metrics, &head.method, target(head)).await,
-        };
-        return whole(page);
+        });
     }
     if let Some(refused) = refuse(context, head) {
         discard(body);
@@ -51,16 +50,14 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
                     None => std::future::pending().await,
                 }
             };
-            let page = tokio::select! {
+            whole(tokio::select! {
                 page = kvorum_profiles::respond(head, body) => page,
                 () = client_gone => failure(StatusCode::REQUEST_TIMEOUT, "the client has gone"),
-            };
-            whole(page)
+            })
         }
         _ => {
             discard(body);
-            let page = pages::respond(core, &core.metrics, &head.method, target(head)).await;
-            whole(page)
+            whole(pages::respond(core, &core.metrics, &head.method, target(head)).await)
         }
     };
     if let Some(origin) = config.access.allowed_origin(&head.headers) {

@@ -59,7 +59,7 @@ async fn put_value(parts: &Parts<'_>, leader: &LeaderKey, value: Bytes) -> Resul
 pub async fn resign(parts: &Parts<'_>, message: &Bytes) -> Result<Bytes, Status> {
     let request: ResignRequest = decode(message)?;
     let leader = request.leader.ok_or_else(missing_leader_key)?;
-    let left = queue::leave(parts, &leader.key, leader.rev).await?;
+    let left = parts.txn(&queue::delete_if_created_at(&leader.key, leader.rev)).await?;
     Ok(frame_of(&ResignResponse { header: left.header }))
 }
 

@@ -46,12 +46,8 @@ pub async fn grant(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, St
     let Reply::LeaseGrant { id, ttl_seconds } = applied.reply else {
         unreachable!("a grant is answered with a grant");
     };
-    Ok(frame_of(&LeaseGrantResponse {
-        header: core.response_header(applied.revision),
-        id,
-        ttl: ttl_seconds,
-        error: String::new(),
-    }))
+    let header = core.response_header(applied.revision);
+    Ok(frame_of(&LeaseGrantResponse { header, id, ttl: ttl_seconds, error: String::new() }))
 }
 
 pub async fn revoke(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {

@@ -156,11 +156,7 @@ async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> 
 }
 
 /// Deletes the caller's key, if it is still the same one.
-pub async fn leave(parts: &Parts<'_>, key: &Bytes, create_revision: i64) -> Result<TxnResponse, Status> {
-    parts.txn(&delete_if_created_at(key, create_revision)).await
-}
-
-fn delete_if_created_at(key: &Bytes, revision: i64) -> TxnRequest {
+pub fn delete_if_created_at(key: &Bytes, revision: i64) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     if_created_at(key, revision, Request::RequestDeleteRange(delete), None)
 }

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use kvorum_api::Code;
 use kvorum_api::etcdserverpb::RangeRequest;
-use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range};
+use kvorum_store::{Access, Progress, RangeCursor, Reply, check_range};
 
 use super::kv::range_reply::is_in_key_order;
 use crate::front::thread::{CallContext, ServerStream, StreamAborted, linearize, on_reader_pool, read_status};
@@ -49,19 +49,15 @@ async fn send(
     mut cursor: RangeCursor,
     stream: &mut ServerStream<'_>,
 ) -> Result<(), StreamAborted> {
-    let failed = |error: &ReadError| StreamAborted::Failed(read_status(error));
-    let mut progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| failed(&error))?;
+    let mut progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
     loop {
         let piece = match progress {
             Progress::Done => break,
             Progress::More => cursor.take_encoded(),
             Progress::NeedsBackend => {
-                let read = on_reader_pool(move || {
-                    let progress = cursor.advance_slice_with_backend(RANGE_SLICE_BYTES);
-                    progress.map(|progress| (progress, cursor))
-                });
-                let read = stream.unless_aborted(read).await??;
-                (progress, cursor) = read.map_err(|error| failed(&error))?;
+                let read = on_reader_pool(move || (cursor.advance_slice_with_backend(RANGE_SLICE_BYTES), cursor));
+                let (advanced, rest) = stream.unless_aborted(read).await??;
+                (progress, cursor) = (advanced.map_err(|error| read_status(&error))?, rest);
                 continue;
             }
         };
@@ -70,7 +66,7 @@ async fn send(
         }
         // Let other requests of the thread run.
         tokio::task::yield_now().await;
-        progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| failed(&error))?;
+        progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
     }
     let last = cursor.finish();
     context.callers.check_auth_revision(call)?;

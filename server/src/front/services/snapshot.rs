@@ -31,9 +31,9 @@ pub async fn serve(
     stream.end(sent);
 }
 
-fn no_space(reason: String) -> StreamAborted {
+fn aborted(code: Code, reason: String) -> StreamAborted {
     tracing::warn!(reason, "aborted sending a database snapshot to a client");
-    StreamAborted::Failed(Status::new(Code::ResourceExhausted, reason))
+    Status::new(code, reason).into()
 }
 
 async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
@@ -45,7 +45,7 @@ async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>)
     let _permit = stream.unless_aborted(prepare).await??;
     tokio::select! {
         sent = send_copy(databases, stream) => sent?,
-        reason = databases.space_runs_out() => return Err(no_space(reason)),
+        reason = databases.space_runs_out() => return Err(aborted(Code::ResourceExhausted, reason)),
     }
     let took = format!("{:?}", began.elapsed());
     tracing::info!(took = %took, "successfully sent database snapshot to client");
@@ -81,11 +81,8 @@ async fn send_copy(databases: &Databases, stream: &mut ServerStream<'_>) -> Resu
                 }
             }
             Some(CopyEvent::Ended) => break,
-            Some(CopyEvent::Failed(reason)) => return Err(StreamAborted::Failed(Status::new(Code::Unknown, reason))),
-            None => {
-                let status = Status::new(Code::Internal, "the copy of the database was interrupted");
-                return Err(StreamAborted::Failed(status));
-            }
+            Some(CopyEvent::Failed(reason)) => return Err(Status::new(Code::Unknown, reason).into()),
+            None => return Err(Status::new(Code::Internal, "the copy of the database was interrupted").into()),
         }
     }
     let sending = sending.expect("a copy sends `Begun` before it ends");
@@ -114,9 +111,7 @@ async fn send_unless_stalled(
     tokio::select! {
         sent = stream.send(frame) => sent,
         () = databases.stalled() => {
-            let reason = "the client stopped reading the database snapshot";
-            tracing::warn!(reason, "aborted sending a database snapshot to a client");
-            Err(StreamAborted::Failed(Status::new(Code::DeadlineExceeded, reason)))
+            Err(aborted(Code::DeadlineExceeded, "the client stopped reading the database snapshot".to_owned()))
         }
     }
 }

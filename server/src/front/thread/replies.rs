@@ -65,7 +65,7 @@ impl Replies {
 
     /// Answers a read with a message in several pieces and counts it; refuses if the client leaves too much unread.
     pub fn finish_pieces(&self, method: GrpcMethod, respond: Responder, pieces: Vec<Bytes>) {
-        if respond.is_full() {
+        if respond.buffered().is_full() {
             return self.fail(method, respond, EtcdError::RequestTooManyRequests);
         }
         self.note_success(method, &respond, pieces.iter().map(Bytes::len).sum());

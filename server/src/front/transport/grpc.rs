@@ -163,11 +163,6 @@ impl Responder {
         }
     }
 
-    /// Whether the client leaves so much unread that it gets no further large replies.
-    pub fn is_full(&self) -> bool {
-        self.buffered.is_full()
-    }
-
     /// Whether the client has canceled the call.
     pub fn is_abandoned(&mut self) -> bool {
         self.poll_canceled(&mut Context::from_waker(std::task::Waker::noop())).is_ready()

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 struct Member {
     has_leader: bool,
     is_learner: bool,
-    alarms: Vec<AlarmKind>,
+    alarms: Vec<&'static str>,
     linearizable: Result<(), String>,
     serializable: Result<(), String>,
     versions: Option<String>,
@@ -35,7 +35,7 @@ impl HealthSource for Member {
         self.is_learner
     }
 
-    fn alarms(&self) -> Vec<AlarmKind> {
+    fn alarms(&self) -> Vec<&'static str> {
         self.alarms.clone()
     }
 
@@ -140,18 +140,18 @@ fn other_http_methods() {
 fn health_of_an_unhealthy_member() {
     let failed = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
     let good = (200, r#"{"health":"true","reason":""}"#.to_owned());
-    let alarmed = |alarms: &[AlarmKind]| Member { alarms: alarms.to_vec(), ..Member::default() };
+    let alarmed = |alarms: &[&'static str]| Member { alarms: alarms.to_vec(), ..Member::default() };
     let leaderless = Member { has_leader: false, linearizable: Err("no".to_owned()), ..Member::default() };
     let slow = Member { linearizable: Err("etcdserver: <timed out>".to_owned()), ..Member::default() };
     let broken = Member { serializable: Err("x".to_owned()), ..Member::default() };
     for (member, target, expected) in [
-        (alarmed(&[AlarmKind::NoSpace]), "/health", failed("ALARM NOSPACE")),
-        (alarmed(&[AlarmKind::NoSpace]), "/health?exclude=NOSPACE", good.clone()),
-        (alarmed(&[AlarmKind::NoSpace, AlarmKind::Corrupt]), "/health?exclude=NOSPACE", failed("ALARM CORRUPT")),
-        (alarmed(&[AlarmKind::NoSpace, AlarmKind::Corrupt]), "/health?exclude=NOSPACE&exclude=CORRUPT", good.clone()),
-        (alarmed(&[AlarmKind::NoSpace]), "/health?exclude=%4EOSPACE", good.clone()),
-        (alarmed(&[AlarmKind::NoSpace]), "/health?exclude=%ZZ&exclude=", failed("ALARM NOSPACE")),
-        (alarmed(&[AlarmKind::Unknown]), "/health", failed("ALARM UNKNOWN")),
+        (alarmed(&["NOSPACE"]), "/health", failed("ALARM NOSPACE")),
+        (alarmed(&["NOSPACE"]), "/health?exclude=NOSPACE", good.clone()),
+        (alarmed(&["NOSPACE", "CORRUPT"]), "/health?exclude=NOSPACE", failed("ALARM CORRUPT")),
+        (alarmed(&["NOSPACE", "CORRUPT"]), "/health?exclude=NOSPACE&exclude=CORRUPT", good.clone()),
+        (alarmed(&["NOSPACE"]), "/health?exclude=%4EOSPACE", good.clone()),
+        (alarmed(&["NOSPACE"]), "/health?exclude=%ZZ&exclude=", failed("ALARM NOSPACE")),
+        (alarmed(&["UNKNOWN"]), "/health", failed("ALARM UNKNOWN")),
         (leaderless.clone(), "/health", failed("RAFT NO LEADER")),
         (leaderless, "/health?serializable=true", good.clone()),
         (slow.clone(), "/health", failed(r"RANGE ERROR:etcdserver: \u003ctimed out\u003e")),
@@ -168,7 +168,7 @@ fn health_of_an_unhealthy_member() {
 
 #[test]
 fn readiness_of_an_unhealthy_member() {
-    let corrupt = Member { alarms: vec![AlarmKind::Corrupt], ..Member::default() };
+    let corrupt = Member { alarms: vec!["CORRUPT"], ..Member::default() };
     let learner =
         Member { is_learner: true, linearizable: Err("rpc not supported for learner".to_owned()), ..Member::default() };
     for (member, target, status, body) in [
