@@ -5,11 +5,13 @@ use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
 };
+use kvorum_api::raftpb::ConfChange;
+use kvorum_cluster::reconfiguration;
 use tokio::sync::oneshot;
 
-use super::Waiter;
+use super::{Core, Waiter};
 use crate::embed;
-use crate::member::leases;
+use crate::member::{leases, membership_changes};
 use crate::start::start;
 
 /// The longest time that a thread may compute while others wait for raft's lock.
@@ -95,4 +97,42 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
             }
         });
     }
+}
+
+/// A follower may apply a change of the members, and answer its client, before the leader has applied it. The client's
+/// next request depends on that change.
+#[test]
+fn a_leader_applies_what_it_has_committed_before_it_refuses_a_promotion_or_a_transfer() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = start(&embed::config(&folder.path().join("data"))).expect("a member starts");
+    let core = member.core();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let peer_urls = [format!("http://{}", silent.local_addr().expect("an address"))];
+    let learner = reconfiguration::new_member(&peer_urls, true, 0).expect("a valid URL");
+
+    // The new member never answers, so both requests fail: but not because it is unknown, or still a learner.
+    let promotion = membership_changes::promote_here(core, learner.id);
+    let promoted = before_it_is_applied(core, reconfiguration::add_change(&learner), promotion);
+    assert_eq!(promoted.err(), Some(EtcdError::LearnerNotReady));
+    let transfer = membership_changes::move_leader(core, learner.id);
+    let moved = before_it_is_applied(core, reconfiguration::promote_change(learner.id), transfer);
+    assert_eq!(moved, Err(EtcdError::TimeoutLeaderTransfer));
+}
+
+/// Begins `request` while `change` is committed but not applied, and returns its result. Its timeouts take no time.
+fn before_it_is_applied<T>(core: &Core, change: ConfChange, request: impl Future<Output = T>) -> T {
+    let applying = core.locks.applying.lock();
+    let id = core.ids.next_id();
+    core.with_raft(|raft, now, output| raft.propose_conf_change(now, id, change, Waiter::Nobody, output));
+    let index = core.raft().consensus().last_index();
+    while core.raft().consensus().commit_index() < index {
+        std::thread::yield_now();
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let apply = async {
+        drop(applying);
+        core.clock.apply_wanted.set();
+    };
+    // `join` polls the request first.
+    runtime.expect("a runtime").block_on(futures_util::future::join(request, apply)).0
 }
