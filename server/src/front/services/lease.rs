@@ -129,8 +129,8 @@ pub struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Answers renewals in order until the client closes the stream. All that have arrived are renewed together: Go's client
-    /// sends those of all its leases on one stream, and cannot wait a round trip to the leader for each.
+    /// Answers renewals in order until the client closes the stream. All that have arrived are renewed together:
+    /// Go's client sends those of all its leases on one stream, and cannot wait a round trip to the leader for each.
     pub async fn serve(&self, call: &Call, mut messages: MessageReader, respond: Responder) {
         let Some(mut stream) = respond.stream() else { return };
         let mut interrupted = pin!(interruption(&self.context.core, call));
@@ -141,8 +141,8 @@ impl KeepAlive {
             };
             let mut batch = RenewalBatch::default();
             let end = batch.read(self, call, message, &mut messages).await;
-            // The header has the revision from before the renewal. A watch that starts there misses no delete that the lease's
-            // expiry would have caused.
+            // The header has the revision from before the renewal. A watch that starts there misses no delete that
+            // the lease's expiry would have caused.
             let header = self.context.core.current_header();
             let renewed = tokio::select! {
                 biased;

@@ -1,5 +1,5 @@
 //! Response bytes as handed to h2. The socket below h2 only gets slices; a large payload is also left here for
-//! [`crate::front::transport::socket`], which can then keep a reference instead of copying it. This module never decides what is
+//! [`super::socket`], which can then keep a reference instead of copying it. This module never decides what is
 //! sent, nor when.
 
 use std::cell::RefCell;
