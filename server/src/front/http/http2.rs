@@ -14,9 +14,9 @@ use hyper::body::Body as _;
 use kvorum_net::bursts::Body;
 
 use super::body::{Interrupted, RequestBody, ResponseBody};
-use super::{HttpContext, answer};
-use crate::front::buffered_bytes::BufferedBytes;
-use crate::front::payload::Payload;
+use super::context::HttpContext;
+use super::router::answer;
+use crate::front::transport::{BufferedBytes, Payload};
 
 /// Answers a request that is not a gRPC call, in its own task.
 pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {

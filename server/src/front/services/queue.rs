@@ -15,9 +15,8 @@ use kvorum_api::mvccpb::KeyValue;
 use kvorum_api::mvccpb::event::EventType;
 use kvorum_api::{Code, EtcdError};
 
-use super::deadline_reached;
 use super::parts::Parts;
-use crate::front::grpc::{Responder, Status};
+use crate::front::transport::{Responder, Status, deadline_reached};
 
 /// The lease of a caller that brings none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;
@@ -87,7 +86,7 @@ pub async fn wait_for_turn(
     place: &mut Place,
     respond: &mut Responder,
 ) -> Result<bool, Status> {
-    let lifecycle = &parts.worker.core.lifecycle;
+    let lifecycle = &parts.core.lifecycle;
     let (_delay, mut leaving) = (lifecycle.delay_stop(), lifecycle.watch_leaving());
     let waiting = async {
         tokio::select! {
@@ -157,11 +156,7 @@ async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> 
 }
 
 /// Deletes the caller's key, if it is still the same one.
-pub async fn leave(parts: &Parts<'_>, key: &Bytes, create_revision: i64) -> Result<TxnResponse, Status> {
-    parts.txn(&delete_if_created_at(key, create_revision)).await
-}
-
-fn delete_if_created_at(key: &Bytes, revision: i64) -> TxnRequest {
+pub fn delete_if_created_at(key: &Bytes, revision: i64) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     if_created_at(key, revision, Request::RequestDeleteRange(delete), None)
 }

@@ -1,86 +1,62 @@
 //! `Maintenance.Snapshot`: streams the database as blobs; the last blob is its SHA-256.
 
-use std::future::poll_fn;
-use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kvorum_api::Code;
 use kvorum_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use kvorum_api::{Code, EtcdError};
 use kvorum_disk::bolt::snapshot::RunningDigest;
 
-use super::Call;
-use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode, frame_of};
-use crate::front::worker::Worker;
+use crate::front::thread::{Replies, ServerStream, StreamAborted};
+use crate::front::transport::{Call, MessageReader, Responder, Status, frame_of};
 use crate::limits::SNAPSHOT_BLOB_BYTES;
-use crate::member::database_copies::CopyEvent;
-use kvorum_telemetry::activity::Load;
+use crate::member::core::Core;
+use crate::member::database_copies::{CopyEvent, Databases};
 
-/// Why a stream was aborted.
-pub(super) enum StreamAborted {
-    ClientGone,
-    Failed(Status),
-}
-
-pub async fn serve(worker: &Rc<Worker>, call: &Call, mut messages: MessageReader, respond: Responder) {
-    let request = match poll_fn(|context| messages.poll_message(context)).await {
-        Some(Ok(message)) => decode::<SnapshotRequest>(&message),
-        Some(Err(status)) => Err(status),
-        None => Err(Status::new(Code::Internal, "EOF")),
-    };
-    if let Err(status) = request {
+pub async fn serve(
+    core: &Core,
+    databases: &Databases,
+    replies: &Replies,
+    call: &Call,
+    mut messages: MessageReader,
+    respond: Responder,
+) {
+    if let Err(status) = messages.request::<SnapshotRequest>().await {
         return respond.fail(&status);
     }
-    let Some(mut stream) = open_stream(worker, call, respond) else { return };
+    let Some(mut stream) = ServerStream::open(replies, call, respond) else { return };
     let began = Instant::now();
-    let sent = send(worker, call, &mut stream).await;
-    worker.core.metrics.backend_snapshot_seconds.observe_duration(began.elapsed());
-    end_stream(stream, sent);
+    let sent = send(core, databases, &mut stream).await;
+    core.metrics.backend_snapshot_seconds.observe_duration(began.elapsed());
+    stream.end(sent);
 }
 
-/// Begins the stream of a server-streaming call. `None` if the client is gone.
-pub(super) fn open_stream(worker: &Worker, call: &Call, respond: Responder) -> Option<StreamResponder> {
-    worker.count_stream(call, call.identity.as_ref(), &Load::ONE_CALL);
-    respond.stream()
-}
-
-/// Ends the stream of a server-streaming call.
-pub(super) fn end_stream(stream: StreamResponder, outcome: Result<(), StreamAborted>) {
-    match outcome {
-        Ok(()) => stream.finish(Ok(())),
-        Err(StreamAborted::Failed(status)) => stream.finish(Err(status)),
-        Err(StreamAborted::ClientGone) => {}
-    }
-}
-
-fn no_space(reason: String) -> StreamAborted {
+fn aborted(code: Code, reason: String) -> StreamAborted {
     tracing::warn!(reason, "aborted sending a database snapshot to a client");
-    StreamAborted::Failed(Status::new(Code::ResourceExhausted, reason))
+    Status::new(code, reason).into()
 }
 
-async fn send(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) -> Result<(), StreamAborted> {
-    let (core, databases) = (&worker.core, &worker.resources.databases);
+async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
     let began = Instant::now();
     let prepare = async {
         let permit = databases.turn().await;
         core.backend.wait_for_commit(|| core.is_stopping()).await.map(|()| permit)
     };
-    let _permit =
-        unless_aborted(worker, call, stream, prepare).await?.map_err(|error| StreamAborted::Failed(error.into()))?;
+    let _permit = stream.unless_aborted(prepare).await??;
     tokio::select! {
-        sent = send_copy(worker, call, stream) => sent?,
-        reason = databases.space_runs_out() => return Err(no_space(reason)),
+        sent = send_copy(databases, stream) => sent?,
+        reason = databases.space_runs_out() => return Err(aborted(Code::ResourceExhausted, reason)),
     }
     let took = format!("{:?}", began.elapsed());
     tracing::info!(took = %took, "successfully sent database snapshot to client");
     Ok(())
 }
 
-async fn send_copy(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponder) -> Result<(), StreamAborted> {
-    let mut copy = worker.resources.databases.copy();
+async fn send_copy(databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
+    let mut copy = databases.copy();
     let mut sending = None;
     loop {
-        let event = unless_aborted(worker, call, stream, copy.recv()).await?;
+        let event = stream.unless_aborted(copy.recv()).await?;
         match event {
             Some(CopyEvent::Begun(exported)) => {
                 tracing::info!(
@@ -101,20 +77,17 @@ async fn send_copy(worker: &Rc<Worker>, call: &Call, stream: &mut StreamResponde
                     let blob = piece.slice(begin..piece.len().min(begin + SNAPSHOT_BLOB_BYTES));
                     sending.remaining_bytes -= blob.len() as u64;
                     let frame = sending.frame(blob);
-                    send_unless_stalled(worker, call, stream, frame).await?;
+                    send_unless_stalled(databases, stream, frame).await?;
                 }
             }
             Some(CopyEvent::Ended) => break,
-            Some(CopyEvent::Failed(reason)) => return Err(StreamAborted::Failed(Status::new(Code::Unknown, reason))),
-            None => {
-                let status = Status::new(Code::Internal, "the copy of the database was interrupted");
-                return Err(StreamAborted::Failed(status));
-            }
+            Some(CopyEvent::Failed(reason)) => return Err(Status::new(Code::Unknown, reason).into()),
+            None => return Err(Status::new(Code::Internal, "the copy of the database was interrupted").into()),
         }
     }
     let sending = sending.expect("a copy sends `Begun` before it ends");
     let digest = Bytes::copy_from_slice(&sending.digest.clone().finish());
-    send_unless_stalled(worker, call, stream, sending.frame(digest)).await
+    send_unless_stalled(databases, stream, sending.frame(digest)).await
 }
 
 struct Sending {
@@ -131,50 +104,14 @@ impl Sending {
 }
 
 async fn send_unless_stalled(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
+    databases: &Databases,
+    stream: &mut ServerStream<'_>,
     frame: Bytes,
 ) -> Result<(), StreamAborted> {
     tokio::select! {
-        sent = send_frame(worker, call, stream, frame) => sent,
-        () = worker.resources.databases.stalled() => {
-            let reason = "the client stopped reading the database snapshot";
-            tracing::warn!(reason, "aborted sending a database snapshot to a client");
-            Err(StreamAborted::Failed(Status::new(Code::DeadlineExceeded, reason)))
+        sent = stream.send(frame) => sent,
+        () = databases.stalled() => {
+            Err(aborted(Code::DeadlineExceeded, "the client stopped reading the database snapshot".to_owned()))
         }
-    }
-}
-
-pub(super) async fn send_frame(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
-    frame: Bytes,
-) -> Result<(), StreamAborted> {
-    worker.core.metrics.client_sent_bytes_total.add(frame.len() as u64);
-    worker.count_stream(call, call.identity.as_ref(), &Load::sent(frame.len()));
-    let mut stop = worker.core.lifecycle.watch_stop();
-    // `send` itself detects that the client disconnected.
-    tokio::select! {
-        sent = stream.send(frame) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },
-        () = super::deadline_reached(call.deadline) => Err(StreamAborted::Failed(Status::deadline_exceeded())),
-        _ = stop.wait_for(|stopping| *stopping) => Err(StreamAborted::Failed(EtcdError::Stopped.into())),
-    }
-}
-
-/// Runs `work`, unless the stream ends first.
-pub(super) async fn unless_aborted<T>(
-    worker: &Rc<Worker>,
-    call: &Call,
-    stream: &mut StreamResponder,
-    work: impl Future<Output = T>,
-) -> Result<T, StreamAborted> {
-    let mut stop = worker.core.lifecycle.watch_stop();
-    tokio::select! {
-        done = work => Ok(done),
-        () = poll_fn(|context| stream.poll_reset(context)) => Err(StreamAborted::ClientGone),
-        () = super::deadline_reached(call.deadline) => Err(StreamAborted::Failed(Status::deadline_exceeded())),
-        _ = stop.wait_for(|stopping| *stopping) => Err(StreamAborted::Failed(EtcdError::Stopped.into())),
     }
 }

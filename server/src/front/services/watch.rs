@@ -1,5 +1,4 @@
-//! The Watch service: connects an HTTP/2 stream to the [`WatchHub`](kvorum_watch::WatchHub) of its thread, and the hub
-//! to the store's history.
+//! The Watch service: connects an HTTP/2 stream to the [`WatchHub`] of its thread.
 //!
 //! The connection's task reads the requests ([`WatchStreams`]); each stream has a task that sends its responses.
 
@@ -7,7 +6,6 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -15,21 +13,15 @@ use futures_util::stream::FuturesUnordered;
 use kvorum_api::etcdserverpb::WatchRequest;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::{Code, EtcdError};
-use kvorum_store::event::key_of;
-use kvorum_store::{Access, Caller, HistoryError, KvBytes, ReadError, Reader};
+use kvorum_auth::{Credentials, Identity};
+use kvorum_store::{Access, Caller};
+use kvorum_telemetry::activity::Load;
+use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, reason, serve_stream};
 use tokio::sync::oneshot;
 
-use super::Call;
-use crate::front::grpc::{MessageReader, Responder, Status, StreamResponder, decode_streamed};
-use crate::front::worker::Worker;
+use crate::front::thread::{CallContext, interruption};
+use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
-use crate::member::core::Core;
-use kvorum_auth::{Credentials, Identity};
-use kvorum_telemetry::activity::Load;
-use kvorum_watch::{
-    HeaderSource, HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, OutboxReceiver, PreviousRequest,
-    Retries, StreamEnd, WatchGate, WatchPermits, reason, serve_stream,
-};
 
 /// The request halves of one connection's Watch streams. The connection's task reads them at the end of the turn in
 /// which it received the client's bytes; proposals of that turn are made afterwards. So a watch sees a put that was
@@ -62,7 +54,7 @@ type PendingIdentity = Pin<Box<dyn Future<Output = Result<Option<Identity>, Etcd
 /// The decoded requests of a stream. The caller is identified before each request that creates a watcher.
 struct Requests {
     messages: MessageReader,
-    worker: Rc<Worker>,
+    context: Rc<CallContext>,
     credentials: Credentials,
     caller_identity: CallerIdentity,
     /// A request that waits until its caller is identified.
@@ -77,17 +69,17 @@ impl Requests {
         if !creates {
             return None;
         }
-        if let Some(identity) = self.worker.identify_known(&self.credentials) {
+        if let Some(identity) = self.context.callers.identify_known(&self.credentials) {
             *self.caller_identity.borrow_mut() = identity;
             return None;
         }
-        if self.worker.reader.auth_generation() == 0 {
+        if !self.context.callers.are_checked() {
             // Authentication is disabled, so the token cannot be checked and is ignored.
             *self.caller_identity.borrow_mut() = Ok(None);
             return None;
         }
-        let (worker, credentials) = (Rc::clone(&self.worker), self.credentials.clone());
-        Some(Box::pin(async move { worker.identify(&credentials).await }))
+        let (context, credentials) = (Rc::clone(&self.context), self.credentials.clone());
+        Some(Box::pin(async move { context.callers.identify(&credentials).await }))
     }
 }
 
@@ -120,150 +112,83 @@ impl Stream for Requests {
     }
 }
 
-/// Starts a Watch stream, which lasts until the client disconnects or the member stops.
-pub fn begin(worker: &Rc<Worker>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
-    let Some(stream) = respond.stream() else { return };
-    let (outbox, receiver) = worker.hub.outbox(call.client);
-    let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
-    let requests = Requests {
-        messages,
-        worker: Rc::clone(worker),
-        credentials: call.credentials.clone(),
-        caller_identity: Rc::clone(&caller_identity),
-        unidentified: None,
-        requests_left: Rc::clone(&streams.requests_left),
-    };
-    let service = serve_stream(
-        Rc::clone(&worker.hub),
-        requests,
-        outbox,
-        gate(worker, Rc::clone(&caller_identity)),
-        Rc::clone(&streams.retries),
-    );
-    let (ended, end) = oneshot::channel();
-    streams.reading.push(Box::pin(async move {
-        // The task that sends the responses may have ended already.
-        drop(ended.send(service.await));
-    }));
-    worker.count_stream(&call, None, &Load::ONE_CALL);
-    tokio::task::spawn_local(respond_from(Rc::clone(worker), call, caller_identity, stream, receiver, end));
+pub struct Watch {
+    pub context: Rc<CallContext>,
+    pub hub: Rc<WatchHub>,
 }
 
-/// Sends the outbox's responses, and finally the stream's status.
-async fn respond_from(
-    worker: Rc<Worker>,
-    call: Call,
-    caller_identity: CallerIdentity,
-    mut stream: StreamResponder,
-    mut receiver: OutboxReceiver,
-    end: oneshot::Receiver<StreamEnd<Status>>,
-) {
-    let mut stop = worker.core.lifecycle.watch_stop();
-    // Responses must not restart its timer.
-    let mut leader_lost = pin!(super::leader_lost(&worker.core, &call));
-    loop {
-        let frames = tokio::select! {
-            frames = poll_fn(|context| receiver.poll_next(context)) => frames,
-            () = poll_fn(|context| stream.poll_reset(context)) => return,
-            () = super::deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
-            () = &mut leader_lost => return stream.finish(Err(EtcdError::NoLeader.into())),
-            _ = stop.wait_for(|stopping| *stopping) => return stream.finish(Err(EtcdError::Stopped.into())),
+impl Watch {
+    /// Starts a Watch stream, which lasts until the client disconnects or the member stops.
+    pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
+        let Some(stream) = respond.stream() else { return };
+        let (outbox, receiver) = self.hub.outbox(call.client);
+        let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
+        let requests = Requests {
+            messages,
+            context: Rc::clone(&self.context),
+            credentials: call.credentials.clone(),
+            caller_identity: Rc::clone(&caller_identity),
+            unidentified: None,
+            requests_left: Rc::clone(&streams.requests_left),
         };
-        let Some(frames) = frames else { break };
-        worker.core.metrics.client_sent_bytes_total.add(frames.len() as u64);
-        if let Ok(identity) = &*caller_identity.borrow() {
-            worker.count_stream(&call, identity.as_ref(), &Load::sent(frames.len()));
+        let gate = self.gate(Rc::clone(&caller_identity));
+        let service = serve_stream(Rc::clone(&self.hub), requests, outbox, gate, Rc::clone(&streams.retries));
+        let (ended, end) = oneshot::channel();
+        streams.reading.push(Box::pin(async move {
+            // The task that sends the responses may have ended already.
+            drop(ended.send(service.await));
+        }));
+        self.context.replies.count_stream(&call, None, &Load::ONE_CALL);
+        tokio::task::spawn_local(Rc::clone(self).respond_from(call, caller_identity, stream, receiver, end));
+    }
+
+    /// Sends the outbox's responses, and finally the stream's status.
+    async fn respond_from(
+        self: Rc<Self>,
+        call: Call,
+        caller_identity: CallerIdentity,
+        mut stream: StreamResponder,
+        mut receiver: OutboxReceiver,
+        end: oneshot::Receiver<StreamEnd<Status>>,
+    ) {
+        // Responses must not restart its timer.
+        let mut interrupted = pin!(interruption(&self.context.core, &call));
+        loop {
+            let frames = tokio::select! {
+                frames = poll_fn(|context| receiver.poll_next(context)) => frames,
+                () = poll_fn(|context| stream.poll_reset(context)) => return,
+                status = &mut interrupted => return stream.finish(Err(status)),
+            };
+            let Some(frames) = frames else { break };
+            self.context.core.metrics.client_sent_bytes_total.add(frames.len() as u64);
+            if let Ok(identity) = &*caller_identity.borrow() {
+                self.context.replies.count_stream(&call, identity.as_ref(), &Load::sent(frames.len()));
+            }
+            if !stream.send_messages(frames, receiver.last_messages()).await {
+                return;
+            }
         }
-        if !stream.send_messages(frames, receiver.last_messages()).await {
-            return;
-        }
-    }
-    drop(receiver);
-    let status = match end.await {
-        Ok(StreamEnd::RequestFailed(status)) if status.code != Code::Canceled => status,
-        Ok(StreamEnd::HistoryFailed(reason)) => Status::new(Code::Unavailable, reason),
-        // An `Err` means that the connection closed.
-        Ok(StreamEnd::RequestFailed(_) | StreamEnd::ReceiverGone) | Err(_) => EtcdError::WatchCanceled.into(),
-    };
-    stream.finish(Err(status));
-}
-
-/// Checks whether the caller may create a watcher, as etcd does. A failure that etcd has no reason for, such as an
-/// unknown user, is reported as "permission denied".
-pub(super) fn gate(worker: &Rc<Worker>, caller_identity: CallerIdentity) -> Rc<WatchGate> {
-    let worker = Rc::clone(worker);
-    Rc::new(move |key, range_end| {
-        let identity = caller_identity.borrow().clone().map_err(reason)?;
-        if let Some(auth) = worker.auth() {
-            let caller = identity.as_ref().map_or(Caller::NOBODY, Identity::caller);
-            auth.check_keys(caller, Access::Read, key, range_end).map_err(reason)?;
-        }
-        Ok(identity.map(|identity| identity.user))
-    })
-}
-
-/// Answers permission checks from the store.
-pub struct StorePermits(pub Reader);
-
-impl WatchPermits for StorePermits {
-    fn generation(&self) -> u64 {
-        self.0.auth_generation()
+        drop(receiver);
+        let status = match end.await {
+            Ok(StreamEnd::RequestFailed(status)) if status.code != Code::Canceled => status,
+            Ok(StreamEnd::HistoryFailed(reason)) => Status::new(Code::Unavailable, reason),
+            // An `Err` means that the connection closed.
+            Ok(StreamEnd::RequestFailed(_) | StreamEnd::ReceiverGone) | Err(_) => EtcdError::WatchCanceled.into(),
+        };
+        stream.finish(Err(status));
     }
 
-    fn permits(&self, user: Option<&str>, key: &[u8], range_end: &[u8]) -> bool {
-        self.0.auth().permits(user.unwrap_or_default(), Access::Read, key, range_end)
-    }
-}
-
-/// Supplies the fields of the response headers.
-pub struct CoreHeader(pub Arc<Core>);
-
-impl HeaderSource for CoreHeader {
-    fn cluster_id(&self) -> u64 {
-        self.0.config.cluster_id
-    }
-
-    fn member_id(&self) -> u64 {
-        self.0.config.member_id
-    }
-
-    fn raft_term(&self) -> u64 {
-        #[cfg(test)]
-        self.0.panic_points.strike(crate::member::panic_points::PanicPoint::WatchHeader);
-        self.0.term()
-    }
-}
-
-/// Reads the store's history on the thread's reader pool.
-pub struct StoreHistory(pub Reader);
-
-impl HistorySource for StoreHistory {
-    fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
-        let reader = self.0.clone();
-        read(move || match reader.history(from, revisions_max) {
-            Ok(history) => Ok(HistoryWindow { batches: history.batches, next: history.next }),
-            Err(HistoryError::Compacted(revision)) => Err(HistoryFailure::Compacted(revision)),
-            Err(HistoryError::Backend(error)) => Err(HistoryFailure::Backend(error.to_string())),
+    /// Checks whether the caller may create a watcher, as etcd does. A failure that etcd has no reason for, such as an
+    /// unknown user, is reported as "permission denied".
+    pub(super) fn gate(&self, caller_identity: CallerIdentity) -> Rc<WatchGate> {
+        let context = Rc::clone(&self.context);
+        Rc::new(move |key, range_end| {
+            let identity = caller_identity.borrow().clone().map_err(reason)?;
+            if let Some(auth) = context.callers.auth() {
+                let caller = identity.as_ref().map_or(Caller::NOBODY, Identity::caller);
+                auth.check_keys(caller, Access::Read, key, range_end).map_err(reason)?;
+            }
+            Ok(identity.map(|identity| identity.user))
         })
     }
-
-    fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>> {
-        let reader = self.0.clone();
-        read(move || requests.iter().map(|request| previous_value(&reader, request)).collect())
-    }
-}
-
-fn previous_value(reader: &Reader, request: &PreviousRequest) -> Result<Option<KvBytes>, HistoryFailure> {
-    // Not read through `request.stored`: etcd omits values from before the compaction, even if they still exist.
-    match reader.value_before(key_of(&request.kv), request.revision) {
-        Ok(value) => Ok(value),
-        // etcd omits `prev_kv` if it is compacted.
-        Err(ReadError::Compacted | ReadError::FutureRevision) => Ok(None),
-        Err(ReadError::Backend(error)) => Err(HistoryFailure::Backend(error.to_string())),
-    }
-}
-
-fn read<T: Send + 'static>(work: impl FnOnce() -> Result<T, HistoryFailure> + Send + 'static) -> HistoryFuture<T> {
-    let task = tokio::task::spawn_blocking(work);
-    Box::pin(async move { task.await.map_err(|error| HistoryFailure::Backend(error.to_string()))? })
 }

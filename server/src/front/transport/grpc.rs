@@ -6,31 +6,30 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_core::Stream;
 use h2::SendStream;
 use http::HeaderValue;
-use kvorum_api::Code;
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
-pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
-pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
+use kvorum_api::{Code, GrpcMethod};
 use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
+use kvorum_store::{Header, Reply};
+use kvorum_telemetry::audit::Requester;
+use kvorum_telemetry::metrics::{GrpcCode, Metrics};
+use kvorum_telemetry::traces::StreamTrace;
 
-use crate::front::buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage};
-use crate::front::call_record::{CallRecord, add_wait};
-use crate::front::inflate_turns::{InflateTurns, Turn};
-use crate::front::payload::Payload;
-use crate::front::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
-use crate::front::stream_meter::StreamMeter;
-use crate::member::task_waits::TaskWaits;
-use kvorum_api::GrpcMethod;
-use kvorum_store::Reply;
-use kvorum_telemetry::metrics::{GrpcCode, Metrics, RequestType};
-use kvorum_telemetry::traces::{CallTrace, StreamTrace};
+use super::buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage};
+use super::call_record::CallRecord;
+use super::inflate_turns::{InflateTurns, Turn};
+use super::payload::Payload;
+use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
+use super::stream_meter::StreamMeter;
+
+pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
+pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
 
 /// Starts a frame: reserves its head. The message is appended by the caller.
 pub fn begin_frame(capacity: usize) -> Vec<u8> {
@@ -49,6 +48,13 @@ pub fn finish_frame(frame: Vec<u8>) -> Bytes {
 pub fn finish_head(mut frame: Vec<u8>, message_bytes: usize) -> Bytes {
     frame[..HEAD_BYTES].copy_from_slice(&head(message_bytes));
     Bytes::from(frame)
+}
+
+/// Frames a reply of the store.
+pub fn frame_of_reply(header: &Header, reply: &Reply) -> Bytes {
+    let mut frame = begin_frame(reply.encoded_len(header));
+    reply.encode(header, &mut frame);
+    finish_frame(frame)
 }
 
 /// The response half of a unary call.
@@ -96,17 +102,9 @@ impl Responder {
 
     /// For a call that is part of another one, as those that take a lock. The metrics count only the whole.
     pub fn for_part(buffered: &Rc<BufferedBytes>) -> (Self, ReplyReceiver) {
-        let (sender, receiver) = reply_channel(buffered);
-        (
-            Self {
-                receiver: Receiver::Member(sender),
-                buffered: Rc::clone(buffered),
-                record: None,
-                meter: None,
-                request: None,
-            },
-            receiver,
-        )
+        let (sender, replies) = reply_channel(buffered);
+        let (receiver, buffered) = (Receiver::Member(sender), Rc::clone(buffered));
+        (Self { receiver, buffered, record: None, meter: None, request: None }, replies)
     }
 
     /// What is known of the call for metrics and the log.
@@ -114,10 +112,18 @@ impl Responder {
         self.record.as_deref()
     }
 
-    /// Traces the call, if there is a trace.
-    pub fn set_trace(&mut self, trace: Option<Box<CallTrace>>) {
+    /// The client, for the audit file. Parts of a call are made for the client of the whole.
+    pub fn requester(&self) -> Option<Requester> {
+        match &self.record {
+            Some(record) => Some(Requester { client: record.remote(), user: record.user.clone() }),
+            None => Requester::current(),
+        }
+    }
+
+    /// Adds to what is known of the call, unless it is a part of another.
+    pub fn note(&mut self, add: impl FnOnce(&mut CallRecord)) {
         if let Some(record) = &mut self.record {
-            record.trace = trace;
+            add(record);
         }
     }
 
@@ -126,90 +132,14 @@ impl Responder {
         self.meter = Some(Box::new(meter));
     }
 
-    /// Notes the request, of which the log may need a description.
-    pub fn note_request(&mut self, message: &Bytes) {
-        if let Some(record) = &mut self.record {
-            record.note_request(message);
-        }
-    }
-
     /// Counts an inflated request as buffered until it is answered, because it has cost its client next to nothing.
     pub fn count_request(&mut self, bytes: usize) {
         self.request = Some(Box::new(BufferedBytesGuard::new(&self.buffered, bytes)));
     }
 
-    /// Lets the call begin now. As in etcd, the time until a request has arrived does not count: any client could
-    /// otherwise fill the list of the slowest requests.
-    pub fn restart_clock(&mut self) {
-        if let Some(record) = &mut self.record {
-            record.began = std::time::Instant::now();
-        }
-    }
-
-    /// Notes the reply, of which the log may need the size.
-    pub fn note_reply(&mut self, reply: &Reply) {
-        if let Some(record) = &mut self.record {
-            record.note_reply(reply);
-        }
-    }
-
-    /// Notes how many keys a range matches whose reply is sent in pieces.
-    pub fn note_keys(&mut self, keys: i64) {
-        if let Some(record) = &mut self.record {
-            record.note_keys(keys);
-        }
-    }
-
-    /// Notes the log entry that was applied for the request.
-    pub fn note_entry(&mut self, index: u64) {
-        if let Some(record) = &mut self.record {
-            record.entry_index = index;
-        }
-    }
-
-    /// Notes what the task that answered the call waited for.
-    pub fn note_task(&mut self, waits: TaskWaits) {
-        self.note_confirmation(waits.confirmation);
-        if let Some(record) = &mut self.record
-            && let Some(index) = waits.entry
-        {
-            record.entry_index = index;
-            record.is_in_log = true;
-        }
-    }
-
-    /// Notes how long a linearizable read waited for the leader's confirmation.
-    pub fn note_confirmation(&mut self, waited: Duration) {
-        if let Some(record) = &mut self.record {
-            add_wait(&mut record.waited.confirmation, waited);
-        }
-    }
-
-    /// Notes who is calling, and how long it took to find out.
-    pub fn note_caller(&mut self, user: Option<&Arc<str>>, waited: Duration) {
-        if let Some(record) = &mut self.record {
-            record.user = user.cloned();
-            add_wait(&mut record.waited.login, waited);
-        }
-    }
-
-    /// Notes how long another thread took to read from the database.
-    pub fn note_database(&mut self, waited: Duration) {
-        if let Some(record) = &mut self.record {
-            add_wait(&mut record.waited.database, waited);
-        }
-    }
-
     /// Takes what is known of the call, for a reply that is streamed.
     pub fn take_record(&mut self) -> Option<Box<CallRecord>> {
         self.record.take()
-    }
-
-    /// Counts the duration of the call as that of this type of request.
-    pub fn measure_as(&mut self, request_type: RequestType) {
-        if let Some(record) = &mut self.record {
-            record.measured_as = Some(request_type);
-        }
     }
 
     /// Counts the bytes of the reply until they are sent.
@@ -233,30 +163,13 @@ impl Responder {
         }
     }
 
-    /// Whether the client leaves so much unread that it gets no further large replies.
-    pub fn is_full(&self) -> bool {
-        self.buffered.is_full()
-    }
-
     /// Whether the client has canceled the call.
     pub fn is_abandoned(&mut self) -> bool {
         self.poll_canceled(&mut Context::from_waker(std::task::Waker::noop())).is_ready()
     }
 
-    /// Sends a framed message and status 0. If the client has disconnected, nothing is sent and nothing reported.
-    pub fn reply(self, frame: Bytes) {
-        let (mut respond, content_type) = match self.receiver {
-            Receiver::Connection { respond, content_type } => (respond, content_type),
-            Receiver::Member(sender) => return sender.reply(vec![frame]),
-        };
-        let Ok(mut stream) = respond.send_response(head_of(content_type), false) else { return };
-        if stream.send_data(Payload::new(frame, &self.buffered), false).is_ok() {
-            drop(stream.send_trailers(trailers(None)));
-        }
-    }
-
-    /// As [`Self::reply`], for a framed message in several pieces.
-    pub fn reply_pieces(self, pieces: Vec<Bytes>) {
+    /// Sends the pieces of a framed message, and status 0. If the client has disconnected, nothing is sent or reported.
+    pub fn reply(self, pieces: impl IntoIterator<Item = Bytes>) {
         let (mut respond, content_type) = match self.receiver {
             Receiver::Connection { respond, content_type } => (respond, content_type),
             Receiver::Member(sender) => return sender.reply(pieces),
@@ -416,6 +329,12 @@ impl MessageReader {
             metrics.grpc.received(*method);
         }
         polled
+    }
+
+    /// Reads the request of a call in which only the server streams.
+    pub async fn request<M: prost::Message + Default + Described>(&mut self) -> Result<M, Status> {
+        let message = poll_fn(|context| self.poll_message(context)).await;
+        decode(&message.unwrap_or_else(|| Err(Status::new(Code::Internal, "EOF")))?)
     }
 
     /// Whether the body has ended: no more frames will come.

@@ -1,0 +1,114 @@
+//! Replies that still need reads: from read-only transactions, and from applied entries that return more than could be
+//! read at once. They are read in slices, so that the thread can serve other calls in between, and are never completely
+//! in memory.
+
+use bytes::Bytes;
+use kvorum_api::EtcdError;
+use kvorum_store::{PendingReply, Progress, ReplyPieces};
+
+use super::store_reply::{StoreReply, check_size};
+use crate::front::thread::{on_reader_pool, timed_read};
+use crate::front::transport::{Status, begin_frame, finish_head};
+use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
+
+/// Reads and sends a reply: a short one immediately, others in their own task.
+pub fn answer(reply: StoreReply, mut pending: PendingReply) {
+    let progress = match pending.advance(RANGE_SLICE_BYTES) {
+        Ok(progress) => progress,
+        Err(error) => return reply.fail_to_read(&error),
+    };
+    let revision = pending.revision();
+    match pending.into_short_reply() {
+        Ok(short) => reply.send(revision, &short),
+        Err(pending) => drop(tokio::task::spawn_local(finish(reply, pending, progress))),
+    }
+}
+
+async fn finish(mut reply: StoreReply, pending: PendingReply, progress: Progress) {
+    let permit = reply.turn().await;
+    let pending = match read(&mut reply, pending, progress).await {
+        Ok(Some(pending)) => pending,
+        Ok(None) => return,
+        Err(status) => return reply.fail(status),
+    };
+    drop(permit);
+    let revision = pending.revision();
+    match pending.into_short_reply() {
+        Ok(short) => reply.send(revision, &short),
+        Err(pending) => {
+            let pieces = pending.into_pieces(&reply.context.core.header(revision));
+            stream(reply, pieces).await;
+        }
+    }
+}
+
+/// Does all reads, which determines the length of the reply. `None` if the client disconnected.
+async fn read(
+    reply: &mut StoreReply,
+    mut pending: PendingReply,
+    mut progress: Progress,
+) -> Result<Option<PendingReply>, Status> {
+    let StoreReply { context, owner, respond } = reply;
+    loop {
+        progress = match progress {
+            Progress::Done => return Ok(Some(pending)),
+            Progress::More => {
+                tokio::task::yield_now().await;
+                pending.advance(RANGE_SLICE_BYTES).map_err(|error| owner.status(&error))?
+            }
+            Progress::NeedsBackend => {
+                let read = move || (pending.advance_with_backend(BACKEND_SLICE_BYTES), pending);
+                let (progress, rest) = timed_read(respond, read).await?;
+                pending = rest;
+                progress.map_err(|error| owner.status(&error))?
+            }
+        };
+        if respond.is_abandoned() {
+            return Ok(None);
+        }
+        owner.check_deadline()?;
+        if context.core.is_stopping() {
+            return Err(EtcdError::Stopped.into());
+        }
+        check_size(pending.found_bytes())?;
+    }
+}
+
+/// Streams a long reply at the client's pace. If it does not have the announced length, the stream is reset.
+async fn stream(reply: StoreReply, mut pieces: ReplyPieces) {
+    let message_bytes = pieces.bytes();
+    let Some((mut streamed, mut stream)) = reply.stream(message_bytes) else { return };
+    let mut piece = finish_head(begin_frame(0), message_bytes);
+    let mut progress = Progress::More;
+    loop {
+        if !streamed.send(&mut stream, piece).await {
+            return;
+        }
+        if progress == Progress::Done {
+            break;
+        }
+        // Let the connection's task send what it was given.
+        tokio::task::yield_now().await;
+        let advanced = if progress == Progress::NeedsBackend {
+            let read = on_reader_pool(move || (pieces.advance(BACKEND_SLICE_BYTES, true), pieces)).await;
+            let Ok((advanced, rest)) = read else { return stream.reset() };
+            pieces = rest;
+            advanced
+        } else {
+            pieces.advance(RANGE_SLICE_BYTES, false)
+        };
+        let Ok(advanced) = advanced else { return stream.reset() };
+        progress = advanced;
+        piece = Bytes::from(pieces.take());
+    }
+    if streamed.left > 0 {
+        tracing::error!(
+            announced = message_bytes,
+            missing = streamed.left,
+            "a reply is shorter than announced and was aborted; this is a bug, please report it"
+        );
+        return stream.reset();
+    }
+    streamed.record_success();
+    stream.finish(Ok(()));
+}

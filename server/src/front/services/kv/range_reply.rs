@@ -1,0 +1,162 @@
+//! Reads a range and sends its reply: a short one immediately, a long one in slices.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvorum_api::etcdserverpb::RangeRequest;
+use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum_store::{Progress, RangeCursor, RangeMeasurement, RangeReply};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::store_reply::StoreReply;
+use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
+use crate::front::transport::{HEAD_BYTES, Responder, Status, StreamResponder, begin_frame, finish_head};
+use crate::limits::{BACKEND_SLICE_BYTES, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
+
+pub fn answer(reply: StoreReply, request: &RangeRequest) {
+    let cursor = match reply.context.core.reader.range(request) {
+        Ok(cursor) => cursor,
+        Err(error) => return reply.fail_to_read(&error),
+    };
+    // A sorted reply is completely in memory before its first slice is sent, so it needs a permit from the start.
+    if request.range_end.is_empty() || is_in_key_order(request) {
+        return advance(reply, cursor, None);
+    }
+    if let Ok(permit) = Arc::clone(&reply.context.replies.long_turns).try_acquire_owned() {
+        return advance(reply, cursor, Some(permit));
+    }
+    tokio::task::spawn_local(async move {
+        let permit = reply.turn().await;
+        advance(reply, cursor, Some(permit));
+    });
+}
+
+/// Whether the reply is in key order, which needs no sorting.
+pub fn is_in_key_order(request: &RangeRequest) -> bool {
+    request.sort_order == i32::from(SortOrder::None)
+        || (request.sort_target == i32::from(SortTarget::Key) && request.sort_order == i32::from(SortOrder::Ascend))
+}
+
+fn advance(reply: StoreReply, mut cursor: RangeCursor, permit: Option<OwnedSemaphorePermit>) {
+    match cursor.advance(RANGE_SLICE_BYTES) {
+        Ok(Progress::Done) => reply.send_range(Vec::new(), cursor.finish()),
+        Ok(progress) => drop(tokio::task::spawn_local(finish(reply, cursor, progress, permit))),
+        Err(error) => reply.fail_to_read(&error),
+    }
+}
+
+/// Answers a range that takes more than one slice: streams it if its length can be computed in advance, otherwise
+/// collects it first.
+async fn finish(mut reply: StoreReply, cursor: RangeCursor, progress: Progress, permit: Option<OwnedSemaphorePermit>) {
+    // A waiting range holds only one slice in memory. If all ran at once, each would hold most of its reply, and one
+    // round of slices would take seconds.
+    let permit = match permit {
+        Some(permit) => permit,
+        None => reply.turn().await,
+    };
+    if let (Progress::More, Some(rest)) = (progress, cursor.measure_rest())
+        && let Some(rest_bytes) = measure(rest).await
+    {
+        drop(permit);
+        return stream(reply, cursor, rest_bytes).await;
+    }
+    match collect_range(cursor, progress, &mut reply.respond).await {
+        Ok((pieces, last)) => reply.send_range(pieces, last),
+        Err(status) => reply.fail(status),
+    }
+}
+
+async fn measure(mut rest: RangeMeasurement) -> Option<usize> {
+    while !rest.advance(MEASURE_SLICE_KEYS)? {
+        tokio::task::yield_now().await;
+    }
+    Some(rest.bytes())
+}
+
+/// Streams a reply of known length slice by slice, at the client's pace. Memory holds one or two slices of it, and each
+/// is sent while it is still in the CPU cache.
+async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
+    let first = cursor.take_encoded();
+    let mut head = begin_frame(64);
+    reply.context.core.header(cursor.revision()).encode_field(&mut head);
+    let message_bytes = head.len() - HEAD_BYTES + first.len() + rest_bytes;
+    let Some((mut streamed, mut stream)) = reply.stream(message_bytes) else { return };
+    let mut piece = finish_head(head, message_bytes);
+    let mut next = Some(Bytes::from(first));
+    loop {
+        if !streamed.send(&mut stream, piece).await {
+            return;
+        }
+        piece = match next.take() {
+            Some(piece) => piece,
+            None => {
+                // Let the connection's task send what it was given.
+                tokio::task::yield_now().await;
+                match cursor.advance(RANGE_SLICE_BYTES) {
+                    Ok(Progress::More) => Bytes::from(cursor.take_encoded()),
+                    Ok(progress) => break finish_stream(streamed, cursor, progress, stream).await,
+                    Err(_) => break stream.reset(),
+                }
+            }
+        };
+    }
+}
+
+/// Sends the last slice of a streamed reply. If the reply does not have the announced length, the stream is reset: the
+/// client already knows the length.
+async fn finish_stream(
+    mut streamed: StreamedCall,
+    mut cursor: RangeCursor,
+    progress: Progress,
+    mut stream: StreamResponder,
+) {
+    if matches!(progress, Progress::NeedsBackend) {
+        let read = on_reader_pool(move || cursor.advance_with_backend().map(|()| cursor)).await;
+        match read {
+            Ok(Ok(finished)) => cursor = finished,
+            Ok(Err(_)) | Err(_) => return stream.reset(),
+        }
+    }
+    let rest = Bytes::from(cursor.finish().into_rest());
+    if rest.len() != streamed.left {
+        tracing::error!(
+            announced = streamed.left,
+            encoded = rest.len(),
+            "a range reply differs from its announced length and was aborted; this is a bug, please report it"
+        );
+        return stream.reset();
+    }
+    streamed.record_success();
+    if streamed.send(&mut stream, rest).await {
+        stream.finish(Ok(()));
+    }
+}
+
+/// Reads the rest of a range in slices, so that other requests of the thread run in between. Values that are not in
+/// memory are read on the reader pool. Returns the encoded keys so far, and the rest.
+async fn collect_range(
+    mut cursor: RangeCursor,
+    mut progress: Progress,
+    respond: &mut Responder,
+) -> Result<(Vec<Bytes>, RangeReply), Status> {
+    let mut pieces = Vec::new();
+    loop {
+        match progress {
+            Progress::Done => return Ok((pieces, cursor.finish())),
+            Progress::More => {
+                let piece = cursor.take_encoded();
+                if !piece.is_empty() {
+                    pieces.push(Bytes::from(piece));
+                }
+                tokio::task::yield_now().await;
+                progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
+            }
+            Progress::NeedsBackend => {
+                let read = move || (cursor.advance_slice_with_backend(BACKEND_SLICE_BYTES), cursor);
+                let (advanced, rest) = timed_read(respond, read).await?;
+                cursor = rest;
+                progress = advanced.map_err(|error| read_status(&error))?;
+            }
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! How streaming calls send their responses, and what ends them early.
+
+use std::future::poll_fn;
+
+use bytes::Bytes;
+use kvorum_api::EtcdError;
+use kvorum_telemetry::activity::Load;
+
+use super::replies::Replies;
+use crate::front::transport::{Call, Responder, Status, StreamResponder, deadline_reached};
+use crate::member::core::Core;
+use crate::member::core::lifecycle::Lifecycle;
+
+/// Why a stream was aborted.
+pub enum StreamAborted {
+    ClientGone,
+    Failed(Status),
+}
+
+impl<E: Into<Status>> From<E> for StreamAborted {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// The responses of a call in which only the server streams.
+pub struct ServerStream<'a> {
+    replies: &'a Replies,
+    call: &'a Call,
+    stream: StreamResponder,
+}
+
+impl<'a> ServerStream<'a> {
+    /// `None` if the client is gone.
+    pub fn open(replies: &'a Replies, call: &'a Call, respond: Responder) -> Option<Self> {
+        replies.count_stream(call, call.identity.as_ref(), &Load::ONE_CALL);
+        Some(Self { replies, call, stream: respond.stream()? })
+    }
+
+    pub async fn send(&mut self, frame: Bytes) -> Result<(), StreamAborted> {
+        self.replies.core.metrics.client_sent_bytes_total.add(frame.len() as u64);
+        self.replies.count_stream(self.call, self.call.identity.as_ref(), &Load::sent(frame.len()));
+        // `send` itself detects that the client disconnected.
+        tokio::select! {
+            sent = self.stream.send(frame) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },
+            status = deadline_or_stop(&self.replies.core.lifecycle, self.call) => Err(status.into()),
+        }
+    }
+
+    /// Runs `work`, unless the stream ends first.
+    pub async fn unless_aborted<T>(&mut self, work: impl Future<Output = T>) -> Result<T, StreamAborted> {
+        tokio::select! {
+            done = work => Ok(done),
+            () = poll_fn(|context| self.stream.poll_reset(context)) => Err(StreamAborted::ClientGone),
+            status = deadline_or_stop(&self.replies.core.lifecycle, self.call) => Err(status.into()),
+        }
+    }
+
+    pub fn end(self, outcome: Result<(), StreamAborted>) {
+        match outcome {
+            Ok(()) => self.stream.finish(Ok(())),
+            Err(StreamAborted::Failed(status)) => self.stream.finish(Err(status)),
+            Err(StreamAborted::ClientGone) => {}
+        }
+    }
+}
+
+/// Completes when a watch or keep-alive stream must end: only then does its client try another member.
+pub async fn interruption(core: &Core, call: &Call) -> Status {
+    tokio::select! {
+        status = deadline_or_stop(&core.lifecycle, call) => status,
+        () = leader_lost(core, call) => EtcdError::NoLeader.into(),
+    }
+}
+
+async fn deadline_or_stop(lifecycle: &Lifecycle, call: &Call) -> Status {
+    let mut stop = lifecycle.watch_stop();
+    tokio::select! {
+        () = deadline_reached(call.deadline) => Status::deadline_exceeded(),
+        _ = stop.wait_for(|stopping| *stopping) => EtcdError::Stopped.into(),
+    }
+}
+
+/// Completes when a stream that requires a leader must end: there was no leader for three election timeouts, as in
+/// etcd. Other streams end when the member refuses clients.
+async fn leader_lost(core: &Core, call: &Call) {
+    if !call.require_leader {
+        // The sender lives as long as the member.
+        let mut refuses = core.lifecycle.watch_refuses_clients();
+        return drop(refuses.wait_for(|refuses| *refuses && core.leader() == 0).await);
+    }
+    let mut seen = core.status.watch_leader();
+    let patience = 3 * core.config.election_timeout;
+    loop {
+        // The sender lives as long as the member.
+        if seen.wait_for(|leader| *leader == 0).await.is_err() {
+            return;
+        }
+        match tokio::time::timeout(patience, seen.wait_for(|leader| *leader != 0)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! How the bytes of a call come and go. Nothing here knows the member's state or a service.
+//!
+//! - [`port`] is what is known about a connection before its first byte; [`browser_access`] decides which web pages may
+//!   make requests.
+//! - [`grpc`] reads the messages of a [`call`] and sends its responses: over HTTP/2, or over a [`reply_channel`] if the
+//!   member calls its own services. [`call_record`] and [`stream_meter`] collect what the log and the metrics learn of it.
+//! - [`socket`] gathers writes into few system calls. [`payload`] and [`buffered_bytes`] limit how much memory a slow
+//!   client can use, [`inflate_turns`] how much time its compressed requests take.
+
+mod browser_access;
+mod buffered_bytes;
+mod call;
+mod call_record;
+mod grpc;
+mod inflate_turns;
+mod payload;
+mod port;
+mod reply_channel;
+mod socket;
+mod stream_meter;
+
+pub use browser_access::{Access, allow_origin};
+pub use buffered_bytes::{BufferedBytes, IncompleteMessage};
+pub use call::{Call, deadline_reached};
+pub use call_record::{CallRecord, add_wait};
+pub use grpc::{
+    HEAD_BYTES, MESSAGE_BYTES_MAX, MessageReader, Messages, Responder, Status, StreamResponder, begin_frame, decode,
+    decode_streamed, finish_frame, finish_head, frame_of, frame_of_reply, malformed,
+};
+pub use inflate_turns::InflateTurns;
+pub use payload::Payload;
+pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
+pub use reply_channel::{ReplyPart, ReplyReceiver};
+pub use socket::{Flusher, GatheringSocket, gather};
+pub use stream_meter::StreamMeter;
