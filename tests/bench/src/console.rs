@@ -1,4 +1,4 @@
-//! The calls that the console makes in a browser (`server/src/front/console`). No browser runs, since it would take
+//! The calls that the console makes in a browser (`crates/console`). No browser runs, since it would take
 //! the processors from the server.
 
 use std::net::SocketAddr;
