@@ -1,6 +1,10 @@
-//! Arguments for endpoints and peer URLs: one string, or a list of strings.
+//! Arguments for endpoints and peer URLs: one string, or a collection or iterator of strings.
 
-/// One address or several: a string, or an array, slice or vector of strings.
+use std::collections::{BTreeSet, BinaryHeap, HashSet, LinkedList, VecDeque};
+use std::sync::mpsc::Receiver;
+
+/// One address or several: a string, any iterator of strings, or an array, slice, vector, set or other collection
+/// of the standard library. Pass other collections with `.into_iter()`.
 ///
 /// A single string may contain several addresses separated by commas, as in etcdctl's `--endpoints` and
 /// `ETCDCTL_ENDPOINTS`. In a list, each string is one address, as in clientv3.
@@ -11,14 +15,17 @@
 /// let one = Config::new("localhost:2379");
 /// let three = Config::new("10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379");
 /// let same = Config::new(["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]);
-/// # let _ = (one, three, same);
+/// let again = Config::new((1..=3).map(|host| format!("10.0.0.{host}:2379")));
+/// # let _ = (one, three, same, again);
 /// ```
+///
+/// The compiler infers `M`. Leave it out to implement the trait.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is neither an address nor a list of addresses",
-    label = "expected a string such as \"localhost:2379\", or an array, slice or `Vec` of strings",
-    note = "to pass an iterator, collect it: `.collect::<Vec<String>>()`"
+    label = "expected a string such as \"localhost:2379\", or an iterator, array, slice or `Vec` of strings",
+    note = "to pass another kind of collection, add `.into_iter()`"
 )]
-pub trait IntoAddresses {
+pub trait IntoAddresses<M: ?Sized = Self> {
     /// The addresses in order.
     fn into_addresses(self) -> Vec<String>;
 }
@@ -71,6 +78,38 @@ impl<T: AsRef<str>, const N: usize> IntoAddresses for &[T; N] {
     }
 }
 
+/// The `M` of iterators. Without it, their implementation would conflict with all others.
+pub enum Iterated {}
+
+// Not `IntoIterator`: `Vec<String>` would have two implementations, and the compiler could not infer `M`.
+impl<I: Iterator<Item: Into<String>>> IntoAddresses<Iterated> for I {
+    fn into_addresses(self) -> Vec<String> {
+        self.map(Into::into).collect()
+    }
+}
+
+macro_rules! collections {
+    ($(<$($parameter:ident),*> $collection:ty),*) => {$(
+        collections!(@one <$($parameter),*> $collection);
+        collections!(@one <$($parameter),*> &$collection);
+    )*};
+    (@one <$($parameter:ident),*> $collection:ty) => {
+        impl<$($parameter),*> IntoAddresses for $collection
+        where
+            Self: IntoIterator<Item: Into<String>>,
+        {
+            fn into_addresses(self) -> Vec<String> {
+                self.into_iter().map(Into::into).collect()
+            }
+        }
+    };
+}
+
+collections!(
+    <T> BTreeSet<T>, <T> BinaryHeap<T>, <T> Box<[T]>, <T, S> HashSet<T, S>, <T> LinkedList<T>, <T> Option<T>,
+    <T> Receiver<T>, <T, E> Result<T, E>, <T> VecDeque<T>
+);
+
 #[cfg(test)]
 mod tests {
     use super::IntoAddresses;
@@ -92,9 +131,14 @@ mod tests {
             ((&list).into_addresses(), &list),
             (list[..].into_addresses(), &list),
             (list.clone().into_addresses(), &list),
+            (list.iter().into_addresses(), &list),
+            ("a:1,b:2".split(',').into_addresses(), &list),
+            (std::collections::BTreeSet::from(["b:2", "a:1"]).into_addresses(), &list),
+            ((&Some(a.clone())).into_addresses(), &list[..1]),
             ("".into_addresses(), &[]),
             // In a list, each string is one address, which may contain a comma.
             (["unix:/a,b"].into_addresses(), &["unix:/a,b".to_owned()]),
+            (std::iter::once("unix:/a,b").into_addresses(), &["unix:/a,b".to_owned()]),
         ] {
             assert_eq!(addresses, expected);
         }

@@ -31,12 +31,12 @@ pub struct Client {
 
 impl Client {
     /// Connects to a cluster with the default configuration, and waits until one endpoint answers. Takes one address, several
-    /// separated by commas, or a list ([`IntoAddresses`]).
+    /// separated by commas, or a list or iterator ([`IntoAddresses`]).
     ///
     /// # Errors
     /// Fails if an address is invalid, or if no endpoint answers within 5 s; the text gives the reason for each. Also
     /// fails if authentication is enabled, since this client has no user: use [`Self::connect_with`].
-    pub async fn connect(endpoints: impl IntoAddresses) -> Result<Self> {
+    pub async fn connect<M>(endpoints: impl IntoAddresses<M>) -> Result<Self> {
         Self::connect_with(Config::new(endpoints)).await
     }
 

@@ -46,7 +46,7 @@ impl Cluster {
     /// # Errors
     /// [`crate::EtcdError::PeerURLExist`], [`crate::EtcdError::MemberNotEnoughStarted`], and the errors common to all
     /// calls.
-    pub async fn add(&self, peer_urls: impl IntoAddresses) -> Result<MemberAddResponse> {
+    pub async fn add<M>(&self, peer_urls: impl IntoAddresses<M>) -> Result<MemberAddResponse> {
         self.add_member(peer_urls.into_addresses(), false).await
     }
 
@@ -54,7 +54,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Self::add`], and [`crate::EtcdError::TooManyLearners`].
-    pub async fn add_learner(&self, peer_urls: impl IntoAddresses) -> Result<MemberAddResponse> {
+    pub async fn add_learner<M>(&self, peer_urls: impl IntoAddresses<M>) -> Result<MemberAddResponse> {
         self.add_member(peer_urls.into_addresses(), true).await
     }
 
@@ -74,7 +74,11 @@ impl Cluster {
     ///
     /// # Errors
     /// [`crate::EtcdError::MemberNotFound`], [`crate::EtcdError::PeerURLExist`], and the errors common to all calls.
-    pub async fn update(&self, id: impl Into<MemberId>, peer_urls: impl IntoAddresses) -> Result<MemberUpdateResponse> {
+    pub async fn update<M>(
+        &self,
+        id: impl Into<MemberId>,
+        peer_urls: impl IntoAddresses<M>,
+    ) -> Result<MemberUpdateResponse> {
         let request = MemberUpdateRequest { id: id.into().0, peer_urls: peer_urls.into_addresses() };
         self.connection.call(method::MEMBER_UPDATE, &request).await
     }

@@ -110,7 +110,7 @@ impl Config {
     /// A configuration with default options. Endpoints have the form `host:port`, `http://host:port`,
     /// `https://host:port` or `unix:path`.
     #[must_use]
-    pub fn new(endpoints: impl IntoAddresses) -> Self {
+    pub fn new<M>(endpoints: impl IntoAddresses<M>) -> Self {
         Self {
             endpoints: endpoints.into_addresses(),
             dial_timeout: Duration::from_secs(5),

@@ -221,7 +221,7 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if one of them is invalid; nothing changes then.
-    pub fn set_endpoints(&self, endpoints: impl IntoAddresses) -> Result<()> {
+    pub fn set_endpoints<M>(&self, endpoints: impl IntoAddresses<M>) -> Result<()> {
         self.inner.transport.set_endpoints(&endpoints.into_addresses())
     }
 
