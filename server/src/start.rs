@@ -100,7 +100,7 @@ pub fn begin(config: &Config) -> Result<Running, StartError> {
     if config.store.memory_mlock {
         lock_memory()?;
     }
-    let core = assemble(config, opened.replica, authenticator);
+    let core = assemble(config, opened.replica, &opened.backend, authenticator);
     core.backend.note_size(opened.backend.size_bytes(), opened.backend.size_in_use_bytes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
     let resources = resources(config, &core, &opened.backend, &dialer)?;
@@ -164,8 +164,10 @@ pub fn begin(config: &Config) -> Result<Running, StartError> {
 }
 
 /// The member around its recovered replica, without threads.
-fn assemble(config: &Config, replica: ReplicaParts, authenticator: Authenticator) -> Arc<Core> {
-    let metrics = Arc::new(Metrics::with_detail(config.listen.extensive_metrics));
+fn assemble(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authenticator: Authenticator) -> Arc<Core> {
+    let mut metrics = Metrics::with_detail(config.listen.extensive_metrics);
+    metrics.open_read_transactions = backend.open_reads();
+    let metrics = Arc::new(metrics);
     let parts = CoreParts {
         audit: audit(config, &replica, &metrics),
         publisher: WatchPublisher::new(replica.reader.revision()),

@@ -13,6 +13,7 @@ mod exchange;
 mod generations;
 mod long_keys;
 mod map_size;
+mod open_reads;
 mod read_only;
 mod shrink;
 mod sizes;
@@ -25,7 +26,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use heed::types::Bytes;
-use heed::{Database, DatabaseFlags, Env, EnvFlags, EnvOpenOptions, MdbError, PutFlags, RoTxn, RwTxn, WithoutTls};
+use heed::{Database, DatabaseFlags, Env, EnvFlags, EnvOpenOptions, MdbError, PutFlags, RwTxn, WithoutTls};
+use kvorum_base::instruments::Gauge;
 use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
 use parking_lot::{Mutex, RwLock};
 
@@ -42,6 +44,7 @@ pub use truncation::{Truncation, find_truncation};
 pub(crate) use truncation::{is_lmdb, live_file};
 
 use long_keys::{InKeyOrder, original_record, stored_key, stored_value};
+use open_reads::OpenRead;
 use shrink::Mirror;
 use sizes::{page_bytes, record_bytes, stored_bytes};
 
@@ -76,6 +79,7 @@ pub struct LmdbBackend {
     next_number: AtomicU64,
     /// The copy in progress, to which commits are also applied.
     mirror: Mutex<Option<Arc<Mirror>>>,
+    open_reads: Arc<Gauge>,
 }
 
 impl LmdbBackend {
@@ -92,7 +96,15 @@ impl LmdbBackend {
         let newest = generations::clean_up(directory)?;
         let current = RwLock::new(Arc::new(Generation::open(&newest, options)?));
         let next_number = AtomicU64::new(generations::number_of(directory, &newest).unwrap_or_default() + 1);
-        Ok(Self { current, directory: directory.to_owned(), options, next_number, mirror: Mutex::default() })
+        let open_reads = Arc::clone(current.read().open_reads.get_or_init(Arc::default));
+        Ok(Self {
+            current,
+            directory: directory.to_owned(),
+            options,
+            next_number,
+            mirror: Mutex::default(),
+            open_reads,
+        })
     }
 
     /// The live environment, which new transactions use.
@@ -114,6 +126,7 @@ impl LmdbBackend {
     fn replace_shared(&self, generation: Arc<Generation>) -> Arc<Generation> {
         // This ends a copy in progress, since its source is no longer live.
         *self.mirror.lock() = None;
+        generation.open_reads.get_or_init(|| self.open_reads());
         std::mem::replace(&mut *self.current.write(), generation)
     }
 }
@@ -186,6 +199,8 @@ pub struct Generation {
     failure: Mutex<Option<BackendError>>,
     /// Pages that scans have mapped since the last release.
     scanned: Mutex<ScannedPages>,
+    /// The backend's count, from the moment at which this generation becomes live.
+    open_reads: OnceLock<Arc<Gauge>>,
 }
 
 impl Generation {
@@ -243,6 +258,7 @@ impl Generation {
             record_bytes: AtomicU64::new(0),
             failure: Mutex::new(None),
             scanned: Mutex::default(),
+            open_reads: OnceLock::new(),
         };
         generation.refresh_size();
         generation
@@ -272,7 +288,7 @@ impl Generation {
     }
 
     fn reader(&self) -> Result<Reader<'_>, BackendError> {
-        let transaction = self.environment.read_txn().map_err(|error| self.error("read", error))?;
+        let transaction = self.begin_read().map_err(|error| self.error("read", error))?;
         Ok(Reader { generation: self, transaction })
     }
 
@@ -454,7 +470,7 @@ fn open_databases(
 
 struct Reader<'g> {
     generation: &'g Generation,
-    transaction: RoTxn<'g, WithoutTls>,
+    transaction: OpenRead<'g>,
 }
 
 impl Reader<'_> {

@@ -80,6 +80,8 @@ macro_rules! metrics {
             pub grpc: GrpcMetrics,
             pub client_requests: ClientRequests,
             pub durations: Durations,
+            /// Shared with the database, which keeps the count.
+            pub open_read_transactions: std::sync::Arc<Gauge>,
             /// Results of [`HEALTH_CHECKS`]: the last result, and the numbers of successes and failures.
             pub(crate) health_checks: [HealthCheckMetrics; HEALTH_CHECKS.len()],
         }
@@ -96,6 +98,7 @@ macro_rules! metrics {
                     grpc: GrpcMetrics::new(),
                     client_requests: ClientRequests::default(),
                     durations: Durations::new(is_extensive),
+                    open_read_transactions: Default::default(),
                     health_checks: Default::default(),
                 }
             }
@@ -260,6 +263,8 @@ impl Metrics {
         self.render_labelled(&mut page, facts);
         Self::render_alarms(&mut page, &facts.alarms);
         self.render_fields(&mut page);
+        let help = "Read transactions that are open on the backend. Reads of values in memory need none.";
+        self.open_read_transactions.render(&mut page, "etcd_mvcc_db_open_read_transactions", "gauge", help);
         self.render_health_checks(&mut page);
         self.grpc.render(&mut page);
         self.client_requests.render(&mut page);

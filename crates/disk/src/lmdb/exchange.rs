@@ -295,7 +295,7 @@ impl Records for Generation {
     }
 
     fn visit(&self, visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>) -> Result<(), ExchangeError> {
-        self.visit_all(&self.environment.read_txn().map_err(|error| self.error("read", error))?, visit)
+        self.visit_all(&*self.begin_read().map_err(|error| self.error("read", error))?, visit)
     }
 }
 

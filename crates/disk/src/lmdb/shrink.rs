@@ -148,7 +148,7 @@ impl Mirror {
 
     fn copy_slice(&self, progress: &mut Progress, bytes: usize) -> Result<bool, heed::Error> {
         let (sources, targets) = (Self::databases(&self.source), Self::databases(&self.target));
-        let reading = self.source.environment.read_txn()?;
+        let reading = self.source.begin_read()?;
         let mut writing = self.target.environment.write_txn()?;
         let mut copied = 0;
         let CopyPosition { mut database, mut last } = std::mem::take(&mut progress.position);
@@ -183,7 +183,7 @@ impl Mirror {
     fn compare(&self) -> Result<(), BackendError> {
         let fail = |error| self.target.error("compare", error);
         let (reading, copied) =
-            (self.source.environment.read_txn().map_err(fail)?, self.target.environment.read_txn().map_err(fail)?);
+            (self.source.begin_read().map_err(fail)?, self.target.environment.read_txn().map_err(fail)?);
         let pairs = Self::databases(&self.source).into_iter().zip(Self::databases(&self.target));
         for (source, target) in pairs {
             let counts = (source.len(&reading).map_err(fail)?, target.len(&copied).map_err(fail)?);

@@ -29,7 +29,7 @@ impl Generation {
     /// Reads the size of every record. Values that have pages of their own are not touched.
     pub(super) fn count_record_bytes(&self) -> Result<u64, BackendError> {
         let fail = |error| self.error("read", error);
-        let transaction = self.environment.read_txn().map_err(fail)?;
+        let transaction = self.begin_read().map_err(fail)?;
         let (mut bytes, mut mapped) = (0, MappedRange::default());
         for database in self.databases.iter().chain([&self.other]) {
             for record in database.iter(&transaction).map_err(fail)? {
@@ -45,7 +45,7 @@ impl Generation {
     /// Sets the size of the records, and reads the others.
     pub(super) fn update_sizes(&self, record_bytes: u64) -> Result<(), BackendError> {
         let fail = |error| self.error("read", error);
-        let transaction = self.environment.read_txn().map_err(fail)?;
+        let transaction = self.begin_read().map_err(fail)?;
         self.set_sizes(page_bytes(self, &transaction).map_err(fail)?, record_bytes);
         Ok(())
     }

@@ -74,7 +74,8 @@ fn backups_that_nobody_reads_give_way_to_others() {
             stream.message().await.expect("a message").expect("not the end of the stream");
             unread.push(stream);
         }
-        eventually(|| open_copies(member.data_dir()) == 4).await;
+        let metric = || member.core().metrics.open_read_transactions.value();
+        eventually(|| open_copies(member.data_dir()) == 4 && metric() == 4).await;
         let mut backup = begin(&Client::new(&member.client_url())).await;
         while backup.message().await.expect("the backup is sent").is_some() {}
         // Only as many stalled backups are ended as needed.
@@ -93,6 +94,7 @@ fn backups_that_nobody_reads_give_way_to_others() {
             }
         }
         assert!(ended_early > 0);
+        eventually(|| metric() == 0).await;
     });
 }
 

@@ -14,6 +14,7 @@ const OTHERS: &[&str] = &[
     "promhttp_",
     "os_",
     "etcd_mvcc_db_total_size",
+    "etcd_mvcc_db_open_read_transactions",
     "etcd_disk_wal_",
     "etcd_disk_backend_",
     "etcd_debugging_disk_backend_",
@@ -33,7 +34,6 @@ const OTHERS: &[&str] = &[
     "etcd_debugging_server_watch_send_loop_",
     "etcd_debugging_snap_",
     "etcd_debugging_store_",
-    "etcd_mvcc_db_open_read_transactions",
 ];
 
 /// Requests through the JSON gateway.
