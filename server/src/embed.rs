@@ -6,7 +6,7 @@
 //! # Ok::<(), kvorum_server::embed::StartError>(())
 //! ```
 //!
-//! All settings are etcd's flags, which `kvorum --help` explains:
+//! Settings are the fields of [`config`](fn@config), or etcd's flags, which `kvorum --help` explains:
 //!
 //! ```no_run
 //! let flags = ["--listen-client-urls=http://localhost:2379", "--quota-backend-bytes=8589934592"];
@@ -19,35 +19,19 @@
 
 use std::path::Path;
 
-use crate::start::{self, Running};
+use crate::config::{self, Command, Config, Failure};
+use crate::start;
 use kvorum_base::urls::Url;
-use kvorum_config::{self as config, Command, Config, Failure};
 
 #[doc(inline)]
-pub use crate::start::StartError;
+pub use crate::start::{Running as Member, StartError};
 
 const ANY_PORT: &str = "http://127.0.0.1:0";
-
-/// A running member. Dropping it completes the requests that it has accepted, and stops it; afterwards the same folder
-/// can be used for another start.
-pub struct Member(Running);
-
-impl Member {
-    /// The URL for clients, the first one if there are several, with the port that the system chose.
-    pub fn client_url(&self) -> String {
-        self.0.client_url()
-    }
-
-    /// Why the member stopped by itself, for example because its disk failed. `None` while it runs.
-    pub fn failure(&self) -> Option<&str> {
-        self.0.core().lifecycle.failure()
-    }
-}
 
 /// Starts a cluster of one member with etcd's defaults, with its data in `data_dir` and on a free port of 127.0.0.1.
 /// Returns once it serves clients.
 pub fn start(data_dir: impl AsRef<Path>) -> Result<Member, StartError> {
-    start::start(&config(data_dir.as_ref())).map(Member)
+    start::start(&config(data_dir.as_ref()))
 }
 
 /// Like [`start`](fn@start), with flags of etcd. A member of a larger cluster only serves once a majority of the members is
@@ -66,7 +50,7 @@ pub fn start_with_flags(data_dir: impl AsRef<Path>, flags: &[impl AsRef<str>]) -
             for notice in notices {
                 tracing::info!(fields = ?notice.fields, "{}", notice.message);
             }
-            start::start(&config).map(Member)
+            start::start(&config)
         }
         Ok(Command::Version | Command::Help) => Err(StartError("--version and --help start no member".to_owned())),
         Err(Failure::Usage { message } | Failure::Refused { message, .. } | Failure::Fatal { message, .. }) => {
@@ -75,16 +59,15 @@ pub fn start_with_flags(data_dir: impl AsRef<Path>, flags: &[impl AsRef<str>]) -
     }
 }
 
-/// The configuration that [`start`](fn@start) uses. For tests of this workspace, which change settings without a flag.
-#[doc(hidden)]
+/// The configuration that [`start`](fn@start) uses, to be changed and passed to [`start::start`].
 pub fn config(data_dir: &Path) -> Config {
     let any_port = Url::parse(ANY_PORT).expect("a valid URL");
-    let mut config = Config::default();
+    let mut config = kvorum_config::Config::default();
     config.files.data_dir = data_dir.to_owned();
     config.listen.listen_client_urls = vec![any_port.clone()];
     config.listen.advertise_client_urls = vec![any_port.clone()];
     config.listen.listen_peer_urls = vec![any_port];
-    config
+    config.into()
 }
 
 #[cfg(test)]
@@ -100,7 +83,7 @@ mod tests {
         let member = start("--name=embedded").unwrap_or_else(|error| panic!("{error}"));
         assert!(member.client_url().starts_with("http://127.0.0.1:") && !member.client_url().ends_with(":0"));
         assert_eq!(
-            member.0.core().reader.members().members.values().map(|member| &*member.name).collect::<Vec<_>>(),
+            member.core().reader.members().members.values().map(|member| &*member.name).collect::<Vec<_>>(),
             ["embedded"]
         );
         assert_eq!(member.failure(), None);

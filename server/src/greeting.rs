@@ -5,7 +5,7 @@ use std::path::absolute;
 use std::sync::Arc;
 
 use kvorum_base::urls::{Scheme, Url};
-use kvorum_server::config::{self, Config};
+use kvorum_config::{self as config, Config};
 use kvorum_server::log::{self, Style};
 use kvorum_server::start::Running;
 

@@ -1,7 +1,8 @@
-//! The Kvorum server as a library. To run a member inside a program or a test, use [`embed`]: it is the whole public API.
+//! The Kvorum server as a library. To run a member inside a program or a test, begin with [`embed`]. The other modules
+//! in this documentation are for programs that give settings as fields instead of flags.
 //!
-//! The other modules are for the binary `kvorum`, for tests and for fuzz targets of this workspace, and may change in any
-//! version:
+//! Hidden items are for the binary `kvorum`, for tests and for fuzz targets of this workspace, and may change in any
+//! version. The server itself is in:
 //!
 //! - `start`: recovery from the data directory, ports, shutdown.
 //! - `member`: the member behind its locks, its background threads, and its connection to the other members.
@@ -12,6 +13,7 @@
 #![deny(missing_docs)]
 #![allow(rustdoc::private_intra_doc_links, reason = "hidden modules are documented for people who change them")]
 
+pub mod config;
 pub mod embed;
 #[allow(missing_docs, reason = "fuzz targets use some of it")]
 mod front;
@@ -23,8 +25,49 @@ mod limits;
 pub mod member;
 #[doc(hidden)]
 pub mod service_manager;
-#[doc(hidden)]
 pub mod start;
 
-#[doc(hidden)]
-pub use {kvorum_config as config, kvorum_telemetry::log};
+#[doc(inline)]
+pub use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
+
+/// Kvorum's own version.
+pub const KVORUM_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The limit of open files, which bounds the connections of a member.
+pub mod descriptors {
+    #[doc(inline)]
+    pub use crate::start::descriptors::{ConnectionShares as Shares, raise, shares};
+}
+
+/// Ids of members and clusters, computed as etcd does.
+pub mod ids {
+    #[doc(inline)]
+    pub use kvorum_base::ids::{cluster_id, member_id, to_hex};
+}
+
+/// etcd's log lines, for a program that has no `tracing` subscriber of its own.
+pub mod log {
+    #[doc(inline)]
+    pub use kvorum_base::{calendar::utc_text as format_time, golang::json::escape_into as escape_json_into};
+    #[doc(hidden)]
+    pub use kvorum_telemetry::log::*;
+    #[doc(inline)]
+    pub use kvorum_telemetry::log::{Level, LogConfig, LogFormat, LogOutput, Logger, Value, emit, flush, init};
+
+    /// Where a [`Logger`] gets the time.
+    pub type Clock = fn() -> std::time::SystemTime;
+}
+
+/// The TLS settings in a [`config::Config`].
+pub mod tls {
+    #[doc(inline)]
+    pub use kvorum_net::tls::{TlsOptions, TlsVersion, Versions, self_signed};
+}
+
+/// The URLs in a [`config::Config`].
+pub mod urls {
+    #[doc(inline)]
+    pub use kvorum_base::golang::quote;
+    #[doc(inline)]
+    pub use kvorum_base::urls::{Scheme, Url, UrlError, join, parse_list, parse_many};
+}

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kvorum_base::ids::to_hex;
 use kvorum_base::manual;
-use kvorum_server::config::{self, Command, Config, Failure, Notice};
+use kvorum_config::{self as config, Command, Config, Failure, Notice};
 use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
 use kvorum_server::start::Running;
@@ -154,7 +154,7 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
     greeting::show_start(config);
     // If that cannot be found out, the start reports why.
     announce(&config.start_lines(!kvorum_server::start::is_first_start(config).unwrap_or(true)));
-    match kvorum_server::start::begin(config) {
+    match kvorum_server::start::launch(config) {
         Ok(running) => {
             greeting::show_when_ready(&running, config);
             let member = ("local-member-id", Value::Text(to_hex(running.core().config.member_id)));

@@ -2,11 +2,14 @@
 //! threads.
 
 mod blocking;
+#[doc(hidden)]
 pub mod check;
 mod client_port;
+#[doc(hidden)]
 pub mod descriptors;
 mod discovery_service;
 mod ports;
+#[doc(hidden)]
 pub mod recovery;
 mod running;
 mod srv_records;
@@ -74,14 +77,20 @@ impl std::error::Error for StartError {}
 
 /// Starts a member and returns once it serves clients. The configuration must be valid. A member of a larger cluster
 /// only serves once a majority of the members is running; this waits for as long as that takes.
-pub fn start(config: &Config) -> Result<Running, StartError> {
+pub fn start(config: &crate::config::Config) -> Result<Running, StartError> {
     let running = begin(config)?;
     running.wait_until_ready()?;
     Ok(running)
 }
 
 /// Starts a member and returns at once. [`Running::wait_until_ready`] waits until it serves clients.
-pub fn begin(config: &Config) -> Result<Running, StartError> {
+pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
+    launch(&config.grouped())
+}
+
+/// [`begin`], with the server's own form of the configuration.
+#[doc(hidden)]
+pub fn launch(config: &Config) -> Result<Running, StartError> {
     let shares = descriptors::shares().map_err(StartError)?;
     let with_members = if is_first_start(config)? {
         // As in etcd, later starts do not even parse it.
@@ -207,6 +216,7 @@ fn start_traces(config: &Config, core: &Core) -> Result<Option<Traces>, StartErr
 }
 
 /// Whether there is no log from an earlier start.
+#[doc(hidden)]
 pub fn is_first_start(config: &Config) -> Result<bool, StartError> {
     let log_exists = Wal::exists(&RealFileSystem, &config.effective_wal_dir());
     log_exists.map(|exists| !exists).map_err(|error| StartError::new("write-ahead log", error))

@@ -21,7 +21,8 @@ use crate::start::ports::PortUrls;
 use crate::start::{StartError, clamp};
 use kvorum_config::{AutoCompaction, Config};
 
-/// A running member. Dropping it stops it.
+/// A running member. Dropping it completes the requests that it has accepted, and stops it; afterwards the same folder
+/// can be used for another start.
 pub struct Running {
     core: Arc<Core>,
     resources: Arc<Resources>,
@@ -131,6 +132,12 @@ impl Running {
         self.urls.metrics.iter().map(Url::to_string).collect()
     }
 
+    /// Why the member stopped by itself, for example because its disk failed. `None` while it runs.
+    pub fn failure(&self) -> Option<&str> {
+        self.core.lifecycle.failure()
+    }
+
+    #[doc(hidden)]
     pub fn core(&self) -> &Arc<Core> {
         &self.core
     }
@@ -150,6 +157,7 @@ impl Running {
     }
 
     /// Completes accepted requests, makes them durable and stops. Can be called repeatedly.
+    /// The folder is free for another start once this value is dropped.
     pub fn stop(&mut self) {
         self.core.lifecycle.start_draining();
         self.core.lifecycle.wait_for_cleanups();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kvorum_server::config::{BufferLimits, Config, ConnectionLimits};
+use kvorum_config::{BufferLimits, Config, ConnectionLimits};
 use kvorum_server::start::Running;
 use kvorum_testkit::embed::Member;
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use kvorum_server::config::{Config, ConnectionLimits};
+use kvorum_config::{Config, ConnectionLimits};
 use kvorum_server::start::Running;
 use kvorum_testkit::embed::Member;
 

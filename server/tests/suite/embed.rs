@@ -33,7 +33,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::etcdserverpb::watch_client::WatchClient;
 use kvorum_api::mvccpb::Event;
-use kvorum_server::config::Config;
+use kvorum_config::Config;
 use kvorum_server::start::Running;
 use kvorum_testkit::client::{Fingerprint, Watch, key_range, put, watch_all, whole_range};
 use kvorum_testkit::embed::{Cluster, Member, url};

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_config::{self as config, Command, Failure};
 use kvorum_net::trust::AcceptAnyCertificate;
-use kvorum_server::config::{self, Command, Failure};
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, Issued, write, write_pair};
 use kvorum_testkit::embed::{Cluster, Member};

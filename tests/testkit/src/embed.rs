@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use kvorum_base::urls::Url;
-use kvorum_server::config::{self, ClusterState, Command, Config};
-use kvorum_server::start::{Running, StartError, begin};
+use kvorum_config::{self as config, ClusterState, Command, Config};
+use kvorum_server::start::{Running, StartError, launch};
 
 use crate::Folder;
 use crate::client::{Client, Fingerprint};
@@ -48,7 +48,7 @@ impl Member {
     /// Creates a member with folder and addresses, without starting it.
     pub fn prepare(change: impl FnOnce(&mut Config)) -> Member {
         let folder = Folder::new();
-        let mut config = kvorum_server::embed::config(&folder.join("data"));
+        let mut config = Config::clone(&kvorum_server::embed::config(&folder.join("data")));
         config.listen.listen_peer_urls = vec![url(&free_url())];
         change(&mut config);
         Member { config, running: None, client: OnceLock::new(), folder }
@@ -80,7 +80,7 @@ impl Member {
     pub fn begin(&mut self) -> Result<(), StartError> {
         assert!(self.running.is_none(), "the member is already running");
         self.client = OnceLock::new();
-        self.running = Some(begin(&self.config)?);
+        self.running = Some(launch(&self.config)?);
         Ok(())
     }
 

@@ -38,14 +38,20 @@ impl NumberErrorReason {
             NumberErrorReason::Range => "value out of range",
         }
     }
+
+    /// The error text of `strconv`.
+    #[must_use]
+    pub fn number_text(self) -> &'static str {
+        match self {
+            NumberErrorReason::Syntax => "invalid syntax",
+            NumberErrorReason::Range => "value out of range",
+        }
+    }
 }
 
 impl fmt::Display for NumberError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = match self.reason {
-            NumberErrorReason::Syntax => "invalid syntax",
-            NumberErrorReason::Range => "value out of range",
-        };
+        let why = self.reason.number_text();
         write!(formatter, "strconv.{}: parsing {}: {why}", self.function, quote(&self.text))
     }
 }
