@@ -1,0 +1,37 @@
+//! Checks the promise of VERSIONS.md that programs keep working. Each release has a program that uses what it added to
+//! the Rust interfaces, and a file in `lists` with what it added to flags, routes, metrics and `kvorumpb`. Neither is ever
+//! changed to make a test pass. The programs use no crate of this workspace but `kvorum-client` and `kvorum-server`.
+//!
+//! To add a release, at its commit:
+//!
+//! 1. Run `KVORUM_RECORD_RELEASE=NAME cargo test -p kvorum-promises`, which writes `lists/NAME.txt`. Add new pages to
+//!    `lists::PAGES` first.
+//! 2. Write `release_NAME.rs` with every public item that no earlier program uses, and run it below.
+//! 3. Name the release in VERSIONS.md.
+
+// Programs deny warnings, so a deprecation breaks them.
+#![deny(deprecated)]
+
+#[macro_use]
+mod forms;
+mod lists;
+mod release_966bc37;
+mod release_f1c0894_client;
+mod release_f1c0894_server;
+
+use kvorum_testkit::{Folder, run};
+
+#[test]
+fn a_client_of_f1c0894_works() {
+    run(async { release_f1c0894_client::run(Folder::new().path()).await.expect("the program succeeds") });
+}
+
+#[test]
+fn an_embedded_member_of_f1c0894_works() {
+    run(async { release_f1c0894_server::run(Folder::new().path()).await.expect("the program succeeds") });
+}
+
+#[test]
+fn a_program_of_966bc37_works() {
+    run(async { release_966bc37::run(Folder::new().path()).await.expect("the program succeeds") });
+}
