@@ -158,7 +158,7 @@ fn is_same_address(one: &Url, other: &Url) -> bool {
 }
 
 fn ip_address(url: &Url) -> Option<IpAddr> {
-    url.host().parse().ok().filter(|_| url.socket_path().is_none())
+    url.host().parse().ok().filter(|_| url.socket_path().is_none()).map(|address: IpAddr| address.to_canonical())
 }
 
 /// Whether some URL of the member has this port on a single address of IPv6.
