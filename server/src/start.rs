@@ -193,15 +193,15 @@ fn resources(
         dialer: dialer.clone(),
         renewer: Arc::new(Renewer::new(Arc::clone(core), dialer.clone())),
         answers: SharedAnswers::default(),
-        traces: start_traces(config, core)?,
+        traces: start_traces(config, core),
     }))
 }
 
-fn start_traces(config: &Config, core: &Core) -> Result<Option<Traces>, StartError> {
-    let Some(traces) = &config.traces else { return Ok(None) };
+/// As in etcd, a member starts whatever the collector's address is.
+fn start_traces(config: &Config, core: &Core) -> Option<Traces> {
     let member = MemberNames { id: core.config.member_id, name: config.name.clone() };
-    let started = Traces::start(traces, &member, &core.metrics);
-    started.map(Some).map_err(|error| StartError::new("cannot send traces", error))
+    let report = |error: &String| tracing::error!(error, "cannot send traces; check --distributed-tracing-address");
+    Traces::start(config.traces.as_ref()?, &member, &core.metrics).inspect_err(report).ok()
 }
 
 /// Whether there is no log from an earlier start.

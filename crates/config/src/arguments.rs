@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::flags::{self, FLAGS, Flag, Kind};
 use super::gates::GateSettings;
-use super::old_names::{self, Now, OldName};
+use super::old_names::{self, OldName};
 use super::{Failure, Notice};
 use kvorum_base::golang::{self, NumberError, quote};
 use kvorum_base::urls::{self, Url};
@@ -169,16 +169,6 @@ impl Values {
             Some(message) => Err(Failure::refused(message, std::mem::take(notices))),
             None => Ok(()),
         }
-    }
-
-    /// Applies a leftover, unless the flag that replaces it is given. The error says why its value has no effect.
-    pub fn apply_leftover(&mut self, old: OldName, text: &str) -> Result<(), String> {
-        let Some((flag, text)) = old.translate(text)? else { return Ok(()) };
-        let is_shadowed = match old.now {
-            Now::Gate(gate) => self.gates(flag.name).is_set(gate),
-            _ => self.is_given(flag.name),
-        };
-        if is_shadowed { Err(format!("--{} has precedence", flag.name)) } else { self.set(flag, &text) }
     }
 
     /// Where etcd treats a file differently from the same flags.

@@ -1,8 +1,8 @@
 //! The configuration of a member, read from the command line and `ETCD_*` variables, or from a file. Flags, defaults,
 //! checks and messages are those of etcd 3.7.1.
 //!
-//! This crate starts nothing and opens no socket. It reads only the file of `--config-file`, and the machine's address
-//! and memory if a default depends on them.
+//! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the machine's address and
+//! memory if a default depends on them, and what the machine permits if a setting of an older etcd does.
 
 mod arguments;
 mod default_host;
@@ -12,8 +12,11 @@ mod file;
 mod flags;
 mod gates;
 mod help;
+mod leftovers;
 pub mod limits;
 mod logging;
+#[doc(hidden)]
+pub mod machine;
 pub mod memory;
 mod notices;
 mod old_names;
@@ -346,7 +349,7 @@ pub fn parse_text(path: &str, text: impl AsRef<[u8]>, mut notices: Vec<Notice>) 
 
 fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Failure> {
     notices.extend(notices::deprecations(&values));
-    notices.extend(apply_leftovers(&mut values, extras));
+    notices.extend(leftovers::apply(&mut values, extras));
     let mut log = LogConfig::default();
     let checked = logging::config(&values).and_then(|configured| {
         log = configured;
@@ -361,25 +364,6 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
         }
         Err(failure) => Err(Failure::Refused { message: failure.0, notices, log }),
     }
-}
-
-/// Applies variables and settings of files that have names of an older etcd. etcd 3.7 ignores them, so one that
-/// would make the settings invalid is ignored here too.
-fn apply_leftovers(values: &mut Values, extras: &file::FileOnlySettings) -> Vec<Notice> {
-    let check = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
-    let leftovers = std::mem::take(&mut values.leftovers);
-    let apply = |(old, text): (old_names::OldName, String)| {
-        let mut changed = values.clone();
-        let applied = changed.apply_leftover(old, &text).and_then(|()| match check(&changed) {
-            Err(ConfigError(reason)) if check(values).is_ok() => Err(reason),
-            _ => Ok(()),
-        });
-        if applied.is_ok() {
-            *values = changed;
-        }
-        notices::old_name(old, applied.err().as_deref())
-    };
-    leftovers.into_iter().map(apply).collect()
 }
 
 /// A duration for which 0 and negative values mean the same.
@@ -713,7 +697,9 @@ impl Config {
     pub fn local_peer_address(&self) -> Option<IpAddr> {
         let urls = self.listen.initial_advertise_peer_urls.iter().filter(|_| self.feature_gates.set_member_local_addr);
         let addresses = urls.filter_map(|url| url.host().parse::<IpAddr>().ok());
-        addresses.into_iter().find(|address| !address.is_loopback() && !address.is_unspecified())
+        addresses
+            .map(|address| address.to_canonical())
+            .find(|address| !address.is_loopback() && !address.is_unspecified())
     }
 
     /// How long a request may take before it times out.

@@ -121,6 +121,11 @@ impl Default for LogConfig {
     }
 }
 
+/// Whether the journal accepts lines. The error is that of a start with this output.
+pub fn check_journal() -> Result<(), String> {
+    Journal::connect().map(drop)
+}
+
 /// Formats log lines and writes them to the outputs.
 pub struct Logger {
     level: Level,

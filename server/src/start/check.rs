@@ -9,9 +9,9 @@ mod resources;
 mod settings;
 
 use std::fmt;
-use std::path::Path;
 
 use kvorum_base::golang::printable;
+use kvorum_config::machine::{check_writable, nearest_existing};
 
 use kvorum_config::{self as config, Command, Failure};
 
@@ -133,24 +133,4 @@ impl Findings<'_> {
     fn refuse(&mut self, text: impl fmt::Display) {
         self.add(Verdict::Refused, text);
     }
-}
-
-/// The path itself, or else the directory in which its first missing part would be created.
-fn nearest_existing(path: &Path) -> &Path {
-    // A link counts, even if it leads nowhere.
-    path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."))
-}
-
-/// Whether this user may write to a path, or create it. The error names cause and remedy.
-fn check_writable(path: &Path) -> Result<(), String> {
-    let existing = nearest_existing(path);
-    if existing != path && !existing.is_dir() {
-        return Err(format!("cannot create {}: {} is no directory", path.display(), existing.display()));
-    }
-    rustix::fs::access(existing, rustix::fs::Access::WRITE_OK).map_err(|error| {
-        format!(
-            "cannot write to {}: {error}. Run the check as the user of the member, who must own it",
-            existing.display()
-        )
-    })
 }

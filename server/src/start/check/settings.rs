@@ -1,16 +1,17 @@
 //! The settings that a start only tries after it has parsed them, and those whose effect differs from etcd's.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::path::Path;
 
 use kvorum_base::urls::Url;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap;
 
-use super::{Findings, check_writable};
+use super::{Findings, Verdict};
 use crate::start::{descriptors, is_first_start};
 use kvorum_auth::Authenticator;
+use kvorum_config::machine::{check_log_output, check_writable, folder_of};
 use kvorum_config::{Config, Notice};
 use kvorum_telemetry::log::{Level, LogOutput, Value};
 
@@ -64,7 +65,8 @@ fn check_initial_cluster(config: &Config) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// etcd may have the ports, so this only tries whether the addresses belong to this machine, and compares them.
+/// etcd may have the ports, so this only tries whether the addresses belong to this machine and whether this user may
+/// open such ports, and compares them.
 fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
     let listen = &config.listen;
     let lists = [
@@ -82,15 +84,26 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
             continue;
         }
         let host = if url.host() == "localhost" { "127.0.0.1" } else { url.host().trim_matches(['[', ']']) };
-        let Ok(address) = host.parse::<IpAddr>() else { continue };
+        let Ok(address) = host.parse().map(|address: IpAddr| address.to_canonical()) else { continue };
         if TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
             findings.refuse(format!("cannot listen on {url}: {address} is no address of this machine"));
         }
+        // UDP needs the same privilege, and takes no port from a member.
+        if UdpSocket::bind((address, url.port().unwrap_or(0)))
+            .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+        {
+            let remedy = "choose a higher one, or give Kvorum the capability CAP_NET_BIND_SERVICE";
+            findings.refuse(format!("cannot listen on {url}: its port is privileged; {remedy}"));
+        }
         let is_for_clients = std::ptr::eq(list, lists[0]) || std::ptr::eq(list, lists[2]);
         let collides = |(other, other_address, is_other_for_clients): &&(&Url, IpAddr, bool)| {
-            // URLs for clients with the same address share one socket.
-            let is_shared = is_for_clients && *is_other_for_clients && other.host_port() == url.host_port();
-            let overlaps = address == *other_address || address.is_unspecified() || other_address.is_unspecified();
+            // URLs of one list with the same address share one socket, and so do all for clients.
+            let is_same = address == *other_address || (address.is_unspecified() && other_address.is_unspecified());
+            let is_shared = (is_same && list.iter().any(|own| std::ptr::eq(own, *other)))
+                || (is_for_clients && *is_other_for_clients && other.host_port() == url.host_port());
+            // `0.0.0.0` leaves the addresses of IPv6 to a URL that names one.
+            let covers = |one: IpAddr, other: IpAddr| one.is_unspecified() && (one.is_ipv6() || other.is_ipv4());
+            let overlaps = is_same || covers(address, *other_address) || covers(*other_address, address);
             other.port() == url.port() && url.port() != Some(0) && overlaps && !is_shared
         };
         if let Some((other, ..)) = taken.iter().find(collides).filter(|_| !listen.socket_reuse_port) {
@@ -100,25 +113,13 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."))
-}
-
 fn check_outputs(config: &Config, findings: &mut Findings<'_>) {
+    let is_rotated = config.log.rotation.is_some();
     for output in &config.log.outputs {
-        let LogOutput::File(path) = output else { continue };
-        let folder = folder_of(path);
-        match (check_writable(path), config.log.rotation) {
-            (Err(reason), Some(_)) => findings.warn(format!("--log-outputs: {reason}")),
-            (Err(reason), None) => findings.refuse(format!("--log-outputs: {reason}")),
-            (Ok(()), None) if !folder.is_dir() => {
-                findings.refuse(format!("--log-outputs: the directory {} does not exist", folder.display()));
-            }
-            (Ok(()), None) if path.is_dir() => {
-                findings.refuse(format!("--log-outputs: {} is a directory; name a file in it", path.display()));
-            }
-            (Ok(()), _) => {}
-        }
+        let Err(reason) = check_log_output(output, is_rotated) else { continue };
+        // A file that is rotated is opened again later.
+        let verdict = if is_rotated && *output != LogOutput::Journal { Verdict::Warning } else { Verdict::Refused };
+        findings.add(verdict, format!("--log-outputs: {reason}"));
     }
     if let Some(Err(reason)) = config.audit.as_ref().map(|audit| check_writable(&audit.path)) {
         findings.warn(format!("--audit-log: {reason}"));

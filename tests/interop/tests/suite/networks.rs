@@ -41,17 +41,22 @@ fn assert_both_families_serve(port: u16, path: &str) {
 #[test]
 fn wildcard_addresses_serve_both_families() {
     let Some(server) = server_with_ipv6() else { return };
-    for hosts in [&["0.0.0.0"][..], &["[::]"], &["0.0.0.0", "[::]"], &["0.0.0.0", "[::1]"]] {
+    for hosts in [&["0.0.0.0"][..], &["[::]"], &["0.0.0.0", "[::]"], &["0.0.0.0", "[::1]"], &["[::ffff:0.0.0.0]"]] {
         let ports = [("client", "/health"), ("peer", "/version"), ("metrics", "/metrics")].map(|of| (of, free_port()));
         let flags = ports.map(|((kind, _), port)| {
             let urls: Vec<String> = hosts.iter().map(|host| format!("http://{host}:{port}")).collect();
             format!("--listen-{kind}-urls={}", urls.join(","))
         });
         let _member = Member::start(&server, &flags.each_ref().map(String::as_str)).expect("the member starts");
+        let mut check = Command::new(tools::kvorum());
+        check.args(["--check", "--advertise-client-urls=http://a:1", "--data-dir", &Folder::new().file("data")]);
+        tools::run(check.args(&flags)).expect("the check accepts what starts");
         ports.iter().for_each(|((_, path), port)| assert_both_families_serve(*port, path));
     }
     let member = Member::start(&server, &[]).expect("the member starts");
-    for (subcommand, host) in [("gateway", "0.0.0.0"), ("grpc-proxy", "0.0.0.0"), ("grpc-proxy", "")] {
+    for (subcommand, host) in
+        [("gateway", "0.0.0.0"), ("grpc-proxy", "0.0.0.0"), ("grpc-proxy", ""), ("gateway", "[::ffff:0.0.0.0]")]
+    {
         let port = free_port();
         let listen = format!("--listen-addr={host}:{port}");
         let _proxy = Proxy::start(&server, subcommand, &[member.url()], &[&listen]).expect("the proxy starts");

@@ -1,0 +1,52 @@
+//! Variables and settings of a file that have the names of an older etcd. etcd 3.7 ignores them. Here they take effect,
+//! unless that would prevent a start that etcd makes, or switch off a check of certificates that etcd keeps.
+
+use super::arguments::Values;
+use super::file::FileOnlySettings;
+use super::old_names::{Now, OldName};
+use super::{Config, ConfigError, Notice, logging, machine, notices};
+
+/// Applies the leftovers that `values` has collected, and returns a warning for each.
+pub(super) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notice> {
+    let leftovers = std::mem::take(&mut values.leftovers).into_iter();
+    let apply = |(old, text): (OldName, String)| {
+        let applied = with_leftover(values, extras, old, &text).map(|changed| *values = changed);
+        notices::old_name(old, applied.err().as_deref())
+    };
+    leftovers.map(apply).collect()
+}
+
+/// The error says why the leftover is ignored.
+fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text: &str) -> Result<Values, String> {
+    let mut changed = values.clone();
+    let Some((flag, text)) = old.translate(text)? else { return Ok(changed) };
+    let is_shadowed = match old.now {
+        Now::Gate(gate) => values.gates(flag.name).is_set(gate),
+        _ => values.is_given(flag.name),
+    };
+    if is_shadowed {
+        return Err(format!("--{} has precedence", flag.name));
+    }
+    changed.set(flag, &text)?;
+    let validate = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
+    if let Err(ConfigError(reason)) = validate(&changed)
+        && validate(values).is_ok()
+    {
+        return Err(reason);
+    }
+    match flag.name {
+        "peer-skip-client-san-verification" if changed.bool(flag.name) => {
+            Err("only its present name switches this check off; until then, certificates must name their members"
+                .into())
+        }
+        "max-learners" if changed.signed(flag.name) < values.signed(flag.name) => {
+            Err("a limit below the default can prevent a start".into())
+        }
+        "memory-mlock" if changed.bool(flag.name) => machine::check_memory_lock(),
+        "log-outputs" => logging::config(&changed).map_or(Ok(()), |log| {
+            log.outputs.iter().try_for_each(|output| machine::check_log_output(output, log.rotation.is_some()))
+        }),
+        _ => Ok(()),
+    }
+    .map(|()| changed)
+}

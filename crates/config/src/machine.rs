@@ -1,0 +1,59 @@
+//! Whether this machine lets this process do what its settings ask for. Nothing here changes anything. Errors name cause and
+//! remedy.
+
+use std::path::Path;
+
+use kvorum_telemetry::log::{self, LogOutput};
+
+/// The path itself, or else the directory in which its first missing part would be created.
+pub fn nearest_existing(path: &Path) -> &Path {
+    // A link counts, even if it leads nowhere.
+    path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."))
+}
+
+/// The directory that holds a file.
+pub fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."))
+}
+
+/// Whether this user may write to a path, or create it.
+pub fn check_writable(path: &Path) -> Result<(), String> {
+    let existing = nearest_existing(path);
+    if existing != path && !existing.is_dir() {
+        return Err(format!("cannot create {}: {} is no directory", path.display(), existing.display()));
+    }
+    rustix::fs::access(existing, rustix::fs::Access::WRITE_OK).map_err(|error| {
+        format!("cannot write to {}: {error}. Run as the user of the member, who must own it", existing.display())
+    })
+}
+
+/// Whether an output of the log can be opened. Rotation creates missing directories.
+pub fn check_log_output(output: &LogOutput, is_rotated: bool) -> Result<(), String> {
+    match output {
+        LogOutput::Stderr | LogOutput::Stdout => Ok(()),
+        LogOutput::Journal => log::check_journal().map_err(|reason| format!("{reason}: log to stderr or to a file")),
+        LogOutput::File(path) if path.is_dir() => Err(format!("{} is a directory; name a file in it", path.display())),
+        LogOutput::File(path) if !is_rotated && !folder_of(path).is_dir() => {
+            Err(format!("the directory {} does not exist", folder_of(path).display()))
+        }
+        LogOutput::File(path) => check_writable(path),
+    }
+}
+
+/// Whether the process has no limit for locked memory, or Linux's capability to exceed it. Other limits are too low,
+/// because the database's whole address range counts.
+pub fn check_memory_lock() -> Result<(), String> {
+    const CAP_IPC_LOCK: u32 = 14;
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let capabilities =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    // The capability has no effect in a user namespace, which maps only some users.
+    let is_confined = std::fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| !map.contains(" 4294967295"));
+    let is_unlimited = rustix::process::getrlimit(rustix::process::Resource::Memlock).current.is_none();
+    match capabilities {
+        Some(bits) if is_unlimited || (bits >> CAP_IPC_LOCK & 1 == 1 && !is_confined) => Ok(()),
+        _ => {
+            Err("--memory-mlock locks all memory of the process: run with CAP_IPC_LOCK or `ulimit -l unlimited`".into())
+        }
+    }
+}
