@@ -9,9 +9,9 @@
 #   migrate.sh remove NAME STOP                   hand leadership on if NAME has it, stop it, remove it from the cluster
 #
 # STOP, START and CHECK are shell commands, e.g. "ssh m1 systemctl stop etcd". CHECK runs `kvorum --check` with the member's
-# flags on its machine; if it fails, nothing is changed. START and CHECK of `add` find NAME and INITIAL_CLUSTER in their
-# environment. MIGRATE_CTL is the tool to ask with (kvorumctl; etcdctl 3.5 or later does as well), MIGRATE_PATIENCE the
-# seconds that anything may take (120).
+# flags on its machine; if it fails, nothing is changed. On the way back to etcd, CHECK is `true`. START and CHECK of `add`
+# find NAME and INITIAL_CLUSTER in their environment. MIGRATE_CTL is the tool to ask with (kvorumctl; etcdctl 3.5 or later
+# does as well), MIGRATE_PATIENCE the seconds that anything may take (120).
 set -euo pipefail
 
 ctl=${MIGRATE_CTL:-kvorumctl}
@@ -84,13 +84,18 @@ operate() {
     bash -c "$2" || { echo "migrate.sh: failed: $2" >&2; exit 1; }
 }
 
-# Runs the operator's call of `kvorum --check`. There is none on the way back to etcd.
+# Runs the operator's call of `kvorum --check`; only the operator knows the member's machine and flags. Without one, a person
+# must agree, and a script gets a warning.
 check_member() {
+    local reply
     if [[ -n $1 ]]; then
         operate "checking the member's settings and data" "$1"
-    else
-        echo "no CHECK command was given: kvorum --check is not run"
+        return
     fi
+    echo "migrate.sh: no CHECK command was given, so kvorum --check has not seen this member" >&2
+    [[ -t 0 ]] || return 0
+    read -rp "Continue without it? [y/N] " reply
+    [[ $reply == [yY]* ]] || { echo "migrate.sh: nothing was changed" >&2; exit 1; }
 }
 
 # The list of members. A cluster that just changed may need more than one attempt to answer.

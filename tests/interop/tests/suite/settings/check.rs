@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use kvorum_testkit::certificates::{CertificateSpec, write, write_pair};
+use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Signal};
 use kvorum_testkit::wait::{eventually_after, soon, until};
 use kvorum_testkit::{Folder, tools};
+use rustix::fs::{Mode, OFlags};
+use rustix::pty::{self, OpenptFlags};
 
 use super::write_certificates;
 
@@ -138,9 +141,9 @@ fn the_check_reports_settings_and_creates_nothing() {
         ("--log-outputs=@/none/log", 1, "REFUSED settings", "does not exist"),
         ("--data-dir=@/etcd.yml/data", 1, "REFUSED data", "is no directory"),
         ("--data-dir=@/link", 1, "REFUSED data", "link"),
-        ("--listen-metrics-urls=http://0.0.0.0:1,http://127.0.0.1:1", 1, "REFUSED settings", "the same port"),
+        ("--listen-metrics-urls=http://0.0.0.0:2381,http://127.0.0.1:2381", 1, "REFUSED settings", "the same port"),
         ("--listen-metrics-urls=http://127.0.0.1:2380", 1, "REFUSED settings", "the same port"),
-        ("--listen-metrics-urls=http://127.0.0.1:1,http://127.0.0.2:1", 0, "ok settings", "are valid"),
+        ("--listen-metrics-urls=http://127.0.0.1:2381,http://127.0.0.2:2381", 0, "ok settings", "are valid"),
         ("--listen-metrics-urls=unix://@/none/socket", 1, "REFUSED settings", "does not exist"),
         ("--peer-cert-allowed-cn=", 0, "warning settings", "--peer-cert-allowed-cn is empty"),
     ] {
@@ -166,10 +169,10 @@ fn the_check_tries_the_certificates() {
             "--name=m --data-dir=@/data --{side}cert-file=@/{certificate}.crt --{side}key-file=@/{key}.key \
              --{side}trusted-ca-file=@/ca.crt {}",
             match side {
-                "" => "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1",
+                "" => "--listen-client-urls=https://127.0.0.1:2379 --advertise-client-urls=https://127.0.0.1:2379",
                 _ =>
-                    "--listen-peer-urls=https://127.0.0.1:2 --initial-advertise-peer-urls=https://127.0.0.1:2 \
-                      --initial-cluster=m=https://127.0.0.1:2,n=https://127.0.0.1:3",
+                    "--listen-peer-urls=https://127.0.0.1:2380 --initial-advertise-peer-urls=https://127.0.0.1:2380 \
+                      --initial-cluster=m=https://127.0.0.1:2380,n=https://127.0.0.1:2382",
             }
         );
         line.split_whitespace().map(|flag| flag.replace('@', &folder.path().display().to_string())).collect::<Vec<_>>()
@@ -191,25 +194,108 @@ fn the_check_tries_the_certificates() {
     }
 }
 
-/// The script stops nothing if the check finds a reason against it.
+/// Arguments of `unshare` that run Kvorum without privileges, locked memory and journal, in a network of its own if asked.
+fn confined(has_own_network: bool) -> Option<(PathBuf, Vec<String>)> {
+    let unshare = tools::or_skip(tools::program("unshare"))?;
+    let script = r#"mount -t tmpfs none /run && ulimit -l 0 && exec "$0" -U "$@""#;
+    let namespaces = if has_own_network { "-rmn" } else { "-rm" };
+    let arguments = [namespaces, "sh", "-c", script, unshare.to_str()?, tools::kvorum().to_str()?].map(str::to_owned);
+    tools::or_skip(tools::run(Command::new(&unshare).args(&arguments).arg("--version")))?;
+    Some((unshare, arguments.into()))
+}
+
+#[test]
+fn the_check_refuses_what_the_machine_does_not_permit() {
+    let Some((unshare, arguments)) = confined(true) else { return };
+    let folder = Folder::new();
+    let listen = "--listen-client-urls=http://0.0.0.0:2379 --listen-peer-urls=http://0.0.0.0:2380";
+    for (flag, finding) in [
+        ("--listen-metrics-urls=http://0.0.0.0:1024", None),
+        ("--listen-metrics-urls=http://0.0.0.0:1023", Some("its port is privileged")),
+        ("--log-outputs=systemd/journal", Some("can't find journal")),
+    ] {
+        let mut check = Command::new(&unshare);
+        check.args(&arguments).args(["--check", "--advertise-client-urls=http://a:1", flag]).args(listen.split(' '));
+        let refusal = tools::run(check.current_dir(folder.path())).err();
+        assert_eq!(refusal.is_some(), finding.is_some(), "{flag}: {refusal:?}");
+        assert!(refusal.as_ref().zip(finding).is_none_or(|(text, finding)| text.contains(finding)), "{refusal:?}");
+    }
+}
+
+/// etcd 3.7 ignores these variables.
+#[test]
+fn settings_of_an_older_etcd_that_cannot_work_prevent_no_start() {
+    let Some((unshare, arguments)) = confined(false) else { return };
+    let variables = [
+        ("ETCD_EXPERIMENTAL_MEMORY_MLOCK", "true"),
+        ("ETCD_LOG_OUTPUT", "systemd/journal"),
+        ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "-1"),
+        ("ETCD_EXPERIMENTAL_ENABLE_DISTRIBUTED_TRACING", "true"),
+        ("ETCD_EXPERIMENTAL_DISTRIBUTED_TRACING_ADDRESS", "no address"),
+    ];
+    let mut member = Member::prepare(&unshare, &[]);
+    member.set_program(&unshare, &arguments.iter().map(String::as_str).collect::<Vec<_>>());
+    member.set_environment(variables.map(|(name, value)| (name.to_owned(), value.into())).into());
+    member.restart().expect("the member starts");
+    let log = member.log();
+    assert!(log.matches("ignored-because").count() == 3 && log.contains("cannot send traces"), "{log}");
+}
+
+/// Runs the script for a cluster of one member. Returns whether it succeeded, and its output and errors.
+fn migrate(member: &Member, arguments: &[&str], input: Stdio) -> (bool, String) {
+    let mut script = Command::new(tools::workspace_root().join("docs/migrate.sh"));
+    script.args(arguments).env("MIGRATE_CTL", tools::kvorumctl()).env("ETCDCTL_ENDPOINTS", member.url());
+    let output = script.stdin(input).output().expect("it runs");
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).expect("text"))
+}
+
+/// The script stops nothing and adds nobody if the check finds a reason against it.
 #[test]
 fn the_migration_script_runs_the_check_first() {
-    let Some(bash) = tools::or_skip(tools::program("bash")) else { return };
+    let Some(_bash) = tools::or_skip(tools::program("bash")) else { return };
     let member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
-    let run = |more: &[&str]| {
-        let check = format!("'{}' --check {}", tools::kvorum().display(), flags(&member, more).join(" "));
-        let mut script = Command::new(&bash);
-        script.arg(tools::workspace_root().join("docs/migrate.sh")).args([
-            "in-place",
-            "echo STOP",
-            "echo START",
-            &check,
-        ]);
-        script.env("MIGRATE_CTL", tools::kvorumctl()).env("ETCDCTL_ENDPOINTS", member.url());
-        let output = script.output().expect("it runs");
-        let shown = String::from_utf8(output.stdout).expect("text");
-        (output.status.success(), shown.contains("Nothing was changed"), shown.contains("STOP"))
+    let run = |change: &[&str], flags: &str| {
+        let check = format!("'{}' --check {flags}", tools::kvorum().display());
+        let (succeeded, shown) = migrate(&member, &[change, &[&check]].concat(), Stdio::null());
+        assert!(shown.contains("Nothing was changed"), "{shown}");
+        (succeeded, shown.contains("CHANGED"))
     };
-    assert_eq!(run(&["--auth-token=unknown"]), (false, true, false));
-    assert_eq!(run(&[]), (true, true, true));
+    let (in_place, own) = (["in-place", "echo CHANGED", "true"], flags(&member, &[]).join(" "));
+    assert_eq!(run(&in_place, &format!("{own} --auth-token=unknown")), (false, false));
+    assert_eq!(run(&in_place, &own), (true, true));
+
+    let peer_url = format!("http://{}", free_address());
+    let add = ["add", "new", &peer_url, "echo CHANGED; exit 1"];
+    let new = format!(
+        r#"--name "$NAME" --initial-cluster "$INITIAL_CLUSTER" --initial-cluster-state existing --data-dir {} \
+           --initial-advertise-peer-urls {peer_url}"#,
+        member.folder().file("new")
+    );
+    let is_listed = || {
+        let list = tools::run(Command::new(tools::kvorumctl()).args(["member", "list", "--endpoints", member.url()]));
+        list.expect("a list").contains(&peer_url)
+    };
+    assert_eq!((run(&add, &format!("{new} --name other")), is_listed()), ((false, false), false));
+    // The failed start ends the script, which would otherwise wait for the member.
+    assert_eq!((run(&add, &new), is_listed()), ((false, true), true));
+}
+
+#[test]
+fn the_migration_script_asks_a_person_before_it_goes_on_without_a_check() {
+    let Some(_bash) = tools::or_skip(tools::program("bash")) else { return };
+    let member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
+    let run = |input| {
+        let (succeeded, shown) = migrate(&member, &["in-place", "echo CHANGED", "true"], input);
+        assert!(shown.contains("kvorum --check"), "{shown}");
+        (succeeded, shown.contains("CHANGED"))
+    };
+    assert_eq!(run(Stdio::null()), (true, true));
+    for (answer, goes_on) in [("\n", false), ("y\n", true)] {
+        let keyboard = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal");
+        pty::unlockpt(&keyboard).expect("a new terminal");
+        let name = pty::ptsname(&keyboard, Vec::new()).expect("a name");
+        let terminal = rustix::fs::open(&*name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty());
+        rustix::io::write(&keyboard, answer.as_bytes()).expect("typed");
+        assert_eq!(run(terminal.expect("its other end").into()), (goes_on, goes_on));
+    }
 }
