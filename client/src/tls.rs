@@ -247,7 +247,9 @@ fn explain(error: io::Error) -> io::Error {
             format!("invalid peer certificate: {summary}{text}")
         }
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            "tls: first record does not look like a TLS handshake: the server speaks plain http, use http://".to_owned()
+            let text =
+                "tls: first record does not look like a TLS handshake: the server speaks plain http, use http://";
+            return io::Error::new(io::ErrorKind::Unsupported, text);
         }
         _ => return error,
     };

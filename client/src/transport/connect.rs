@@ -43,7 +43,32 @@ pub async fn open_socket(endpoint: &str, is_secure: bool) -> io::Result<Socket> 
 /// Connects. The error names what failed, not the endpoint.
 pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Duplex>> {
     let stream = open(endpoint, config.proxy_from_environment).await?;
-    if endpoint.is_secure() { secure(stream, endpoint, config).await } else { Ok(stream) }
+    match endpoint.address() {
+        Address::Unix(path) if config.has_tls() => secure_socket(stream, endpoint, path, config).await,
+        _ if endpoint.is_secure() => secure(stream, endpoint.host(), config).await,
+        _ => Ok(stream),
+    }
+}
+
+/// As in clientv3, TLS settings apply to `unix:` too, and a certificate may name the socket's file. Beyond that, it may name
+/// `localhost`, and `unix:` also reaches a socket without TLS.
+async fn secure_socket(
+    stream: Box<dyn Duplex>,
+    endpoint: &Endpoint,
+    path: &str,
+    config: &Config,
+) -> io::Result<Box<dyn Duplex>> {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof, Unsupported};
+    let error = match secure(stream, endpoint.host(), config).await {
+        Ok(secured) => return Ok(secured),
+        Err(error) => error,
+    };
+    let stream = open(endpoint, false).await?;
+    if !endpoint.is_secure() && matches!(error.kind(), Unsupported | UnexpectedEof | ConnectionReset | BrokenPipe) {
+        return Ok(stream);
+    }
+    let file = path.rsplit('/').next().unwrap_or(path);
+    secure(stream, file.rsplit_once(':').map_or(file, |(name, _port)| name), config).await.map_err(|_| error)
 }
 
 async fn open(endpoint: &Endpoint, may_use_proxy: bool) -> io::Result<Box<dyn Duplex>> {
@@ -66,13 +91,13 @@ async fn open(endpoint: &Endpoint, may_use_proxy: bool) -> io::Result<Box<dyn Du
 }
 
 #[cfg(feature = "tls")]
-async fn secure(stream: Box<dyn Duplex>, endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Duplex>> {
+async fn secure(stream: Box<dyn Duplex>, host: &str, config: &Config) -> io::Result<Box<dyn Duplex>> {
     let tls = config.tls.as_ref().ok_or_else(|| io::Error::other("TLS is not configured"))?;
-    Ok(Box::new(crate::tls::handshake(tls, stream, endpoint.host()).await?))
+    Ok(Box::new(crate::tls::handshake(tls, stream, host).await?))
 }
 
 #[cfg(not(feature = "tls"))]
-async fn secure(_stream: Box<dyn Duplex>, _endpoint: &Endpoint, _config: &Config) -> io::Result<Box<dyn Duplex>> {
+async fn secure(_stream: Box<dyn Duplex>, _host: &str, _config: &Config) -> io::Result<Box<dyn Duplex>> {
     Err(io::Error::other("this build has no TLS: enable the feature `tls` of kvorum-client"))
 }
 

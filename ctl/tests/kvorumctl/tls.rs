@@ -90,6 +90,34 @@ fn trusted_client_certificates_are_accepted() {
 }
 
 #[test]
+fn tls_flags_apply_to_sockets_that_have_tls() {
+    let authority = Authority::new("authority");
+    for (names, is_accepted) in [(&["etcd.sock"], true), (&["localhost"], true), (&["other.sock"], false)] {
+        let files = Folder::new();
+        write(files.path(), "ca.crt", authority.pem());
+        write_pair(files.path(), "server", &authority.issue(CertificateSpec { names, ..CertificateSpec::default() }));
+        let flags = "--cert-file=@/server.crt --key-file=@/server.key --advertise-client-urls=unix://@/plain \
+                     --listen-client-urls=unix://@/plain,unixs://@/etcd.sock,unixs://@/etcd.sock:2379";
+        let server = TestServer::start_with_flags(&words(&replace_folder(files.path(), flags)));
+        let run = |endpoint: &str, timeouts: &str| {
+            server.run(&replace_folder(
+                files.path(),
+                &format!("get a --cacert @/ca.crt --endpoints {endpoint} {timeouts}"),
+            ))
+        };
+        assert_eq!(run("unix://@/plain", "").code, 0);
+        if is_accepted {
+            for endpoint in ["unix://@/etcd.sock", "unixs://@/etcd.sock", "unix:@/etcd.sock:2379"] {
+                assert_eq!(run(endpoint, "").errors, "", "{endpoint} with a certificate for {names:?}");
+            }
+        } else {
+            assert!(run("unix://@/etcd.sock", HANDSHAKE_TIMEOUTS).errors.contains("not valid for name"));
+            assert_eq!(run("unixs://@/plain", SHORT_TIMEOUTS).code, 1);
+        }
+    }
+}
+
+#[test]
 fn certificate_errors_are_explained() {
     let secured = TlsServer::new();
     for (line, detail) in [
