@@ -43,12 +43,22 @@ impl HttpProxy {
         })
     }
 
-    /// Go ignores a value with white space, and speaks plain HTTP to the proxy even if its URL says `https`.
+    /// Go ignores a value that is no URL, even with `http://` before it. That leaves those with a scheme and a wrong host or
+    /// port, with which it fails too.
     fn parse(url: &str) -> Result<Option<Self>, &'static str> {
-        if url.is_empty() || url.contains(char::is_whitespace) {
+        let is_escape = |rest: &str| rest.get(..2).is_some_and(|hex| hex.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        if url.is_empty() || url.contains(|c: char| c <= ' ') || !url.split('%').skip(1).all(is_escape) {
             return Ok(None);
         }
-        let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+        match url.split_once("://") {
+            Some((scheme, rest)) => Self::parse_parts(scheme, rest).map(Some),
+            None if url.contains(|c| "\"<>\\^`{|}".contains(c)) => Ok(None),
+            None => Ok(Self::parse_parts("", url).ok()),
+        }
+    }
+
+    /// Go speaks plain HTTP to the proxy even if its URL says `https`.
+    fn parse_parts(scheme: &str, rest: &str) -> Result<Self, &'static str> {
         if scheme.to_ascii_lowercase().starts_with("socks") {
             return Err("names a SOCKS proxy, which is not supported");
         }
@@ -58,9 +68,10 @@ impl HttpProxy {
             let (name, password) = user.split_once(':').unwrap_or((user, ""));
             STANDARD.encode(percent_decoded(format!("{name}:{password}").as_bytes()))
         });
-        let (host, port) = split_host_port(address).ok_or("has no valid host and port")?;
+        let is_valid = |(host, _): &(&str, _)| host.contains(':') == address.starts_with('[');
+        let (host, port) = split_host_port(address).filter(is_valid).ok_or("has no valid host and port")?;
         let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| "has an invalid port")?;
-        Ok(Some(Self { host: host.replacen("%25", "%", 1), port, credentials }))
+        Ok(Self { host: host.replacen("%25", "%", 1), port, credentials })
     }
 
     /// Opens a tunnel. The proxy resolves the host's name. Callers must set a timeout.
@@ -211,6 +222,12 @@ mod tests {
             ("socks5://proxy:1080", Err("names a SOCKS proxy, which is not supported")),
         ] {
             assert_eq!(HttpProxy::parse(url), expected, "{url}");
+        }
+        // etcdctl 3.7.1 connects directly with each of these.
+        for url in
+            ["127.0.0.1:x", "::1", "[x]:1", "[::1", "a^b:1", "%zz", "http://me:%zz@a:1", "http://a:1/%zz", "a\x01"]
+        {
+            assert_eq!(HttpProxy::parse(url), Ok(None), "{url}");
         }
     }
 }
