@@ -11,6 +11,7 @@ mod compaction;
 mod completion;
 mod defrag;
 mod del;
+mod descendants;
 mod discovery;
 mod downgrade;
 mod elect;

@@ -5,11 +5,13 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
+use super::descendants::Descendants;
 use crate::command::{EXIT_ERROR, Word};
 use kvorum_base::golang;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, WaitOptions, wait};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Why a command failed.
 #[derive(Debug)]
@@ -72,41 +74,67 @@ pub async fn run<'a>(
     command: &[Word],
     environment: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
 ) -> Result<(), ChildError> {
-    run_until(command, environment, std::future::pending()).await
+    let failed = |error| ChildError::Start(command[0].to_string(), error);
+    let Some(prepared) = prepare(command, environment) else { return Ok(()) };
+    outcome(tokio::process::Command::from(prepared).status().await.map_err(failed)?)
 }
 
-/// Like [`run`], but sends SIGTERM to the command when `terminated` completes.
+/// Who gets SIGTERM first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// The command, which may end its own processes in order.
+    Command,
+    /// The command and all that it has started.
+    Everything,
+}
+
+/// Like [`run`], but sends SIGTERM when `must_stop` completes. Then it also ends what the command leaves behind, and waits
+/// for that. Nothing else in this process may have children meanwhile.
 ///
 /// # Errors
 /// Those of [`run`].
 pub async fn run_until<'a>(
     command: &[Word],
     environment: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
-    terminated: impl Future<Output = ()>,
+    must_stop: impl Future<Output = Stop>,
 ) -> Result<(), ChildError> {
-    let [program, arguments @ ..] = command else { return Ok(()) };
-    let failed = |error| ChildError::Start(program.to_string(), error);
-    let mut child = tokio::process::Command::new(program.os_text())
-        .args(arguments.iter().map(Word::os_text))
-        .envs(environment)
-        .stdin(Stdio::null())
-        .spawn()
-        .map_err(failed)?;
-    let exited = tokio::select! {
-        status = child.wait() => Some(status),
-        () = terminated => None,
-    };
-    let status = match exited {
-        Some(status) => status,
-        None => {
-            if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) {
-                // Fails only if the command has just exited.
-                kill_process(id, Signal::TERM).ok();
-            }
-            child.wait().await
+    let failed = |error| ChildError::Start(command[0].to_string(), error);
+    let Some(mut prepared) = prepare(command, environment) else { return Ok(()) };
+    let mut exits = signal(SignalKind::child()).map_err(failed)?;
+    let mut descendants = Descendants::adopt();
+    let child = Pid::from_child(&prepared.spawn().map_err(failed)?);
+    let (mut must_stop, mut is_stopping, mut status) = (std::pin::pin!(must_stop), false, None);
+    loop {
+        while let Ok(Some((process, exited))) = wait(WaitOptions::NOHANG) {
+            status = status.or((process == child).then(|| ExitStatus::from_raw(exited.as_raw())));
         }
-    };
-    let status = status.map_err(failed)?;
+        if let Some(status) = status
+            && !(is_stopping && descendants.terminate_all())
+        {
+            return outcome(status);
+        }
+        tokio::select! {
+            _ = exits.recv() => {}
+            stop = &mut must_stop, if !is_stopping => {
+                is_stopping = true;
+                if stop == Stop::Everything {
+                    descendants.terminate_all();
+                }
+                descendants.terminate(child);
+            }
+        }
+    }
+}
+
+/// None if the command has no words.
+fn prepare<'a>(command: &[Word], environment: impl IntoIterator<Item = (&'a str, &'a OsStr)>) -> Option<Command> {
+    let (program, arguments) = command.split_first()?;
+    let mut prepared = Command::new(program.os_text());
+    prepared.args(arguments.iter().map(Word::os_text)).envs(environment).stdin(Stdio::null());
+    Some(prepared)
+}
+
+fn outcome(status: ExitStatus) -> Result<(), ChildError> {
     if status.success() { Ok(()) } else { Err(ChildError::Ended(status)) }
 }
 

@@ -7,7 +7,7 @@ use kvorum_client::recipes::mutex::{Mutex, MutexGuard};
 use kvorum_client::recipes::session::Session as LeaseSession;
 use kvorum_client::{Client, EventExt as _};
 
-use super::child;
+use super::child::{self, Stop};
 use super::session;
 use super::session::{Session, interrupted, terminated};
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed, Word};
@@ -26,7 +26,7 @@ pub const COMMAND: Command = Command {
     long: "Wait for a lock, print its key, and hold it until interrupted. With a command, hold it while the command runs, and\n\
            exit with its exit code; SIGTERM is passed on to it. The command finds the lock's key in ETCD_LOCK_KEY and the\n\
            revision in ETCD_LOCK_REV. If the lock is lost, the command gets SIGTERM, and the exit code is 1.\n\
-           A script must pass the signal on to what it has started, with exec or trap.",
+           On Linux, so do the processes that it has started; elsewhere it must pass the signal on, with exec or trap.",
     examples: &[
         ("Hold a lock until interrupted", "kvorumctl lock nightly"),
         ("Run a command that must not run twice at a time", "kvorumctl lock nightly ./backup.sh"),
@@ -90,6 +90,7 @@ async fn run_locked(
             end = guard.lost() => loss = Some(end.to_string()),
             () = key_deleted(client, &guard) => loss = Some(KEY_DELETED.to_owned()),
         }
+        if loss.is_some() { Stop::Everything } else { Stop::Command }
     };
     let exited = child::run_until(command, environment, must_end).await;
     if let Some(cause) = loss {

@@ -71,7 +71,8 @@ fn a_command_runs_under_the_lock() {
 fn a_command_that_loses_its_lock_is_ended_and_fails() {
     let server = TestServer::start();
     let lost = |outcome: Outcome| {
-        let error = outcome.errors.lines().next();
+        // The shell may report that its `sleep` was terminated.
+        let error = outcome.errors.lines().find(|line| line.starts_with("Error: "));
         assert_eq!((outcome.code, error), (1, Some("Error: lock lost while the command was running")));
     };
     let script = "trap 'echo told; exit 0' TERM; echo $ETCD_LOCK_KEY; while kill -0 $PPID; do sleep 0.01; done";
@@ -86,6 +87,33 @@ fn a_command_that_loses_its_lock_is_ended_and_fails() {
     let script = "trap '' TERM; exec \"$0\" del $ETCD_LOCK_KEY";
     lost(server.run_words(&["lock", "l", "--", "sh", "-c", script, env!("CARGO_BIN_EXE_kvorumctl")], ""));
     assert_eq!(server.output("lease list"), "found 0 leases\n");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn what_a_command_has_started_ends_before_the_lock_does() {
+    let server = TestServer::start();
+    let is_running = |line: &String| std::path::Path::new("/proc").join(line).exists();
+    // Each prints its number: an orphan, a grandchild in the background, and one that its parent waits for.
+    let script = "sleeper() { sh -c 'echo $$; exec sleep 120 >&- 2>&-'; }; (sleeper &); sleeper & sleeper; true";
+    for is_lost in [true, false] {
+        // The shell leaves a child of its own to kvorumctl, which is none of the command's.
+        let lock = server.command(&["lock", "l", "--", "sh", "-c", script]);
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", r#"sleep 120 >&- 2>&- & echo $!; exec "$0" "$@""#]).arg(lock.get_program());
+        shell.args(lock.get_args()).env("KVORUMCTL_ENDPOINTS", server.address());
+        let command = RunningCommand::start(shell);
+        let (foreign, started) = (command.next_line(), command.next_lines(3));
+        if is_lost {
+            server.output("del --prefix l/");
+        } else {
+            command.signal(Signal::TERM);
+        }
+        while !command.next_error_line().starts_with("Error: ") {}
+        assert_eq!((started.iter().find(|line| is_running(line)), is_running(&foreign)), (None, true));
+        let foreign = rustix::process::Pid::from_raw(foreign.parse().expect("a number")).expect("a process");
+        rustix::process::kill_process(foreign, Signal::KILL).expect("it runs");
+    }
 }
 
 #[test]
