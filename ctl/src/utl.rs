@@ -7,7 +7,8 @@ mod restore;
 mod snapshot;
 
 use std::fmt::Display;
-use std::fs::File;
+use std::fs::{File, FileType};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -166,10 +167,23 @@ fn log_info<V: Clone + Into<serde_json::Value>>(message: &str, fields: &[(&str, 
 
 /// Fails with Go's error text if a file does not exist.
 fn check_exists(path: &Path) -> Result<(), Failure> {
+    refuse_pipe(path)?;
     std::fs::metadata(path).map(drop).map_err(|error| {
         let text = golang::io_error_text(&error);
         Failure::new(EXIT_ERROR, format!("stat {}: {text}", path.display()))
     })
+}
+
+/// A database is not read from front to back. To open a named pipe would even wait for its writer.
+fn refuse_pipe(path: &Path) -> Result<(), Failure> {
+    let is_stream = |kind: FileType| kind.is_fifo() || kind.is_socket() || kind.is_char_device();
+    let first_line = match std::fs::metadata(path) {
+        Ok(file) if is_stream(file.file_type()) => format!("seek {}: illegal seek", path.display()),
+        Err(error) if path == Path::new("-") => format!("open -: {}", golang::io_error_text(&error)),
+        _ => return Ok(()),
+    };
+    let detail = "A database cannot be read from a pipe or device: write it to a file first, and name that file.";
+    Err(Failure::new(EXIT_ERROR, first_line).with_detail(detail))
 }
 
 /// Opens a file with a shared lock. A running etcd member locks its database, so this waits until the member has stopped.

@@ -28,7 +28,7 @@ use kvorum_node::conf_state;
 use kvorum_store::keyspace::{members, meta};
 use kvorum_store::{Bucket, CommitBatch, Member, Membership, Operation, Revision, membership_v2_json};
 
-use super::{log_info, to_failure};
+use super::{log_info, refuse_pipe, to_failure};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Flag, Parsed};
 
 pub(super) const DATA_DIRECTORY: Flag = Flag::text("data-dir", "new data directory to write; without it, <name>.etcd");
@@ -182,6 +182,7 @@ impl Restore<'_> {
     /// The first line of each error is etcdutl's.
     fn open_snapshot(&self) -> Result<DatabaseFile, Failure> {
         let file = database_file::locate(self.file);
+        refuse_pipe(&file)?;
         let path = file.display();
         let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
         let length = std::fs::metadata(&file).map_err(failed)?.len();

@@ -280,3 +280,20 @@ fn a_compressed_snapshot_is_recognized_by_its_contents() {
         }
     }
 }
+
+#[test]
+fn a_pipe_is_refused_with_the_advice_to_use_a_file() {
+    let folder = Folder::new();
+    let (named, target) = (folder.join("pipe"), folder.join("target"));
+    tools::run(std::process::Command::new("mkfifo").arg(&named)).expect("a named pipe");
+    for pipe in ["/dev/stdin", "-", text(&named)] {
+        let restore = ["snapshot", "restore", pipe, "--data-dir", text(&target), "--skip-hash-check"];
+        for arguments in [&restore, &restore[..5], &["snapshot", "status", pipe], &["hashkv", pipe]] {
+            let mut command = std::process::Command::new(kvorumutl());
+            let output = command.args(arguments).stdin(std::process::Stdio::piped()).output().expect("the tool runs");
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(1) && stderr.contains("to a file first"), "{arguments:?}: {stderr}");
+            assert!(!target.exists() && !stderr.contains("skip-hash-check"), "{stderr}");
+        }
+    }
+}
