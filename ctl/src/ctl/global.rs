@@ -30,7 +30,8 @@ const DIAL_TIMEOUT: Flag =
 pub const COMMAND_TIMEOUT: Flag =
     Flag::duration("command-timeout", "give up a short command after this time, not counting connecting").or("5s");
 const KEEPALIVE_TIME: Flag =
-    Flag::duration("keepalive-time", "ping the member after this time without traffic; less than 5s means 5s").or("2s");
+    Flag::duration("keepalive-time", "ping the member after this time without traffic; less than 10s means 10s")
+        .or("2s");
 const KEEPALIVE_TIMEOUT: Flag =
     Flag::duration("keepalive-timeout", "close the connection when a ping is not answered in this time").or("6s");
 const MAX_REQUEST_BYTES: Flag = Flag::number("max-request-bytes", "largest request to send, in bytes (0 means 2 MiB)");
@@ -80,6 +81,9 @@ pub const FLAGS: &[Flag] = &[
     DISCOVERY_SRV,
     DISCOVERY_SRV_NAME,
 ];
+
+/// As in Go's gRPC. Members may be set to disconnect clients that ping more often than etcdctl does.
+const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Environment variables that only one command reads, without their prefix.
 const COMMAND_VARIABLES: [&str; 2] = ["WATCH_KEY", "WATCH_RANGE_END"];
@@ -235,11 +239,15 @@ impl Settings {
             let has_no_scheme = |endpoint: &&mut String| !endpoint.contains("://") && !endpoint.starts_with("unix");
             endpoints.iter_mut().filter(has_no_scheme).for_each(|endpoint| endpoint.insert_str(0, "http://"));
         }
+        let keepalive_time = match self.parsed.duration(&KEEPALIVE_TIME) {
+            Duration::ZERO => Duration::ZERO,
+            time => time.max(KEEPALIVE_TIME_MIN),
+        };
         let mut config = Config::new(endpoints)
             .proxy_from_environment(true)
             .dial_timeout(self.dial_timeout)
             .request_timeout(self.command_timeout)
-            .keepalive(self.parsed.duration(&KEEPALIVE_TIME), self.parsed.duration(&KEEPALIVE_TIMEOUT));
+            .keepalive(keepalive_time, self.parsed.duration(&KEEPALIVE_TIMEOUT));
         if let Ok(bytes @ 1..) = usize::try_from(self.parsed.number(&MAX_REQUEST_BYTES)) {
             config = config.max_send_bytes(bytes);
         }
@@ -397,6 +405,15 @@ mod tests {
         let (parsed, _) =
             read_flags(&[(&ENDPOINTS, "d")], &[("KVORUMCTL_ENDPOINTS", "c")]).expect("flag overrides the variable");
         assert_eq!(parsed.value(&ENDPOINTS), "d");
+    }
+
+    #[test]
+    fn pings_are_no_more_frequent_than_those_of_etcdctl() {
+        for (given, used) in [("2s", "10s"), ("9s", "10s"), ("11s", "11s"), ("0", "0ns")] {
+            let (parsed, _) = read_flags(&[(&KEEPALIVE_TIME, given)], &[]).expect("a valid flag");
+            let config = Settings::from_flags(parsed).and_then(|settings| settings.config()).expect("valid settings");
+            assert!(format!("{config:?}").contains(&format!("keepalive_time: {used},")), "{given}: {config:?}");
+        }
     }
 
     #[test]

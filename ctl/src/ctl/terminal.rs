@@ -4,7 +4,10 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _, Stdin, Write as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
-use crate::command::{EXIT_ERROR, EXIT_INTERRUPTED, Failure};
+use crate::command::{EXIT_ERROR, Failure};
+
+/// The exit code of etcdctl after Ctrl-C at a prompt.
+pub const EXIT_PROMPT_INTERRUPTED: u8 = 255;
 
 /// Control characters that a terminal handles itself, except while a password is typed.
 pub const CONTROL_C: u8 = 0x03;
@@ -27,7 +30,7 @@ pub fn has_colours() -> bool {
 /// etcdctl, it trims white space, and treats the end of the input as the end of the line.
 ///
 /// # Errors
-/// When reading fails, or the user presses Ctrl-C ([`EXIT_INTERRUPTED`]).
+/// When reading fails, or the user presses Ctrl-C ([`EXIT_PROMPT_INTERRUPTED`]).
 pub fn ask_password(prompt: &str) -> Result<String, Failure> {
     let failed = |error: std::io::Error| Failure::new(EXIT_ERROR, error.to_string());
     let input = std::io::stdin();
@@ -38,7 +41,7 @@ pub fn ask_password(prompt: &str) -> Result<String, Failure> {
     let line = if echo_off.is_some() { read_typed_line(&input) } else { read_line(&input) };
     drop(echo_off);
     output.write_all(b"\n").map_err(failed)?;
-    let line = line.map_err(failed)?.ok_or_else(|| Failure::new(EXIT_INTERRUPTED, "interrupted"))?;
+    let line = line.map_err(failed)?.ok_or_else(|| Failure::new(EXIT_PROMPT_INTERRUPTED, "interrupted"))?;
     Ok(String::from_utf8_lossy(&line).trim().to_owned())
 }
 

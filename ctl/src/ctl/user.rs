@@ -10,7 +10,7 @@ use super::messages::with_header;
 use super::output::{Answer, Style, Text, print_bytes};
 use super::role::RoleAnswer;
 use super::{session, terminal};
-use crate::command::{Action, Command, EXIT_BAD_ARGUMENTS, EXIT_INTERRUPTED, Failure, Flag, Parsed};
+use crate::command::{Action, Command, EXIT_BAD_ARGUMENTS, Failure, Flag, Parsed};
 use kvorum_base::golang::json;
 
 const INTERACTIVE: Flag =
@@ -120,7 +120,7 @@ fn new_password(parsed: &Parsed, user: &str) -> Result<String, Failure> {
     }
     let ask = |prompt: String| {
         let to_usage_failure = |failure: Failure| match failure.exit_code {
-            EXIT_INTERRUPTED => failure,
+            terminal::EXIT_PROMPT_INTERRUPTED => failure,
             _ => Failure::usage(format!("failed to ask password: {}", failure.message)),
         };
         terminal::ask_password(&prompt).map_err(to_usage_failure)

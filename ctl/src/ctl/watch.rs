@@ -5,6 +5,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::WatchResponse as Message;
+use kvorum_client::EtcdError::{AuthOldRevision, InvalidAuthToken, PermissionDenied, UserEmpty};
 use kvorum_client::response::ResponseHeader;
 use kvorum_client::{Client, Event, EventExt as _, EventType, Watch, WatchError, WatchResponse};
 use prost::Message as _;
@@ -14,7 +15,7 @@ use super::child;
 use super::messages::{header_json, key_value_json};
 use super::output::{Answer, Printer, Style, Text, print_bytes};
 use super::session;
-use super::session::{Session, error_text, failure};
+use super::session::{Session, error_text, failure, status_text};
 use super::txn::split;
 use crate::command::{
     Action, Command, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure, Flag, Parsed, Word, parse_flags,
@@ -236,7 +237,11 @@ fn print_cancellation(printer: Printer, error: &WatchError) -> Result<(), Failur
         },
         // clientv3 does not keep the header of this response.
         WatchError::Cancelled(error) => {
-            Cancellation { header: ResponseHeader::default(), compact_revision: 0, text: error_text(error) }
+            // Members send a whole status as the reason if authentication refuses a watch.
+            let has_status =
+                [PermissionDenied, UserEmpty, InvalidAuthToken, AuthOldRevision].iter().any(|one| error.is(*one));
+            let text = if has_status { status_text(error) } else { error_text(error) };
+            Cancellation { header: ResponseHeader::default(), compact_revision: 0, text }
         }
         // The watch failed without a response that could be printed.
         error => {

@@ -100,7 +100,7 @@ fn interrupt_restores_echo() {
     terminal.type_keys(b"sec\x03");
     terminal.read_until("Error: interrupted");
     assert!(terminal.echoes());
-    assert_eq!(terminal.exit_code(), Some(5));
+    assert_eq!(terminal.exit_code(), Some(255));
 }
 
 #[test]
