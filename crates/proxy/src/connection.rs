@@ -25,9 +25,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::grpc::{Reply, Requests};
-use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, PREFACE_TIME, STREAM_WINDOW_BYTES};
+use crate::limits::{
+    CALL_BYTES, CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, PREFACE_TIME, READ_CALL_BYTES, STREAM_WINDOW_BYTES,
+    TOKEN_COPIES,
+};
 use crate::pages::{self, Pages};
-use crate::services::{Call, Services};
+use crate::services::{Call, Services, is_read};
 use crate::socket::Socket;
 use crate::unread::Unread;
 use crate::upstream::Caller;
@@ -128,12 +131,11 @@ async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>)
         .handshake::<_, Bytes>(socket.clone());
     let Ok(Ok(mut connection)) = tokio::time::timeout(PREFACE_TIME, handshake).await else { return };
     let mut pinger = Pinger::new(connection.ping_pong(), &port.keepalive);
-    let client = Arc::new(Client {
+    let client = Client {
         number: port.clients.fetch_add(1, Ordering::Relaxed),
         unread: Unread::new(&port.unread),
         bodies: Bodies::default(),
-        calls: AtomicUsize::new(0),
-    });
+    };
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
     let mut settings_due = Some(Box::pin(tokio::time::sleep(PREFACE_TIME)));
     let end = poll_fn(|context| {
@@ -153,7 +155,7 @@ async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>)
             }
         }
         socket.resume(&client.bodies, context);
-        match socket.check_pings(client.calls.load(Ordering::Relaxed) > 0) {
+        match socket.check_pings(client.unread.has_calls()) {
             true => Poll::Pending,
             false => Poll::Ready(End::TooManyPings),
         }
@@ -169,26 +171,10 @@ struct Client {
     number: usize,
     unread: Arc<Unread>,
     bodies: Bodies,
-    /// Calls that are running.
-    calls: AtomicUsize,
-}
-
-/// Counts a call while it runs.
-struct Running(Arc<Client>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.calls.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 /// Checks the headers of a request and starts its call.
-fn begin(
-    services: &Arc<Services>,
-    client: &Arc<Client>,
-    request: Request<RecvStream>,
-    mut respond: SendResponse<Bytes>,
-) {
+fn begin(services: &Arc<Services>, client: &Client, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
     if bursts::is_canceled(&mut respond) {
         return;
     }
@@ -199,10 +185,11 @@ fn begin(
         Ok(timeout) => timeout,
         Err((http_status, status)) => return reply.refuse(http_status, &status),
     };
-    if client.unread.is_full() {
-        return reply.refuse(StatusCode::OK, &kvorum_api::EtcdError::RequestTooManyRequests.into());
-    }
     let token = head.headers.get("token").and_then(|token| token.to_str().ok()).filter(|token| !token.is_empty());
+    let fixed_bytes = if is_read(head.uri.path()) { READ_CALL_BYTES } else { CALL_BYTES };
+    let Some(running) = client.unread.open_call(fixed_bytes + TOKEN_COPIES * token.map_or(0, str::len)) else {
+        return reply.refuse(StatusCode::OK, &kvorum_api::EtcdError::RequestTooManyRequests.into());
+    };
     let require_leader = headers.requires_leader();
     let call = Call {
         client_number: client.number,
@@ -212,8 +199,6 @@ fn begin(
         requests: Requests::new(client.bodies.add(body), headers.encoding, &client.unread),
         reply,
     };
-    client.calls.fetch_add(1, Ordering::Relaxed);
-    let running = Running(Arc::clone(client));
     let services = Arc::clone(services);
     tokio::spawn(async move {
         services.serve(call).await;

@@ -43,8 +43,17 @@ pub const READER_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How often a range or a watch checks whether its connection has room again.
 pub const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
-/// What a call counts besides its reply while that is unread: its task, and its stream in h2.
-pub const UNREAD_CALL_BYTES: usize = 3 * 1024;
+/// What an open call counts towards [`CONNECTION_UNREAD_BYTES_MAX`] besides its messages: its task, and its streams to the
+/// client and to the cluster. A range or transaction takes less, because most wait for their turn. A call that does not fit
+/// is refused with "too many requests".
+pub const CALL_BYTES: usize = 12 * 1024;
+pub const READ_CALL_BYTES: usize = 4 * 1024;
+
+/// A call also counts this many copies of its token.
+pub const TOKEN_COPIES: usize = 5;
+
+/// The text of a refusal is cut here. It may quote headers of the request, and is not counted while it is unread.
+pub const REFUSAL_TEXT_BYTES_MAX: usize = 512;
 
 /// A reply up to this size is never refused for lack of room.
 pub const SMALL_REPLY_BYTES_MAX: usize = 1024;

@@ -123,8 +123,7 @@ impl Services {
         let work = async {
             let message =
                 requests.next().await?.ok_or_else(|| Status::new(Code::Internal, "the request has no message"))?;
-            let reads = matches!(path, "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/Txn");
-            let _turn = if reads { Some(requests.turn().await?) } else { None };
+            let _turn = if is_read(path) { Some(requests.turn().await?) } else { None };
             let is_range = path == "/etcdserverpb.KV/Range";
             // Boxed, so that a call that waits for its turn or for its client takes little memory.
             let call = || self.answer(path, connection, caller, message.clone());
@@ -157,6 +156,11 @@ impl Services {
             _ => Ok(reply),
         }
     }
+}
+
+/// Whether calls of this method take turns, because their replies can be large.
+pub fn is_read(path: &str) -> bool {
+    matches!(path, "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/Txn")
 }
 
 /// Runs `work` until the client's deadline. The client library has the same deadline, but not for reading the request.

@@ -1,5 +1,5 @@
 //! Counts the memory that the proxy spends on a connection: replies from their first byte that arrives from the cluster
-//! to the last one that is written to the client, events that wait, and requests that are not answered.
+//! to the last one that is written to the client, events that wait, requests that are not answered, and open calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,6 +18,8 @@ use crate::limits::{
 pub struct Unread {
     connection: AtomicUsize,
     all: Arc<AtomicUsize>,
+    /// What its open calls take. It is no part of `all`, where the idle streams of many clients would leave no room.
+    calls: AtomicUsize,
     /// When a part of a large reply last arrived from the cluster, or was read by the client.
     last_progress: Mutex<Instant>,
     /// Turns of the reads that wait for the cluster, whose connections all clients share.
@@ -32,6 +34,7 @@ impl Unread {
         Arc::new(Self {
             connection: AtomicUsize::new(0),
             all: Arc::clone(all),
+            calls: AtomicUsize::new(0),
             last_progress: Mutex::new(Instant::now()),
             reading: Semaphore::new(CONNECTION_READS_MAX),
             inflating: Semaphore::new(1),
@@ -45,8 +48,21 @@ impl Unread {
 
     /// A client that has read nearly everything gets a reply of any size.
     fn has_room(&self, own: usize, bytes: usize, bytes_max: usize) -> bool {
-        own <= CONNECTION_UNREAD_BYTES_FLOOR
-            || (own + bytes <= bytes_max && self.all.load(Ordering::Relaxed) + bytes <= UNREAD_BYTES_MAX)
+        let (calls, all) = (self.calls.load(Ordering::Relaxed), self.all.load(Ordering::Relaxed));
+        own <= CONNECTION_UNREAD_BYTES_FLOOR || (own + calls + bytes <= bytes_max && all + bytes <= UNREAD_BYTES_MAX)
+    }
+
+    /// Counts a new call, if the connection has room for it. Only the connection's own task calls this.
+    pub fn open_call(self: &Arc<Self>, bytes: usize) -> Option<CallGuard> {
+        if self.is_full() || self.calls.load(Ordering::Relaxed) + bytes > CONNECTION_UNREAD_BYTES_MAX {
+            return None;
+        }
+        self.calls.fetch_add(bytes, Ordering::Relaxed);
+        Some(CallGuard { unread: Arc::clone(self), bytes })
+    }
+
+    pub fn has_calls(&self) -> bool {
+        self.calls.load(Ordering::Relaxed) > 0
     }
 
     pub fn hold(self: &Arc<Self>, bytes: usize) -> UnreadGuard {
@@ -80,6 +96,18 @@ impl Unread {
     fn guard(self: &Arc<Self>, bytes: usize) -> UnreadGuard {
         self.all.fetch_add(bytes, Ordering::Relaxed);
         UnreadGuard { unread: Arc::clone(self), bytes }
+    }
+}
+
+/// A call that counts until this is dropped.
+pub struct CallGuard {
+    unread: Arc<Unread>,
+    bytes: usize,
+}
+
+impl Drop for CallGuard {
+    fn drop(&mut self) {
+        self.unread.calls.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

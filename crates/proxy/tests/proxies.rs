@@ -340,6 +340,42 @@ fn a_client_that_reads_nothing_takes_at_most_256_mib() {
 }
 
 #[test]
+fn calls_that_wait_count_towards_the_256_mib() {
+    run(async {
+        let member = member();
+        let proxy = grpc_proxy(&[member.url()], &[]);
+        let memory = || kvorum_testkit::usage::memory(proxy.process_id()).unwrap();
+        assert_eq!(proxy.client().get("none").await, None);
+        let before = memory().resident_bytes;
+        let socket = tokio::net::TcpStream::connect(proxy.address()).await.unwrap();
+        let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        // Streams that never send a request, with a token as long as a signed one.
+        let (token, mut calls) = (http::HeaderValue::from_str(&"t".repeat(1000)).unwrap(), Vec::new());
+        for _ in 0..32_000 {
+            let request = http::Request::post("http://proxy/etcdserverpb.Watch/Watch").header("token", &token);
+            let request = request.header("content-type", "application/grpc").body(()).unwrap();
+            sender = sender.ready().await.unwrap();
+            calls.push(sender.send_request(request, false).unwrap());
+        }
+        let last = (&mut calls.last_mut().unwrap().0).await.unwrap();
+        let grown = memory().peak_bytes - before;
+        assert!(grown <= 256 << 20, "{} MiB", grown >> 20);
+        assert_eq!(last.headers()["grpc-message"], "etcdserver: too many requests");
+        assert!(!(&mut calls[5_000].0).await.unwrap().headers().contains_key("grpc-status"), "thousands are served");
+        let unknown = http::Request::post(format!("http://proxy/etcdserverpb.KV/{}", "x".repeat(8000)));
+        let unknown = unknown.header("content-type", "application/grpc").body(()).unwrap();
+        let socket = tokio::net::TcpStream::connect(proxy.address()).await.unwrap();
+        let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        let refusal = sender.send_request(unknown, true).unwrap().0.await.unwrap();
+        let text = refusal.headers()["grpc-message"].to_str().unwrap();
+        assert!(text.starts_with("unknown method xxx") && text.len() == 512, "refusals are not counted: {text}");
+        assert_eq!(proxy.client().get("none").await, None, "other clients are served");
+    });
+}
+
+#[test]
 fn a_client_that_reads_gets_more_replies_than_fit_at_once() {
     run(async {
         let member = member();
