@@ -16,6 +16,7 @@ use kvorum_disk::file::{SimulatedFileSystem, read_whole};
 use kvorum_disk::{
     FileSystem, HardState, OpenMode, SnapDirectory, SnapshotFile, Wal, WalMetadata, WalOptions, WalSnapshot,
 };
+use kvorum_fuzzing::certificates::{authority_key, join};
 use kvorum_peer::framing::{Encoder, StreamKind, encode_message};
 use prost::Message as _;
 
@@ -39,6 +40,7 @@ fn main() -> io::Result<()> {
     seed("peer_frames", "posted", &[&[3], &append(3).encode_to_vec()])?;
     seed("peer_messages", "append", &[&[0, 0, 0, 8, 40], &append(0).encode_to_vec(), &[13, 15]])?;
     requests()?;
+    chains()?;
     seed("tokens", "claims", &[&[1, 0], br#"{"exp":99999999999,"revision":3,"username":"root"}"#])?;
     seed("tokens", "options", &[&[4], b"sign-method=HS256,priv-key=file,ttl=5m"])?;
     let file = "name: one\nlisten-client-urls: http://127.0.0.1:2379\nclient-transport-security:\n  auto-tls: true\n";
@@ -72,6 +74,62 @@ fn seed(target: &str, name: &str, parts: &[&[u8]]) -> io::Result<()> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
     fs::create_dir_all(&folder)?;
     fs::write(folder.join(format!("seed-{name}")), parts.concat())
+}
+
+/// A key, its certificate, an intermediate with constraints and a root, for each algorithm.
+fn chains() -> io::Result<()> {
+    use rcgen::{
+        BasicConstraints, CertificateParams, CidrSubnet, CrlDistributionPoint, CustomExtension, DnType,
+        ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType,
+    };
+    let parameters = |name: &str| {
+        let mut parameters = CertificateParams::default();
+        parameters.distinguished_name.push(DnType::CommonName, name);
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
+        parameters.use_authority_key_identifier_extension = true;
+        // The policy 1.2.3.
+        let policies = b"\x30\x06\x30\x04\x06\x02\x2a\x03".to_vec();
+        parameters.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 5, 29, 32], policies)];
+        parameters
+    };
+    let [root, mut between, mut leaf] = ["root", "between", "leaf"].map(parameters);
+    let requires_policy = b"\x30\x03\x80\x01\x00".to_vec();
+    between.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 36], requires_policy));
+    between.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName("test".into()), GeneralSubtree::Rfc822Name("a.test".into())],
+        excluded_subtrees: vec![GeneralSubtree::IpAddress(CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8))],
+    });
+    leaf.is_ca = IsCa::ExplicitNoCa;
+    leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    leaf.crl_distribution_points = vec![CrlDistributionPoint { uris: vec!["http://a.test/list".into()] }];
+    let text = |text: &str| text.try_into().expect("ASCII");
+    leaf.subject_alt_names = vec![
+        SanType::DnsName(text("*.a.test")),
+        SanType::Rfc822Name(text("me@a.test")),
+        SanType::URI(text("spiffe://a.test/me")),
+        SanType::IpAddress([192, 0, 2, 1].into()),
+    ];
+    for (name, algorithm) in [
+        ("ed25519", &rcgen::PKCS_ED25519),
+        ("p256", &rcgen::PKCS_ECDSA_P256_SHA256),
+        ("p521", &rcgen::PKCS_ECDSA_P521_SHA512),
+        ("rsa", &rcgen::PKCS_RSA_SHA256),
+    ] {
+        let is_signed_again = name == "ed25519";
+        let [root_key, between_key, key] = [(); 3].map(|()| match is_signed_again {
+            true => KeyPair::try_from(authority_key().to_pkcs8v1().expect("a key").as_ref()).expect("a key"),
+            false => KeyPair::generate_for(algorithm).expect("a key"),
+        });
+        let chain = [
+            leaf.signed_by(&key, &Issuer::from_params(&between, &between_key)),
+            between.signed_by(&between_key, &Issuer::from_params(&root, &root_key)),
+            root.self_signed(&root_key),
+        ];
+        let chain = chain.map(|certificate| certificate.expect("a certificate").der().to_vec());
+        seed("certificates", name, &[&[is_signed_again.into(), 0, 4], &join(&[key.serialize_der()]), &join(&chain)])?;
+    }
+    Ok(())
 }
 
 fn log() -> Vec<u8> {

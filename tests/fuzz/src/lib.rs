@@ -6,6 +6,7 @@
 //! describe its inputs and guarantees.
 
 pub mod bolt;
+pub mod certificates;
 pub mod command_line;
 pub mod config;
 pub mod headers;
@@ -23,8 +24,9 @@ pub mod wal;
 pub type Target = fn(&[u8]);
 
 /// All targets. A test compares them with the files in `fuzz/`.
-pub const TARGETS: [(&str, Target); 11] = [
+pub const TARGETS: [(&str, Target); 12] = [
     ("bolt", bolt::run),
+    ("certificates", certificates::run),
     ("command_line", command_line::run),
     ("config", config::run),
     ("headers", headers::run),

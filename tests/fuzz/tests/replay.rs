@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum_fuzzing::TARGETS;
+use kvorum_base::random::Random;
+use kvorum_fuzzing::{TARGETS, certificates};
+use kvorum_net::certificate::Purpose;
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
@@ -38,5 +40,44 @@ fn kept_inputs_pass() {
                 run(&fs::read(folder.join(&input)).expect("the input can be read"));
             }
         }
+    }
+}
+
+/// Certificates and keys are read by C code, so each run of the tests damages good ones, always in the same ways.
+#[test]
+fn damaged_certificates_are_refused() {
+    let rounds = std::env::var("KVORUM_FUZZ_ROUNDS").map_or(400, |rounds| rounds.parse().expect("a number"));
+    let folder = folder("corpus").join("certificates");
+    for name in names(&folder).iter().filter(|name| name.starts_with("seed-")) {
+        let input = fs::read(folder.join(name)).expect("the input can be read");
+        let good = certificates::split(&input[3..]);
+        assert!(certificates::verify(&good[1..], Purpose::Client).is_some(), "{name}");
+        for round in 0..rounds {
+            let mut random = Random::new(round);
+            let mut values = good.clone();
+            let which = random.below(good.len() as u64) as usize;
+            damage(&mut values[which], &good, &mut random);
+            let signed = |der: &[u8]| certificates::signed_part(der).map(|part| der[part].to_vec());
+            // Neither the key nor the trusted certificate depends on a signature.
+            if (1..good.len() - 1).contains(&which) && signed(&values[which]) != signed(&good[which]) {
+                assert!(certificates::verify(&values[1..], Purpose::Client).is_none(), "{name}, round {round}");
+            }
+            let input = [&input[..1], &random.number().to_le_bytes()[..2], &certificates::join(&values)].concat();
+            assert!(std::panic::catch_unwind(|| certificates::run(&input)).is_ok(), "{name}, round {round}");
+        }
+    }
+}
+
+/// Flips a bit, sets a byte, cuts off the end, or puts a piece of any value in place of a part.
+fn damage(value: &mut Vec<u8>, all: &[Vec<u8>], random: &mut Random) {
+    let other = random.pick(all).expect("there are values");
+    let [at, from] = [value.len(), other.len()].map(|length| random.below(length as u64) as usize);
+    let piece = &other[from..other.len().min(from + random.between(1, 40) as usize)];
+    match random.below(8) {
+        0..3 => value[at] ^= 1 << random.below(8),
+        3 => value[at] = *random.pick(&[0, 1, 0x30, 0x7f, 0x80, 0x81, 0xff]).expect("a byte"),
+        4 => value.truncate(at),
+        5 => drop(value.splice(at..at, piece.iter().copied())),
+        _ => value[at..].iter_mut().zip(piece).for_each(|(byte, new)| *byte = *new),
     }
 }
