@@ -25,10 +25,9 @@ const OTHERS: &[&str] = &[
     "etcd_server_proposals_",
     "etcd_server_apply_duration_seconds_count{op=\"Cluster",
     "etcd_server_request_duration_seconds_count{success=\"true\",type=\"Cluster",
-    // etcd takes and counts a compaction in batches, and never counts events.
+    // etcd takes and counts a compaction in batches.
     "etcd_debugging_mvcc_db_compaction_pause",
     "etcd_debugging_mvcc_index_compaction",
-    "etcd_debugging_mvcc_events_total",
     // Explained in docs/differences.md.
     "etcd_debugging_server_watch_send_loop_",
     "etcd_debugging_snap_",
