@@ -98,6 +98,7 @@ pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
         ("data-dir", data.display().to_string()),
     ];
     request.check_targets()?;
+    refuse_pipe(request.file)?;
     log_info("restoring snapshot", &fields);
     request.run()?;
     request.log_members();
@@ -182,7 +183,6 @@ impl Restore<'_> {
     /// The first line of each error is etcdutl's.
     fn open_snapshot(&self) -> Result<DatabaseFile, Failure> {
         let file = database_file::locate(self.file);
-        refuse_pipe(&file)?;
         let path = file.display();
         let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
         let length = std::fs::metadata(&file).map_err(failed)?.len();
