@@ -18,6 +18,9 @@ const EMPTY: HeaderValue = HeaderValue::from_static("");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
+/// The text of a status is cut here. It may quote headers of the request, and no limit counts it while it is unread.
+const STATUS_TEXT_BYTES_MAX: usize = 1024;
+
 /// The headers that matter for every call; the first of each name.
 #[derive(Default)]
 pub struct CallHeaders<'a> {
@@ -130,7 +133,8 @@ pub fn trailers(failure: Option<&Status>) -> HeaderMap {
 
 pub fn append_status(headers: &mut HeaderMap, status: &Status) {
     headers.insert(GRPC_STATUS, HeaderValue::from(status.code as i32));
-    let message = HeaderValue::from_str(&percent_encoded(&status.message)).unwrap_or(EMPTY);
+    let end = (0..=STATUS_TEXT_BYTES_MAX).rfind(|end| status.message.is_char_boundary(*end)).unwrap_or(0);
+    let message = HeaderValue::from_str(&percent_encoded(&status.message[..end])).unwrap_or(EMPTY);
     headers.insert(GRPC_MESSAGE, message);
 }
 

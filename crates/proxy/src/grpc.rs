@@ -16,7 +16,7 @@ use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use tokio::sync::SemaphorePermit;
 
-use crate::limits::{COPIED_MESSAGE_BYTES_MAX, REFUSAL_TEXT_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{COPIED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::unread::{Unread, UnreadGuard};
 
 /// The messages of a request.
@@ -126,8 +126,7 @@ impl Reply {
     pub fn refuse(mut self, http_status: StatusCode, status: &Status) {
         let mut response = head_of(CONTENT_TYPE);
         *response.status_mut() = http_status;
-        let end = (0..=REFUSAL_TEXT_BYTES_MAX).rfind(|end| status.message.is_char_boundary(*end)).unwrap_or(0);
-        append_status(response.headers_mut(), &Status::new(status.code, status.message[..end].to_owned()));
+        append_status(response.headers_mut(), status);
         drop(self.respond.send_response(response, true));
     }
 

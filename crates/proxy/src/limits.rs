@@ -52,9 +52,6 @@ pub const READ_CALL_BYTES: usize = 4 * 1024;
 /// A call also counts this many copies of its token.
 pub const TOKEN_COPIES: usize = 5;
 
-/// The text of a refusal is cut here. It may quote headers of the request, and is not counted while it is unread.
-pub const REFUSAL_TEXT_BYTES_MAX: usize = 512;
-
 /// A reply up to this size is never refused for lack of room.
 pub const SMALL_REPLY_BYTES_MAX: usize = 1024;
 

@@ -370,7 +370,7 @@ fn calls_that_wait_count_towards_the_256_mib() {
         tokio::spawn(connection);
         let refusal = sender.send_request(unknown, true).unwrap().0.await.unwrap();
         let text = refusal.headers()["grpc-message"].to_str().unwrap();
-        assert!(text.starts_with("unknown method xxx") && text.len() == 512, "refusals are not counted: {text}");
+        assert!(text.starts_with("unknown method xxx") && text.len() == 1024, "refusals are not counted: {text}");
         assert_eq!(proxy.client().get("none").await, None, "other clients are served");
     });
 }
