@@ -28,7 +28,7 @@ use kvorum_node::conf_state;
 use kvorum_store::keyspace::{members, meta};
 use kvorum_store::{Bucket, CommitBatch, Member, Membership, Operation, Revision, membership_v2_json};
 
-use super::{log_info, to_failure};
+use super::{log_info, refuse_pipe, to_failure};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Flag, Parsed};
 
 pub(super) const DATA_DIRECTORY: Flag = Flag::text("data-dir", "new data directory to write; without it, <name>.etcd");
@@ -98,6 +98,7 @@ pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
         ("data-dir", data.display().to_string()),
     ];
     request.check_targets()?;
+    refuse_pipe(request.file)?;
     log_info("restoring snapshot", &fields);
     request.run()?;
     request.log_members();
