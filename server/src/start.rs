@@ -244,6 +244,7 @@ fn core_config(config: &Config, member_id: u64, cluster_id: u64) -> CoreConfig {
         warning_apply_duration: config.requests.warning_apply_duration,
         warning_unary_request_duration: config.requests.warning_unary_request_duration,
         quota_bytes: config.store.quota_backend_bytes,
+        reported_quota: config.store.reported_quota(),
         backend_batch_limit: clamp(config.store.backend_batch_limit).max(1),
         feature_gates: config.feature_gates.listed().collect(),
         stop_grpc_service_on_defrag: config.feature_gates.stop_grpc_service_on_defrag,

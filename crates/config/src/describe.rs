@@ -73,7 +73,7 @@ impl Config {
             lines.push(Notice::new(Level::Warn, "exceeded recommended request limit", [given, most].concat()));
         }
         let Some(quota) = self.store.quota_backend_bytes else {
-            let fields = [name, vec![("quota-size-bytes", Value::Signed(-1))]].concat();
+            let fields = [name, vec![("quota-size-bytes", Value::Signed(self.store.reported_quota()))]].concat();
             lines.push(Notice::new(Level::Info, "disabled backend quota", fields));
             return lines;
         };
@@ -147,7 +147,7 @@ impl Config {
             ("max-wals", Value::Unsigned(self.files.max_wals)),
             ("max-snapshots", Value::Unsigned(self.files.max_snapshots)),
             ("snapshot-catchup-entries", Value::Unsigned(self.files.snapshot_catchup_entries)),
-            ("quota-backend-bytes", self.store.quota_backend_bytes.map_or(Value::Signed(-1), Value::Unsigned)),
+            ("quota-backend-bytes", Value::Signed(self.store.reported_quota())),
             ("max-request-bytes", Value::Unsigned(self.requests.max_request_bytes)),
             ("max-concurrent-streams", Value::Unsigned(self.requests.max_concurrent_streams.into())),
             ("feature-gates", Value::Text(self.feature_gates.changes())),

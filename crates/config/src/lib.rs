@@ -166,6 +166,9 @@ pub struct ClusterConfig {
 pub struct StoreConfig {
     /// `None`: no limit.
     pub quota_backend_bytes: Option<u64>,
+    /// What is reported in place of a quota if there is none: the negative value of the flag.
+    #[doc(hidden)]
+    pub no_quota_value: i64,
     /// Memory for current values; others are read from the backend. 0 keeps none in memory.
     pub value_budget_bytes: u64,
     pub auto_compaction: AutoCompaction,
@@ -177,6 +180,13 @@ pub struct StoreConfig {
     pub memory_mlock: bool,
     /// Time between two checkpoints of a lease. As in etcd, there is no flag for it.
     pub lease_checkpoint_interval: Duration,
+}
+
+impl StoreConfig {
+    /// The quota as `Status`, the metrics and the log show it.
+    pub fn reported_quota(&self) -> i64 {
+        self.quota_backend_bytes.map_or(self.no_quota_value, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
+    }
 }
 
 /// Token and password settings.
@@ -532,6 +542,7 @@ impl Config {
             discovery,
             store: StoreConfig {
                 quota_backend_bytes: quota,
+                no_quota_value: values.signed("quota-backend-bytes").min(-1),
                 value_budget_bytes: match values.is_given("value-budget-bytes") {
                     true => values.unsigned("value-budget-bytes"),
                     false => crate::memory::default_value_budget_bytes(),

@@ -96,6 +96,8 @@ pub struct CoreConfig {
     pub warning_apply_duration: Duration,
     pub warning_unary_request_duration: Duration,
     pub quota_bytes: Option<u64>,
+    /// Negative if there is no quota.
+    pub reported_quota: i64,
     pub backend_batch_limit: usize,
     /// Name, stage and state of each feature gate.
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,

@@ -49,7 +49,7 @@ pub fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity {
         applied_index: core.reader.applied_index(),
         db_size: signed(core.backend.size_bytes()),
         db_size_in_use: signed(core.backend.in_use_bytes()),
-        db_size_quota: core.config.quota_bytes.map_or(-1, signed),
+        db_size_quota: core.config.reported_quota,
         uptime_seconds: core.now() / 1000,
         watchers: u64::try_from(core.publisher.statistics().watchers).unwrap_or(0),
         leases: core.reader.lease_count() as u64,

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_core::Stream;
@@ -139,12 +139,6 @@ async fn begin(
 
 /// The call for a request with these headers.
 fn call(method: GrpcMethod, headers: &HeaderMap) -> Result<Call, Status> {
-    let timeout = headers.get("grpc-timeout").map(|timeout| {
-        parse_timeout(timeout).map_err(|_| {
-            let timeout = String::from_utf8_lossy(timeout.as_bytes());
-            Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {timeout}"))
-        })
-    });
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
         if name == AUTHORIZATION {
@@ -155,12 +149,24 @@ fn call(method: GrpcMethod, headers: &HeaderMap) -> Result<Call, Status> {
     }
     Ok(Call {
         method,
-        deadline: timeout.transpose()?.map(|timeout| Instant::now() + timeout),
+        deadline: headers.get("grpc-timeout").map_or(Ok(None), deadline)?,
         credentials: Credentials::of_call(&metadata, None),
         identity: None,
         require_leader: CallHeaders::of(&metadata).requires_leader(),
         client: None,
     })
+}
+
+/// Unlike gRPC, etcd's gateway takes any number before the unit, and takes zero or nothing for no limit.
+fn deadline(timeout: &HeaderValue) -> Result<Option<Instant>, Status> {
+    let Some((unit, count)) = timeout.as_bytes().split_last() else { return Ok(None) };
+    let unit = HeaderValue::from_bytes(&[b'1', *unit]).ok().and_then(|one| parse_timeout(&one).ok());
+    let Some((unit, count)) = unit.zip(String::from_utf8_lossy(count).parse::<i64>().ok()) else {
+        let timeout = String::from_utf8_lossy(timeout.as_bytes());
+        return Err(Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {timeout}")));
+    };
+    let nanoseconds = u64::try_from(unit.as_nanos() * u128::try_from(count).unwrap_or(0)).ok().filter(|_| count != 0);
+    Ok(nanoseconds.and_then(|nanoseconds| Instant::now().checked_add(Duration::from_nanos(nanoseconds))))
 }
 
 /// A failed call. In a stream, the error has the form of a message.

@@ -73,7 +73,7 @@ impl HealthSource for Core {
         metrics.proposals_applied_total.set(gauge(self.reader.applied_index()));
         metrics.db_total_size_bytes.set(gauge(self.backend.size_bytes()));
         metrics.db_total_size_in_use_bytes.set(gauge(self.backend.in_use_bytes()));
-        metrics.quota_backend_bytes.set(self.config.quota_bytes.map_or(-1, gauge));
+        metrics.quota_backend_bytes.set(self.config.reported_quota);
         metrics.current_revision.set(self.reader.revision());
         metrics.auth_revision.set(gauge(self.reader.auth().revision()));
         metrics.compact_revision.set(self.reader.compact_revision());

@@ -48,7 +48,7 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
         is_learner: core.status.is_learner(),
         storage_version: core.reader.storage_version().unwrap_or_default(),
         // etcd reports the flag's value, which is negative if there is no quota.
-        db_size_quota: core.config.quota_bytes.map_or(-1, |quota| i64::try_from(quota).unwrap_or(i64::MAX)),
+        db_size_quota: core.config.reported_quota,
         downgrade_info: Some(DowngradeInfo {
             enabled: membership.downgrade.enabled,
             target_version: membership.downgrade.target_version.clone(),

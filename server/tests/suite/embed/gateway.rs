@@ -114,6 +114,18 @@ fn all_calls_share_the_limit_of_streams() {
     });
 }
 
+/// etcd 3.7.1 answers with the same codes.
+#[test]
+fn timeouts_are_read_as_by_the_gateway_of_etcd() {
+    run(async {
+        let member = start_with(|_| {});
+        for (timeout, code) in [("0S", 200), ("", 200), ("60000000000n", 200), ("-1S", 504), ("S", 400), ("1x", 400)] {
+            let header = format!("Grpc-Timeout: {timeout}");
+            assert_eq!(post_with(&member, "/v3/kv/range", &[&header], r#"{"key":"YQ=="}"#).await.0, code, "{timeout}");
+        }
+    });
+}
+
 #[test]
 fn the_gateway_can_be_disabled() {
     run(async {

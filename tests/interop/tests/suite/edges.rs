@@ -342,12 +342,13 @@ async fn pages() {
 async fn alarms_downgrades_and_the_status_of_them() {
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let flags = ["--quota-backend-bytes=-1"];
+    let flags = ["--quota-backend-bytes=-5"];
     let left = Half::start(&etcd, &flags).await;
     let right = Half::start(&server, &flags).await;
     both(&left, &right, &Call::Put(put("a", "1"))).await.expect("a put succeeds");
     let Ok(Reply::Status(status)) = both(&left, &right, &Call::Status).await else { panic!("a status") };
-    assert_eq!(status.db_size_quota, -1);
+    assert_eq!(status.db_size_quota, -5);
+    assert!(http_get(right.member.url(), "/metrics").1.contains("\netcd_server_quota_backend_bytes -5\n"));
     let (get, activate, deactivate) = (0, 1, 2);
     for action in [activate, get, deactivate, get] {
         for alarm in 0..=3 {
