@@ -1,5 +1,5 @@
 //! Variables and settings of a file that have the names of an older etcd. etcd 3.7 ignores them. Here they take effect,
-//! unless that would prevent a start that etcd makes, or switch off a check of certificates that etcd keeps.
+//! unless that would prevent a start that etcd makes.
 
 use super::arguments::Values;
 use super::file::FileOnlySettings;
@@ -35,10 +35,6 @@ fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text:
         return Err(reason);
     }
     match flag.name {
-        "peer-skip-client-san-verification" if changed.bool(flag.name) => {
-            Err("only its present name switches this check off; until then, certificates must name their members"
-                .into())
-        }
         "max-learners" if changed.signed(flag.name) < values.signed(flag.name) => {
             Err("a limit below the default can prevent a start".into())
         }

@@ -210,7 +210,6 @@ fn old_variables_and_settings_do_not_prevent_a_start() {
         ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "x"),
         ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "-1"),
         ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "0"),
-        ("ETCD_EXPERIMENTAL_PEER_SKIP_CLIENT_SAN_VERIFICATION", "true"),
         ("ETCD_LOG_OUTPUT", "/"),
         ("ETCD_LOG_OUTPUT", "stderr,/dev/null/log"),
         ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_TIME", "0"),
@@ -223,9 +222,9 @@ fn old_variables_and_settings_do_not_prevent_a_start() {
     let file = "enable-v2: true\nproxy: 'on'\nlog-package-levels: debug\nexperimental-snapshot-catch-up-entries: 7\n";
     let (config, _) = from_file(file).expect("etcd 3.7 accepts it");
     assert_eq!(config.files.snapshot_catchup_entries, 7);
+    // Members of release 966bc37 may depend on this to reach each other.
     let (config, _) = from_file("experimental-peer-skip-client-san-verification: true").expect("etcd 3.7 accepts it");
-    assert!(!config.listen.peer_tls.skip_client_san_verification);
-    // etcd 3.7 refuses this flag, so nobody has left it there by mistake.
+    assert!(config.listen.peer_tls.skip_client_san_verification);
     let (config, _) = with("--experimental-peer-skip-client-san-verification");
     assert!(config.listen.peer_tls.skip_client_san_verification);
 }
