@@ -14,6 +14,7 @@ use kvorum_interop::raw;
 use kvorum_interop::watching::{ARRIVAL, Seen, WatchStream};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
+use kvorum_testkit::wait::eventually;
 use pb::request_op::Request;
 use prost::Message;
 
@@ -385,16 +386,19 @@ async fn alarms_downgrades_and_the_status_of_them() {
         (3, "3.6"),
         (enable, "3.5"),
         (enable, "3.6"),
-        (validate, "3.6"),
-        (enable, "3.6"),
-        (cancel, "six"),
-        (cancel, ""),
     ];
-    for (action, version) in steps {
-        let request = pb::DowngradeRequest { action, version: version.to_owned() };
-        let body: Bytes = request.encode_to_vec().into();
-        let call = Call::Bytes { path: "/etcdserverpb.Maintenance/Downgrade", body, what: "downgrade" };
-        both(&left, &right, &call).await.ok();
+    let while_enabled = [(validate, "3.6"), (enable, "3.6"), (validate, "3.5"), (enable, "3.5"), (cancel, "six")];
+    // Each server changes the cluster's version some seconds after a step, and its answers depend on that.
+    for (cluster, steps) in [("3.7", &steps[..]), ("3.6", &while_enabled), ("3.7", &[(cancel, "")])] {
+        let wanted = format!("\"etcdcluster\":\"{cluster}.0\"");
+        eventually(|| [&left, &right].iter().all(|half| http_get(half.member.url(), "/version").1.contains(&wanted)))
+            .await;
+        for &(action, version) in steps {
+            let request = pb::DowngradeRequest { action, version: version.to_owned() };
+            let body: Bytes = request.encode_to_vec().into();
+            let call = Call::Bytes { path: "/etcdserverpb.Maintenance/Downgrade", body, what: "downgrade" };
+            both(&left, &right, &call).await.ok();
+        }
     }
     let body: Bytes = pb::MoveLeaderRequest { target_id: 7 }.encode_to_vec().into();
     let call = Call::Bytes { path: "/etcdserverpb.Maintenance/MoveLeader", body, what: "a move" };
