@@ -21,8 +21,9 @@ const CHECKED: [(&str, &[&str]); 3] = [
 ];
 
 /// The tests that run on arm64: files, certificates, and clusters. They start no program, which would need the emulator too.
+/// The test that is left out bounds processor time, which the emulator multiplies.
 const EMULATED: [&[&str]; 2] =
-    [&["--lib", "--", "--skip=reference_page"], &["--test=suite", "--", "embed::clusters::"]];
+    [&["--lib", "--", "--skip=raft_is_held_for_a_moment"], &["--test=suite", "--", "embed::clusters::"]];
 
 pub fn check() -> Result<(), String> {
     let stand_in = workspace_root().join("xtask/no-compiler.sh");
