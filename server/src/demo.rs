@@ -45,8 +45,20 @@ impl Member {
             .stderr(log)
             .spawn()
             .map_err(|error| format!("{}: {error}", program.display()))?;
-        self.child = Some(child);
-        Ok(())
+        let process = self.child.insert(child).id();
+        let file = self.pid_file();
+        fs::write(&file, format!("{process}\n")).map_err(|error| format!("{}: {error}", file.display()))
+    }
+
+    /// Has the id of the process while it runs, for `kill`.
+    fn pid_file(&self) -> PathBuf {
+        self.log.with_extension("pid")
+    }
+
+    /// Forgets the process after it has ended, because another one may get its id.
+    fn forget_process(&mut self) {
+        self.child = None;
+        fs::remove_file(self.pid_file()).ok();
     }
 
     /// Whether `/readyz` reports that the member is ready.
@@ -65,7 +77,7 @@ impl Member {
     /// Returns the exit status of the process, once, after it has ended.
     fn take_exit_status(&mut self) -> Option<String> {
         let status = self.child.as_mut()?.try_wait().ok()??;
-        self.child = None;
+        self.forget_process();
         Some(status.to_string())
     }
 }
@@ -190,8 +202,9 @@ fn stop(members: &mut [Member]) {
         id.map(|id| kill_process(id, Signal::TERM)).transpose().ok();
     }
     for member in members {
-        if let Some(mut child) = member.child.take() {
+        if let Some(child) = &mut member.child {
             drop(child.wait());
+            member.forget_process();
         }
     }
 }
