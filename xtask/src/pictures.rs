@@ -1,4 +1,4 @@
-//! The pictures in the README: Kvorum's speed compared with etcd's, drawn from the tables of `docs/performance.md`, and
+//! The pictures in the book: Kvorum's speed compared with etcd's, drawn from the tables of `docs/performance.md`, and
 //! the path of a request through a member. `cargo xtask pictures` writes them; `cargo xtask check` compares them.
 
 use std::fmt::Write;
@@ -6,19 +6,17 @@ use std::fs;
 
 use crate::codegen::workspace_root;
 
-const MEASURED: &str = "docs/performance.md";
+pub const MEASURED: &str = "docs/performance.md";
 const SPEED: &str = "docs/speed.svg";
 const MEMBER: &str = "docs/member.svg";
 
-/// The beginning of each table row to show, and its title in the picture.
+/// The case of each table row to show, and its title in the picture. All are from one table: one machine and one build.
 const SHOWN: &[(&str, &str)] = &[
-    ("put 256 B, 10 connections", "put"),
-    ("txn (compare mod revision, put)", "compare and put"),
-    ("range of one key, linearizable, 10 x 50, fresh server", "read one key"),
-    ("range of 1000 keys", "read 1,000 keys"),
-    ("events delivered, 1000 watchers of one key on 10 connections, 16 put(s)", "watch events"),
-    ("put 256 B over TLS", "put over TLS"),
-    ("put 256 B through the leader", "put, three members"),
+    ("put-10x50", "put, 10 x 50"),
+    ("cluster-put", "put, three members"),
+    ("put-100x1", "put, 100 x 1"),
+    ("put-1x1", "put, one at a time"),
+    ("keepalive", "lease renewals"),
 ];
 
 /// Colours that are readable on white and on black.
@@ -55,8 +53,8 @@ fn speed(tables: &str) -> Result<String, String> {
     const LEFT: f64 = 165.0;
     const WIDTH: f64 = 425.0;
     let mut bars = String::new();
-    for (number, (begin, title)) in SHOWN.iter().enumerate() {
-        let (etcd, kvorum) = per_second(tables, begin)?;
+    for (number, (case, title)) in SHOWN.iter().enumerate() {
+        let (etcd, kvorum) = per_second(tables, case)?;
         let top = 34 + 44 * number;
         let middle = top + 19;
         let longest = etcd.max(kvorum);
@@ -77,14 +75,13 @@ fn speed(tables: &str) -> Result<String, String> {
     ))
 }
 
-/// The requests per second of etcd and Kvorum in the row that begins with `begin`, from a cell such as `42,215 →
-/// 186,764 (4.42x)`.
-fn per_second(tables: &str, begin: &str) -> Result<(f64, f64), String> {
-    let missing = || format!("{MEASURED} has no row \"{begin}\" with requests per second");
-    let row = tables.lines().find_map(|line| line.strip_prefix("| ")?.strip_prefix(begin)).ok_or_else(missing)?;
+/// The requests per second of etcd and Kvorum in the row of this case, from a cell such as `42,215 → 186,764`.
+fn per_second(tables: &str, case: &str) -> Result<(f64, f64), String> {
+    let missing = || format!("{MEASURED} has no row `{case}` with requests per second");
+    let row = tables.lines().find_map(|line| line.strip_prefix(&format!("| `{case}` |"))).ok_or_else(missing)?;
     let cell = row.split('|').nth(1).ok_or_else(missing)?;
     let (etcd, kvorum) = cell.split_once('→').ok_or_else(missing)?;
-    let number = |text: &str| text.split('(').next().unwrap_or_default().trim().replace(',', "").parse::<f64>().ok();
+    let number = |text: &str| text.trim().replace(',', "").parse::<f64>().ok();
     number(etcd).zip(number(kvorum)).ok_or_else(missing)
 }
 
@@ -139,8 +136,8 @@ mod tests {
 
     #[test]
     fn figures_come_from_the_matching_row() {
-        let table = "| put 1 | 1 → 2 (2x) |\n| put 256 B, one | 4,210 → 186,764 (4.42x) | 22.3 → 7.47 (0.34x) |\n";
-        assert_eq!(per_second(table, "put 256 B"), Ok((4_210.0, 186_764.0)));
+        let table = "| `put-1` | one | 1 → 2 |\n| `put` | many | 4,210 → 186,764 | 22.3 → 7.47 |\n";
+        assert_eq!(per_second(table, "put"), Ok((4_210.0, 186_764.0)));
         assert!(per_second(table, "range").is_err());
     }
 }
