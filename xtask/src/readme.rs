@@ -1,9 +1,12 @@
 //! README.md, some pages of the book and their Chinese translations must match: the same heading levels, code, links, and
 //! figures in every row of every table. Whether their sentences say the same is for readers to judge.
+//!
+//! What the READMEs repeat must equal its source: the headline figures, and the client's example.
 
 use std::fs;
 
 use crate::codegen::workspace_root;
+use crate::pictures::MEASURED;
 
 const ENGLISH: &str = "README.md";
 
@@ -14,8 +17,9 @@ const PAGES: [(&str, &str); 3] = [
     ("docs/migration.md", "docs/zh/migration.md"),
 ];
 
-/// The program shown in the README. It is built with the other examples.
+/// The program shown in the client's README. It is built with the other examples.
 const PROGRAM: &str = "client/examples/readme.rs";
+const CLIENT: &str = "client/README.md";
 
 /// Fails with the first difference.
 pub fn check() -> Result<(), String> {
@@ -24,14 +28,24 @@ pub fn check() -> Result<(), String> {
         compare((english, &read(english)?), (chinese, &read(chinese)?))
             .map_err(|error| format!("{english} and {chinese} differ: {error}"))?;
     }
-    let english = read(ENGLISH)?;
+    headlines(&read(ENGLISH)?, &read(MEASURED)?)?;
     // The program follows the line that describes it.
     let program = read(PROGRAM)?;
     let program = program.split_once("\n\n").map_or("", |(_, program)| program);
-    if english.contains(&format!("```rust\n{program}```")) {
+    if read(CLIENT)?.contains(&format!("```rust\n{program}```")) {
         Ok(())
     } else {
-        Err(format!("{PROGRAM} is not the program in {ENGLISH}"))
+        Err(format!("{PROGRAM} is not the program in {CLIENT}"))
+    }
+}
+
+/// Each table row with measurements must end like one of the measured rows. Only its first cell may differ.
+fn headlines(readme: &str, measured: &str) -> Result<(), String> {
+    let rows = readme.lines().filter(|line| line.contains('→'));
+    let mut figures = rows.filter_map(|row| Some(row.strip_prefix('|')?.split_once('|')?.1));
+    match figures.find(|figures| !measured.contains(&format!("|{figures}\n"))) {
+        Some(figures) => Err(format!("{ENGLISH} has figures that {MEASURED} lacks:{figures}")),
+        None => Ok(()),
     }
 }
 
@@ -134,6 +148,13 @@ mod tests {
 
     const ENGLISH_PAGE: &str = "# A [twin](README.zh-CN.md)\n`x` and `y`\n```\ncode\n```\n| 10 x 50 | 1,000 → 2.5 |\n";
     const CHINESE_PAGE: &str = "# 甲 [twin](README.md)\n`y`、`x`\n```\ncode\n```\n| 50 × 10 | 1,000 → 2.5 |\n";
+
+    #[test]
+    fn headline_figures_must_be_measured_ones() {
+        let measured = "| `put` | puts | 1 → 2 | 3 → 4 |\n";
+        assert_eq!(headlines("etcd → Kvorum\n| one member | 1 → 2 | 3 → 4 |\n", measured), Ok(()));
+        assert!(headlines("| one member | 1 → 2 | 3 → 5 |\n", measured).is_err());
+    }
 
     #[test]
     fn differences_are_found() {
