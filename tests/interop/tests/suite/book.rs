@@ -4,6 +4,7 @@
 mod compare;
 mod page;
 mod shell;
+mod three_members;
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -31,12 +32,13 @@ const NOT_TYPED: [(&str, &str); 2] =
 const PAGES_AT_ONCE: usize = 6;
 
 /// The number of blocks that nothing executes. Raise it only with a good reason.
-const NOT_RUN_MAX: usize = 20;
+const NOT_RUN_MAX: usize = 16;
 
 struct Page {
     path: String,
-    text: String,
     parts: Vec<Part>,
+    /// Follows the path in messages, if the page is typed in another way than it is shown.
+    variant: &'static str,
 }
 
 #[test]
@@ -84,12 +86,22 @@ fn read_pages(root: &Path, folder: &Path, pages: &mut Vec<Page>, errors: &mut Ve
                 say(&format!("NOT RUN: {path}: {reason}"));
                 continue;
             }
-            match page::read(&text) {
-                Ok(parts) => pages.push(Page { path, text, parts }),
+            match variants(&path, &text) {
+                Ok(variants) => pages.extend(variants),
                 Err(error) => errors.push(format!("{path}, {error}")),
             }
         }
     }
+}
+
+/// The page as it is shown, and with three members if it asks for that.
+fn variants(path: &str, text: &str) -> Result<Vec<Page>, String> {
+    let mut pages = vec![Page { path: path.to_owned(), parts: page::read(text)?, variant: "" }];
+    if text.contains(page::THREE_MEMBERS) {
+        let parts = three_members::rewrite(&pages[0].parts)?;
+        pages.push(Page { path: path.to_owned(), parts, variant: " with three members" });
+    }
+    Ok(pages)
 }
 
 /// Types one page. The error names the line.
@@ -98,7 +110,7 @@ fn type_page(programs: &Programs, page: &Page) -> Result<(), String> {
         return Ok(());
     }
     let began = Instant::now();
-    let mut shell = Shell::start(programs, &page.text);
+    let mut shell = Shell::start(programs, &page.parts.iter().map(Part::text).collect::<Vec<_>>().join("\n"));
     let mut skipped = None;
     for part in &page.parts {
         let missing = part.needs.as_ref().filter(|program| !is_available(programs, program));
@@ -117,12 +129,12 @@ fn type_page(programs: &Programs, page: &Page) -> Result<(), String> {
             }
             Action::NotRun { .. } => Ok(()),
         };
-        result.map_err(|error| format!("{}:{}: {error}", page.path, part.line))?;
+        result.map_err(|error| format!("{}:{}{}: {error}", page.path, part.line, page.variant))?;
     }
     if let Some(program) = skipped {
         tools::or_skip::<()>(Err(format!("{}: {program} is missing", page.path)));
     }
-    say(&format!("{} in {:.1} s", page.path, began.elapsed().as_secs_f64()));
+    say(&format!("{}{} in {:.1} s", page.path, page.variant, began.elapsed().as_secs_f64()));
     Ok(())
 }
 

@@ -7,7 +7,7 @@
 //! ```
 //! ````
 //!
-//! A command may continue on lines that begin with `> `. Other blocks, and sessions with special needs, follow a comment that
+//! A command continues after a line that ends with a backslash. Other blocks, and sessions with special needs, follow a comment that
 //! readers do not see, with one or more of these, separated by `;`:
 //!
 //! | `<!-- test: … -->` | meaning |
@@ -18,12 +18,15 @@
 //! | `soon` | the output appears after some seconds: until then, each command is repeated |
 //! | `not run, REASON` | nothing executes the block; the test prints the reason |
 //! | `setup COMMAND` | no block follows: runs a command that readers do not see, for example to cause a problem |
+//! | `also with three members` | no block follows: the page is typed a second time, on a cluster with three endpoints |
 //! | `Ctrl-C` or `Ctrl-C WORD` | no block follows: stops the last server, or the last one with this word in its command |
 
 /// Blocks in these languages explain something, and there is nothing to execute.
 const SHOWN_ONLY: [&str; 2] = ["", "text"];
 
-#[derive(Debug, PartialEq)]
+pub const THREE_MEMBERS: &str = "<!-- test: also with three members -->";
+
+#[derive(Clone, Debug, PartialEq)]
 pub struct Part {
     /// The line of the page, from 1.
     pub line: usize,
@@ -32,7 +35,18 @@ pub struct Part {
     pub action: Action,
 }
 
-#[derive(Debug, PartialEq)]
+impl Part {
+    /// What is typed and shown.
+    pub fn text(&self) -> String {
+        match &self.action {
+            Action::Run { command, output, .. } => format!("{command}\n{output}"),
+            Action::Write { text, .. } => text.clone(),
+            Action::Stop { .. } | Action::NotRun { .. } => String::new(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Run { command: String, output: String, tolerance: Tolerance },
     Write { file: String, text: String },
@@ -71,7 +85,7 @@ pub fn read(text: &str) -> Result<Vec<Part>, String> {
                 let tolerance = Tolerance::default();
                 let action = Action::Run { command: command.to_owned(), output: String::new(), tolerance };
                 parts.push(Part { line, needs: None, action });
-            } else {
+            } else if content != THREE_MEMBERS {
                 marks = read_marks(comment).map_err(|error| format!("line {line}: {error}"))?;
             }
             continue;
@@ -148,16 +162,14 @@ fn read_session(
                 let action = Action::Run { command: command.to_owned(), output: String::new(), tolerance };
                 parts.push(Part { line: *line, needs: needs.clone(), action });
             }
-            (None, Some(Action::Run { command, output, .. })) => match text.strip_prefix("> ") {
-                Some(more) if output.is_empty() => {
-                    command.push('\n');
-                    command.push_str(more);
-                }
-                _ => {
-                    output.push_str(text);
-                    output.push('\n');
-                }
-            },
+            (None, Some(Action::Run { command, .. })) if command.ends_with('\\') => {
+                command.push('\n');
+                command.push_str(text);
+            }
+            (None, Some(Action::Run { output, .. })) => {
+                output.push_str(text);
+                output.push('\n');
+            }
             _ => return Err(format!("line {line}: a session begins with \"$ \"")),
         }
     }
@@ -170,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_page_is_read_in_order() {
-        let page = "# Page\n\n```console\n$ cat <<E\n> a\n> E\na\n$ true\n```\n\n<!-- test: needs go; file a.go -->\n```go\nx\n```\n\
+        let page = "# Page\n\n```console\n$ echo \\\n  a\na\n$ true\n```\n\n<!-- test: needs go; file a.go -->\n```go\nx\n```\n\
             <!-- test: Ctrl-C infra1 -->\n<!-- test: setup true -->\n<!-- test: not run, it takes minutes -->\n```sh\nx\n```\n```text\nx\n```\n\
             ```rust\n{{#include a.rs}}\n```\n";
         let parts = read(page).expect("a valid page");
@@ -181,7 +193,7 @@ mod tests {
         };
         let actions: Vec<&Action> = parts.iter().map(|part| &part.action).collect();
         let expected = [
-            run("cat <<E\na\nE", "a\n"),
+            run("echo \\\n  a", "a\n"),
             run("true", ""),
             Action::Write { file: "a.go".to_owned(), text: "x\n".to_owned() },
             Action::Stop { word: "infra1".to_owned() },
@@ -189,7 +201,7 @@ mod tests {
             Action::NotRun { reason: "it takes minutes".to_owned() },
         ];
         assert_eq!(actions, expected.iter().collect::<Vec<_>>());
-        assert_eq!((parts[1].line, parts[2].needs.as_deref()), (8, Some("go")));
+        assert_eq!((parts[1].line, parts[2].needs.as_deref()), (7, Some("go")));
     }
 
     #[test]

@@ -61,7 +61,7 @@ struct Server {
 }
 
 impl Shell {
-    /// `text` is the page: every port in it becomes a free one.
+    /// `text` is what the page types and shows: every port in it becomes a free one.
     pub fn start(programs: &Programs, text: &str) -> Shell {
         let folder = Folder::new();
         let names = free_ports(text);
@@ -255,7 +255,7 @@ fn shows_lines(shown: &str, found: &str, numbers_vary: bool, names: &mut Names) 
     shown.is_empty()
 }
 
-fn is_server(command: &str) -> bool {
+pub fn is_server(command: &str) -> bool {
     command.split(' ').find(|word| !word.contains('=')).is_some_and(|word| SERVERS.contains(&word))
 }
 
@@ -321,8 +321,8 @@ export KVORUMCTL_ENDPOINTS=${{KVORUMCTL_ENDPOINTS-${{ETCDCTL_ENDPOINTS-127.0.0.1
 exec {program} "$@"
 "#
         ),
-        // `go run . ARGUMENTS`, `cargo run -q -p PACKAGE --example NAME ARGUMENTS`
-        "go" => format!("#!/usr/bin/env bash\nexec {program} \"${{@:3}}\"\n"),
+        // `go run -C MODULE PACKAGE ARGUMENTS`, `cargo run -q -p PACKAGE --example NAME ARGUMENTS`
+        "go" => format!("#!/usr/bin/env bash\nexec {program} \"${{@:5}}\"\n"),
         "cargo" => format!("#!/usr/bin/env bash\nexec {program} \"${{@:7}}\"\n"),
         _ => format!("#!/usr/bin/env bash\nexec {program} \"$@\"\n"),
     }
