@@ -11,6 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::bolt::snapshot::{self, SnapshotStatus, StatusCounter};
 use crate::bolt::{BoltError, BoltFile};
+use crate::format::{self, FormatError};
 use crate::lmdb::{Records, is_lmdb, live_file};
 use crate::{DiskError, ExchangeError, Generation, RealFileSystem};
 
@@ -79,10 +80,19 @@ impl std::error::Error for DatabaseFileError {}
 
 /// The file that a path stands for. Instructions written for etcd name `member/snap/db`; in a data directory of Kvorum, that
 /// means the live database.
-pub fn locate(path: &Path) -> PathBuf {
+///
+/// # Errors
+/// If the file, or the data directory whose database it is, has a format that this release does not know.
+pub fn locate(path: &Path) -> Result<PathBuf, FormatError> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let member = absolute.ancestors().nth(2).filter(|_| absolute.ends_with("snap/db") && !path.exists());
-    member.and_then(|member| live_file(&member.join("backend")).ok()?).unwrap_or_else(|| path.to_owned())
+    let is_as_in_etcd = absolute.ends_with("snap/db");
+    let member = absolute.ancestors().nth(2);
+    if let Some(member) = member.filter(|_| is_as_in_etcd || absolute.ends_with("data.mdb")) {
+        format::check_directory(member)?;
+    }
+    format::check_database(path)?;
+    let member = member.filter(|_| is_as_in_etcd && !path.exists());
+    Ok(member.and_then(|member| live_file(&member.join("backend")).ok()?).unwrap_or_else(|| path.to_owned()))
 }
 
 /// Fails if the file is compressed, or an archive.
@@ -91,6 +101,7 @@ pub fn refuse_packed(path: &Path) -> Result<(), DatabaseFileError> {
 }
 
 impl DatabaseFile {
+    /// `path` is the result of [`locate`].
     pub fn open(path: &Path) -> Result<Self, DatabaseFileError> {
         if !is_lmdb(&read_head(path)?) {
             let file =

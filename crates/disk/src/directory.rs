@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::bolt::BoltError;
+use crate::format::FormatError;
 use crate::wal::WalOpenError;
 use crate::{DiskError, ExchangeError};
 
@@ -67,6 +68,7 @@ impl MemberPaths {
 #[derive(Debug)]
 pub enum DirectoryError {
     Disk(DiskError),
+    Format(FormatError),
     Database(ExchangeError),
     Log(WalOpenError),
     /// The data is unsuitable; `reason` says what to do.
@@ -116,6 +118,7 @@ impl fmt::Display for DirectoryError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disk(error) => write!(formatter, "{error}"),
+            Self::Format(error) => write!(formatter, "{error}"),
             Self::Database(error @ (ExchangeError::Backend(_) | ExchangeError::File(BoltError::Disk(_)))) => {
                 write!(formatter, "{error}. Check the owner, the permissions and the free space of the data directory")
             }

@@ -2,7 +2,7 @@
 //!
 //! It contains the write-ahead log ([`wal`], in etcd's format), the store's backend ([`lmdb`]), snapshot files
 //! ([`snap`]), databases in bbolt's format ([`bolt`]), a file of either format for the tools ([`database_file`]),
-//! recovery of a member's log after a restart ([`reopen`](mod@reopen)), and the
+//! recovery of a member's log after a restart ([`reopen`](mod@reopen)), the number of the data format ([`format`](mod@format)), and the
 //! conversion of data directories from and to etcd ([`directory`]). All of it uses a small file trait ([`file`](mod@file)) that
 //! tests and the simulator replace.
 //!
@@ -14,6 +14,7 @@ pub mod database_file;
 pub mod directory;
 mod error;
 pub mod file;
+pub mod format;
 pub mod incoming;
 pub mod lmdb;
 pub mod reopen;

@@ -10,6 +10,7 @@
 
 mod damage;
 mod exchange;
+pub(crate) mod format_record;
 mod generations;
 mod long_keys;
 mod map_size;
@@ -80,9 +81,12 @@ pub struct LmdbBackend {
 
 impl LmdbBackend {
     /// Opens the newest environment of `directory` (see [`generations`]), or creates the first one. Removes the remains
-    /// of an interrupted switch to a new generation. Rejects a truncated or damaged file: see [`find_truncation`] and
-    /// [`find_damage`].
+    /// of an interrupted switch to a new generation. Rejects a file that has a later format, or is truncated or damaged:
+    /// see [`crate::format`], [`find_truncation`] and [`find_damage`].
     pub fn open(directory: &Path, options: LmdbOptions) -> Result<Self, BackendError> {
+        if let Some(file) = live_file(directory)? {
+            crate::format::check_database(&file).map_err(|error| BackendError(error.to_string()))?;
+        }
         if let Some(truncation) = find_truncation(directory)? {
             return Err(BackendError(truncation.to_string()));
         }
@@ -220,9 +224,7 @@ impl Generation {
         create_durable_directories(&RealFileSystem, directory).map_err(|error| BackendError(error.to_string()))?;
         let fail = |error| backend_error("create", directory, error);
         let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
-        let mut transaction = environment.write_txn().map_err(fail)?;
-        let (databases, other) = open_databases(&environment, &mut transaction).map_err(fail)?;
-        transaction.commit().map_err(fail)?;
+        let (databases, other) = initialize(&environment).map_err(fail)?;
         Ok(Self::from_parts(environment, databases, other, directory))
     }
 
@@ -364,9 +366,7 @@ fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
     RealFileSystem.create_directories(&temporary).map_err(DiskError::at("create", &temporary)).map_err(disk_error)?;
     let fail = |error| backend_error("create", &temporary, error);
     let environment = open_environment(&temporary, options).map_err(fail)?;
-    let mut transaction = environment.write_txn().map_err(fail)?;
-    open_databases(&environment, &mut transaction).map_err(fail)?;
-    transaction.commit().map_err(fail)?;
+    initialize(&environment).map_err(fail)?;
     environment.prepare_for_closing().wait();
     let (source, target) = (temporary.join(DATA_FILE), directory.join(DATA_FILE));
     RealFileSystem.rename(&source, &target).map_err(DiskError::at("rename", &source)).map_err(disk_error)?;
@@ -433,6 +433,14 @@ fn open_with_map_size(directory: &Path, options: LmdbOptions, map_size: usize) -
     // SAFETY: the folder is private to the member (mode 0700), which holds the lock of its log while it runs, and only
     // LMDB writes to the file.
     unsafe { builder.open(directory) }
+}
+
+/// Creates the databases of a new environment, and the record of its format.
+fn initialize(environment: &Env<WithoutTls>) -> Result<(Vec<BucketDatabase>, BucketDatabase), heed::Error> {
+    let mut transaction = environment.write_txn()?;
+    let databases = open_databases(environment, &mut transaction)?;
+    format_record::write(environment, &mut transaction)?;
+    transaction.commit().map(|()| databases)
 }
 
 /// Opens the databases of all buckets, in the order of [`Bucket::ALL`], and the one for other buckets. Creates missing

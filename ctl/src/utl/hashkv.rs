@@ -37,7 +37,7 @@ pub(super) fn hash_kv(parsed: &Parsed) -> Result<String, Failure> {
         Err(failure) if parsed.value(&WRITE_OUT) != "protobuf" => return Err(failure),
         format => format,
     };
-    let path = &database_file::locate(Path::new(path.os_text()));
+    let path = &database_file::locate(Path::new(path.os_text())).map_err(|error| to_failure(&error))?;
     check_exists(path)?;
     let _lock = wait_for_lock(path, FlockOperation::NonBlockingLockShared, parsed)?;
     let file = DatabaseFile::open(path).map_err(|error| to_failure(&error))?;

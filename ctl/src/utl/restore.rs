@@ -181,7 +181,7 @@ impl Restore<'_> {
 
     /// The first line of each error is etcdutl's.
     fn open_snapshot(&self) -> Result<DatabaseFile, Failure> {
-        let file = database_file::locate(self.file);
+        let file = database_file::locate(self.file).map_err(|error| to_failure(&error))?;
         let path = file.display();
         let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
         let length = std::fs::metadata(&file).map_err(failed)?.len();
@@ -211,6 +211,7 @@ impl Restore<'_> {
 
     fn build(&self, database: &DatabaseFile, paths: &MemberPaths) -> Result<(), Failure> {
         create_durable_directories(&RealFileSystem, &paths.snapshots()).map_err(|error| to_failure(&error))?;
+        kvorum_disk::format::write_if_missing(&RealFileSystem, &paths.member).map_err(|error| to_failure(&error))?;
         let generation = import(database.records(), &paths.backend(), LmdbOptions::default()).map_err(|error| {
             let advice = match error {
                 ExchangeError::Backend(_) => "check the free space of the data directory",

@@ -27,7 +27,7 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "snapshot status requires exactly one argument"));
     };
     let path = Path::new(path.os_text());
-    let path = &database_file::locate(path);
+    let path = &database_file::locate(path).map_err(|error| to_failure(&error))?;
     check_exists(path)?;
     let format = output_format(parsed)?;
     let _lock = open_locked(path)?;

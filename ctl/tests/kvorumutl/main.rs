@@ -3,6 +3,7 @@
 mod accounts;
 mod bad_files;
 mod crashes;
+mod data_format;
 mod etcdutl;
 mod member_files;
 mod operators_files;

@@ -27,7 +27,7 @@ use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
 use crate::start::blocking::wait_for;
 use crate::start::srv_records::find_members;
-use crate::start::stored_versions::check_stored_versions;
+use crate::start::stored_versions::{check_format, check_stored_versions};
 use crate::start::{StartError, clamp};
 use crate::start::{descriptors, discovery_service, take_over};
 use kvorum_base::golang::quote;
@@ -76,6 +76,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     create_durable_directories(&*file_system, &config.files.data_dir)
         .map_err(|error| StartError::new("data directory", error))?;
     let lock = FolderLock::take(&config.files.data_dir).map_err(StartError)?;
+    check_format(config)?;
     check_data_loss(&*file_system, config)?;
     let log_exists =
         Wal::exists(&*file_system, &wal_directory).map_err(|error| StartError::new("write-ahead log", error))?;
@@ -146,6 +147,10 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
         ..ReplicaConfig::new(config.election_timeout_milliseconds())
     };
+    if let Err(error) = kvorum_disk::format::write_if_missing(&*file_system, &config.member_dir()) {
+        // A member on a full disk must start, so that data can be deleted.
+        tracing::warn!(error = %error, "cannot write the number of the data format; the next start tries again");
+    }
     info!(
         local_member_id = %to_hex(start.metadata.node_id),
         cluster_id = %to_hex(start.metadata.cluster_id),

@@ -3,11 +3,19 @@
 use std::path::Path;
 
 use kvorum_cluster::versions;
+use kvorum_config::Config;
 use kvorum_store::backend::Bucket;
 use kvorum_store::keyspace::cluster::CLUSTER_VERSION;
 use kvorum_store::keyspace::meta;
 use kvorum_store::version::CLUSTER_VERSION_MAX;
 use kvorum_store::{Backend, Version};
+
+use crate::start::StartError;
+
+/// Checks that the data directory has a format that this release knows.
+pub fn check_format(config: &Config) -> Result<(), StartError> {
+    kvorum_disk::format::check_directory(&config.member_dir()).map_err(|error| StartError(error.to_string()))
+}
 
 /// Checks that the database was written by this release or an older one, before anything in it is changed. Errors
 /// mention `path`.

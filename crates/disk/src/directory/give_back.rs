@@ -2,7 +2,7 @@
 //! files are complete.
 //!
 //! Steps: write the backend as a bbolt file under a temporary name, compare the two, and make the file durable; mark the
-//! backend; rename the file to `db`; remove the backend. That rename is the switch. A crash before it leaves Kvorum's
+//! backend; rename the file to `db`; remove the number of the format, and the backend. That rename is the switch. A crash before it leaves Kvorum's
 //! directory, a crash after it etcd's: the next start calls [`settle`], which removes what is left of the other form.
 
 use super::{DirectoryError, MemberPaths};
@@ -59,6 +59,7 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
     obsolete.mark(exported.consistent_index)?;
     file_system.rename(&temporary, &database).map_err(DiskError::at("rename", &temporary))?;
     file_system.sync_directory(&folder).map_err(DiskError::at("sync", &folder))?;
+    crate::format::remove(file_system, &places.member)?;
     obsolete.remove()?;
     Ok(exported)
 }
@@ -94,6 +95,7 @@ pub fn settle(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Sett
         return Ok(if had_empty_database { Settled::EmptyDatabaseRemoved } else { Settled::Nothing });
     }
     if is_given_back(file_system, places)? {
+        crate::format::remove(file_system, &places.member)?;
         obsolete.remove()?;
         return Ok(Settled::Completed);
     }

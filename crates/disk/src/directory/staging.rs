@@ -117,7 +117,9 @@ impl Staging {
         let entries = std::fs::read_dir(&self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut entries = entries.map_err(DiskError::at("list", &self.path))?;
         // The database comes first: a member refuses to start on it without its log.
-        entries.sort_by_key(|entry| !matches!(entry.file_name().to_str(), Some("member" | "backend" | "snap")));
+        entries.sort_by_key(|entry| {
+            !matches!(entry.file_name().to_str(), Some("member" | "backend" | "snap" | crate::format::FILE))
+        });
         entries.iter().try_for_each(|entry| rename(&entry.path(), &self.target.join(entry.file_name())))
     }
 }

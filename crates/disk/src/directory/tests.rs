@@ -360,6 +360,7 @@ fn simulated_member(disk: &SimulatedFileSystem, backend: &LmdbBackend) -> Member
     file.write_at(0, b"the store").unwrap();
     file.sync_all().unwrap();
     disk.sync_directory(&live).unwrap();
+    crate::format::write_if_missing(disk, &places.member).unwrap();
     places
 }
 
@@ -383,6 +384,7 @@ fn a_give_back_survives_a_power_failure_at_every_call() {
             assert_eq!(settle(&disk, &places).unwrap(), Settled::Nothing, "settled once and for all");
             let store = disk.open(&places.member.join("backend.3/data.mdb"), OpenMode::Read);
             let database = disk.open(&places.database(), OpenMode::Read);
+            assert_eq!(disk.exists(&places.member.join(crate::format::FILE)).unwrap(), store.is_ok());
             match (store, database) {
                 (Ok(store), Err(_)) => {
                     assert!(read_whole(&*store).unwrap() == b"the store" && !is_done, "call {call}, seed {seed}");

@@ -40,12 +40,12 @@ const VERSION_END_AT: usize = 24;
 /// The tree records in a meta page (`MDB_db`): flags, depth, three page counts, the number of entries, and the root.
 /// The first record is that of the free pages.
 const FREE_TREE_AT: usize = 40;
-const NAMES_TREE_AT: usize = 88;
+pub(super) const NAMES_TREE_AT: usize = 88;
 const TREE_BYTES: usize = 48;
 const TREE_FLAGS_AT: usize = 4;
 const TREE_DEPTH_AT: usize = 6;
 const TREE_COUNTS_AT: [usize; 4] = [8, 16, 24, 32];
-const TREE_ROOT_AT: usize = 40;
+pub(super) const TREE_ROOT_AT: usize = 40;
 
 /// Mask of the flags for the comparison of keys and values, and for a map at a fixed address.
 const TREE_FLAGS: u16 = 0x7f;
@@ -161,13 +161,20 @@ struct KeyRange<'k> {
     high: Option<&'k [u8]>,
 }
 
-struct Node<'p> {
+pub(super) struct Node<'p> {
     flags: u16,
     /// In a leaf: the value's length. In a branch: the lower half of the child's page number.
-    low: u32,
-    key: &'p [u8],
+    pub low: u32,
+    pub key: &'p [u8],
     /// The rest of the page after the key.
-    rest: &'p [u8],
+    pub rest: &'p [u8],
+}
+
+impl Node<'_> {
+    /// In a branch: the page below.
+    pub(super) fn child(&self) -> u64 {
+        u64::from(self.low) | u64::from(self.flags) << 32
+    }
 }
 
 struct TreeChecker<'f> {
@@ -241,7 +248,8 @@ impl TreeChecker<'_> {
         };
         let mut newest: Option<&[u8]> = key_range.low;
         for index in 0..count {
-            let Node { flags, low, key, rest } = node(index)?;
+            let current = node(index)?;
+            let key = current.key;
             // LMDB ignores the first key of a branch.
             if is_leaf || index > 0 {
                 let is_first = index == 0 || (!is_leaf && index == 1);
@@ -257,13 +265,12 @@ impl TreeChecker<'_> {
                 newest = Some(key);
             }
             if is_leaf {
-                self.check_value(number, &Node { flags, low, key, rest }, kind)?;
+                self.check_value(number, &current, kind)?;
                 continue;
             }
             let high = if index + 1 < count { Some(node(index + 1)?.key) } else { key_range.high };
             let low_key = if index == 0 { key_range.low } else { Some(key) };
-            let below = u64::from(low) | u64::from(flags) << 32;
-            self.check_page(below, depth - 1, kind, KeyRange { low: low_key, high })?;
+            self.check_page(current.child(), depth - 1, kind, KeyRange { low: low_key, high })?;
         }
         Ok(())
     }
@@ -365,7 +372,7 @@ impl TreeChecker<'_> {
 }
 
 /// Parses the node at `offset`. Returns `None` if it does not lie between `begin` and the end of the page.
-fn node_at(page: &[u8], offset: usize, begin: usize) -> Option<Node<'_>> {
+pub(super) fn node_at(page: &[u8], offset: usize, begin: usize) -> Option<Node<'_>> {
     let node = page.get(offset..).filter(|_| offset >= begin)?;
     let key_length = usize::from(u16_at(node, NODE_KEY_LENGTH_AT)?);
     let key = node.get(NODE_HEADER_BYTES..NODE_HEADER_BYTES + key_length)?;

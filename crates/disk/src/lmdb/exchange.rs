@@ -14,7 +14,7 @@ use kvorum_store::keyspace::meta;
 use kvorum_store::{Membership, membership_of};
 
 use super::long_keys::{InKeyOrder, stored_key, stored_value};
-use super::{BucketDatabase, Generation, LmdbOptions, Reader, append, backend_error, open_databases, open_environment};
+use super::{BucketDatabase, Generation, LmdbOptions, Reader, append, backend_error, initialize, open_environment};
 use crate::bolt::{BoltError, BoltFile, BoltWriter, Layout, Walk};
 use crate::file::{RealFileSystem, create_durable_directories};
 use crate::{DiskError, FileSystem};
@@ -310,9 +310,7 @@ pub(super) fn import_with_progress(
     let fail = |error| ExchangeError::from(backend_error("write", directory, error));
     // No syncs during the import, since an incomplete environment is never used.
     let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
-    let mut transaction = environment.write_txn().map_err(fail)?;
-    let (databases, other) = open_databases(&environment, &mut transaction).map_err(fail)?;
-    transaction.commit().map_err(fail)?;
+    let (databases, other) = initialize(&environment).map_err(fail)?;
 
     let mut import = Import {
         environment: &environment,

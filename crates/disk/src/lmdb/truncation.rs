@@ -212,7 +212,7 @@ impl FreePages<'_> {
 
 /// Reads `length` bytes, or returns `None` if the file is too short. Checks that first, so that a wrong length
 /// allocates no memory.
-fn read(file: &File, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
+pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
     if offset.saturating_add(length as u64) > file.metadata()?.len() {
         return Ok(None);
     }

@@ -57,6 +57,10 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         findings.refuse(reason);
         return None;
     }
+    if let Err(error) = kvorum_disk::format::check_directory(&places.member) {
+        findings.refuse(error);
+        return None;
+    }
     if let Ok(Some(note)) = data_loss::read_note(&RealFileSystem, &places.member)
         && !config.cluster.force_new_cluster
     {

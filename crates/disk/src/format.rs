@@ -1,0 +1,153 @@
+//! The number of the data format, by which a release recognizes data that it must not touch.
+//!
+//! The number is in a file of the data directory, and in the database, which operators also copy alone. Data without a
+//! number have format 1. Files in etcd's formats never contain it. Every later format must keep both places as they are.
+//!
+//! The checks change nothing and take no lock, so a member may be running.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::lmdb::{format_record, live_file};
+use crate::{DiskError, FileSystem, OpenMode, RealFileSystem};
+
+/// The format that this release writes, and the highest that it reads. `docs/formats.md` says when to raise it.
+pub const FORMAT: u32 = 1;
+
+/// The file with the number, in the folder `member`.
+pub(crate) const FILE: &str = "data-format";
+const INCOMPLETE_FILE: &str = "data-format.kvorum.tmp";
+
+/// A longer text is no number.
+pub(crate) const TEXT_BYTES_MAX: usize = 32;
+
+/// Why this release must not open some data.
+#[derive(Debug)]
+pub enum FormatError {
+    Newer { path: PathBuf, format: u64 },
+    NoNumber { path: PathBuf, text: Vec<u8> },
+    Disk(DiskError),
+}
+
+impl fmt::Display for FormatError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Newer { path, format } => write!(
+                formatter,
+                "{}: the data format is {format}, but this release of Kvorum reads formats up to {FORMAT}. Nothing was changed. \
+                 Use the newer release that wrote these data. To go back, save a snapshot with that release, and restore it \
+                 with this one",
+                path.display()
+            ),
+            Self::NoNumber { path, text } => write!(
+                formatter,
+                "{}: the data format is \"{}\", which is no format number: it is damaged, or a newer release of Kvorum wrote it. \
+                 Nothing was changed. Use the release that wrote these data. If that refuses them too, replace the member, or \
+                 restore a snapshot",
+                path.display(),
+                text.escape_ascii()
+            ),
+            Self::Disk(error) => write!(
+                formatter,
+                "the data format is unknown: {error}. Nothing was changed. This must be a file that the member's user can read"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for FormatError {}
+
+/// Checks the folder `member` of a data directory, and its live database. Neither needs to exist.
+pub fn check_directory(member: &Path) -> Result<(), FormatError> {
+    let path = member.join(FILE);
+    match read(&path) {
+        Ok(Some(text)) => check(&path, &text)?,
+        Ok(None) => {}
+        Err(cause) => return Err(FormatError::Disk(DiskError::new("read", &path, cause))),
+    }
+    // Whoever opens the backend reports a folder that cannot be listed.
+    live_file(&member.join("backend")).ok().flatten().map_or(Ok(()), |file| check_database(&file))
+}
+
+/// Checks a database. Call this before looking for damage, which is what a later format may look like.
+pub(crate) fn check_database(file: &Path) -> Result<(), FormatError> {
+    format_record::read(file).map_or(Ok(()), |text| check(file, &text))
+}
+
+fn check(path: &Path, text: &[u8]) -> Result<(), FormatError> {
+    let digits = text.trim_ascii();
+    let is_number = text.len() < TEXT_BYTES_MAX && digits.iter().all(u8::is_ascii_digit);
+    let format = String::from_utf8_lossy(digits).parse().ok().filter(|format| is_number && *format > 0);
+    match format {
+        Some(format) if format <= u64::from(FORMAT) => Ok(()),
+        Some(format) => Err(FormatError::Newer { path: path.to_owned(), format }),
+        None => Err(FormatError::NoNumber { path: path.to_owned(), text: text.to_owned() }),
+    }
+}
+
+fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    match path.symlink_metadata() {
+        // A folder that cannot be entered hides the data too, and opening them reports it.
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => return Ok(None),
+        // Opening a pipe would block.
+        _ if !path.metadata()?.is_file() => return Err(io::Error::other("not a regular file")),
+        _ => {}
+    }
+    let mut text = [0; TEXT_BYTES_MAX];
+    let length = RealFileSystem.open(path, OpenMode::Read)?.read_at(0, &mut text)?;
+    Ok(Some(text[..length].to_vec()))
+}
+
+/// Writes the number into the folder `member`, unless it has one. A crash leaves the whole file or none.
+pub fn write_if_missing(file_system: &dyn FileSystem, member: &Path) -> Result<(), DiskError> {
+    let (path, incomplete) = (member.join(FILE), member.join(INCOMPLETE_FILE));
+    if file_system.exists(&path).map_err(DiskError::at("look for", &path))? {
+        return Ok(());
+    }
+    let file = file_system.open(&incomplete, OpenMode::CreateEmpty).map_err(DiskError::at("create", &incomplete))?;
+    file.write_at(0, format!("{FORMAT}\n").as_bytes()).map_err(DiskError::at("write", &incomplete))?;
+    file.sync_all().map_err(DiskError::at("sync", &incomplete))?;
+    file_system.rename(&incomplete, &path).map_err(DiskError::at("rename", &incomplete))?;
+    file_system.sync_directory(member).map_err(DiskError::at("sync", member))
+}
+
+/// Removes the number from a folder that belongs to etcd.
+pub(crate) fn remove(file_system: &dyn FileSystem, member: &Path) -> Result<(), DiskError> {
+    let path = member.join(FILE);
+    match file_system.remove_file(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.and_then(|()| file_system.sync_directory(member)).map_err(DiskError::at("remove", &path)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_numbers_are_accepted() {
+        let verdict = |text: &str| match check(Path::new("file"), text.as_bytes()) {
+            Ok(()) => "known",
+            Err(FormatError::Newer { .. }) => "newer",
+            Err(_) => "no number",
+        };
+        assert_eq!(["1", "1\n", "1\r\n"].map(verdict), ["known"; 3]);
+        assert_eq!(["2\n", "10", "4294967297"].map(verdict), ["newer"; 3]);
+        let cut_off = format!("{:TEXT_BYTES_MAX$}", 1);
+        assert_eq!(["", "0", "-1", "+1", "1.1", "1\n2", "1\0", "one", &cut_off].map(verdict), ["no number"; 9]);
+    }
+
+    #[test]
+    fn a_number_that_cannot_be_read_is_not_taken_for_a_missing_one() {
+        let member = tempfile::tempdir().expect("a folder");
+        let path = member.path().join(FILE);
+        let is_refused = || matches!(check_directory(member.path()), Err(FormatError::Disk(_)));
+        assert!(!is_refused());
+        std::os::unix::fs::symlink("nowhere", &path).expect("a link");
+        assert!(is_refused());
+        std::fs::remove_file(&path).and_then(|()| std::fs::create_dir(&path)).expect("a folder");
+        assert!(is_refused());
+    }
+}
