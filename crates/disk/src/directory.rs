@@ -26,7 +26,7 @@ pub use export::export;
 pub use give_back::{GiveBack, Settled, give_back, is_given_back, settle};
 pub use rewrite::{StorageVersion, rewrite};
 pub use staging::{INCOMPLETE_SUFFIX, StagedMember, is_vacant};
-pub use take_over::{DirectoryContents, TakeOver, find, finish, take_over};
+pub use take_over::{DirectoryContents, Source, TakeOver, examine, find, finish, take_over};
 
 pub use crate::take_over_step::TakeOverStep;
 

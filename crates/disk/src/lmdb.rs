@@ -39,12 +39,13 @@ pub(crate) use generations::Obsolete;
 pub use generations::{PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
 pub use map_size::ADDRESS_SPACE_SHARES;
 pub use shrink::{SHRINK_SPARE_BYTES, Shrink};
+pub use sizes::record_bytes;
 pub use truncation::{Truncation, find_truncation};
 pub(crate) use truncation::{is_lmdb, live_file};
 
 use long_keys::{InKeyOrder, original_record, stored_key, stored_value};
 use shrink::Mirror;
-use sizes::{page_bytes, record_bytes, stored_bytes};
+use sizes::{page_bytes, stored_bytes};
 
 /// Maximum number of concurrent read transactions, in all processes that have the file open.
 pub const READERS_MAX: u32 = 1024;

@@ -130,7 +130,7 @@ fn check_store(config: &Config, generation: &Generation) -> Result<(), String> {
     Received::read(&store, generation).map(drop).map_err(|error| error.to_string())
 }
 
-fn check_entry(entry: &raftpb::Entry) -> Result<(), String> {
+pub(super) fn check_entry(entry: &raftpb::Entry) -> Result<(), String> {
     match (entry.r#type(), &entry.data) {
         (EntryType::EntryNormal, Some(data)) if !data.is_empty() => kvorum_store::check_entry_data(data),
         _ => Ok(()),

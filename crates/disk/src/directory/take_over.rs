@@ -50,6 +50,13 @@ pub struct TakeOver<'a> {
     pub progress: &'a mut dyn FnMut(TakeOverStep),
 }
 
+/// The database of a directory that can be taken over.
+pub struct Source {
+    pub file: BoltFile,
+    /// The release of etcd that wrote it.
+    pub release: &'static str,
+}
+
 /// Determines what a directory contains. Changes nothing.
 ///
 /// # Errors
@@ -87,8 +94,7 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
     let database = places.database();
     // etcd holds this lock while it runs.
     let _lock = lock(&database, "etcd")?;
-    let file = source(places)?;
-    check_log(places, &file, check_entry)?;
+    let Source { file, .. } = examine(places, check_entry, u64::MAX)?;
     let missing = missing_configuration(places, &file)?;
     progress(TakeOverStep::Begun { database: file.path().to_owned(), bytes: file.size_bytes() });
     let complete = |generation: &Generation| {
@@ -128,12 +134,44 @@ pub fn finish(places: &MemberPaths) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-/// Opens the database that etcd would start from: `db`, or the one received with a newer snapshot.
-fn source(places: &MemberPaths) -> Result<BoltFile, DirectoryError> {
+/// Checks that a supported release wrote the database, that the log continues where it ends, and that the entries after
+/// that can be applied. Changes nothing and takes no lock. If etcd is running, `reads_max` keeps this from following its log
+/// without end: it limits how often a batch of entries is read.
+pub fn examine(
+    places: &MemberPaths,
+    check_entry: &dyn Fn(&raftpb::Entry) -> Result<(), String>,
+    reads_max: u64,
+) -> Result<Source, DirectoryError> {
+    // The log first: the database of a running etcd has all entries of a snapshot before the log records it.
+    let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
+    let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(0);
+    let file = open_database(places, newest)?;
+    let (release, index) = (release_of(&file)?, consistent_index(&file)?);
+    let read = |from, until, bytes| wal::read_entries(&RealFileSystem, &places.wal, from, until, bytes);
+    if index > newest && read(index, index + 1, 1)?.is_empty() {
+        let reason = format!(
+            "log and database do not belong together: {} holds entries up to {index}, which the log lacks. Wrong --wal-dir?",
+            file.path().display()
+        );
+        return Err(DirectoryError::refused(&places.wal, reason));
+    }
+    let mut next = index + 1;
+    for _ in 0..reads_max {
+        let entries = read(next, u64::MAX, TAIL_BYTES)?;
+        let Some(last) = entries.last() else { break };
+        next = last.index() + 1;
+        for entry in &entries {
+            check_entry(entry)
+                .map_err(|reason| DirectoryError::refused(&places.wal, format!("entry {}: {reason}", entry.index())))?;
+        }
+    }
+    Ok(Source { file, release })
+}
+
+/// Opens the database that etcd would start from: `db`, or the one received with the `newest` snapshot.
+fn open_database(places: &MemberPaths, newest: u64) -> Result<BoltFile, DirectoryError> {
     let path = places.database();
     let file = BoltFile::open(&RealFileSystem, &path)?;
-    let known = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
-    let newest = known.iter().map(|snapshot| snapshot.index).max().unwrap_or(0);
     let index = consistent_index(&file)?;
     if index >= newest {
         return Ok(file);
@@ -156,51 +194,19 @@ fn source(places: &MemberPaths) -> Result<BoltFile, DirectoryError> {
     Ok(file)
 }
 
-/// Checks that the log continues where the database ends, and that all entries after that can be applied.
-fn check_log(
-    places: &MemberPaths,
-    file: &BoltFile,
-    check_entry: &dyn Fn(&raftpb::Entry) -> Result<(), String>,
-) -> Result<(), DirectoryError> {
-    check_version(file)?;
-    let index = consistent_index(file)?;
-    let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
-    let read = |from, until, bytes| wal::read_entries(&RealFileSystem, &places.wal, from, until, bytes);
-    let is_known = index == 0
-        || snapshots.iter().any(|snapshot| snapshot.index == index)
-        || !read(index, index + 1, 1)?.is_empty();
-    if !is_known {
-        let reason = format!(
-            "log and database do not belong together: {} holds entries up to {index}, which the log lacks. Wrong --wal-dir?",
-            file.path().display()
-        );
-        return Err(DirectoryError::refused(&places.wal, reason));
-    }
-    let mut next = index + 1;
-    loop {
-        let entries = read(next, u64::MAX, TAIL_BYTES)?;
-        let Some(last) = entries.last() else { return Ok(()) };
-        next = last.index() + 1;
-        for entry in &entries {
-            check_entry(entry)
-                .map_err(|reason| DirectoryError::refused(&places.wal, format!("entry {}: {reason}", entry.index())))?;
-        }
-    }
-}
-
-/// Checks which release of etcd wrote the database. Since 3.6 it contains a storage version; 3.5 is recognized by the
+/// The release of etcd that wrote the database, if it is supported. Since 3.6 it contains a storage version; 3.5 is recognized by the
 /// term that it stores with the index.
-fn check_version(file: &BoltFile) -> Result<(), DirectoryError> {
+fn release_of(file: &BoltFile) -> Result<&'static str, DirectoryError> {
     let Some(version) = meta_value(file, meta::STORAGE_VERSION)? else {
         if consistent_index(file)? == 0 || meta_value(file, meta::TERM)?.is_some() {
-            return Ok(());
+            return Ok("3.5 or later");
         }
         let reason = "it was written by etcd 3.4 or older. Start etcd 3.5 on it once, stop it, and try again";
         return Err(DirectoryError::refused(file.path(), reason));
     };
     let text = String::from_utf8_lossy(&version).into_owned();
-    if text.starts_with("3.6.") || text.starts_with("3.7.") {
-        return Ok(());
+    if let Some(release) = ["3.6", "3.7"].into_iter().find(|release| text.starts_with(&format!("{release}."))) {
+        return Ok(release);
     }
     let reason = format!(
         "its storage version is {text:?}, but only those of etcd 3.5 to 3.7 can be taken over. Migrate it first with `etcdutl \

@@ -62,8 +62,8 @@ pub(super) fn in_use(record_bytes: u64, page_bytes: u64) -> u64 {
     (EMPTY_BYTES + record_bytes).min(page_bytes)
 }
 
-/// The size of a record, from its key and value as LMDB stores them.
-pub(super) fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
+/// The size of a record, from its key and value: the original ones, or those that LMDB stores.
+pub fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
     let (key, value) = original_record(key, value);
     (ELEMENT_BYTES + key.len() + value.len()) as u64
 }

@@ -4,27 +4,24 @@
 use std::fs::File;
 use std::path::Path;
 
-use kvorum_api::raftpb::EntryType;
 use kvorum_base::units;
 use kvorum_cluster::{bootstrap, versions};
 use kvorum_disk::bolt::BoltFile;
-use kvorum_disk::directory::{self, DirectoryContents, MemberPaths};
-use kvorum_disk::{LmdbBackend, REPLACE, RealFileSystem, incoming, wal};
+use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
+use kvorum_disk::{LmdbBackend, REPLACE, RealFileSystem, wal};
 use kvorum_store::backend::Bucket;
-use kvorum_store::keyspace::{alarm, cluster, members, meta};
+use kvorum_store::keyspace::{alarm, cluster, members};
 use kvorum_store::{Member, Version};
 
 use super::resources::Sizes;
 use super::{Findings, Verdict, check_writable};
 use crate::member::data_loss;
 use crate::start::is_first_start;
+use crate::start::take_over::check_entry;
 use kvorum_config::{ClusterState, Config};
 
 /// How often files are read that etcd is changing.
 const READ_ATTEMPTS: usize = 5;
-
-/// Bytes of log entries that are read at once.
-const TAIL_BYTES: usize = 16 << 20;
 
 /// What the other checks need to know about etcd's data.
 pub(super) struct Stored {
@@ -35,9 +32,6 @@ pub(super) struct Stored {
 /// What the small buckets of a database say.
 #[derive(Default)]
 struct Facts {
-    index: u64,
-    has_term: bool,
-    storage_version: Option<String>,
     cluster_version: Option<Version>,
     members: Vec<Member>,
     alarms: Vec<&'static str>,
@@ -108,11 +102,10 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     let facts = reading.repeat(|| read_facts(&open(&path)?))?;
     let sizes = reading.repeat(|| measure(&open(&path)?));
     let sizes = sizes.or_else(|| open(&path).ok().map(|file| Sizes::of_unread_file(file.size_bytes())));
-    // The database is read again each time, because etcd removes the files of the log that it has outgrown.
-    let refusal = reading.repeat(|| check_log(places, read_facts(&open(&path)?)?.index)).flatten();
-    let release = check_versions(&facts).map_err(|reason| findings.refuse(format!("{}: {reason}", path.display())));
-    if let Some(reason) = refusal.filter(|_| release.is_ok()) {
-        findings.refuse(format!("{}: {reason}", places.wal.display()));
+    let release = reading.repeat(|| examine(places));
+    let release = release.and_then(|release| release.map_err(|reason| findings.refuse(reason)).ok());
+    if let Err(reason) = versions::check_cluster_version(facts.cluster_version.as_ref()) {
+        findings.refuse(format!("{}: {reason}: downgrade the cluster first", path.display()));
     }
     let learners = facts.members.iter().filter(|member| member.is_learner).count();
     if let Err(error) = bootstrap::check_learners(learners, config.cluster.max_learners) {
@@ -121,7 +114,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     for alarm in &facts.alarms {
         findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
     }
-    if let Ok(release) = release {
+    if let Some(release) = release {
         let (size, members) = (units::size(sizes.map_or(0, |sizes| sizes.file_bytes)), facts.members.len());
         findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
     }
@@ -177,19 +170,7 @@ fn each_record(
 }
 
 fn read_facts(file: &BoltFile) -> Result<Facts, String> {
-    if file.bucket(Bucket::Meta.name().as_bytes()).map_err(|error| error.to_string())?.is_none() {
-        return Err(format!("{} has no bucket \"meta\", so it is not a database of etcd", file.path().display()));
-    }
     let mut facts = Facts::default();
-    each_record(file, Bucket::Meta, |key, value| {
-        match key {
-            meta::CONSISTENT_INDEX => facts.index = meta::parse_number(value)?,
-            meta::TERM => facts.has_term = true,
-            meta::STORAGE_VERSION => facts.storage_version = Some(String::from_utf8_lossy(value).into_owned()),
-            _ => {}
-        }
-        Ok(())
-    })?;
     each_record(file, Bucket::Cluster, |key, value| {
         if key == cluster::CLUSTER_VERSION {
             facts.cluster_version = String::from_utf8_lossy(value).parse().ok();
@@ -213,43 +194,13 @@ fn measure(file: &BoltFile) -> Result<Sizes, String> {
     Ok(sizes)
 }
 
-/// The release of etcd that wrote the database, if it can be taken over. Since 3.6 a database has a storage version; 3.5
-/// is recognized by the term.
-fn check_versions(facts: &Facts) -> Result<&'static str, String> {
-    versions::check_cluster_version(facts.cluster_version.as_ref())
-        .map_err(|reason| format!("{reason}: downgrade the cluster first"))?;
-    match facts.storage_version.as_deref() {
-        Some(version) if version.starts_with("3.7.") => Ok("3.7"),
-        Some(version) if version.starts_with("3.6.") => Ok("3.6"),
-        Some(version) => Err(format!(
-            "its storage version is {version:?}, but only those of etcd 3.5 to 3.7 can be taken over: downgrade the cluster \
-             first"
-        )),
-        None if facts.has_term || facts.index == 0 => Ok("3.5 or later"),
-        None => Err("it was written by etcd 3.4 or older: upgrade to etcd 3.5 first".to_owned()),
+/// The release of etcd that wrote the data, or why a take-over would refuse them. The outer error may be temporary.
+fn examine(places: &MemberPaths) -> Result<Result<&'static str, String>, String> {
+    match directory::examine(places, &check_entry, 1) {
+        Ok(source) => Ok(Ok(source.release)),
+        // Without the advice for damage, which this may not be.
+        Err(DirectoryError::Database(error)) => Err(error.to_string()),
+        Err(DirectoryError::Log(error)) => Err(format!("write-ahead log: {error}")),
+        Err(refusal) => Ok(Err(refusal.to_string())),
     }
-}
-
-/// Why the log does not continue a database that ends at `index`, if it does not. An error may be temporary.
-fn check_log(places: &MemberPaths, index: u64) -> Result<Option<String>, String> {
-    let failed = |error| format!("write-ahead log: {error}");
-    let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal).map_err(failed)?;
-    let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(0);
-    if newest > index && !incoming::database_path(&places.snapshots(), newest).exists() {
-        return Err(format!("the database holds entries up to {index}, but the log begins after {newest}"));
-    }
-    let read = |from, until, bytes| wal::read_entries(&RealFileSystem, &places.wal, from, until, bytes).map_err(failed);
-    if index > newest && read(index, index + 1, 1)?.is_empty() {
-        return Ok(Some(format!("the log lacks the database's last entry, {index}. Wrong --wal-dir?")));
-    }
-    let first = index.max(newest) + 1;
-    // Only so much is read, because a running etcd keeps appending.
-    for entry in read(first, u64::MAX, TAIL_BYTES)?.iter().filter(|entry| entry.r#type() == EntryType::EntryNormal) {
-        if let Some(data) = entry.data.as_ref().filter(|data| !data.is_empty())
-            && let Err(reason) = kvorum_store::check_entry_data(data)
-        {
-            return Ok(Some(format!("entry {}: {reason}", entry.index())));
-        }
-    }
-    Ok(None)
 }

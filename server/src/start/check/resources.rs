@@ -11,8 +11,8 @@ use super::{Findings, nearest_existing};
 use kvorum_config::Config;
 use kvorum_config::memory;
 
-/// What a page of bbolt holds for each record besides its key and value. LMDB needs a little less.
-const ELEMENT_BYTES: u64 = 16;
+/// The header of a page of LMDB.
+const PAGE_HEADER_BYTES: u64 = 16;
 
 /// What the index holds for each revision besides its key, at most (docs/design.md).
 const INDEX_ENTRY_BYTES: u64 = 208;
@@ -48,11 +48,12 @@ impl Sizes {
 
     pub fn add(&mut self, bucket: Bucket, key: &[u8], value: &[u8]) -> Result<(), String> {
         let (page, value_bytes) = (rustix::param::page_size() as u64, value.len() as u64);
-        let bytes = ELEMENT_BYTES + key.len() as u64 + value_bytes;
+        // LMDB needs a little less for a record.
+        let bytes = kvorum_disk::lmdb::record_bytes(key, value);
         self.record_bytes += bytes;
         // A page holds whole records only. A value of more than half a page gets pages of its own.
-        self.copy_bytes += match (page - ELEMENT_BYTES) / bytes {
-            0 | 1 => bytes - value_bytes + (ELEMENT_BYTES + value_bytes).next_multiple_of(page),
+        self.copy_bytes += match (page - PAGE_HEADER_BYTES) / bytes {
+            0 | 1 => bytes - value_bytes + (PAGE_HEADER_BYTES + value_bytes).next_multiple_of(page),
             records => page.div_ceil(records),
         };
         if bucket == Bucket::Key {
