@@ -58,6 +58,9 @@ async fn starts_purges_and_defragmentations_keep_them() {
     server.stop();
     assert_unchanged(&member, &LOOKALIKES);
     assert_unchanged(&member, &["backend/data.mdb.copy"]);
+    let log = server.log();
+    let advised = |name| log.lines().any(|line| line.contains(name) && line.contains("Remove it, unless it is a copy"));
+    assert!(advised("member/backend.1.tmp") && advised("member/backend.2.tmp"), "{log}");
 
     let mut successor = Member::prepare(&tools::kvorum(), &[]);
     succeed(kvorumutl(), &["export", "--data-dir", text(&data), "--to", text(&successor.folder().join("data"))]);

@@ -364,6 +364,10 @@ fn open_backend(directory: &Path, options: LmdbOptions) -> Result<LmdbBackend, S
         let is_damage = ["MDB_INVALID", "MDB_CORRUPTED", "MDB_VERSION_MISMATCH"].iter().any(|name| text.contains(name));
         StartError(if is_damage { format!("{text}. {REPLACE}") } else { text })
     };
+    for path in LmdbBackend::unused_folders(directory).map_err(failed)? {
+        tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
+            it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
+    }
     LmdbBackend::open(directory, options).map_err(failed)
 }
 

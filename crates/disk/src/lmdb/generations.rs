@@ -199,6 +199,13 @@ impl LmdbBackend {
         Ok(newest(directory)?.is_some_and(|folder| folder.join(DATA_FILE).exists()))
     }
 
+    /// The folders `<directory>.<n>.tmp`. The releases f1c0894 and 966bc37 build environments under these names, but an
+    /// operator's copy can have the same name and the same files, so they are never removed.
+    pub fn unused_folders(directory: &Path) -> Result<Vec<PathBuf>, BackendError> {
+        let paths = siblings(&RealFileSystem, directory)?.into_iter();
+        Ok(paths.filter(|path| has_number_and(".tmp", directory, path) && path.is_dir()).collect())
+    }
+
     /// Creates the first environment of `directory` from etcd's database, and marks it as taken over. There must not be
     /// an environment yet. `check` examines the new one before it gets its final name.
     pub fn adopt(
@@ -359,7 +366,7 @@ pub(super) fn clean_up(first: &Path) -> Result<PathBuf, BackendError> {
     for path in siblings(&RealFileSystem, first)? {
         if let Some(number) = number_of(first, &path) {
             numbers.push(number);
-        } else if is_unfinished(first, &path) {
+        } else if has_number_and(TEMPORARY_SUFFIX, first, &path) {
             remove_if_present(&path)?;
         }
     }
@@ -420,8 +427,9 @@ pub(super) fn number_of(first: &Path, path: &Path) -> Option<u64> {
     (generation_directory(first, number) == path).then_some(number)
 }
 
-fn is_unfinished(first: &Path, path: &Path) -> bool {
-    let number = suffix(first, path).and_then(|suffix| suffix.strip_suffix(TEMPORARY_SUFFIX));
+/// Whether the name is `<first>.<n><ending>`.
+fn has_number_and(ending: &str, first: &Path, path: &Path) -> bool {
+    let number = suffix(first, path).and_then(|suffix| suffix.strip_suffix(ending));
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
