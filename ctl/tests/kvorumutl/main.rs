@@ -7,6 +7,7 @@ mod data_format;
 mod etcdutl;
 mod member_files;
 mod operators_files;
+mod releases;
 mod restore;
 mod support;
 mod take_over;

@@ -45,6 +45,7 @@ pub mod migration;
 pub mod pair;
 pub mod random;
 pub mod raw;
+pub mod releases;
 pub mod transcript;
 pub mod watching;
 pub mod year;

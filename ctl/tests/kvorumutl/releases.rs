@@ -1,0 +1,36 @@
+//! Data that the releases stored open, whole.
+
+use kvorum_interop::releases::{Release, check};
+use kvorum_interop::year::Programs;
+
+fn releases() -> Vec<Release> {
+    let all = Release::all();
+    assert!(all.iter().map(|release| &release.commit).take(2).eq(["f1c0894", "966bc37"]), "{all:?}");
+    assert!(all.iter().map(|release| release.number).eq(1..=all.len()), "the data of a release are missing: {all:?}");
+    all
+}
+
+fn programs() -> Programs {
+    Programs::of_workspace().expect("the programs of the workspace are built")
+}
+
+#[tokio::test]
+async fn the_data_directory_and_the_audit_file_of_each_release_are_continued() {
+    for release in releases() {
+        check::assert_directory_opens(&release.folder(), &programs().server).await;
+    }
+}
+
+#[tokio::test]
+async fn the_snapshot_of_each_release_restores() {
+    for release in releases() {
+        check::assert_snapshot_restores(&release.folder(), &programs()).await;
+    }
+}
+
+#[tokio::test]
+async fn the_database_of_each_release_serves_as_a_backup() {
+    for release in releases() {
+        check::assert_database_restores(&release.folder(), &programs()).await;
+    }
+}

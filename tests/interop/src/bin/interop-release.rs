@@ -1,0 +1,41 @@
+//! Builds the programs of a release, and makes the test data of a new one.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use kvorum_interop::releases::{Release, store};
+use kvorum_interop::year::Programs;
+
+const USAGE: &str = "usage: cargo run -p kvorum-interop --bin interop-release -- COMMAND
+
+  build                  build the previous release from the git history, which tests otherwise do when they need it
+  store COMMIT [FOLDER]  write the data of this release to tests/interop/releases, with the programs in FOLDER or
+                         with those built from the commit";
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(text) => {
+            eprintln!("{text}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(arguments: &[&str]) -> Result<(), String> {
+    match arguments {
+        ["build"] => println!("{}", Release::previous().programs()?.server.display()),
+        ["store", commit, folder @ ..]
+            if folder.len() <= 1 && commit.chars().all(|digit| digit.is_ascii_hexdigit()) =>
+        {
+            let release = Release::of_commit(commit);
+            let given = folder.first().map(|folder| Programs::in_folder(Path::new(folder)));
+            store(&given.unwrap_or_else(|| release.programs())?, &release.folder()).await;
+            println!("{}", release.folder().display());
+        }
+        _ => return Err(USAGE.to_owned()),
+    }
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! The releases of Kvorum: their programs, and data that they stored.
+//!
+//! The folder `tests/interop/releases` is the list of releases. It has a folder `<number>-<commit>` for each, with the
+//! files that [`store`] made with its programs. [`contents`] describes what a member holds, and [`check`] compares that
+//! with the description by the release.
+
+pub mod check;
+mod contents;
+mod programs;
+mod store;
+
+use std::path::PathBuf;
+
+use kvorum_testkit::tools;
+
+pub use store::store;
+
+/// The archive with the data directory `data`, [`SNAPSHOT`], and [`AUDIT_FILE`] if the release has `--audit-log`.
+const ARCHIVE: &str = "files.tar.gz";
+const SNAPSHOT: &str = "snapshot.db";
+const AUDIT_FILE: &str = "audit.log";
+
+/// What the release itself found in these three.
+const DIRECTORY_CONTENTS: &str = "directory.txt";
+const SNAPSHOT_CONTENTS: &str = "snapshot.txt";
+const AUDIT_CONTENTS: &str = "audit.txt";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Release {
+    /// 1 for the first release.
+    pub number: usize,
+    pub commit: String,
+}
+
+impl Release {
+    /// All releases, the oldest first.
+    pub fn all() -> Vec<Release> {
+        let folders = std::fs::read_dir(list()).into_iter().flatten().flatten();
+        let parse = |name: &str| {
+            let (number, commit) = name.split_once('-')?;
+            Some(Release { number: number.parse().ok()?, commit: commit.to_owned() })
+        };
+        let mut all: Vec<Release> = folders.filter_map(|folder| parse(folder.file_name().to_str()?)).collect();
+        all.sort();
+        all
+    }
+
+    /// The newest release, from which operators upgrade to this workspace.
+    pub fn previous() -> Release {
+        Release::all().pop().expect("the data of the releases are committed")
+    }
+
+    /// The release with this commit, or else the one that follows all others.
+    pub fn of_commit(commit: &str) -> Release {
+        let all = Release::all();
+        let next = Release { number: all.len() + 1, commit: commit.to_owned() };
+        all.into_iter().find(|release| release.commit == commit).unwrap_or(next)
+    }
+
+    /// The folder with its data.
+    pub fn folder(&self) -> PathBuf {
+        list().join(format!("{}-{}", self.number, self.commit))
+    }
+}
+
+fn list() -> PathBuf {
+    tools::workspace_root().join("tests/interop/releases")
+}

@@ -1,0 +1,99 @@
+//! Opens what [`store`](super::store) has written into a folder with other programs, and asserts that nothing is missing.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use flate2::read::GzDecoder;
+use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
+use kvorum_api::etcdserverpb::kv_client::KvClient;
+use kvorum_testkit::client::{key_range, put};
+use kvorum_testkit::process::Member;
+use kvorum_testkit::{Folder, tools};
+use serde_json::Value;
+
+use super::contents::{self, answer, log_in};
+use super::store::set_alarm;
+use super::{ARCHIVE, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, SNAPSHOT, SNAPSHOT_CONTENTS};
+use crate::year::Programs;
+
+/// The data directory is whole, the member takes writes, and continues and searches its audit file.
+pub async fn assert_directory_opens(stored: &Path, server: &Path) {
+    let (mut member, _) = prepare(unpack(stored), server);
+    let audit_file = member.folder().join(AUDIT_FILE);
+    let audited = fs::read_to_string(&audit_file).ok();
+    // The first start applies the end of the log, the second finds it in the database.
+    member.restart().expect("the member starts");
+    assert_described(&contents::of_directory(&member).await, &stored.join(DIRECTORY_CONTENTS));
+    member.stop();
+    member.restart().expect("the member starts again");
+    assert_described(&contents::of_directory(&member).await, &stored.join(DIRECTORY_CONTENTS));
+    assert_eq!(audited.is_some(), stored.join(AUDIT_CONTENTS).exists());
+    if audited.is_some() {
+        assert_described(&contents::of_audit_file(&member).await, &stored.join(AUDIT_CONTENTS));
+    }
+    let revision = assert_writing_continues(&mut member).await;
+    member.stop();
+    let Some(before) = audited else { return };
+    let after = fs::read_to_string(&audit_file).expect("the audit file exists");
+    assert!(after.starts_with(&before), "the lines of the release are kept:\n{after}");
+    let lines: Vec<Value> = after.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect();
+    let indexes: Vec<u64> = lines.iter().filter_map(|line| line["index"].as_u64()).collect();
+    assert!(indexes.iter().copied().eq(1..=indexes.len() as u64), "each entry has one line:\n{after}");
+    assert!(lines.iter().any(|line| line["revision"] == revision && line["user"] == "writer"), "{after}");
+}
+
+/// The snapshot restores to a whole store, which takes writes.
+pub async fn assert_snapshot_restores(stored: &Path, programs: &Programs) {
+    assert_restores(stored, programs, &[SNAPSHOT]).await;
+}
+
+/// The database serves as a backup. It holds as much as the snapshot, which shows that only the log has the rest.
+pub async fn assert_database_restores(stored: &Path, programs: &Programs) {
+    assert_restores(stored, programs, &["data/member/snap/db", "--skip-hash-check"]).await;
+}
+
+async fn assert_restores(stored: &Path, programs: &Programs, arguments: &[&str]) {
+    let (files, mut member) = (unpack(stored), Member::prepare(&programs.server, &[]));
+    let mut restore = Command::new(&programs.utl);
+    restore.current_dir(&files).args(["snapshot", "restore"]).args(arguments);
+    restore.args(["--data-dir", &member.folder().file("data"), "--initial-advertise-peer-urls", member.peer_url()]);
+    tools::run(restore.arg(format!("--initial-cluster=default={}", member.peer_url()))).expect("it is restored");
+    member.restart().expect("the restored member starts");
+    assert_described(&contents::of_snapshot(&member).await, &stored.join(SNAPSHOT_CONTENTS));
+    assert_writing_continues(&mut member).await;
+}
+
+/// Puts a key, which must get the next revision and survive a crash. Returns that revision.
+async fn assert_writing_continues(member: &mut Member) -> i64 {
+    let root = log_in(member, "root").await;
+    let (_, last) = contents::revisions(&root).await;
+    set_alarm(&root, AlarmAction::Deactivate).await;
+    answer(KvClient::new(log_in(member, "writer").await).put(put("app/0", "continued")).await);
+    member.kill();
+    member.restart().expect("the member starts after a crash");
+    let found = answer(KvClient::new(log_in(member, "writer").await).range(key_range("app/0")).await).kvs.remove(0);
+    assert_eq!((&found.value[..], found.mod_revision, found.version), (&b"continued"[..], last + 1, 3));
+    found.mod_revision
+}
+
+fn assert_described(found: &str, description: &Path) {
+    let expected = fs::read_to_string(description).expect("the description exists");
+    let first = expected.lines().zip(found.lines()).find(|(expected, found)| expected != found);
+    assert!(found == expected, "{}: expected and found {first:#?} in\n{found}", description.display());
+}
+
+fn unpack(stored: &Path) -> Folder {
+    let (folder, archive) = (Folder::new(), File::open(stored.join(ARCHIVE)).expect("the archive exists"));
+    tar::Archive::new(GzDecoder::new(archive)).unpack(&folder).expect("the archive is whole");
+    folder
+}
+
+/// A member for the files in a folder, and its flags. It writes an audit file if there is one.
+pub(super) fn prepare(folder: Folder, server: &Path) -> (Member, Vec<String>) {
+    let audit = folder.join(AUDIT_FILE).exists().then(|| format!("--audit-log={}", folder.file(AUDIT_FILE)));
+    let flags: Vec<String> = ["--bcrypt-cost=4".to_owned()].into_iter().chain(audit).collect();
+    let mut member = Member::prepare_in(folder, server, &[]);
+    member.set_flags(flags.clone());
+    (member, flags)
+}
