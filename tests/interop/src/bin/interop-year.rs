@@ -4,13 +4,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use kvorum_interop::releases::Release;
 use kvorum_interop::year::{Changes, Programs, Report, Year, markdown, run, transcript};
 
 const USAGE: &str = "usage: cargo xtask year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
 
   --programs FOLDER  kvorum, kvorumctl and kvorumutl, or etcd and its tools (default: those of the workspace);
                      or the archive of `cargo xtask dist`, which is installed first
-  --before FOLDER    the programs before the upgrade, for example those of etcd 3.6 (default: the same)
+  --before FOLDER    the programs before the upgrade, for example those of etcd 3.6 (default: the previous release of
+                     Kvorum, built from the git history; if --programs are those of etcd, the same)
   --etcd FOLDER      etcd, etcdctl and etcdutl 3.7: the cluster moves there and back, and the year is repeated on etcd
   --typed            also print the output of all commands";
 
@@ -56,14 +58,23 @@ async fn years(mut arguments: impl Iterator<Item = String>) -> Result<(), String
         Some(archive) if archive.is_file() => Programs::from_archive(&archive, installation.path())?,
         folder => found(folder)?.map_or_else(Programs::of_workspace, Ok)?,
     };
-    let (before, etcd) = (found(before)?, found(etcd)?);
+    let etcd = found(etcd)?;
+    let before = match found(before)? {
+        Some(before) => before,
+        None if programs.is_kvorum() => {
+            let release = Release::previous();
+            println!("starting from the release {}; it is built once, which takes minutes", release.commit);
+            release.programs().map_err(|reason| format!("{reason}, or name other programs with --before"))?
+        }
+        None => programs.clone(),
+    };
     let show = |report: &Report| {
         println!("{report}");
         if is_typed {
             println!("{}", transcript(report));
         }
     };
-    let first = run(&year(before.as_ref().unwrap_or(&programs), &programs, etcd.as_ref()), show).await;
+    let first = run(&year(&before, &programs, etcd.as_ref()), show).await;
     let mut all = vec![first];
     if let Some(etcd) = &etcd {
         all.push(run(&year(etcd, etcd, None), show).await);

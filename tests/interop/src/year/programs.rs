@@ -63,6 +63,10 @@ impl Programs {
     /// Whether a running member notices that the file with its certificate authorities has changed. etcd reads it only at
     /// the start.
     pub fn reloads_authorities(&self) -> bool {
+        self.is_kvorum()
+    }
+
+    pub fn is_kvorum(&self) -> bool {
         self.name() == NAMES[0][0]
     }
 }

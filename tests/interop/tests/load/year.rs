@@ -1,18 +1,22 @@
-//! An operator's year on processes, while clients work: form, grow, repair, change certificates, restore, fill, upgrade,
-//! and survive the loss of a quorum. No acknowledged write may be lost and no read be stale. `cargo xtask year` runs it with
-//! more load, moves the cluster to etcd and back, and repeats the year on etcd for comparison.
+//! An operator's year on processes, while clients work: on the previous release, form, grow, repair, change certificates,
+//! restore and fill; then upgrade to this workspace, and survive the loss of a quorum. No acknowledged write may be lost and
+//! no read be stale. `cargo xtask year` runs it with more load, moves the cluster to etcd and back, and repeats the year on
+//! etcd for comparison.
 
 use std::time::Duration;
 
+use kvorum_interop::releases::{self, Release, check};
 use kvorum_interop::year::{Changes, Programs, Year, run};
+use kvorum_testkit::{Folder, tools};
 
 #[tokio::test]
 async fn an_operators_year_loses_nothing() {
-    let Some(()) = kvorum_testkit::tools::only_if_thorough("it takes half a minute") else { return };
+    let Some(()) = tools::only_if_thorough("it takes half a minute") else { return };
     let _alone = crate::ONE_AT_A_TIME.lock().await;
-    let programs = Programs::of_workspace().expect("the programs of the workspace are built");
+    let Some(programs) = tools::or_skip(Release::previous().programs()) else { return };
+    let upgraded = Programs::of_workspace().expect("the programs of the workspace are built");
     let year = Year {
-        changes: Changes { upgraded: programs.clone(), etcd: None },
+        changes: Changes { upgraded, etcd: None },
         programs,
         clients: 3,
         pause: Duration::from_millis(100),
@@ -23,4 +27,16 @@ async fn an_operators_year_loses_nothing() {
     let reports = run(&year, |report| println!("{report}")).await;
     let wrong: Vec<String> = reports.into_iter().flat_map(|report| report.wrong).collect();
     assert_eq!(wrong, Vec::<String>::new());
+}
+
+/// Holds as long as both have the same data format.
+#[tokio::test]
+async fn the_previous_release_opens_what_this_one_stores() {
+    let Some(()) = tools::only_if_thorough("it builds the previous release") else { return };
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(previous) = tools::or_skip(Release::previous().programs()) else { return };
+    let stored = Folder::new();
+    releases::store(&Programs::of_workspace().expect("the programs of the workspace are built"), &stored).await;
+    check::assert_directory_opens(&stored, &previous.server).await;
+    check::assert_snapshot_restores(&stored, &previous).await;
 }
