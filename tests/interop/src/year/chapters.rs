@@ -21,11 +21,12 @@ const FILLINGS_MAX: usize = 5_000;
 pub enum Chapter {
     Form,
     Grow,
+    /// Early, so that the other chapters try the new programs, on data of the old ones.
+    Upgrade,
     Replace,
     Rotate,
     Restore,
     Fill,
-    Upgrade,
     LoseQuorum,
     VisitEtcd,
 }
@@ -34,11 +35,11 @@ impl Chapter {
     pub const ALL: [Chapter; 9] = [
         Chapter::Form,
         Chapter::Grow,
+        Chapter::Upgrade,
         Chapter::Replace,
         Chapter::Rotate,
         Chapter::Restore,
         Chapter::Fill,
-        Chapter::Upgrade,
         Chapter::LoseQuorum,
         Chapter::VisitEtcd,
     ];
