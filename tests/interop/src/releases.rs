@@ -1,7 +1,7 @@
 //! The releases of Kvorum: their programs, and data that they stored.
 //!
 //! The folder `tests/interop/releases` is the list of releases. It has a folder `<number>-<commit>` for each, with the
-//! files that [`store`] made with its programs. [`contents`] describes what a member holds, and [`check`] compares that
+//! files that [`store()`] made with its programs. `contents` describes what a member holds, and [`check`] compares that
 //! with the description by the release.
 
 pub mod check;

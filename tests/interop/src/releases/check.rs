@@ -1,4 +1,4 @@
-//! Opens what [`store`](super::store) has written into a folder with other programs, and asserts that nothing is missing.
+//! Opens what [`store`](super::store()) has written into a folder with other programs, and asserts that nothing is missing.
 
 use std::fs::{self, File};
 use std::path::Path;
