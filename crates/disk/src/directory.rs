@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::bolt::BoltError;
+use crate::format::FormatError;
 use crate::wal::WalOpenError;
 use crate::{DiskError, ExchangeError};
 
@@ -24,7 +25,7 @@ pub use export::export;
 pub use give_back::{GiveBack, Settled, give_back, is_given_back, settle};
 pub use rewrite::{StorageVersion, rewrite};
 pub use staging::{INCOMPLETE_SUFFIX, StagedMember, is_vacant};
-pub use take_over::{DirectoryContents, TakeOver, find, finish, take_over};
+pub use take_over::{DirectoryContents, Source, TakeOver, examine, find, finish, take_over};
 
 pub use crate::take_over_step::TakeOverStep;
 
@@ -66,6 +67,7 @@ impl MemberPaths {
 #[derive(Debug)]
 pub enum DirectoryError {
     Disk(DiskError),
+    Format(FormatError),
     Database(ExchangeError),
     Log(WalOpenError),
     /// The data is unsuitable; `reason` says what to do.
@@ -115,6 +117,7 @@ impl fmt::Display for DirectoryError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disk(error) => write!(formatter, "{error}"),
+            Self::Format(error) => write!(formatter, "{error}"),
             Self::Database(error @ (ExchangeError::Backend(_) | ExchangeError::File(BoltError::Disk(_)))) => {
                 write!(formatter, "{error}. Check the owner, the permissions and the free space of the data directory")
             }

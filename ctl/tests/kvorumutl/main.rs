@@ -3,9 +3,11 @@
 mod accounts;
 mod bad_files;
 mod crashes;
+mod data_format;
 mod etcdutl;
 mod member_files;
 mod operators_files;
+mod releases;
 mod restore;
 mod support;
 mod take_over;
