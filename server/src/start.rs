@@ -100,6 +100,8 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         None
     };
     let config = with_members.as_ref().unwrap_or(config);
+    // Before the ports, whose certificates may be generated into the data directory.
+    stored_versions::check_format(config)?;
     let Ports { urls, clients, metrics, peers, dialer } = Ports::open(config)?;
     let authenticator =
         Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)

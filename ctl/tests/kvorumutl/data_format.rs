@@ -56,7 +56,8 @@ fn assert_all_refuse(member: &mut Member, cause: &str) {
     let (before, target, log_before) = (listing(&data), elsewhere.join("target"), member.log().len());
     // Each of these flags makes a start write into the data directory.
     let audit = format!("--audit-log={}", text(&data.join("audit.log")));
-    member.set_flags(vec!["--force-new-cluster".into(), audit]);
+    let peer_url = format!("--listen-peer-urls={}", member.peer_url().replace("http:", "https:"));
+    member.set_flags(vec!["--peer-auto-tls".into(), peer_url, "--force-new-cluster".into(), audit]);
     member.restart().expect_err("the member must not start");
     assert!(member.log()[log_before..].contains(cause), "{}", member.log());
     assert_refusal(&tools::kvorum(), &["--check", "--data-dir", text(&data)], cause);
