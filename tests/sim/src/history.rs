@@ -13,7 +13,7 @@ pub mod witness;
 
 use std::fmt;
 
-pub use model::{Compare, Event, Interval, KeyValue, Relation, Reply, Request, Target};
+pub use model::{Compare, Event, Interval, KeyValue, Model, Relation, Reply, Request, Target};
 pub use watch::{WatchMessage, WatchRecord};
 pub use witness::{Cause, Witness, Write};
 
@@ -54,9 +54,11 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
-/// Everything that was recorded, starting with an empty cluster.
+/// Everything that was recorded.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// What the store held when the recording began.
+    pub start: Model,
     pub operations: Vec<Operation>,
     pub watches: Vec<WatchRecord>,
 }

@@ -136,7 +136,7 @@ impl World {
             machines,
             clients,
             watchers,
-            history: History { operations: Vec::new(), watches: vec![watchers::observer()] },
+            history: History { watches: vec![watchers::observer()], ..History::default() },
             invariants: Invariants::default(),
             last_stamp: 0,
             is_calm: false,

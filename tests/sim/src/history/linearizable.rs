@@ -256,7 +256,7 @@ impl<'h> Search<'h> {
 
     fn run(mut self) -> Result<Witness, Violation> {
         let mut position = Position {
-            model: Model::default(),
+            model: self.history.start.clone(),
             next: 0,
             window: Vec::new(),
             used: Vec::new(),
@@ -274,7 +274,13 @@ impl<'h> Search<'h> {
             if fits && self.is_finished(&position) {
                 return Ok(self.into_witness());
             }
-            let choices = if fits { self.choices(&position) } else { Vec::new() };
+            // Until the search branches, no state is reached twice or needed again: a large one is neither hashed nor copied.
+            let is_new = fits && (branches.is_empty() || self.seen.insert(digest(&position)));
+            let choices = if is_new { self.choices(&position) } else { Vec::new() };
+            if let ([], [only]) = (&branches[..], &choices[..]) {
+                fits = self.choose(&mut position, *only);
+                continue;
+            }
             self.note_stuck(&position, fits);
             branches.push(Branch { position, trail: self.trail.len(), choices });
             position = loop {
@@ -502,12 +508,8 @@ impl<'h> Search<'h> {
             && position.model.revision >= self.last_revision
     }
 
-    /// The choices for the next place when nothing is forced, the likeliest last. Empty if this state was visited
-    /// before.
-    fn choices(&mut self, position: &Position) -> Vec<Choice> {
-        if !self.seen.insert(digest(position)) {
-            return Vec::new();
-        }
+    /// The choices for the next place when nothing is forced, the likeliest last.
+    fn choices(&self, position: &Position) -> Vec<Choice> {
         let (mut likely, mut silent, mut offered) = (Vec::new(), Vec::new(), Vec::new());
         for operation in &position.window {
             let Operation { request, call, .. } = &self.history.operations[*operation];
@@ -548,15 +550,16 @@ impl<'h> Search<'h> {
         }
         for lease in position.model.leases() {
             let plan = position.model.end_lease(lease).expect("the model holds the lease");
-            if !self.may_expire(position, lease, &plan) {
-                continue;
-            }
-            if plan.events.is_empty() {
-                if self.is_missed(position, lease) {
-                    silent.push(Choice::Expiry(lease));
-                }
-            } else if !offered.contains(&(plan.events.clone(), plan.lease)) && self.is_free(position, &plan, 0) {
-                likely.push(Choice::Expiry(lease));
+            let (fits, choices) = match plan.events.is_empty() {
+                true => (self.is_missed(position, lease), &mut silent),
+                false => (
+                    !offered.contains(&(plan.events.clone(), plan.lease)) && self.is_free(position, &plan, 0),
+                    &mut likely,
+                ),
+            };
+            // Reads the whole history, so it comes last.
+            if fits && self.may_expire(position, lease, &plan) {
+                choices.push(Choice::Expiry(lease));
             }
         }
         silent.reverse();
@@ -646,7 +649,7 @@ impl<'h> Search<'h> {
 
     fn into_witness(self) -> Witness {
         let mut witness = Witness::default();
-        let mut revision = 1;
+        let mut revision = self.history.start.revision;
         for taken in self.trail {
             let writes = !taken.plan.events.is_empty();
             revision += i64::from(writes);

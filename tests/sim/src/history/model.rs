@@ -191,11 +191,16 @@ pub struct Model {
 impl Default for Model {
     /// etcd's first revision is 1.
     fn default() -> Self {
-        Self { revision: 1, keys: BTreeMap::new(), leases: BTreeMap::new() }
+        Self::at(1, &[])
     }
 }
 
 impl Model {
+    /// A store that holds these keys at a revision. It does not know their leases, which therefore must not end.
+    pub fn at(revision: i64, kvs: &[KeyValue]) -> Self {
+        Self { revision, keys: kvs.iter().map(|kv| (kv.key.clone(), kv.clone())).collect(), leases: BTreeMap::new() }
+    }
+
     /// Plans a request in the current state. Keep-alives are not part of the model: the leader answers them from its
     /// timers.
     pub fn plan(&self, request: &Request) -> Plan {

@@ -87,7 +87,7 @@ fn check(operations: Vec<Operation>) -> Result<(), Violation> {
 }
 
 fn check_all(operations: Vec<Operation>, watches: Vec<WatchRecord>) -> Result<(), Violation> {
-    History { operations, watches }.check(0).map(drop)
+    History { operations, watches, ..History::default() }.check(0).map(drop)
 }
 
 /// Checks that the broken history is refused for the named guarantee and its repaired twin accepted.

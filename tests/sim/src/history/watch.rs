@@ -41,6 +41,7 @@ pub struct WatchRecord {
     pub interval: Interval,
     /// 0 means from the next revision on.
     pub start_revision: i64,
+    /// Whether events carry previous values. These can be checked only in a history that starts with an empty store.
     pub previous: bool,
     pub messages: Vec<(Time, WatchMessage)>,
     /// Everything up to this revision must have arrived: the recorder made sure of that before it ended.
