@@ -1,27 +1,27 @@
-//! A workload that a crash may interrupt, and the check of the data after a restart: every acknowledged write at its
-//! revision with its effects, every lease with its keys, no gap between revisions, no write that nobody requested, and
-//! the `HashKV` computed from the history. A write that was not acknowledged may have happened once or not at all.
+//! A workload that a crash may interrupt, and the check of the data after a restart: the history of the writers with all
+//! events and keys, every lease with its keys, and the `HashKV` computed from the events. A write that was not acknowledged
+//! may have happened once or not at all.
 //!
 //! The crash is triggered after a number of acknowledged writes, so no clock is involved. This module never stops or
 //! starts the server itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use kvorum_api::{etcdserverpb as pb, mvccpb};
+use kvorum_api::etcdserverpb as pb;
+use kvorum_sim::history::{Interval, KeyValue, Model, Operation, Outcome, Reply, Request};
 use kvorum_testkit::Client;
-use pb::request_op::Request;
-use tokio::sync::Notify;
-use tokio::task::JoinHandle;
-use tonic::transport::Channel;
+use tokio::sync::{Notify, oneshot};
 
-use crate::call::{Call, Reply};
-use crate::compare::Identity;
-use crate::history::{Effects, History};
+use crate::history::History;
 use crate::random::Random;
-use crate::watching::{ARRIVAL, Seen, WatchStream};
+use crate::watching::replay;
+use crate::workload::checker::{self, Writers};
+use crate::workload::recorder::Recorder;
+use crate::workload::requests::Route;
+use crate::workload::{CONTROL, Workload, put, read};
 
 /// Concurrent writers.
 pub const WRITERS: usize = 8;
@@ -40,181 +40,100 @@ macro_rules! ensure {
     };
 }
 
-/// A writer's request and its effects on keys if it is executed. Effects on several keys are in the order of revisions.
-#[derive(Clone, Debug)]
-struct Write {
-    call: Call,
-    effects: Effects,
-    lease: Option<LeaseChange>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum LeaseChange {
-    Granted(i64),
-    Revoked(i64),
-}
-
-/// What the writers know at the end of a round.
-#[derive(Debug, Default)]
-pub struct Outcomes {
-    acknowledged: Vec<(i64, Write)>,
-    pending: Vec<Write>,
-    compaction: Option<Compaction>,
-}
-
-impl Outcomes {
-    /// The number of acknowledged writes.
-    pub fn acknowledged(&self) -> usize {
-        self.acknowledged.len()
-    }
-}
-
-/// A compaction that ran at the same time as the writers.
-#[derive(Clone, Copy, Debug)]
-struct Compaction {
-    revision: i64,
-    acknowledged: bool,
-}
-
 /// Counts acknowledged writes and notifies once there are enough.
 #[derive(Debug)]
 struct Trigger {
-    left: AtomicUsize,
+    wanted: usize,
+    acknowledged: AtomicUsize,
     reached: Notify,
 }
 
-impl Trigger {
-    fn count_acknowledged(&self) {
-        let before = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-        if before == Ok(1) {
-            self.reached.notify_one();
-        }
-    }
-}
-
-fn put(key: &str, value: &str, lease: i64) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), lease, ..Default::default() }
-}
-
-fn effect(put: &pb::PutRequest) -> (Bytes, Option<Bytes>) {
-    (put.key.clone(), Some(put.value.clone()))
-}
-
-/// The writes of one step. Their values are unique, to recognize each write in the history, and no other writer uses
-/// the same keys.
-fn writes(random: &mut Random, writer: usize, round: u64, step: usize) -> Vec<Write> {
+/// The writes of one step. Their values are unique, and no other writer uses the same keys.
+fn writes(random: &mut Random, writer: u32, round: i64, step: i64) -> Vec<Request> {
     let unique = format!("{round}-{writer}-{step}");
     let key = |name: &str| format!("w{writer}/{name}");
-    let simple = |call: Call, effects: Effects| Write { call, effects, lease: None };
+    let write = |name: &str| put(key(name), unique.clone());
     match random.below(6) {
-        0..3 => {
-            let put = put(&key(&random.below(20).to_string()), &unique, 0);
-            vec![simple(Call::Put(put.clone()), vec![effect(&put)])]
-        }
+        0..3 => vec![write(&random.below(20).to_string())],
         3 => {
-            let puts = [put(&key("txn-a"), &unique, 0), put(&key("txn-b"), &unique, 0), put(&key(&unique), &unique, 0)];
-            let effects = puts.iter().map(effect).collect();
-            let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) }).to_vec();
-            vec![simple(Call::Txn(pb::TxnRequest { success, ..Default::default() }), effects)]
+            let success = ["txn-a", "txn-b", &unique].map(write).to_vec();
+            vec![Request::Txn { compares: Vec::new(), success, failure: Vec::new() }]
         }
-        4 => {
-            let put = put(&key(&unique), &unique, 0);
-            let delete = pb::DeleteRangeRequest { key: put.key.clone(), ..Default::default() };
-            let deleted = vec![(put.key.clone(), None)];
-            vec![simple(Call::Put(put.clone()), vec![effect(&put)]), simple(Call::DeleteRange(delete), deleted)]
+        4 => vec![write(&unique), Request::Delete(Interval::one(key(&unique)))],
+        _ => {
+            // A lease with two keys, which is revoked in half of the cases.
+            let id = (round + 1) * 10_000_000 + i64::from(writer) * 100_000 + step + 1;
+            let leased = |name| Request::Put {
+                key: key(&format!("leased-{unique}/{name}")).into(),
+                value: unique.clone().into(),
+                lease: id,
+            };
+            let writes = [Request::LeaseGrant { id, ttl_seconds: LEASE_SECONDS }, leased("a"), leased("b")];
+            writes.into_iter().chain(random.chance(50).then_some(Request::LeaseRevoke { id })).collect()
         }
-        _ => leased(random, writer, round, step, &key(&format!("leased-{unique}"))),
     }
 }
 
-/// Grants a lease, puts two keys with it, and revokes it in half of the cases.
-fn leased(random: &mut Random, writer: usize, round: u64, step: usize, key: &str) -> Vec<Write> {
-    let id = (round as i64 + 1) * 10_000_000 + writer as i64 * 100_000 + step as i64 + 1;
-    let puts = [put(&format!("{key}/a"), key, id), put(&format!("{key}/b"), key, id)];
-    let grant = Call::LeaseGrant(pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id });
-    let mut writes = vec![Write { call: grant, effects: Vec::new(), lease: Some(LeaseChange::Granted(id)) }];
-    writes.extend(puts.iter().map(|put| Write {
-        call: Call::Put(put.clone()),
-        effects: vec![effect(put)],
-        lease: None,
-    }));
-    if random.chance(50) {
-        let call = Call::LeaseRevoke(pb::LeaseRevokeRequest { id });
-        let effects = puts.iter().map(|put| (put.key.clone(), None)).collect();
-        writes.push(Write { call, effects, lease: Some(LeaseChange::Revoked(id)) });
-    }
-    writes
-}
-
-/// Writes until the server is gone. A failed request may still have been executed.
-async fn write(url: String, seed: u64, writer: usize, round: u64, trigger: Arc<Trigger>) -> Outcomes {
-    let channel = Client::new(&url).channel();
-    let mut random = Random::new(seed);
-    let mut outcomes = Outcomes::default();
-    for step in 0.. {
-        for write in writes(&mut random, writer, round, step) {
-            match write.call.send(&channel).await {
-                Ok(reply) => {
-                    let revision = reply.revision().expect("a write's reply has a header");
-                    outcomes.acknowledged.push((revision, write));
-                    trigger.count_acknowledged();
-                }
-                Err(failure) => {
-                    let refused =
-                        failure.message.starts_with("etcdserver:") && failure.code != tonic::Code::Unavailable;
-                    assert!(!refused, "a valid write was refused: {failure:?}");
-                    outcomes.pending.push(write);
-                    // If the server crashes by itself, the test must not keep waiting.
-                    trigger.reached.notify_one();
-                    return outcomes;
-                }
-            }
+/// Writes until the server is gone.
+async fn write(
+    route: Route,
+    mut random: Random,
+    writer: u32,
+    round: i64,
+    recorder: Arc<Recorder>,
+    trigger: Arc<Trigger>,
+) {
+    for write in (0..).flat_map(|step| writes(&mut random, writer, round, step)) {
+        if let Some(error) = recorder.ask(writer, &route, write).await.error {
+            // If the server crashes by itself, the test must not keep waiting.
+            trigger.reached.notify_one();
+            let is_refused = error.contains(": etcdserver:") && !error.starts_with("Unavailable");
+            assert!(!is_refused, "a valid write was refused: {error}");
+            return;
+        }
+        if trigger.acknowledged.fetch_add(1, Ordering::Relaxed) + 1 == trigger.wanted {
+            trigger.reached.notify_one();
         }
     }
-    outcomes
 }
 
 /// The expected state of the store, checked after each start.
 #[derive(Debug)]
 pub struct ExpectedState {
+    /// What the writers saw since the last check.
+    recorder: Arc<Recorder>,
+    /// The events up to the last check.
     history: History,
     leases: BTreeSet<i64>,
     compacted: i64,
-    rounds: u64,
+    /// The revision of a compaction since the last check, and whether it is acknowledged.
+    compaction: Option<(i64, oneshot::Receiver<bool>)>,
+    rounds: i64,
 }
 
 impl Default for ExpectedState {
     fn default() -> Self {
-        ExpectedState { history: History::default(), leases: BTreeSet::new(), compacted: -1, rounds: 0 }
+        let (recorder, history) = (Recorder::new(Interval::all(), Writers::OnlyRecorded), History::default());
+        ExpectedState { recorder, history, leases: BTreeSet::new(), compacted: -1, compaction: None, rounds: 0 }
     }
 }
 
 /// Running writers.
-#[derive(Debug)]
-pub struct Workload {
-    writers: Vec<JoinHandle<Outcomes>>,
-    compaction: Option<JoinHandle<Compaction>>,
+pub struct Work {
+    workload: Workload,
     trigger: Arc<Trigger>,
 }
 
-impl Workload {
+impl Work {
     /// Waits until the requested number of writes is acknowledged or the server is gone.
     pub async fn wait_for_acknowledgements(&self) {
         self.trigger.reached.notified().await;
     }
 
-    /// Collects the writers' results. The server must be gone.
-    pub async fn end(self) -> Outcomes {
-        let mut outcomes = Outcomes::default();
-        for writer in self.writers {
-            let of_writer = writer.await.expect("a writer ends when the server is gone");
-            outcomes.acknowledged.extend(of_writer.acknowledged);
-            outcomes.pending.extend(of_writer.pending);
-        }
-        if let Some(compaction) = self.compaction {
-            outcomes.compaction = Some(compaction.await.expect("a compaction ends when the server is gone"));
-        }
-        outcomes
+    /// Waits for the writers and returns the number of acknowledged writes. The server must be gone.
+    pub async fn end(mut self) -> usize {
+        self.workload.stop_clients().await;
+        self.trigger.acknowledged.load(Ordering::Relaxed)
     }
 }
 
@@ -224,114 +143,92 @@ impl ExpectedState {
         self.history.revision()
     }
 
-    /// Starts writers, and often a compaction. The returned [`Workload`] notifies after `acknowledgements` acknowledged
-    /// writes.
-    pub fn work(&mut self, url: &str, random: &mut Random, acknowledgements: usize) -> Workload {
-        let trigger = Arc::new(Trigger { left: AtomicUsize::new(acknowledgements), reached: Notify::new() });
-        let round = self.rounds;
+    /// Starts writers, and often a compaction up to a revision that was already checked. The returned [`Work`] notifies
+    /// after `acknowledgements` acknowledged writes.
+    pub fn work(&mut self, url: &str, random: &mut Random, acknowledgements: usize) -> Work {
+        let trigger = Trigger { wanted: acknowledgements, acknowledged: AtomicUsize::new(0), reached: Notify::new() };
+        let (trigger, mut workload) = (Arc::new(trigger), Workload::new(&self.recorder));
+        for writer in 0..WRITERS as u32 {
+            let (route, random) = (Route::Member(Client::new(url).channel()), Random::new(random.bits()));
+            workload
+                .add_client(|recorder, _| write(route, random, writer, self.rounds, recorder, Arc::clone(&trigger)));
+        }
         self.rounds += 1;
-        let writers = (0..WRITERS)
-            .map(|writer| tokio::spawn(write(url.to_owned(), random.bits(), writer, round, Arc::clone(&trigger))))
-            .collect();
         let low = self.compacted.max(0) + 1;
-        let compaction = (random.chance(COMPACTION_PERCENT) && low <= self.history.revision()).then(|| {
-            let revision = random.between(low, self.history.revision());
-            tokio::spawn(compact(url.to_owned(), revision, random.chance(30)))
-        });
-        Workload { writers, compaction, trigger }
+        if random.chance(COMPACTION_PERCENT) && low <= self.revision() {
+            let (client, revision, physical) =
+                (Client::new(url), random.between(low, self.revision()), random.chance(30));
+            let (acknowledge, acknowledged) = oneshot::channel();
+            workload.add_client(|_, _| async move {
+                _ = acknowledge.send(client.compact(revision, physical).await.is_ok())
+            });
+            self.compaction = Some((revision, acknowledged));
+        }
+        Work { workload, trigger }
     }
 
     /// Checks a restarted server against the expected state, and updates that state with writes whose outcome was
     /// unknown. The error describes what is lost or wrong.
-    pub async fn check(&mut self, url: &str, outcomes: &Outcomes) -> Result<(), String> {
-        let channel = Client::new(url).channel();
-        if let Some(compaction) = outcomes.compaction {
-            let hash = hash(&channel).await?;
-            if compaction.acknowledged || hash.compact_revision == compaction.revision {
-                self.compacted = compaction.revision;
-            }
-        }
-        self.match_revisions(&channel, outcomes).await?;
-        self.compare(&channel, outcomes).await
+    pub async fn check(&mut self, url: &str) -> Result<(), String> {
+        let client = Client::new(url);
+        let state = self.recorder.ask(CONTROL, &Route::Member(client.channel()), read(Interval::all())).await;
+        let Outcome::Done { revision, reply: Reply::Range { kvs } } = state.outcome else {
+            return Err(format!("no range: {:?}", state.error));
+        };
+        let events = replay(&client.channel(), self.revision() + 1..=revision).await?;
+        self.recorder.replayed(self.revision() + 1, events.clone());
+        let mut recorded = self.recorder.take();
+        checker::check(&mut recorded, self.recorder.keys(), Writers::OnlyRecorded)?;
+        // A write in doubt that the restart has not executed must never be.
+        self.recorder.begin_at(Model::at(revision, &kvs));
+        self.history.append(&events)?;
+        self.compare_hash(&client).await?;
+        self.compare_leases(&client, &recorded.operations, &kvs).await
     }
 
-    /// Reads the revisions since the last check and finds the write that caused each.
-    async fn match_revisions(&mut self, channel: &Channel, outcomes: &Outcomes) -> Result<(), String> {
-        let current = current_revision(channel).await?;
-        let known = self.history.revision();
-        ensure!(current >= known, "the store went back from revision {known} to {current}");
-        let events = events_between(channel, known + 1, current).await?;
-        self.history.append(&events).map_err(|error| format!("a revision is missing or incomplete: {error}"))?;
-        let reached = self.history.revision();
-        ensure!(reached == current, "the watch ends at revision {reached}, the store at {current}");
-
-        let mut unexplained: BTreeMap<i64, Effects> =
-            (known + 1..=current).map(|revision| (revision, self.history.effects(revision))).collect();
-        for (revision, write) in &outcomes.acknowledged {
-            if !write.effects.is_empty() {
-                let found = unexplained.remove(revision);
-                let call = &write.call;
-                ensure!(
-                    found.as_ref() == Some(&write.effects),
-                    "at {revision}: acknowledged {call:?}, found {found:?}"
-                );
-            }
+    async fn compare_hash(&mut self, client: &Client) -> Result<(), String> {
+        let hash = client.maintenance().hash_kv(pb::HashKvRequest { revision: 0 }).await;
+        let hash = hash.map_err(|status| format!("no hash: {status}"))?.into_inner();
+        if let Some((revision, acknowledged)) = self.compaction.take()
+            && (acknowledged.await == Ok(true) || hash.compact_revision == revision)
+        {
+            self.compacted = revision;
         }
-        let mut pending: Vec<&Effects> = outcomes.pending.iter().map(|write| &write.effects).collect();
-        for (revision, effects) in unexplained {
-            let claim = pending.iter().position(|&pending| *pending == effects);
-            let Some(claim) = claim else {
-                return Err(format!("no client requested {effects:?} at revision {revision}"));
-            };
-            pending.swap_remove(claim);
-        }
-        Ok(())
-    }
-
-    /// Compares keys, hash and leases with the store.
-    async fn compare(&mut self, channel: &Channel, outcomes: &Outcomes) -> Result<(), String> {
-        let everything = Bytes::from_static(b"\0");
-        let range = pb::RangeRequest { key: everything.clone(), range_end: everything, ..Default::default() };
-        let state = Call::Range(range).send(channel).await;
-        let Ok(Reply::Range(state)) = state else { return Err(format!("no range: {state:?}")) };
-        ensure!(state.kvs == self.history.state(), "the keys differ from the history");
-        let hash = hash(channel).await?;
         let compacted = self.compacted;
         ensure!(hash.compact_revision == compacted, "compacted {}, not {compacted}", hash.compact_revision);
-        let wanted = self.history.hash_kv(compacted, self.history.revision());
+        let wanted = self.history.hash_kv(compacted, self.revision());
         ensure!(hash.hash == wanted, "the hash is {}, the history's is {wanted}", hash.hash);
-        self.compare_leases(channel, outcomes, &state.kvs).await
+        Ok(())
     }
 
     async fn compare_leases(
         &mut self,
-        channel: &Channel,
-        outcomes: &Outcomes,
-        state: &[mvccpb::KeyValue],
+        client: &Client,
+        operations: &[Operation],
+        state: &[KeyValue],
     ) -> Result<(), String> {
-        let listed = Call::LeaseLeases.send(channel).await;
-        let Ok(Reply::LeaseLeases(listed)) = listed else { return Err(format!("no leases: {listed:?}")) };
+        let listed = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
+        let listed = listed.map_err(|status| format!("no leases: {status}"))?.into_inner();
         let found: BTreeSet<i64> = listed.leases.iter().map(|lease| lease.id).collect();
         ensure!(found.len() == listed.leases.len(), "a lease is listed twice");
-        for (_, write) in &outcomes.acknowledged {
-            match write.lease {
-                Some(LeaseChange::Granted(id)) => self.leases.insert(id),
-                Some(LeaseChange::Revoked(id)) => self.leases.remove(&id),
-                None => continue,
-            };
-        }
-        for write in &outcomes.pending {
-            match write.lease {
-                Some(LeaseChange::Granted(id)) if found.contains(&id) => self.leases.insert(id),
-                Some(LeaseChange::Revoked(id)) if !found.contains(&id) => self.leases.remove(&id),
+        for operation in operations {
+            let (id, is_grant) = match operation.request {
+                Request::LeaseGrant { id, .. } => (id, true),
+                Request::LeaseRevoke { id } => (id, false),
                 _ => continue,
             };
+            let exists = match operation.outcome {
+                Outcome::Done { .. } => is_grant,
+                Outcome::Unknown => found.contains(&id),
+                _ => continue,
+            };
+            _ = if exists { self.leases.insert(id) } else { self.leases.remove(&id) };
         }
         ensure!(found == self.leases, "the leases are not those that were granted and not revoked");
         // A crash can only have affected the newest leases.
         for &id in self.leases.iter().rev().take(WRITERS) {
-            let left = Call::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys: true }).send(channel).await;
-            let Ok(Reply::LeaseTimeToLive(mut left)) = left else { return Err(format!("no time to live: {left:?}")) };
+            let left = client.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true }).await;
+            let mut left = left.map_err(|status| format!("no time to live: {status}"))?.into_inner();
             ensure!(left.granted_ttl == LEASE_SECONDS, "lease {id} was granted {} s", left.granted_ttl);
             left.keys.sort();
             let attached: Vec<Bytes> = state.iter().filter(|kv| kv.lease == id).map(|kv| kv.key.clone()).collect();
@@ -339,44 +236,6 @@ impl ExpectedState {
         }
         Ok(())
     }
-}
-
-async fn hash(channel: &Channel) -> Result<pb::HashKvResponse, String> {
-    match Call::HashKv(pb::HashKvRequest { revision: 0 }).send(channel).await {
-        Ok(Reply::HashKv(hash)) => Ok(hash),
-        other => Err(format!("no hash: {other:?}")),
-    }
-}
-
-async fn current_revision(channel: &Channel) -> Result<i64, String> {
-    let range = Call::Range(pb::RangeRequest { key: "a".into(), count_only: true, ..Default::default() });
-    let reply = range.send(channel).await.map_err(|failure| format!("no range: {failure:?}"))?;
-    Ok(reply.revision().expect("a range has a revision"))
-}
-
-async fn events_between(channel: &Channel, start_revision: i64, last: i64) -> Result<Vec<mvccpb::Event>, String> {
-    if start_revision > last {
-        return Ok(Vec::new());
-    }
-    let stream = WatchStream::open(channel, Identity::default());
-    let everything = Bytes::from_static(b"\0");
-    let (key, range_end) = (everything.clone(), everything);
-    stream.create(pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }).await;
-    let complete = |seen: &Seen| {
-        let last_event = seen.events.get(&0).and_then(|events| events.last());
-        last_event.and_then(|event| event.kv.as_ref()).is_some_and(|kv| kv.mod_revision >= last)
-    };
-    ensure!(stream.wait(ARRIVAL, complete).await, "the watch does not reach {last}: {:?}", stream.seen());
-    let mut seen = stream.seen();
-    ensure!(seen.faults.is_empty(), "{:?}", seen.faults);
-    Ok(seen.events.remove(&0).unwrap_or_default())
-}
-
-/// Compacts up to a revision that was already checked, while the writers run; the kill may come first.
-async fn compact(url: String, revision: i64, physical: bool) -> Compaction {
-    let request = Call::Compact(pb::CompactionRequest { revision, physical });
-    let acknowledged = request.send(&Client::new(&url).channel()).await.is_ok();
-    Compaction { revision, acknowledged }
 }
 
 #[cfg(test)]
@@ -390,22 +249,24 @@ mod tests {
     async fn the_check_detects_errors() {
         let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
         let member = Member::start(&server, &[]).expect("the server must start");
-        let channel = member.client().channel();
-        let written = put("a", "1", 0);
-        Call::Put(written.clone()).send(&channel).await.expect("a put succeeds");
-        let claim =
-            |put: &pb::PutRequest, lease| Write { call: Call::Put(put.clone()), effects: vec![effect(put)], lease };
-        let outcomes = |acknowledged: Vec<(i64, Write)>| Outcomes { acknowledged, ..Outcomes::default() };
+        member.client().put("a", "1").await;
+        let done = |request, revision, reply| (request, Outcome::Done { revision, reply });
+        let written = done(put("a", "1"), 2, Reply::Put);
+        let grant = Request::LeaseGrant { id: 5, ttl_seconds: LEASE_SECONDS };
         let claims = [
-            (outcomes(vec![(2, claim(&written, None))]), true),
-            (Outcomes { pending: vec![claim(&written, None)], ..Outcomes::default() }, true),
-            (outcomes(vec![(2, claim(&written, None)), (3, claim(&put("b", "2", 0), None))]), false),
-            (outcomes(vec![(2, claim(&put("a", "2", 0), None))]), false),
-            (outcomes(Vec::new()), false),
-            (outcomes(vec![(2, claim(&written, Some(LeaseChange::Granted(5))))]), false),
+            (vec![written.clone()], true),
+            (vec![(put("a", "1"), Outcome::Unknown)], true),
+            (vec![written.clone(), done(put("b", "2"), 3, Reply::Put)], false),
+            (vec![done(put("a", "2"), 2, Reply::Put)], false),
+            (Vec::new(), false),
+            (vec![written, done(grant, 2, Reply::LeaseGrant { ttl_seconds: LEASE_SECONDS })], false),
         ];
-        for (outcomes, right) in claims {
-            let checked = ExpectedState::default().check(member.url(), &outcomes).await;
+        for (claims, right) in claims {
+            let mut expected = ExpectedState::default();
+            for (request, outcome) in claims {
+                expected.recorder.answer(expected.recorder.call(0, request), outcome);
+            }
+            let checked = expected.check(member.url()).await;
             assert_eq!(checked.is_ok(), right, "{checked:?}");
         }
     }

@@ -1,21 +1,18 @@
 //! Clusters of real processes under faults: members are killed, paused, isolated, slowed down and replaced, and their
-//! disks and connections stall, while clients work. The simulator's checkers judge what the clients saw. After the faults,
+//! disks and connections stall, while clients work. The checker judges what the clients saw. After the faults,
 //! every member must take a write, and no proposal may remain. Each round uses a new cluster and a new history.
 //!
 //! The seed determines faults and requests, but not their timing: a seed that failed fails again often, not always.
 //! Verdicts do not depend on the machine's speed.
 //!
 //! In reading order: [`process`] is one member, [`cluster`] all of them with their network; [`schedule`] injects faults;
-//! meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests ([`requests`] converts them) and report what
-//! they saw to the [`recorder`]; [`verdict`] checks everything except the history; [`plant`] plants bugs to show that all
-//! this can fail.
+//! meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests and record what they see; [`verdict`] checks
+//! everything except the history; [`plant`] plants bugs to show that all this can fail.
 
 pub mod clients;
 pub mod cluster;
 pub mod plant;
 pub mod process;
-pub mod recorder;
-pub mod requests;
 pub mod schedule;
 pub mod steady;
 pub mod verdict;
@@ -24,22 +21,23 @@ pub mod watchers;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kvorum_sim::history::{History, Outcome, Reply, Request};
+use kvorum_sim::history::{History, Interval, Outcome};
 use kvorum_testkit::Folder;
 use kvorum_testkit::profile::Profile;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use self::clients::Client;
-use self::cluster::{Cluster, RECOVERY, Setup};
+use self::cluster::{Cluster, QUESTION, RECOVERY, Setup};
 use self::plant::PlantedBug;
-use self::recorder::Recorder;
 use self::schedule::{Fault, Schedule, Tally};
 use self::steady::SteadyClient;
 use self::watchers::Watcher;
 use crate::random::Random;
+use crate::workload::checker::{self, Writers};
+use crate::workload::recorder::Recorder;
+use crate::workload::{CONTROL, Workload, put};
 
 /// The clients of a round.
 #[derive(Clone, Copy, Debug)]
@@ -207,12 +205,12 @@ pub fn run(programs: &Programs, round: &Round) -> Result<Report, Failure> {
     let folder = Folder::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
-    let recorder = Arc::new(Recorder::default());
+    let recorder = Recorder::new(Interval::all(), Writers::OnlyRecorded);
     let judged = runtime.block_on(run_cluster(programs, round, &folder, &recorder));
     runtime.shutdown_background();
-    let history = recorder.take();
+    let mut history = recorder.take();
     let judged = judged.and_then(|(tally, leases)| {
-        history.check(0).map_err(|violation| violation.to_string())?;
+        checker::check(&mut history, recorder.keys(), Writers::OnlyRecorded)?;
         steady::check_leases(&history)?;
         Ok(Report::of(&history, tally, leases))
     });
@@ -243,104 +241,71 @@ async fn run_cluster(
     };
     let mut cluster = Cluster::bootstrap(round.members, setup, folder.path())?;
     cluster.wait_until_all_serve().await?;
-    let workload = Workload::start(&cluster, round, recorder, &mut random);
+    let leases = Arc::new(AtomicUsize::new(0));
+    let workload = start_clients(&cluster, round, recorder, &leases, &mut random);
     let mut schedule = Schedule::new(&mut cluster, Random::new(random.bits()), Arc::clone(recorder), &round.faults);
     let ended = schedule.run(round.length).await;
     let mut tally = std::mem::take(&mut schedule.tally);
     ended?;
     cluster.wait_until_all_serve().await?;
-    let (revision, leases) = workload.finish(&mut cluster).await?;
+    let revision = finish_clients(workload, &mut cluster).await?;
     tally.databases = judge_members(&mut cluster, revision).await?;
-    Ok((tally, leases))
+    Ok((tally, leases.load(Ordering::Relaxed)))
 }
 
-/// All clients of the cluster.
-struct Workload {
-    stop: watch::Sender<bool>,
-    last: watch::Sender<Option<i64>>,
-    clients: Vec<JoinHandle<()>>,
-    watchers: Vec<JoinHandle<()>>,
-    leases: JoinHandle<usize>,
-    recorder: Arc<Recorder>,
+/// `leases` counts the leases that are not in the history.
+fn start_clients(
+    cluster: &Cluster,
+    round: &Round,
+    recorder: &Arc<Recorder>,
+    leases: &Arc<AtomicUsize>,
+    random: &mut Random,
+) -> Workload {
+    let (mut workload, urls, plant) = (Workload::new(recorder), cluster.urls(), round.plant);
+    let normal = (round.load.clients * cluster.size()) as u32;
+    for number in 0..normal + u32::from(round.load.has_heavy_client) {
+        let client = Client::new(number, &urls, Arc::clone(recorder), Random::new(random.bits()), plant);
+        let client = if number == normal { client.heavy() } else { client };
+        workload.add_client(|_, stop| client.run(stop));
+    }
+    for (number, url) in (steady::FIRST_NUMBER..).zip(&urls) {
+        let (route, put_interval) = (clients::route(url), round.load.put_interval);
+        workload.add_client(|recorder, stop| SteadyClient { number, route, put_interval, recorder, plant, stop }.run());
+    }
+    workload.add_client(|_, stop| clients::grant_leases(urls.clone(), round.load.leases, Arc::clone(leases), stop));
+    // Some move between the members, and one stays at each.
+    let places = std::iter::repeat_n(&urls[..], MOVING_WATCHERS).chain(urls.chunks(1));
+    for (index, urls) in (0..).zip(places) {
+        let random = Random::new(random.bits());
+        workload.add_watcher(|recorder, last| Watcher::new(index, urls, recorder, random, plant).run(last));
+    }
+    workload
 }
 
-impl Workload {
-    fn start(cluster: &Cluster, round: &Round, recorder: &Arc<Recorder>, random: &mut Random) -> Workload {
-        let (stop, last) = (watch::Sender::new(false), watch::Sender::new(None));
-        let urls = cluster.urls();
-        let mut clients = Vec::new();
-        let normal = (round.load.clients * cluster.size()) as u32;
-        for number in 0..normal + u32::from(round.load.has_heavy_client) {
-            let random = Random::new(random.bits());
-            let client = Client::new(number, &urls, Arc::clone(recorder), random, round.plant);
-            let client = if number == normal { client.heavy() } else { client };
-            clients.push(tokio::spawn(client.run(stop.subscribe())));
-        }
-        for (number, url) in (steady::FIRST_NUMBER..).zip(&urls) {
-            let client = SteadyClient {
-                number,
-                channel: clients::channel(url),
-                put_interval: round.load.put_interval,
-                recorder: Arc::clone(recorder),
-                plant: round.plant,
-                stop: stop.subscribe(),
-            };
-            clients.push(tokio::spawn(client.run()));
-        }
-        let leases = tokio::spawn(clients::grant_leases(urls.clone(), round.load.leases, stop.subscribe()));
-        let mut watchers = Vec::new();
-        // Some move between the members, and one stays at each.
-        let places = std::iter::repeat_n(&urls[..], MOVING_WATCHERS).chain(urls.chunks(1));
-        for (index, urls) in (0..).zip(places) {
-            let random = Random::new(random.bits());
-            let watcher = Watcher::new(index, urls, Arc::clone(recorder), random, round.plant);
-            watchers.push(tokio::spawn(watcher.run(last.subscribe())));
-        }
-        Workload { stop, last, clients, watchers, leases, recorder: Arc::clone(recorder) }
+/// Stops the clients, and waits until the watchers have seen all writes. Returns the last revision.
+async fn finish_clients(mut workload: Workload, cluster: &mut Cluster) -> Result<i64, String> {
+    workload.stop_clients().await;
+    let recorder = Arc::clone(&workload.recorder);
+    let mut revision = 0;
+    for member in 0..cluster.size() {
+        revision = mark_end(&recorder, cluster, member).await?;
     }
+    // A second write lets progress notifications go beyond that revision, even for a watch that started too late.
+    Ok(tokio::try_join!(workload.stop_watchers(revision, RECOVERY), mark_end(&recorder, cluster, 0))?.1)
+}
 
-    /// Stops the clients, and waits until the watchers have seen all writes. Returns the last revision and the number
-    /// of leases that are not in the history.
-    async fn finish(mut self, cluster: &mut Cluster) -> Result<(i64, usize), String> {
-        self.stop.send_replace(true);
-        for client in std::mem::take(&mut self.clients) {
-            client.await.map_err(|error| format!("a client: {error}"))?;
+/// Makes a last write at a member, which all watchers must see, and returns its revision.
+async fn mark_end(recorder: &Recorder, cluster: &mut Cluster, member: usize) -> Result<i64, String> {
+    let route = clients::route(&cluster.members[member].client_url());
+    let mut last = None;
+    for _ in 0..LAST_PUTS_MAX {
+        last = tokio::time::timeout(QUESTION, recorder.ask(CONTROL, &route, put(END_KEY, "end"))).await.ok();
+        if let Some(revision) = last.as_ref().and_then(|answer| answer.revision()) {
+            return Ok(revision);
         }
-        let leases = (&mut self.leases).await.map_err(|error| format!("the client with leases: {error}"))?;
-        let mut revision = 0;
-        for member in 0..cluster.size() {
-            revision = self.mark_end(cluster, member).await?;
-        }
-        self.last.send_replace(Some(revision));
-        // A second write lets progress notifications go beyond that revision, even for a watch that started too late.
-        let judged = self.mark_end(cluster, 0).await?;
-        let until = tokio::time::Instant::now() + RECOVERY;
-        for watcher in self.watchers {
-            match tokio::time::timeout_at(until, watcher).await {
-                Ok(ended) => ended.map_err(|error| format!("a watcher: {error}"))?,
-                Err(_) => return Err(format!("a watch does not reach revision {revision}")),
-            }
-        }
-        Ok((judged, leases))
+        cluster.wait_until_all_serve().await?;
     }
-
-    /// Makes a last write at a member, which all watchers must see, and returns its revision.
-    async fn mark_end(&self, cluster: &mut Cluster, member: usize) -> Result<i64, String> {
-        let mut last = String::new();
-        for _ in 0..LAST_PUTS_MAX {
-            let request = Request::Put { key: END_KEY.into(), value: "end".into(), lease: 0 };
-            let operation = self.recorder.call(u32::MAX, request);
-            match cluster.put(member, END_KEY, "end").await {
-                Ok(revision) => {
-                    self.recorder.answer(operation, Outcome::Done { revision, reply: Reply::Put });
-                    return Ok(revision);
-                }
-                Err(error) => last = error,
-            }
-            cluster.wait_until_all_serve().await?;
-        }
-        Err(format!("{} takes no write after all faults have ended: {last}", cluster.members[member].name()))
-    }
+    Err(format!("{} takes no write after all faults have ended: {last:?}", cluster.members[member].name()))
 }
 
 /// Checks hashes, processes and logs of all members. Returns how many database snapshots members received.

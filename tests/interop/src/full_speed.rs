@@ -1,17 +1,41 @@
 //! A cluster with members of etcd and Kvorum under maximum load, while leadership moves between the two and leaders are
 //! killed. Bugs in the messages between members appear only under such load: when messages queue up, overtake each
 //! other, are batched or sent again. Verdicts do not depend on time; the caller decides what to do with a round's
-//! violations.
-
-pub mod clients;
+//! violations. Each round has its own history, so its length limits the memory.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use self::clients::{Counts, Workload, missing};
-use crate::random::Random;
+use kvorum_client::{Client, Config};
+use kvorum_sim::history::{Interval, Request};
 use kvorum_testkit::process::{Cluster, Program};
+use tokio::sync::oneshot;
+
+use crate::random::Random;
+use crate::watching::replay;
+use crate::workload::checker::Writers;
+use crate::workload::counts::Counts;
+use crate::workload::recorder::Recorder;
+use crate::workload::requests::Route;
+use crate::workload::{CONTROL, Workload, put, read};
+
+/// Tasks per member: writers of new keys, and readers and writers of the key that all share.
+const WRITERS: usize = 8;
+const REGISTER_READERS: usize = 4;
+const REGISTER_WRITERS: usize = 1;
+
+const REGISTER: &str = "register";
+
+/// Maximum duration of a request. Requests that a killed leader had accepted are never answered.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause after a failure; while there is no leader, requests may fail at once.
+const FAILURE_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long the last read of all keys may take at a member.
+const LAST_READ: Duration = Duration::from_secs(30);
 
 /// Time between two changes of the leader, at least and at most.
 const CALM_MILLISECONDS: (i64, i64) = (300, 2_000);
@@ -60,8 +84,10 @@ impl Report {
     pub fn add(&mut self, other: &Report) {
         self.counts.writes += other.counts.writes;
         self.counts.reads += other.counts.reads;
-        self.counts.unknown += other.counts.unknown;
-        self.counts.failed += other.counts.failed;
+        self.counts.in_doubt += other.counts.in_doubt;
+        for (error, count) in &other.counts.failed {
+            *self.counts.failed.entry(error.clone()).or_default() += count;
+        }
         for (sums, counts) in [(&mut self.leaders, &other.leaders), (&mut self.kills, &other.kills)] {
             for (label, count) in counts {
                 *sums.entry(label).or_default() += count;
@@ -74,10 +100,10 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Counts { writes, reads, unknown, failed } = self.counts;
+        let (Counts { writes, reads, in_doubt, .. }, failed) = (self.counts.clone(), self.counts.failures());
         let rate = (writes + reads) as f64 / self.length.as_secs_f64();
         write!(formatter, "{writes} writes, {reads} reads ({rate:.0}/s), ")?;
-        write!(formatter, "{unknown} writes of unknown outcome, {failed} other failures; ")?;
+        write!(formatter, "{failed} failed ({in_doubt} writes in doubt); ")?;
         write!(formatter, "new leaders {:?}, leaders killed {:?}; ", self.leaders, self.kills)?;
         write!(formatter, "{} violations", self.violations.len())
     }
@@ -90,8 +116,15 @@ impl fmt::Display for Report {
 /// If the cluster cannot be started.
 pub async fn run(programs: [&Program; 3], length: Duration, seed: u64) -> (Report, Cluster) {
     let mut cluster = Cluster::bootstrap(&programs, &[]).await;
-    let urls: Vec<String> = cluster.members.iter().map(|member| member.url().to_owned()).collect();
-    let workload = Workload::start(urls);
+    let recorder = Recorder::new(Interval::all(), Writers::OnlyRecorded);
+    let (stop, stopped) = oneshot::channel();
+    // The clients have their own thread, so that this one can block on processes.
+    let clients = std::thread::spawn({
+        let (urls, recorder) = (cluster.urls(), Arc::clone(&recorder));
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be made");
+        move || runtime.block_on(run_clients(&urls, &recorder, stopped))
+    });
     let mut report = Report::default();
     let began = Instant::now();
     let mut changes = LeaderChanges {
@@ -99,36 +132,62 @@ pub async fn run(programs: [&Program; 3], length: Duration, seed: u64) -> (Repor
         cluster: &mut cluster,
         random: Random::new(seed),
     };
-    let finished = changes.run(length, &workload, &mut report).await;
+    let finished = changes.run(length, &mut report).await;
     report.length = began.elapsed();
-    let seen = workload.finish();
-    report.counts = seen.counts;
-    report.violations = seen.violations;
+    drop(stop);
+    clients.join().expect("no client panics");
+    report.counts = recorder.counts(0..recorder.now());
     match finished {
-        Ok(()) => judge(&cluster, &seen.acknowledged, &mut report.violations).await,
+        Ok(()) => report.violations = judge(&cluster, &recorder).await,
         Err(violation) => report.violations.push(violation),
     }
     judge_logs(&cluster, &mut report.violations);
     (report, cluster)
 }
 
-/// Checks that every member has all acknowledged writes, and that all members have the same data.
-async fn judge(cluster: &Cluster, acknowledged: &clients::Acknowledged, violations: &mut Vec<String>) {
-    if let Err(difference) = cluster.compare().await {
-        violations.push(difference);
-    }
-    for member in &cluster.members {
-        match missing(member.url(), acknowledged).await {
-            Ok(missing) if missing.is_empty() => {}
-            Ok(missing) => violations.push(format!(
-                "{} has lost {} acknowledged writes: {}",
-                member.name,
-                missing.len(),
-                missing[0]
-            )),
-            Err(error) => violations.push(format!("{} does not answer: {error}", member.name)),
+/// Writes and reads without pauses, over one connection to each member, until `stopped` ends.
+async fn run_clients(urls: &[String], recorder: &Arc<Recorder>, stopped: oneshot::Receiver<()>) {
+    // Each is given a text that no other request has.
+    let kinds: [(usize, fn(String) -> Request); 3] = [
+        (WRITERS, |unique| put(format!("written/{unique}"), unique)),
+        (REGISTER_WRITERS, |unique| put(REGISTER, unique)),
+        (REGISTER_READERS, |_| read(Interval::one(REGISTER))),
+    ];
+    let mut workload = Workload::new(recorder);
+    for (member, url) in (0..).zip(urls) {
+        let config = Config::new([url]).request_timeout(REQUEST_TIMEOUT).backoff(FAILURE_PAUSE, 10 * FAILURE_PAUSE);
+        let route = Route::Library(Client::lazy(config).expect("members have valid URLs"));
+        for (task, request) in kinds.iter().flat_map(|&(tasks, kind)| std::iter::repeat_n(kind, tasks)).enumerate() {
+            let route = route.clone();
+            workload.add_client(|recorder, stop| async move {
+                for number in (0_u64..).take_while(|_| !*stop.borrow()) {
+                    let request = request(format!("{member}-{task}/{number:08}"));
+                    if recorder.ask(member, &route, request).await.error.is_some() {
+                        tokio::time::sleep(FAILURE_PAUSE).await;
+                    }
+                }
+            });
         }
     }
+    stopped.await.ok();
+    workload.stop_clients().await;
+}
+
+/// Compares the members, and checks the history with what each of them holds at its end.
+async fn judge(cluster: &Cluster, recorder: &Recorder) -> Vec<String> {
+    if let Err(difference) = cluster.compare().await {
+        recorder.report(difference);
+    }
+    for member in &cluster.members {
+        let route = Route::Member(member.client().channel());
+        recorder.ask_until_done(CONTROL, &route, read(Interval::all()), LAST_READ).await;
+    }
+    // A watch during the round would slow the members down.
+    match replay(&cluster.client(0).channel(), 2..=recorder.newest_revision()).await {
+        Ok(events) => recorder.replayed(2, events),
+        Err(violation) => recorder.report(violation),
+    }
+    recorder.check()
 }
 
 fn judge_logs(cluster: &Cluster, violations: &mut Vec<String>) {
@@ -151,8 +210,8 @@ struct LeaderChanges<'a> {
 }
 
 impl LeaderChanges<'_> {
-    /// Ends early after a violation. Returns an error if a member exits unexpectedly or the members agree on no leader.
-    async fn run(&mut self, length: Duration, workload: &Workload, report: &mut Report) -> Result<(), String> {
+    /// Returns an error if a member exits unexpectedly or the members agree on no leader.
+    async fn run(&mut self, length: Duration, report: &mut Report) -> Result<(), String> {
         let began = Instant::now();
         let mut last = None;
         for change in 1.. {
@@ -162,7 +221,7 @@ impl LeaderChanges<'_> {
             }
             let calm = self.random.between(CALM_MILLISECONDS.0, CALM_MILLISECONDS.1);
             self.wait(Duration::from_millis(calm as u64)).await?;
-            if began.elapsed() >= length || workload.has_violations() {
+            if began.elapsed() >= length {
                 break;
             }
             if change % KILL_EVERY == 0 {

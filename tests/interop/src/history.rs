@@ -1,5 +1,5 @@
-//! The history of a store as a watcher saw it, and what follows from it: the final state and etcd's `HashKV`. Must not
-//! ask a server anything, because servers are checked against it.
+//! The history of a store as a watcher saw it, and what follows from it: etcd's `HashKV`. Must not ask a server
+//! anything, because servers are checked against it.
 //!
 //! `HashKV` covers "key", then the key and value bytes of each stored revision as they are in etcd's backend. The key
 //! is the revision as 8 bytes big-endian, `_`, 8 bytes, and `t` for a tombstone. The value is the encoded `KeyValue`;
@@ -28,9 +28,6 @@ pub struct History {
     changes: Vec<Change>,
 }
 
-/// The changes of one revision in order: the key and its new value, or None if it was deleted.
-pub type Effects = Vec<(Bytes, Option<Bytes>)>;
-
 impl History {
     /// Appends events in the order in which a watcher of all keys receives them. Returns an error unless they are the
     /// next revisions, each exactly once and complete.
@@ -53,17 +50,6 @@ impl History {
     /// The last revision.
     pub fn revision(&self) -> i64 {
         self.changes.last().map_or(1, |change| change.main)
-    }
-
-    /// The effects of a revision; empty if it is not in the history.
-    pub fn effects(&self, revision: i64) -> Effects {
-        let changes = self.changes.iter().filter(|change| change.main == revision);
-        changes.map(|change| (change.kv.key.clone(), (!change.tombstone).then(|| change.kv.value.clone()))).collect()
-    }
-
-    /// The keys and values at the end, in order of keys.
-    pub fn state(&self) -> Vec<mvccpb::KeyValue> {
-        self.kept(i64::MAX).into_values().map(|change| change.kv.clone()).collect()
     }
 
     /// etcd's `HashKV` at `revision` of a store compacted at `compacted` (-1 if it was never compacted).
@@ -152,12 +138,6 @@ mod tests {
             assert!(history().append(std::slice::from_ref(&wrong)).is_err(), "{wrong:?}");
         }
         assert_eq!(history().append(&[put(6, "a", 3, 2)]), Ok(()));
-    }
-
-    #[test]
-    fn the_state_has_the_last_put_of_each_key() {
-        let state: Vec<_> = history().state().into_iter().map(|kv| (kv.key, kv.mod_revision)).collect();
-        assert_eq!(state, [(Bytes::from("a"), 3), (Bytes::from("b"), 5)]);
     }
 
     #[test]

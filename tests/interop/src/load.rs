@@ -1,25 +1,30 @@
 //! Keeps a cluster busy from several tasks that send each request to another member: puts, transactions, deletes,
-//! reads, leases, compactions. Each task has its own keys, so it knows what a linearizable read on any member must
-//! return. An unknown outcome must count as neither success nor failure.
+//! reads, leases, compactions. The cluster may hold data already, but nobody else may write while the load runs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb as pb;
-use pb::compare::{CompareResult, CompareTarget, TargetUnion};
-use pb::request_op::Request;
-use pb::response_op::Response;
-use tonic::Code;
-use tonic::transport::Channel;
+use kvorum_client::Config;
+use kvorum_sim::history::{Compare, Interval, Model, Outcome, Refusal, Relation, Reply, Request, Target};
+use kvorum_testkit::Client;
+use kvorum_testkit::wait::LONG;
 
-use crate::call::{Call, Outcome, Reply};
 use crate::random::Random;
+use crate::workload::checker::Writers;
+use crate::workload::clients::{self, WatchEnd};
+use crate::workload::counts::Counts;
+use crate::workload::recorder::Recorder;
+use crate::workload::requests::{Answer, Route};
+use crate::workload::{CONTROL, Stop, Workload, prefix, put, read};
+
+const PREFIX: &str = "load/";
 
 /// Concurrent tasks.
-const TASKS: usize = 12;
+const TASKS: u32 = 12;
 
 /// Keys per task.
 const KEYS: usize = 16;
@@ -34,326 +39,233 @@ const LONG_TTL_SECONDS: i64 = 3_000;
 /// How long leases may take to expire after the last operation; a leader change restarts their TTL.
 const EXPIRY: Duration = Duration::from_secs(120);
 
-/// A load: what to send, and to which members.
-#[derive(Debug)]
+/// How much a load sends.
+#[derive(Clone, Copy, Debug)]
+pub enum Pace {
+    /// So many operations without pauses. The cluster is healthy: none may fail.
+    Operations(u64),
+    /// Until it is finished, with this pause between two operations of a task. Members may be down or without a leader.
+    Light(Duration),
+}
+
+/// A running load.
 pub struct Load {
-    /// The members to use; may change during the run.
-    pub channels: Mutex<Vec<Channel>>,
-    /// Ends the load early.
-    pub stop: AtomicBool,
-    /// Whether members may be down or without a leader, so that outcomes may be unknown.
-    pub tolerant: bool,
-    pub seed: u64,
-    pub operations: u64,
-    /// Pause between two operations of a task.
-    pub pause: Duration,
+    shared: Arc<Shared>,
+    workload: Workload,
+    watcher: kvorum_client::Client,
+}
+
+struct Shared {
+    members: Mutex<Vec<Client>>,
+    pace: Pace,
     begun: AtomicU64,
-    revision: AtomicI64,
     compacted: AtomicI64,
-    tally: Mutex<Tally>,
+    /// Leases that must expire.
+    short: Mutex<BTreeSet<i64>>,
 }
 
-/// Numbers of successful operations and of failures, by kind.
-#[derive(Clone, Debug, Default)]
-pub struct Tally {
-    pub done: BTreeMap<&'static str, u64>,
-    pub failed: BTreeMap<String, u64>,
-}
-
-impl Tally {
-    fn count(&mut self, what: &'static str, outcome: &Outcome) {
-        match outcome {
-            Ok(_) => *self.done.entry(what).or_default() += 1,
-            Err(failure) => {
-                *self.failed.entry(format!("{what}: {:?} {}", failure.code, failure.message)).or_default() += 1;
-            }
-        }
-    }
+/// Runs so many operations at these members of a healthy cluster, like [`Load::finish`].
+pub async fn run(urls: &[String], seed: u64, operations: u64) -> Counts {
+    Load::start(urls, seed, Pace::Operations(operations)).await.finish().await
 }
 
 impl Load {
-    /// A load without pauses on a healthy cluster.
-    pub fn new(channels: Vec<Channel>, seed: u64, operations: u64) -> Load {
-        Load {
-            channels: Mutex::new(channels),
-            stop: AtomicBool::new(false),
-            tolerant: false,
-            seed,
-            operations,
-            pause: Duration::ZERO,
-            begun: AtomicU64::new(0),
-            revision: AtomicI64::new(0),
-            compacted: AtomicI64::new(0),
-            tally: Mutex::default(),
+    /// # Panics
+    /// If the first member does not answer.
+    pub async fn start(urls: &[String], seed: u64, pace: Pace) -> Load {
+        let members: Vec<Client> = urls.iter().map(|url| Client::new(url)).collect();
+        let recorder = Recorder::new(prefix(PREFIX), Writers::OnlyRecorded);
+        // An earlier load may have left keys.
+        match Route::Member(members[0].channel()).send(&read(prefix(PREFIX))).await {
+            Answer { outcome: Outcome::Done { revision, reply: Reply::Range { kvs } }, .. } => {
+                recorder.begin_at(Model::at(revision, &kvs));
+            }
+            failed => panic!("the first read: {failed:?}"),
         }
+        let (members, begun, compacted) = (Mutex::new(members), AtomicU64::new(0), AtomicI64::new(0));
+        let shared = Arc::new(Shared { members, pace, begun, compacted, short: Mutex::default() });
+        let watcher = kvorum_client::Client::lazy(Config::new(urls.to_vec())).expect("members have valid URLs");
+        let mut workload = Workload::new(&recorder);
+        workload.add_watcher(|recorder, last| clients::watch(watcher.clone(), WatchEnd::Expected, recorder, last));
+        for number in 0..TASKS {
+            let random = Random::new(seed.wrapping_mul(1_000).wrapping_add(number.into()));
+            let (load, values) = (Arc::clone(&shared), vec![Bytes::new(); KEYS]);
+            workload.add_client(|recorder, stop| {
+                Task { load, recorder, number, random, values, long: Vec::new(), short: None }.run(stop)
+            });
+        }
+        Load { shared, workload, watcher }
     }
 
-    /// Runs all operations, then waits until the short leases have expired.
+    /// Sends further requests to these members.
+    pub fn set_members(&self, urls: &[String]) {
+        *self.shared.members.lock().expect("no panic") = urls.iter().map(|url| Client::new(url)).collect();
+        self.watcher.connection().set_endpoints(urls.to_vec()).expect("members have valid URLs");
+    }
+
+    /// Waits for the last operations and until the short leases have expired, then checks the history.
     ///
     /// # Panics
-    /// If a response is wrong.
-    pub async fn run(self: &Arc<Load>) -> Tally {
-        let tasks: Vec<_> = (0..TASKS)
-            .map(|number| {
-                let load = Arc::clone(self);
-                tokio::spawn(async move { Task::new(load, number).run().await })
-            })
-            .collect();
-        let mut short = BTreeSet::new();
-        for task in tasks {
-            short.extend(task.await.expect("no task found a wrong response"));
-        }
-        self.wait_for_expiry(&short).await;
-        self.tally.lock().expect("no panic").clone()
-    }
-
-    async fn wait_for_expiry(&self, short: &BTreeSet<i64>) {
-        let channel = self.channels.lock().expect("no panic")[0].clone();
-        let began = std::time::Instant::now();
-        loop {
-            if let Ok(Reply::LeaseLeases(there)) = Call::LeaseLeases.send(&channel).await {
-                let left = there.leases.iter().filter(|lease| short.contains(&lease.id)).count();
-                if left == 0 {
-                    return;
-                }
-                assert!(began.elapsed() < EXPIRY, "{left} of {} leases have not expired", short.len());
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+    /// If a response is wrong, or a lease does not expire.
+    pub async fn finish(mut self) -> Counts {
+        self.workload.stop_clients().await;
+        let recorder = Arc::clone(&self.workload.recorder);
+        let counts = recorder.counts(0..recorder.now());
+        let member = self.shared.members.lock().expect("no panic")[0].clone();
+        let route = Route::Member(member.channel());
+        // After a linearizable read, the member knows all leases.
+        recorder.ask_until_done(CONTROL, &route, read(prefix(PREFIX)), LONG).await;
+        let short = self.shared.short.lock().expect("no panic").clone();
+        wait_for_expiry(&member, &short).await;
+        self.workload.finish(&route, LONG).await;
+        let violations = recorder.check();
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
+        counts
     }
 }
 
-/// What a task knows about a key.
-#[derive(Clone, Debug, PartialEq)]
-enum Known {
-    Absent,
-    Value(Bytes),
-    /// The outcome of a write is unknown.
-    Unknown,
+async fn wait_for_expiry(member: &Client, short: &BTreeSet<i64>) {
+    let began = Instant::now();
+    loop {
+        if let Ok(there) = member.lease().lease_leases(pb::LeaseLeasesRequest {}).await {
+            let left = there.get_ref().leases.iter().filter(|lease| short.contains(&lease.id)).count();
+            if left == 0 {
+                return;
+            }
+            assert!(began.elapsed() < EXPIRY, "{left} of {} leases have not expired", short.len());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 struct Task {
-    load: Arc<Load>,
-    number: usize,
+    load: Arc<Shared>,
+    recorder: Arc<Recorder>,
+    number: u32,
     random: Random,
-    keys: Vec<Known>,
-    written: u64,
+    /// What was last written to each key, so that most transactions succeed.
+    values: Vec<Bytes>,
     /// Leases that must not expire.
     long: Vec<i64>,
-    short: Vec<i64>,
+    /// The newest lease that must expire.
+    short: Option<i64>,
 }
 
 impl Task {
-    fn new(load: Arc<Load>, number: usize) -> Task {
-        let random = Random::new(load.seed.wrapping_mul(1_000).wrapping_add(number as u64));
-        Task { load, number, random, keys: vec![Known::Absent; KEYS], written: 0, long: Vec::new(), short: Vec::new() }
-    }
-
-    /// Runs the task and returns the leases that must expire.
-    async fn run(mut self) -> Vec<i64> {
-        // An earlier load may have left keys with the same names.
-        for index in 0..KEYS {
-            self.keys[index] = Known::Unknown;
-        }
-        while !self.load.stop.load(Ordering::Relaxed) {
-            if self.load.begun.fetch_add(1, Ordering::Relaxed) >= self.load.operations {
-                break;
+    async fn run(mut self, stop: Stop) {
+        loop {
+            match self.load.pace {
+                Pace::Operations(all) if self.load.begun.fetch_add(1, Ordering::Relaxed) < all => {}
+                Pace::Light(pause) if !*stop.borrow() => tokio::time::sleep(pause).await,
+                _ => break,
             }
             self.act().await;
-            if !self.load.pause.is_zero() {
-                tokio::time::sleep(self.load.pause).await;
-            }
         }
         for index in 0..KEYS {
-            self.read(index).await;
+            self.ask(read(Interval::one(self.key(index)))).await;
         }
-        self.short
     }
 
     async fn act(&mut self) {
         let index = self.random.below(KEYS);
-        match self.random.below(100) {
-            0..40 => self.put(index).await,
-            40..52 => self.transact(index).await,
-            52..60 => self.delete(index).await,
-            60..80 => self.read(index).await,
-            80..85 => self.grant().await,
-            85..90 => self.put_leased().await,
-            90..96 => self.keep_alive().await,
-            96..98 => self.revoke().await,
-            _ => self.compact().await,
-        }
+        let leases: Vec<i64> = self.long.iter().copied().chain(self.short).collect();
+        let request = match self.random.below(100) {
+            0..40 => {
+                self.values[index] = self.next_value();
+                put(self.key(index), self.values[index].clone())
+            }
+            40..52 => return self.transact(index).await,
+            52..60 => match (index + self.random.below(3)).min(KEYS) {
+                end if end > index => Request::Delete(Interval { key: self.key(index), range_end: self.key(end) }),
+                _ => return,
+            },
+            60..80 => read(Interval::one(self.key(index))),
+            80..85 => return self.grant().await,
+            85..90 if !leases.is_empty() => {
+                let key = format!("{PREFIX}leased{}/{index}", self.number).into();
+                Request::Put { key, value: self.next_value(), lease: self.random.pick(&leases) }
+            }
+            90..96 if !leases.is_empty() => return self.keep_alive(&leases).await,
+            96..98 if self.long.len() > 2 => Request::LeaseRevoke { id: self.long.remove(0) },
+            98.. => return self.compact().await,
+            _ => return,
+        };
+        self.ask(request).await;
     }
 
     fn key(&self, index: usize) -> Bytes {
-        format!("task{}/{index:02}", self.number).into()
+        format!("{PREFIX}task{}/{index:02}", self.number).into()
     }
 
     fn next_value(&mut self) -> Bytes {
-        self.written += 1;
-        let filling = "x".repeat(self.random.below(300));
-        format!("{} {} {filling}", self.load.seed, self.written).into()
+        format!("{} {}", self.recorder.now(), "x".repeat(self.random.below(300))).into()
     }
 
-    /// Sends a request to a random member. `None` is an unknown outcome, which only a tolerant load accepts.
-    async fn send(&mut self, what: &'static str, call: Call) -> Option<Outcome> {
-        let channel = {
-            let channels = self.load.channels.lock().expect("no panic");
-            self.random.pick(&channels)
-        };
-        let outcome = call.send(&channel).await;
-        self.load.tally.lock().expect("no panic").count(what, &outcome);
-        match &outcome {
-            Ok(reply) => drop(self.load.revision.fetch_max(reply.revision().unwrap_or(0), Ordering::Relaxed)),
-            Err(failure) if matches!(failure.code, Code::NotFound | Code::OutOfRange) => {}
-            Err(failure) => {
-                assert!(self.load.tolerant, "{what}: {failure:?}");
-                return None;
-            }
-        }
-        Some(outcome)
+    fn any_member(&mut self) -> Client {
+        self.random.pick(&self.load.members.lock().expect("no panic"))
     }
 
-    async fn put(&mut self, index: usize) {
-        let value = self.next_value();
-        let request = pb::PutRequest { key: self.key(index), value: value.clone(), ..Default::default() };
-        self.keys[index] = Known::Unknown;
-        if self.send("put", Call::Put(request)).await.is_some() {
-            self.keys[index] = Known::Value(value);
-        }
+    async fn ask(&mut self, request: Request) -> Answer {
+        let route = Route::Member(self.any_member().channel());
+        let answer = self.recorder.ask(self.number, &route, request).await;
+        self.accept(&answer);
+        answer
     }
 
-    async fn delete(&mut self, index: usize) {
-        let end = (index + self.random.below(3)).min(KEYS);
-        let (key, range_end) = (self.key(index), self.key(end));
-        let known = self.keys[index..end].iter().filter(|known| matches!(known, Known::Value(_))).count();
-        let unknown = self.keys[index..end].contains(&Known::Unknown);
-        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: self.random.chance(50) };
-        if end <= index {
-            return;
-        }
-        self.keys[index..end].fill(Known::Unknown);
-        if let Some(outcome) = self.send("delete", Call::DeleteRange(request)).await {
-            let Ok(Reply::DeleteRange(reply)) = outcome else { panic!("delete: {outcome:?}") };
-            assert!(unknown || reply.deleted == known as i64, "{} keys deleted instead of {known}", reply.deleted);
-            self.keys[index..end].fill(Known::Absent);
-        }
+    fn accept(&self, answer: &Answer) {
+        let is_normal = answer.error.is_none() || answer.outcome == Outcome::Refused(Refusal::LeaseNotFound);
+        assert!(is_normal || matches!(self.load.pace, Pace::Light(_)), "task {}: {answer:?}", self.number);
     }
 
-    /// If the key still has its last value, writes it and another key and deletes a third; otherwise changes nothing.
+    /// If the key still has its last value, writes it and another key, deletes a third, and reads its own write.
     async fn transact(&mut self, index: usize) {
-        let [other, third] = [(index + 1) % KEYS, (index + 2) % KEYS];
-        let before = self.keys[index].clone();
-        let expected = if let Known::Value(value) = &before { value.clone() } else { Bytes::new() };
+        let [key, other, third] = [0, 1, 2].map(|offset| self.key((index + offset) % KEYS));
         let (first, second) = (self.next_value(), self.next_value());
-        let compare = pb::Compare {
-            result: CompareResult::Equal as i32,
-            target: CompareTarget::Value as i32,
-            key: self.key(index),
-            range_end: Bytes::new(),
-            target_union: Some(TargetUnion::Value(expected)),
-        };
-        let put = |key, value| Request::RequestPut(pb::PutRequest { key, value, ..Default::default() });
-        let delete = pb::DeleteRangeRequest { key: self.key(third), ..Default::default() };
-        let range = pb::RangeRequest { key: self.key(other), ..Default::default() };
-        let success = [
-            put(self.key(index), first.clone()),
-            put(self.key(other), second.clone()),
-            Request::RequestDeleteRange(delete),
-            Request::RequestRange(range),
+        let target = Target::Value(self.values[index].clone());
+        let compares = vec![Compare { key: key.clone(), relation: Relation::Equal, target }];
+        let success = vec![
+            put(key, first.clone()),
+            put(other.clone(), second.clone()),
+            Request::Delete(Interval::one(third)),
+            read(Interval::one(other)),
         ];
-        let success = success.map(|request| pb::RequestOp { request: Some(request) }).to_vec();
-        let request = pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() };
-        let saved = [other, third].map(|index| self.keys[index].clone());
-        for index in [index, other, third] {
-            self.keys[index] = Known::Unknown;
-        }
-        let Some(outcome) = self.send("transaction", Call::Txn(request)).await else { return };
-        let Ok(Reply::Txn(reply)) = outcome else { panic!("transaction: {outcome:?}") };
-        match before {
-            Known::Value(_) => assert!(reply.succeeded, "{index}: the value is as written"),
-            Known::Absent => assert!(!reply.succeeded, "{index}: no value equals an absent one"),
-            Known::Unknown => {}
-        }
-        if reply.succeeded {
-            let read = reply.responses.last().and_then(|response| response.response.clone());
-            let Some(Response::ResponseRange(read)) = read else { panic!("{reply:?}") };
-            assert_eq!(read.kvs[0].value, second, "a transaction reads its own write");
-            self.keys[index] = Known::Value(first);
-            self.keys[other] = Known::Value(second);
-            self.keys[third] = Known::Absent;
-        } else {
-            self.keys[index] = before;
-            [self.keys[other], self.keys[third]] = saved;
-        }
-    }
-
-    /// Checks that a linearizable read returns the last write, on whichever member it was made.
-    async fn read(&mut self, index: usize) {
-        let request = pb::RangeRequest { key: self.key(index), ..Default::default() };
-        let Some(outcome) = self.send("read", Call::Range(request)).await else { return };
-        let Ok(Reply::Range(reply)) = outcome else { panic!("read: {outcome:?}") };
-        let found = reply.kvs.first().map_or(Known::Absent, |kv| Known::Value(kv.value.clone()));
-        match &self.keys[index] {
-            // A write with an unknown outcome may still be executed.
-            Known::Unknown => {}
-            known => assert_eq!(found, *known, "key {index} of task {}", self.number),
+        let answer = self.ask(Request::Txn { compares, success, failure: Vec::new() }).await;
+        if let Outcome::Done { reply: Reply::Txn { succeeded: true, .. }, .. } = answer.outcome {
+            (self.values[index], self.values[(index + 1) % KEYS]) = (first, second);
         }
     }
 
     async fn grant(&mut self) {
         let is_short = self.random.chance(50);
-        let ttl = if is_short { SHORT_TTL_SECONDS } else { LONG_TTL_SECONDS };
+        let ttl_seconds = if is_short { SHORT_TTL_SECONDS } else { LONG_TTL_SECONDS };
         let id = if self.random.chance(50) { 0 } else { self.random.between(1, i64::MAX) };
-        let Some(Ok(Reply::LeaseGrant(reply))) =
-            self.send("grant", Call::LeaseGrant(pb::LeaseGrantRequest { ttl, id })).await
-        else {
-            return;
-        };
-        assert!(reply.ttl == ttl, "{reply:?}");
-        if is_short { self.short.push(reply.id) } else { self.long.push(reply.id) }
-    }
-
-    /// Puts a key with a lease; a short lease may have expired.
-    async fn put_leased(&mut self) {
-        let leases: Vec<i64> = self.long.iter().chain(self.short.last()).copied().collect();
-        if leases.is_empty() {
-            return;
-        }
-        let lease = self.random.pick(&leases);
-        let key = format!("leased{}/{}", self.number, self.random.below(KEYS)).into();
-        let value = self.next_value();
-        self.send("put with lease", Call::Put(pb::PutRequest { key, value, lease, ..Default::default() })).await;
-    }
-
-    async fn keep_alive(&mut self) {
-        let leases: Vec<i64> = self.long.iter().chain(self.short.last()).copied().collect();
-        if leases.is_empty() {
-            return;
-        }
-        let id = self.random.pick(&leases);
-        let Some(Ok(Reply::LeaseKeepAlive(Some(reply)))) =
-            self.send("keepalive", Call::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id })).await
-        else {
-            return;
-        };
-        if self.long.contains(&id) {
-            assert_eq!(reply.ttl, LONG_TTL_SECONDS, "a long lease is renewed");
+        let Some(id) = self.ask(Request::LeaseGrant { id, ttl_seconds }).await.lease else { return };
+        if is_short {
+            self.short = Some(id);
+            self.load.short.lock().expect("no panic").insert(id);
+        } else {
+            self.long.push(id);
         }
     }
 
-    async fn revoke(&mut self) {
-        if self.long.len() > 2 {
-            let id = self.long.remove(0);
-            self.send("revoke", Call::LeaseRevoke(pb::LeaseRevokeRequest { id })).await;
+    async fn keep_alive(&mut self, leases: &[i64]) {
+        let id = self.random.pick(leases);
+        if self.short == Some(id) {
+            // Not recorded: around a change of its leader, etcd may confirm the renewal of a lease that is about to be revoked.
+            let answer = Route::Member(self.any_member().channel()).send(&Request::LeaseKeepAlive { id }).await;
+            self.accept(&answer);
+        } else {
+            self.ask(Request::LeaseKeepAlive { id }).await;
         }
     }
 
     async fn compact(&mut self) {
-        let revision = self.load.revision.load(Ordering::Relaxed) - HISTORY;
+        let revision = (self.recorder.newest_revision() - HISTORY).min(self.recorder.watched_revision());
         if revision > 0 && self.load.compacted.fetch_max(revision, Ordering::Relaxed) < revision {
-            let request = pb::CompactionRequest { revision, physical: self.random.chance(30) };
-            self.send("compaction", Call::Compact(request)).await;
+            let compacted = self.any_member().compact(revision, self.random.chance(30)).await;
+            // A later compaction may come first.
+            let failure = compacted.err().filter(|status| status.code() != tonic::Code::OutOfRange);
+            assert!(failure.is_none() || matches!(self.load.pace, Pace::Light(_)), "compaction: {failure:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use crate::crash::{ExpectedState, Outcomes};
+use crate::crash::ExpectedState;
 use crate::disk::{Fault, ForgetfulDisk, Forgetting, forgetful_disk};
 use crate::random::Random;
 use kvorum_testkit::process::Member;
@@ -59,8 +59,9 @@ impl Machine {
         self.member.restart().map(drop)
     }
 
-    /// Writes until enough writes are acknowledged, then kills the process, sometimes after a clean stop.
-    pub async fn work(&mut self, acknowledgements: usize) -> Outcomes {
+    /// Writes until enough writes are acknowledged, then kills the process, sometimes after a clean stop. Returns their
+    /// number.
+    pub async fn work(&mut self, acknowledgements: usize) -> usize {
         let work = self.expected.work(self.member.url(), &mut self.random, acknowledgements);
         work.wait_for_acknowledgements().await;
         if self.random.chance(STOPPED_PERCENT) {
@@ -77,7 +78,7 @@ impl Machine {
     }
 
     /// Checks the restarted member against the expected state.
-    pub async fn check(&mut self, outcomes: &Outcomes) -> Result<(), String> {
-        self.expected.check(self.member.url(), outcomes).await
+    pub async fn check(&mut self) -> Result<(), String> {
+        self.expected.check(self.member.url()).await
     }
 }

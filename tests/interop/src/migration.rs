@@ -5,20 +5,33 @@
 //! No acknowledged write, no watch event and no lease may be lost, and no event repeated; otherwise [`run`] fails.
 //! Failed requests are counted, and compared with those of the same steps on a cluster that stays with etcd.
 
-pub(crate) mod clients;
 mod site;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_client::Client;
+use kvorum_client::{Client, LeaseGuard};
+use kvorum_sim::history::{Outcome, Reply, Request};
 use kvorum_testkit::tools;
 
-pub use clients::Counts;
-use clients::{END, PARKED_SECONDS, PREFIX, SeenEvent, Shared};
-use site::{ROOT, Site, USER};
+use crate::workload::checker::Writers;
+use crate::workload::clients::{WatchEnd, Writer, watch};
+use crate::workload::counts::Counts;
+use crate::workload::recorder::Recorder;
+use crate::workload::requests::{Answer, Route};
+use crate::workload::{CONTROL, Stop, Workload, prefix};
+use site::{PREFIX, ROOT, Site, USER};
+
+/// Every so many writes, a key is deleted.
+const DELETE_EVERY: usize = 11;
+
+/// TTL of a lease that nobody renews, which must still exist at the end.
+const PARKED_SECONDS: i64 = 3_600;
+
+/// How long the last requests may take, and a watcher to catch up.
+const CATCH_UP: Duration = Duration::from_secs(60);
 
 /// The two programs to migrate between.
 #[derive(Clone, Debug)]
@@ -138,57 +151,74 @@ pub async fn run(migration: &Migration) -> Result<Reports, String> {
     let _ = (tools::kvorumctl(), tools::kvorumutl());
     let mut site = Site::bootstrap(programs, &migration.flags).await;
     let control = site.client(USER).await;
-    let shared = Shared::new();
-    let parked = control.lease().grant(PARKED_SECONDS).await.map_err(|error| error.to_string())?;
-    let put = control.put(format!("{PREFIX}parked"), "here").with_lease(parked.id).await;
-    let first = put.map_err(|error| error.to_string())?.header.unwrap_or_default().revision + 1;
-
-    let (mut writers, mut watchers, mut holders) = (Vec::new(), Vec::new(), Vec::new());
+    let recorder = Recorder::new(prefix(PREFIX), Writers::OnlyRecorded);
+    let parked = lease_key(&control, &recorder, "parked", PARKED_SECONDS).await.release();
+    let mut workload = Workload::new(&recorder);
     for _ in 0..pace.watchers {
-        watchers.push(tokio::spawn(clients::watch(site.client(USER).await, shared.clone(), first)));
+        let client = site.client(USER).await;
+        workload.add_watcher(|recorder, last| watch(client, WatchEnd::Violation, recorder, last));
     }
     for number in 0..pace.leases {
-        holders.push(clients::hold(number, pace.lease_seconds, site.client(USER).await, shared.clone()));
+        let guard = lease_key(&site.client(USER).await, &recorder, &format!("held/{number}"), pace.lease_seconds).await;
+        workload.add_client(|recorder, stop| hold(guard, recorder, stop));
     }
-    for number in 0..pace.writers {
-        writers.push(tokio::spawn(clients::write(number, site.client(USER).await, shared.clone(), pace.pause)));
+    let writer = Writer { pause: pace.pause, reads_first: false, delete_every: DELETE_EVERY, patience: CATCH_UP };
+    for number in 0..pace.writers as u32 {
+        let client = site.client(USER).await;
+        workload.add_client(|recorder, stop| writer.run(number, client, recorder, stop));
     }
     tokio::time::sleep(pace.calm).await;
-    let mut reports = Reports { watchers: pace.watchers, leases: pace.leases, ..Reports::default() };
-    let mut numbered = Vec::new();
+    let mut steps = Vec::new();
     for &step in &migration.steps {
-        let began = Instant::now();
-        let number = shared.next_step();
+        let (began, first) = (Instant::now(), recorder.now());
         let databases_received = go(&mut site, programs, step, pace.calm).await;
         let report = Report { step, counts: Counts::default(), took: began.elapsed(), databases_received };
-        numbered.push((number, report));
-        match clients::held(&control).await {
-            Ok(count) if count == pace.leases => {}
-            other => shared.report_violation(format!(
-                "after {step:?}, of {} keys with leases, this number remains: {other:?}",
-                pace.leases
-            )),
+        let held = control.get(format!("{PREFIX}held/")).prefix().await.map(|answer| answer.kvs.len());
+        if held.as_ref().ok() != Some(&pace.leases) {
+            recorder
+                .report(format!("after {step:?}, of {} keys with leases, this number remains: {held:?}", pace.leases));
         }
+        steps.push((first..recorder.now(), report));
     }
-    shared.end();
-    let mut acknowledged = Vec::new();
-    for writer in writers {
-        acknowledged.extend(writer.await.expect("a writer does not panic"));
+    workload.stop_clients().await;
+    let steps =
+        steps.into_iter().map(|(period, report)| Report { counts: recorder.counts(period), ..report }).collect();
+    let lease = control.lease().time_to_live(parked).with_keys().await.map_err(|error| error.to_string())?;
+    if lease.granted_ttl != PARKED_SECONDS || lease.ttl <= 0 || lease.keys.len() != 1 {
+        recorder.report(format!("the lease without renewals: {lease:?}"));
     }
-    for holder in holders {
-        holder.await.expect("a holder does not panic");
+    // The members that remain must have the whole history, too.
+    let root = site.client(ROOT).await;
+    workload.add_watcher(|recorder, last| watch(root, WatchEnd::Violation, recorder, last));
+    let last = workload.finish(&Route::Library(control), CATCH_UP).await.unwrap_or(0);
+    let hashes = site.hashes(last).await;
+    if hashes.iter().any(|hash| *hash != hashes[0]) {
+        recorder.report(format!("members hold different data: {hashes:?}"));
     }
-    reports.steps =
-        numbered.into_iter().map(|(number, report)| Report { counts: shared.counts(number), ..report }).collect();
-    let history = finish(&site, &control, first, &shared, parked.id).await?;
-    for watcher in watchers {
-        let told = watcher.await.expect("a watcher does not panic");
-        compare(&told, &history, &shared);
-    }
-    reports.events = history.len();
-    judge(&history, &acknowledged, &shared);
-    let wrong = shared.take_violations();
+    // The first revision has no event, and each later one has one.
+    let reports = Reports { steps, events: (last - 1).max(0) as usize, watchers: pace.watchers, leases: pace.leases };
+    let wrong = recorder.check();
     if wrong.is_empty() { Ok(reports) } else { Err(format!("{}\n{reports}", wrong.join("\n"))) }
+}
+
+/// Puts a key with a new lease, which the client library keeps alive.
+async fn lease_key(client: &Client, recorder: &Recorder, name: &str, ttl_seconds: i64) -> LeaseGuard {
+    let grant = recorder.call(CONTROL, Request::LeaseGrant { id: 0, ttl_seconds });
+    let guard = client.lease().hold(ttl_seconds).await.expect("a lease is granted before the migration");
+    let (lease, granted) = (guard.id().0, Outcome::Done { revision: 0, reply: Reply::LeaseGrant { ttl_seconds } });
+    recorder.answer(grant, Answer { lease: Some(lease), ..granted.into() });
+    let put = Request::Put { key: format!("{PREFIX}{name}").into(), value: "here".into(), lease };
+    let answer = recorder.ask(CONTROL, &Route::Library(client.clone()), put).await;
+    assert_eq!(answer.error, None, "a key is put before the migration");
+    guard
+}
+
+/// Keeps a lease until the clients stop.
+async fn hold(guard: LeaseGuard, recorder: Arc<Recorder>, mut stop: Stop) {
+    tokio::select! {
+        end = guard.lost() => recorder.report(format!("lease {} was lost: {end}", guard.id())),
+        _ = stop.changed() => {}
+    }
 }
 
 /// Changes one member after another. Returns how many new members received a database snapshot.
@@ -214,60 +244,10 @@ async fn go(site: &mut Site, programs: &Programs, step: Step, calm: Duration) ->
     databases_received
 }
 
-/// Makes the last write and returns the whole history, as a new watcher sees it.
-async fn finish(
-    site: &Site,
-    control: &Client,
-    first: i64,
-    shared: &std::sync::Arc<Shared>,
-    parked: i64,
-) -> Result<Vec<SeenEvent>, String> {
-    let lease = control.lease().time_to_live(parked).with_keys().await.map_err(|error| error.to_string())?;
-    if lease.granted_ttl != PARKED_SECONDS || lease.ttl <= 0 || lease.keys.len() != 1 {
-        shared.report_violation(format!("the lease without renewals: {lease:?}"));
-    }
-    // Safe to repeat, because it writes the same value.
-    let last = control.put(END, "").at_least_once().await.map_err(|error| error.to_string())?;
-    let history = clients::watch(site.client(ROOT).await, shared.clone(), first).await;
-    let hashes = site.hashes(last.header.unwrap_or_default().revision).await;
-    if hashes.iter().any(|hash| *hash != hashes[0]) {
-        shared.report_violation(format!("members hold different data: {hashes:?}"));
-    }
-    Ok(history)
-}
-
-/// Checks that a watcher has seen each event of the history once and in order.
-fn compare(told: &[SeenEvent], history: &[SeenEvent], shared: &Shared) {
-    let mut seen = BTreeMap::<&SeenEvent, usize>::new();
-    for event in told {
-        *seen.entry(event).or_default() += 1;
-    }
-    let repeated = seen.values().map(|count| count - 1).sum::<usize>();
-    let lost = history.iter().filter(|event| !seen.contains_key(event)).count();
-    if told != history {
-        shared.report_violation(format!("of {} events, a watch lost {lost} and repeated {repeated}", history.len()));
-    }
-}
-
-/// Checks that every acknowledged write is in the history.
-fn judge(history: &[SeenEvent], acknowledged: &[SeenEvent], shared: &Shared) {
-    let known: std::collections::BTreeSet<&SeenEvent> = history.iter().collect();
-    let lost: Vec<&SeenEvent> = acknowledged.iter().filter(|write| !known.contains(write)).collect();
-    if !lost.is_empty() {
-        shared.report_violation(format!("{} acknowledged writes are lost, the first is {:?}", lost.len(), lost[0]));
-    }
-}
-
 impl fmt::Display for Reports {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Report { step, counts, took, .. } in &self.steps {
-            let Counts { writes, reads, failed, in_doubt, longest_pause, slowest, .. } = counts;
-            writeln!(
-                formatter,
-                "{step:?}: {writes} writes, {reads} reads, {} failed ({in_doubt} in doubt), longest pause {longest_pause:.1?}, \
-                 slowest {slowest:.1?}, took {took:.1?} {failed:?}",
-                counts.failures(),
-            )?;
+            writeln!(formatter, "{step:?} took {took:.1?}: {counts}")?;
         }
         write!(formatter, "{} events for each of {} watchers, {} leases", self.events, self.watchers, self.leases)
     }

@@ -3,11 +3,13 @@
 //! checks what a server guarantees about each response, and records violations as faults.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use kvorum_api::{etcdserverpb as pb, mvccpb};
+use kvorum_testkit::client::watch_all;
 use pb::watch_request::RequestUnion;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -123,6 +125,26 @@ impl WatchStream {
         // A stream that has ended accepts no requests; waiting for the response then reports the end.
         self.requests.send(pb::WatchRequest { request_union: Some(union) }).await.ok();
     }
+}
+
+/// The events of all keys in a range of revisions that a member has already reached.
+pub async fn replay(channel: &Channel, revisions: RangeInclusive<i64>) -> Result<Vec<mvccpb::Event>, String> {
+    if revisions.is_empty() {
+        return Ok(Vec::new());
+    }
+    let stream = WatchStream::open(channel, Identity::default());
+    stream.create(pb::WatchCreateRequest { start_revision: *revisions.start(), ..watch_all() }).await;
+    let reached = |seen: &Seen| Some(seen.events.get(&0)?.last()?.kv.as_ref()?.mod_revision);
+    let is_complete = stream.wait(ARRIVAL, |seen| reached(seen) >= Some(*revisions.end())).await;
+    let mut seen = stream.seen();
+    if !is_complete || !seen.faults.is_empty() {
+        let Seen { ended, canceled, faults, .. } = &seen;
+        return Err(format!(
+            "the watch of {revisions:?} reached {:?}: {ended:?} {canceled:?} {faults:?}",
+            reached(&seen)
+        ));
+    }
+    Ok(seen.events.remove(&0).unwrap_or_default())
 }
 
 impl Seen {

@@ -2,11 +2,10 @@
 //! etcd and back, with the commands that an operator types, while clients work. [`run`] needs nothing but programs with
 //! etcd's flags and `etcdctl`'s commands, so the same year can be repeated on etcd.
 //!
-//! Each client checks its own keys. Lost writes and stale reads are in the reports; the caller decides whether they are
+//! What the clients saw is checked after each chapter. Violations are in the reports; the caller decides whether they are
 //! accepted. Times are only reported.
 
 mod chapters;
-mod clients;
 mod operator;
 mod programs;
 mod table;
@@ -22,12 +21,19 @@ pub use operator::Typed;
 pub use programs::Programs;
 pub use table::{markdown, transcript};
 
-use crate::migration::clients::{Counts, Shared};
-use clients::Worker;
+use crate::workload::checker::Writers;
+use crate::workload::clients::{WatchEnd, Writer, watch};
+use crate::workload::counts::Counts;
+use crate::workload::recorder::Recorder;
+use crate::workload::requests::Route;
+use crate::workload::{Workload, prefix};
 use operator::Operator;
 
 /// How often clients update their list of members.
 const SYNC: Duration = Duration::from_secs(1);
+
+/// How long a client may take at the end of a chapter until it writes and reads again: long enough for any busy machine.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// A year to run.
 #[derive(Clone, Debug)]
@@ -54,7 +60,8 @@ pub struct Report {
     pub typed: Vec<Typed>,
     /// What the clients saw.
     pub counts: Counts,
-    /// Lost writes, stale reads, and members with different data.
+    /// The first violation in the history, such as a lost write or a stale read; clients that cannot continue; members with
+    /// different data.
     pub wrong: Vec<String>,
 }
 
@@ -66,18 +73,18 @@ pub struct Report {
 /// If a step of the operator fails.
 pub async fn run(year: &Year, show: impl Fn(&Report)) -> Vec<Report> {
     let mut operator = Operator::new(year.programs.clone(), year.flags.clone());
-    let mut workers = Vec::new();
+    // The operator writes, too.
+    let recorder = Recorder::new(prefix("work/"), Writers::AlsoOthers);
+    let mut clients = Vec::new();
     let mut reports = Vec::new();
     for chapter in Chapter::ALL {
         if chapter == Chapter::VisitEtcd && year.changes.etcd.is_none() {
             continue;
         }
-        let (report, at_end) = live_through(chapter, year, operator, &mut workers).await;
+        let (report, at_end) = live_through(chapter, year, operator, &clients, &recorder).await;
         operator = at_end;
-        if workers.is_empty() {
-            for number in 0..year.clients {
-                workers.push(Worker::new(number, connect(&operator, year).await));
-            }
+        while clients.len() < year.clients {
+            clients.push(connect(&operator, year).await);
         }
         show(&report);
         reports.push(report);
@@ -90,11 +97,17 @@ async fn live_through(
     chapter: Chapter,
     year: &Year,
     mut operator: Operator,
-    workers: &mut Vec<Worker>,
+    clients: &[Client],
+    recorder: &Arc<Recorder>,
 ) -> (Report, Operator) {
-    let shared = Shared::new();
-    let running: Vec<_> =
-        workers.drain(..).map(|worker| tokio::spawn(worker.work(Arc::clone(&shared), year.pause))).collect();
+    let (mut workload, first) = (Workload::new(recorder), recorder.now());
+    let writer = Writer { pause: year.pause, reads_first: true, delete_every: usize::MAX, patience: PATIENCE };
+    for (number, client) in (0..).zip(clients) {
+        workload.add_client(|recorder, stop| writer.run(number, client.clone(), recorder, stop));
+    }
+    if let Some(client) = clients.first() {
+        workload.add_watcher(|recorder, last| watch(client.clone(), WatchEnd::Expected, recorder, last));
+    }
     let changes = year.changes.clone();
     let performed = tokio::task::spawn_blocking(move || {
         let began = Instant::now();
@@ -102,9 +115,10 @@ async fn live_through(
         (operator, began.elapsed())
     });
     let (mut operator, took) = performed.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-    shared.end();
-    for worker in running {
-        workers.push(worker.await.expect("clients do not panic"));
+    workload.stop_clients().await;
+    let counts = recorder.counts(first..recorder.now());
+    if let Some(client) = clients.first() {
+        workload.finish(&Route::Library(client.clone()), PATIENCE).await;
     }
     let typed = std::mem::take(&mut operator.typed);
     let compared = tokio::task::spawn_blocking(move || {
@@ -113,9 +127,9 @@ async fn live_through(
         (operator, difference)
     });
     let (operator, difference) = compared.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-    let wrong = shared.take_violations().into_iter().chain(difference).collect();
+    let wrong = recorder.check().into_iter().chain(difference).collect();
     let version = operator.programs.version().unwrap_or_else(|error| panic!("{error}"));
-    (Report { chapter, version, took, typed, counts: shared.counts(0), wrong }, operator)
+    (Report { chapter, version, took, typed, counts, wrong }, operator)
 }
 
 async fn connect(operator: &Operator, year: &Year) -> Client {

@@ -2,6 +2,7 @@
 //! the outcome. They judge nothing.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,13 +10,13 @@ use futures_util::StreamExt;
 use kvorum_api::etcdserverpb::LeaseGrantRequest;
 use kvorum_api::etcdserverpb::lease_client::LeaseClient;
 use kvorum_sim::history::{Compare, Interval, Outcome, Relation, Request, Target};
-use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
 use super::plant::PlantedBug;
-use super::recorder::Recorder;
-use super::requests;
 use crate::random::Random;
+use crate::workload::Stop;
+use crate::workload::recorder::Recorder;
+use crate::workload::requests::Route;
 
 /// Few, so that clients use the same keys.
 const KEYS: usize = 6;
@@ -60,13 +61,18 @@ pub fn channel(url: &str) -> Channel {
     endpoint.connect_timeout(CONNECT_PATIENCE).connect_lazy()
 }
 
+/// The route over such a channel.
+pub fn route(url: &str) -> Route {
+    Route::Member(channel(url))
+}
+
 /// One client.
 pub struct Client {
     pub number: u32,
     pub recorder: Arc<Recorder>,
     pub random: Random,
     /// One for each member.
-    pub channels: Vec<Channel>,
+    pub routes: Vec<Route>,
     pub plant: Option<PlantedBug>,
     /// Whether each request touches many keys.
     is_heavy: bool,
@@ -82,8 +88,8 @@ impl Client {
         random: Random,
         plant: Option<PlantedBug>,
     ) -> Self {
-        let channels = urls.iter().map(|url| channel(url)).collect();
-        Client { number, recorder, random, channels, plant, is_heavy: false, leases: Vec::new(), counter: 0 }
+        let routes = urls.iter().map(|url| route(url)).collect();
+        Client { number, recorder, random, routes, plant, is_heavy: false, leases: Vec::new(), counter: 0 }
     }
 
     /// Makes every request touch many keys.
@@ -92,13 +98,13 @@ impl Client {
     }
 
     /// Sends requests until `stop` is set, and waits for the last one.
-    pub async fn run(mut self, stop: watch::Receiver<bool>) {
-        let mut member = self.number as usize % self.channels.len();
+    pub async fn run(mut self, stop: Stop) {
+        let mut member = self.number as usize % self.routes.len();
         while !*stop.borrow() {
             let request = if self.is_heavy { self.next_heavy_request() } else { self.next_request() };
             let failed = self.ask(member, request).await;
             if failed || self.random.chance(20) {
-                member = self.random.below(self.channels.len());
+                member = self.random.below(self.routes.len());
             }
             let longest = match (failed, self.is_heavy) {
                 (true, _) => FAILED_PAUSE_MILLISECONDS_MAX,
@@ -133,9 +139,9 @@ impl Client {
         if let (Some(PlantedBug::UnconfirmedReads), Request::Range { serializable, .. }) = (self.plant, &mut sent) {
             *serializable = true;
         }
-        let answered = tokio::time::timeout(patience, requests::send(&self.channels[member], &sent)).await;
+        let answered = tokio::time::timeout(patience, self.routes[member].send(&sent)).await;
         let outcome = match answered {
-            Ok(outcome) => outcome,
+            Ok(answer) => answer.outcome,
             Err(_) if matches!(request, Request::Range { .. }) => Outcome::NotTaken,
             Err(_) => Outcome::Unknown,
         };
@@ -143,9 +149,9 @@ impl Client {
             return Outcome::NotTaken;
         }
         if self.plant == Some(PlantedBug::RepeatedWrites) && outcome == Outcome::Unknown {
-            let other = self.random.below(self.channels.len());
-            let again = tokio::time::timeout(patience, requests::send(&self.channels[other], &sent)).await;
-            return again.unwrap_or(Outcome::Unknown);
+            let other = self.random.below(self.routes.len());
+            let again = tokio::time::timeout(patience, self.routes[other].send(&sent)).await;
+            return again.map_or(Outcome::Unknown, |answer| answer.outcome);
         }
         outcome
     }
@@ -243,23 +249,22 @@ impl Client {
     }
 }
 
-/// Grants this many leases, or until `stop` is set, at all members in turn, and returns their number. They are not
+/// Grants this many leases, or until `stop` is set, at all members in turn, and adds them to `count`. They are not
 /// recorded in the history: they have no keys and do not expire within a round.
-pub async fn grant_leases(urls: Vec<String>, leases: usize, stop: watch::Receiver<bool>) -> usize {
+pub async fn grant_leases(urls: Vec<String>, leases: usize, count: Arc<AtomicUsize>, stop: Stop) {
     let channels: Vec<Channel> = urls.iter().map(|url| channel(url)).collect();
-    let (stop, channels) = (&stop, &channels);
+    let (stop, channels, count) = (&stop, &channels, &count);
     let grants = futures_util::stream::iter(0..leases).take_while(|_| std::future::ready(!*stop.borrow()));
-    let answers = grants.map(|number| async move {
+    let grant = |number: usize| async move {
         let mut client = LeaseClient::new(channels[number % channels.len()].clone());
         let request = LeaseGrantRequest { ttl: LONG_LEASE_SECONDS, id: 0 };
         let granted = tokio::time::timeout(CONNECT_PATIENCE, client.lease_grant(request)).await;
-        let is_granted = matches!(granted, Ok(Ok(_)));
-        if !is_granted {
-            tokio::time::sleep(FAILED_GRANT_PAUSE).await;
+        match granted {
+            Ok(Ok(_)) => drop(count.fetch_add(1, Ordering::Relaxed)),
+            _ => tokio::time::sleep(FAILED_GRANT_PAUSE).await,
         }
-        usize::from(is_granted)
-    });
-    answers.buffer_unordered(GRANTS).fold(0, |sum, granted| std::future::ready(sum + granted)).await
+    };
+    grants.for_each_concurrent(GRANTS, grant).await;
 }
 
 fn key(number: usize) -> Bytes {

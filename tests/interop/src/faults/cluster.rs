@@ -19,7 +19,7 @@ use super::process::{Condition, MemberProcess};
 pub const RECOVERY: Duration = Duration::from_secs(180);
 
 /// How long one member may take to respond before another one is asked.
-const QUESTION: Duration = Duration::from_secs(10);
+pub const QUESTION: Duration = Duration::from_secs(10);
 
 /// How long a member may take to respond to a status request.
 const STATUS: Duration = Duration::from_millis(500);
@@ -227,15 +227,6 @@ impl Cluster {
         let answered = tokio::time::timeout(RECOVERY, client.hash_kv(pb::HashKvRequest { revision })).await;
         let answered = answered.map_err(|_| "no answer".to_owned())?.map_err(|status| status.to_string());
         Ok(answered.map_err(|error| format!("HashKV of {}: {error}", self.members[member].name()))?.into_inner())
-    }
-
-    /// Tries a put once. Returns its revision, or an error if the outcome is unknown.
-    pub async fn put(&self, member: usize, key: &'static str, value: &'static str) -> Result<i64, String> {
-        let put = pb::PutRequest { key: key.into(), value: value.into(), ..pb::PutRequest::default() };
-        let mut client = pb::kv_client::KvClient::new(self.channels[member].clone());
-        let answered = tokio::time::timeout(QUESTION, client.put(put)).await.map_err(|_| "no answer".to_owned())?;
-        let answered = answered.map_err(|status| status.to_string())?;
-        Ok(answered.into_inner().header.map_or(0, |header| header.revision))
     }
 
     /// Ignores errors, because reads of compacted revisions are not part of the test.

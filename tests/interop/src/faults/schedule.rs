@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::cluster::{Cluster, RECOVERY};
 use super::process::Condition;
-use super::recorder::Recorder;
 use crate::random::Random;
+use crate::workload::recorder::Recorder;
 
 /// Every kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,13 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use kvorum_sim::history::{History, NANOSECONDS_PER_SECOND, Operation, Outcome, Reply, Request};
-use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
-use tonic::transport::Channel;
 
 use super::plant::PlantedBug;
-use super::recorder::Recorder;
-use super::requests;
+use crate::workload::Stop;
+use crate::workload::recorder::Recorder;
+use crate::workload::requests::Route;
 
 /// The number of the first steady client.
 pub const FIRST_NUMBER: u32 = 2_000;
@@ -35,11 +34,11 @@ const SERVING_SECONDS_MIN: usize = 5;
 
 pub struct SteadyClient {
     pub number: u32,
-    pub channel: Channel,
+    pub route: Route,
     pub put_interval: Duration,
     pub recorder: Arc<Recorder>,
     pub plant: Option<PlantedBug>,
-    pub stop: watch::Receiver<bool>,
+    pub stop: Stop,
 }
 
 impl SteadyClient {
@@ -95,8 +94,8 @@ impl SteadyClient {
         if let Request::LeaseKeepAlive { .. } = request {
             self.plant_in_renewal(&request).await;
         }
-        let outcome = tokio::time::timeout(PATIENCE, requests::send(&self.channel, &request)).await;
-        let outcome = outcome.unwrap_or(Outcome::Unknown);
+        let outcome = tokio::time::timeout(PATIENCE, self.route.send(&request)).await;
+        let outcome = outcome.map_or(Outcome::Unknown, |answer| answer.outcome);
         self.recorder.answer(operation, outcome.clone());
         if matches!(outcome, Outcome::Unknown | Outcome::NotTaken) {
             tokio::time::sleep(FAILED_PAUSE).await;

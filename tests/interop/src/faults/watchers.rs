@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kvorum_api::etcdserverpb as pb;
-use kvorum_sim::history::watch::WatchEvent;
 use kvorum_sim::history::{Interval, WatchMessage, WatchRecord};
 use pb::watch_request::RequestUnion;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::clients::channel;
 use super::plant::PlantedBug;
-use super::recorder::Recorder;
-use super::{requests, steady};
+use super::steady;
 use crate::random::Random;
+use crate::workload::recorder::Recorder;
+use crate::workload::{LastRevision, requests};
 
 /// The number of the first watcher.
 pub const FIRST_NUMBER: u32 = 1_000;
@@ -67,7 +67,7 @@ impl Watcher {
     }
 
     /// Watches until `last` contains a revision and everything up to it has been received.
-    pub async fn run(mut self, mut last: watch::Receiver<Option<i64>>) {
+    pub async fn run(mut self, mut last: LastRevision) {
         loop {
             let member = self.random.below(self.channels.len());
             let mut record = WatchRecord {
@@ -94,12 +94,7 @@ impl Watcher {
     }
 
     /// Follows one watch. Returns whether it has received everything up to the last revision.
-    async fn follow(
-        &mut self,
-        member: usize,
-        record: &mut WatchRecord,
-        last: &mut watch::Receiver<Option<i64>>,
-    ) -> bool {
+    async fn follow(&mut self, member: usize, record: &mut WatchRecord, last: &mut LastRevision) -> bool {
         let (requests, receiver) = mpsc::channel(4);
         let create = self.create_request(record);
         requests.send(request(RequestUnion::CreateRequest(create))).await.expect("the receiver exists");
@@ -162,11 +157,7 @@ impl Watcher {
             return true;
         }
         if !response.events.is_empty() {
-            let event = |event| {
-                let (event, previous) = requests::event(event);
-                WatchEvent { event, previous }
-            };
-            let events = response.events.into_iter().map(event).collect();
+            let events = requests::events(response.events);
             record.messages.push((time, WatchMessage::Events { revision, events, more: response.fragment }));
             if self.number == FIRST_NUMBER {
                 self.recorder.set_watched_revision(next_revision(record) - 1);

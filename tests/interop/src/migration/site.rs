@@ -11,10 +11,12 @@ use kvorum_client::{Client, Config, Permission, Tls};
 use kvorum_testkit::Folder;
 
 use super::Programs;
-use super::clients::PREFIX;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
+
+/// Prefix of all keys; the clients' user has no permissions elsewhere.
+pub const PREFIX: &str = "moved/";
 
 pub const ROOT: (&str, &str) = ("root", "the root's password");
 pub const USER: (&str, &str) = ("app", "the app's password");

@@ -16,18 +16,11 @@ const COLUMNS: [(&str, fn(&Report) -> String); 8] = [
     ("writes", |report| report.counts.writes.to_string()),
     ("reads", |report| report.counts.reads.to_string()),
     ("failed", |report| report.counts.failures().to_string()),
-    ("lost or stale", |report| report.wrong.len().to_string()),
+    ("violations", |report| report.wrong.len().to_string()),
     ("longest time without a write", |report| time(Some(report.counts.longest_pause))),
-    ("p99 of writes", |report| time(p99(&report.counts.write_times))),
-    ("p99 of reads", |report| time(p99(&report.counts.read_times))),
+    ("p99 of writes", |report| time(report.counts.write_p99)),
+    ("p99 of reads", |report| time(report.counts.read_p99)),
 ];
-
-/// The duration that 99 % of the requests did not exceed.
-fn p99(times: &[Duration]) -> Option<Duration> {
-    let mut times = times.to_vec();
-    times.sort_unstable();
-    times.get(times.len() * 99 / 100).copied()
-}
 
 fn time(time: Option<Duration>) -> String {
     match time {
@@ -98,17 +91,4 @@ fn by_kind(report: &Report) -> BTreeMap<&str, u64> {
         *kinds.entry(error.split(": ").next().unwrap_or_default()).or_default() += number;
     }
     kinds
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn p99_is_a_measured_time() {
-        let times: Vec<Duration> = (1..=200).map(Duration::from_millis).collect();
-        assert_eq!(p99(&times), Some(Duration::from_millis(199)));
-        assert_eq!(p99(&times[..1]), Some(Duration::from_millis(1)));
-        assert_eq!(p99(&[]), None);
-    }
 }

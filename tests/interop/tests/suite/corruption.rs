@@ -5,10 +5,9 @@
 //! `KVORUM_TEST_ETCD` selects the etcd to form clusters with.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_interop::load::Load;
+use kvorum_interop::load;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::tools;
@@ -156,8 +155,7 @@ async fn healthy_members_under_load_raise_no_alarm() {
     let cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], BOTH).await;
     for leader in [0, 1] {
         cluster.move_leader(leader).await;
-        let channels = cluster.members.iter().map(|member| member.client().channel()).collect();
-        Arc::new(Load::new(channels, 11 + leader as u64, OPERATIONS)).run().await;
+        load::run(&cluster.urls(), 11 + leader as u64, OPERATIONS).await;
         compact(&cluster, leader).await;
         let log = || cluster.members[leader].log();
         let compared = until(async || {

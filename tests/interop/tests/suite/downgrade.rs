@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kvorum_client::response::AlarmType;
 use kvorum_client::{Client, Config};
-use kvorum_interop::load::Load;
+use kvorum_interop::load;
 use kvorum_testkit::process::{Cluster, Member, Program, cluster_version};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
@@ -132,8 +132,8 @@ async fn a_cluster_goes_back_member_by_member() {
     let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
     let learner = cluster.join(&kvorum, true, 0).await;
     let load = async |cluster: &Cluster, seed: u64| {
-        let channels = cluster.voters().await.iter().map(|member| member.client().channel()).collect();
-        std::sync::Arc::new(Load::new(channels, seed, 200)).run().await;
+        let urls: Vec<String> = cluster.voters().await.iter().map(|member| member.url().to_owned()).collect();
+        load::run(&urls, seed, 200).await;
         cluster.agree().await;
     };
     load(&cluster, 1).await;

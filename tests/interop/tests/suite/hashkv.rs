@@ -9,7 +9,7 @@ use kvorum_interop::call::{Call, Reply};
 use kvorum_interop::history::History;
 use kvorum_interop::pair::{Half, both};
 use kvorum_interop::random::Random;
-use kvorum_interop::watching::{ARRIVAL, WatchStream};
+use kvorum_interop::watching::replay;
 use kvorum_testkit::tools;
 use pb::request_op::Request;
 
@@ -84,21 +84,8 @@ async fn compare_hashes(left: &Half, right: &Half, random: &mut Random, history:
 
 /// Appends the events since the last call to the history.
 async fn append_events(side: &Half, history: &mut History) {
-    let current = side.revision().await;
-    let start_revision = history.revision() + 1;
-    if start_revision > current {
-        return;
-    }
-    let stream = WatchStream::open(&side.channel, side.identity);
-    let everything = Bytes::from_static(b"\0");
-    let (key, range_end) = (everything.clone(), everything);
-    stream.create(pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }).await;
-    let complete = |seen: &kvorum_interop::watching::Seen| {
-        let last = seen.events.get(&0).and_then(|events| events.last());
-        last.and_then(|event| event.kv.as_ref()).is_some_and(|kv| kv.mod_revision >= current)
-    };
-    assert!(stream.wait(ARRIVAL, complete).await, "the watch must reach {current}: {:?}", stream.seen().ended);
-    history.append(&stream.seen().events[&0]).expect("every revision exactly once");
+    let events = replay(&side.channel, history.revision() + 1..=side.revision().await).await;
+    history.append(&events.expect("the watch reaches the current revision")).expect("every revision exactly once");
 }
 
 #[tokio::test]

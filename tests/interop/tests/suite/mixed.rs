@@ -5,12 +5,10 @@
 //! `KVORUM_TEST_ETCD` and `KVORUM_TEST_ETCD_36` select the etcd versions, `KVORUM_MIXED_OPERATIONS` and
 //! `KVORUM_MIXED_SEED` the load.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_interop::load::{Load, Tally};
+use kvorum_interop::load::{self, Load, Pace};
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::{Cluster, Program, cluster_version};
 use kvorum_testkit::tools;
@@ -42,13 +40,13 @@ fn previous_etcd() -> Option<Program> {
 
 /// Runs the load on all voters, then compares the members' data.
 async fn load(cluster: &Cluster, what: &str, seed: u64, operations: u64) {
-    let channels = cluster.voters().await.iter().map(|member| member.client().channel()).collect();
+    let urls: Vec<String> = cluster.voters().await.iter().map(|member| member.url().to_owned()).collect();
     let seed = tools::number("KVORUM_MIXED_SEED").unwrap_or(1) * 100 + seed;
     let began = Instant::now();
-    let Tally { done, failed } = Arc::new(Load::new(channels, seed, operations)).run().await;
+    let counts = load::run(&urls, seed, operations).await;
     let took = began.elapsed();
     let (revision, hash) = cluster.agree().await;
-    println!("{what}, seed {seed}: {done:?} failed {failed:?} in {took:.1?}; revision {revision} hash {hash}");
+    println!("{what}, seed {seed}: {counts} in {took:.1?}; revision {revision} hash {hash}");
 }
 
 /// A new member joins a cluster of three as a learner, catches up from the log and is promoted. The load then runs on
@@ -192,31 +190,21 @@ async fn etcd_3_6_applies_a_snapshot_from_kvorum() {
 async fn a_cluster_is_replaced_member_by_member() {
     let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
     let mut cluster = Cluster::bootstrap(&[&etcd, &etcd, &etcd], LENIENT).await;
-    let channels = cluster.members.iter().map(|member| member.client().channel()).collect();
-    let mut light = Load::new(channels, 7, u64::MAX);
-    light.tolerant = true;
-    light.pause = Duration::from_millis(100);
-    let light = Arc::new(light);
-    let running = tokio::spawn({
-        let light = Arc::clone(&light);
-        async move { light.run().await }
-    });
+    let light = Load::start(&cluster.urls(), 7, Pace::Light(Duration::from_millis(100))).await;
     for program in [&kvorum, &etcd] {
         for _ in 0..3 {
             let joined = cluster.join(program, true, 0).await;
             cluster.promote(joined, 0).await;
             // Clients no longer use the member to be removed, which may still be the leader.
-            let staying = cluster.members[1..].iter().map(|member| member.client().channel()).collect();
-            *light.channels.lock().expect("no panic") = staying;
+            light.set_members(&cluster.urls()[1..]);
             cluster.remove(0, joined).await;
         }
         let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
         println!("now {names:?}");
     }
-    light.stop.store(true, Ordering::Relaxed);
-    let Tally { done, failed } = running.await.expect("the load found no wrong response");
+    let counts = light.finish().await;
     let (revision, hash) = cluster.agree().await;
-    println!("replaced twice: {done:?} failed {failed:?}; revision {revision} hash {hash}");
+    println!("replaced twice: {counts}; revision {revision} hash {hash}");
 }
 
 /// Alarms for a full and for a corrupt store, and a downgrade: each program must apply the entries that the other one

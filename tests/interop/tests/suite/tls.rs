@@ -1,9 +1,8 @@
 //! TLS between Kvorum and etcd's programs: clusters with members of both, and every `etcdctl` against Kvorum.
 
 use std::process::Command;
-use std::sync::Arc;
 
-use kvorum_interop::load::Load;
+use kvorum_interop::load;
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::process::Member;
@@ -44,8 +43,7 @@ fn programs() -> Option<(Program, Program)> {
 async fn work(cluster: &Cluster, seed: u64) {
     for index in 0..cluster.members.len() {
         cluster.move_leader(index).await;
-        let channels = cluster.members.iter().map(|member| member.client().channel()).collect();
-        Arc::new(Load::new(channels, seed + index as u64, OPERATIONS)).run().await;
+        load::run(&cluster.urls(), seed + index as u64, OPERATIONS).await;
     }
     cluster.agree().await;
 }

@@ -29,9 +29,9 @@ async fn nothing_acknowledged_is_lost() {
         let work = expected.work(member.url(), &mut random, acknowledgements);
         work.wait_for_acknowledgements().await;
         member.kill();
-        let outcomes = work.end().await;
+        let acknowledged = work.end().await;
         member.restart().expect("the server must start after it was killed");
-        expected.check(member.url(), &outcomes).await.unwrap_or_else(|error| panic!("round {round}: {error}"));
-        println!("round {round}: {} acknowledged, revision {}", outcomes.acknowledged(), expected.revision());
+        expected.check(member.url()).await.unwrap_or_else(|error| panic!("round {round}: {error}"));
+        println!("round {round}: {acknowledged} acknowledged, revision {}", expected.revision());
     }
 }

@@ -5,7 +5,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum_interop::crash::Outcomes;
 use kvorum_interop::disk::{Calls, Fault, Strike};
 use kvorum_interop::machine::{Machine, Programs};
 use kvorum_interop::random::Random;
@@ -37,11 +36,11 @@ const INPUT_OUTPUT: (i32, &str) = (5, "Input/output error");
 const ACKNOWLEDGEMENTS: usize = 60;
 
 /// A machine with data, whose server was killed.
-async fn used_machine(programs: &Programs, seed: u64) -> (Machine, Outcomes) {
+async fn used_machine(programs: &Programs, seed: u64) -> Machine {
     let mut machine = Machine::prepare(programs, &ARGUMENTS, Random::new(seed));
     machine.start(None).expect("the server must start");
-    let outcomes = machine.work(ACKNOWLEDGEMENTS).await;
-    (machine, outcomes)
+    machine.work(ACKNOWLEDGEMENTS).await;
+    machine
 }
 
 /// The last fatal line in the member's log, which must contain `message`.
@@ -59,12 +58,11 @@ async fn check_faults(calls: Calls, path: &str, strike: Strike, file: &str, caus
     // Every call in CI, otherwise each second one.
     let step = if tools::is_thorough() { 1 } else { 2 };
     for &number in numbers.iter().step_by(step) {
-        let (mut machine, outcomes) = used_machine(&programs, number).await;
+        let mut machine = used_machine(&programs, number).await;
         machine.start(None).expect("the server must start");
-        machine.check(&outcomes).await.expect("nothing is lost");
+        machine.check().await.expect("nothing is lost");
         machine.member.kill();
         let fault = Fault { calls, path: path.to_owned(), number, strike };
-        let mut outcomes = Outcomes::default();
         let line = match machine.start(Some(&fault)) {
             Err(error) => {
                 assert!(error.contains("exit status: 1"), "{error}");
@@ -75,7 +73,7 @@ async fn check_faults(calls: Calls, path: &str, strike: Strike, file: &str, caus
                 work.wait_for_acknowledgements().await;
                 let code = machine.member.wait().unwrap_or_else(|error| panic!("{fault:?}: {error}"));
                 assert_eq!(code, Some(1), "{fault:?}");
-                outcomes = work.end().await;
+                work.end().await;
                 fatal(&machine, "the member stopped")
             }
         };
@@ -84,12 +82,12 @@ async fn check_faults(calls: Calls, path: &str, strike: Strike, file: &str, caus
             machine.crash();
         }
         machine.start(None).unwrap_or_else(|error| panic!("after {fault:?}: {error}"));
-        machine.check(&outcomes).await.unwrap_or_else(|error| panic!("after {fault:?}: {error}"));
+        machine.check().await.unwrap_or_else(|error| panic!("after {fault:?}: {error}"));
         // Writes acknowledged after the recovery must survive as well.
-        let outcomes = machine.work(ACKNOWLEDGEMENTS).await;
+        machine.work(ACKNOWLEDGEMENTS).await;
         machine.crash();
         machine.start(None).unwrap_or_else(|error| panic!("long after {fault:?}: {error}"));
-        machine.check(&outcomes).await.unwrap_or_else(|error| panic!("long after {fault:?}: {error}"));
+        machine.check().await.unwrap_or_else(|error| panic!("long after {fault:?}: {error}"));
     }
 }
 
@@ -149,9 +147,9 @@ fn end_of(contents: &[u8]) -> usize {
 async fn a_torn_tail_is_repaired() {
     let Some(programs) = Programs::find() else { return };
     for bytes_torn in [1, 8, 15] {
-        let (mut machine, outcomes) = used_machine(&programs, bytes_torn).await;
+        let mut machine = used_machine(&programs, bytes_torn).await;
         machine.start(None).expect("the server must start");
-        machine.check(&outcomes).await.expect("nothing is lost");
+        machine.check().await.expect("nothing is lost");
         machine.member.stop();
         let path = newest(&machine, "wal", ".wal");
         let mut contents = fs::read(&path).expect("a file can be read");
@@ -159,7 +157,7 @@ async fn a_torn_tail_is_repaired() {
         fs::write(&path, contents).expect("a file can be written");
         machine.start(None).unwrap_or_else(|error| panic!("{bytes_torn} bytes cut off: {error}"));
         assert!(machine.member.log().contains("repaired a torn tail"));
-        machine.check(&Outcomes::default()).await.expect("nothing is lost");
+        machine.check().await.expect("nothing is lost");
     }
 }
 
@@ -167,7 +165,7 @@ async fn a_torn_tail_is_repaired() {
 async fn a_flipped_bit_in_the_log_prevents_a_start_until_it_is_repaired() {
     let Some(programs) = Programs::find() else { return };
     for part in 1..8 {
-        let (mut machine, outcomes) = used_machine(&programs, part).await;
+        let mut machine = used_machine(&programs, part).await;
         let path = newest(&machine, "wal", ".wal");
         let offset = end_of(&fs::read(&path).expect("a file can be read")) * part as usize / 8;
         flip_bit(&path, offset);
@@ -188,7 +186,7 @@ async fn a_flipped_bit_in_the_log_prevents_a_start_until_it_is_repaired() {
         );
         flip_bit(&path, offset);
         machine.start(None).expect("the server must start");
-        machine.check(&outcomes).await.expect("nothing is lost");
+        machine.check().await.expect("nothing is lost");
     }
 }
 
@@ -201,13 +199,13 @@ async fn a_flipped_bit_in_a_snapshot_file_loses_nothing() {
         for part in 0..4 {
             let mut machine = Machine::prepare(&programs, &arguments, Random::new(part));
             machine.start(None).expect("the server must start");
-            let outcomes = machine.work(acknowledgements).await;
+            machine.work(acknowledgements).await;
             let path = newest(&machine, "snap", ".snap");
             let length = fs::read(&path).expect("a file can be read").len();
             flip_bit(&path, length * part as usize / 4);
             machine.start(None).unwrap_or_else(|error| panic!("{arguments:?}, part {part}: {error}"));
             assert!(path.with_extension("snap.broken").exists(), "{} was renamed", path.display());
-            machine.check(&outcomes).await.unwrap_or_else(|error| panic!("part {part}: {error}"));
+            machine.check().await.unwrap_or_else(|error| panic!("part {part}: {error}"));
         }
     }
 }

@@ -48,8 +48,8 @@ async fn rounds(machine: &mut Machine, rounds: u64) -> Result<usize, String> {
     let mut acknowledged = 0;
     for round in 0..rounds {
         let acknowledgements = 1 + machine.random.below(ACKNOWLEDGEMENTS_MAX);
-        let outcomes = machine.work(acknowledgements).await;
-        acknowledged += outcomes.acknowledged();
+        let written = machine.work(acknowledgements).await;
+        acknowledged += written;
         // Sometimes only the process is killed; its unsynced writes then remain unsynced for the next process.
         if machine.random.chance(80) {
             machine.crash();
@@ -67,9 +67,9 @@ async fn rounds(machine: &mut Machine, rounds: u64) -> Result<usize, String> {
         let calls_max = if machine.random.chance(50) { CALLS_MAX } else { usize::MAX };
         let kill = random_kill(&mut machine.random, calls_max);
         machine.start_unarmed(Some(&kill)).map_err(|error| format!("round {round}: {error}"))?;
-        machine.check(&outcomes).await.map_err(|error| format!("round {round}: {error}"))?;
+        machine.check().await.map_err(|error| format!("round {round}: {error}"))?;
         machine.disk.arm(true).map_err(|error| error.to_string())?;
-        println!("round {round}: {} acknowledged, revision {}", outcomes.acknowledged(), machine.expected.revision());
+        println!("round {round}: {written} acknowledged, revision {}", machine.expected.revision());
     }
     Ok(acknowledged)
 }
@@ -142,9 +142,9 @@ async fn a_first_start_may_be_killed_at_any_call() {
         }
         machine.crash();
         machine.start(None).unwrap_or_else(|error| panic!("killed at call {number}, {strike:?}: {error}"));
-        let outcomes = machine.work(1).await;
+        machine.work(1).await;
         machine.crash();
         machine.start(None).expect("the server must start");
-        machine.check(&outcomes).await.unwrap_or_else(|error| panic!("killed at call {number}, {strike:?}: {error}"));
+        machine.check().await.unwrap_or_else(|error| panic!("killed at call {number}, {strike:?}: {error}"));
     }
 }
