@@ -9,9 +9,6 @@ use kvorum_testkit::process::Member;
 use pb::kv_client::KvClient;
 use tonic::transport::Channel;
 
-const KEYS: usize = 300;
-const LEASE: i64 = 77;
-
 pub fn kv(member: &Member) -> KvClient<Channel> {
     member.client().kv()
 }
@@ -37,21 +34,7 @@ pub struct Identity {
 
 /// Creates overwritten, deleted, compacted and leased keys, values longer than a page, and an alarm.
 pub async fn fill(member: &Member) {
-    let mut client = kv(member);
-    let mut leases = member.client().lease();
-    leases.lease_grant(pb::LeaseGrantRequest { ttl: 100_000, id: LEASE }).await.expect("a lease is granted");
-    for number in 0..KEYS {
-        let length = if number % 97 == 0 { 70_000 } else { number % 300 };
-        let lease = if number % 10 == 0 { LEASE } else { 0 };
-        let key = format!("key/{:04}", number % 200).into();
-        let put = pb::PutRequest { key, value: vec![b'v'; length].into(), lease, ..Default::default() };
-        client.put(put).await.expect("a key is put");
-    }
-    let range_end = "key/0060".into();
-    let delete = pb::DeleteRangeRequest { key: "key/0050".into(), range_end, ..Default::default() };
-    client.delete_range(delete).await.expect("keys are deleted");
-    client.compact(pb::CompactionRequest { revision: 150, physical: true }).await.expect("the revisions are compacted");
-    put(member, "last", "one").await;
+    member.client().fill(300, 200, 60, 150).await;
     let alarm = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Activate as i32,
         member_id: 0xabcd,

@@ -92,6 +92,24 @@ impl Client {
         self.kv().compact(pb::CompactionRequest { revision, physical }).await.map(drop)
     }
 
+    /// Fills an empty store with overwritten, leased, deleted and compacted keys, and values longer than a page. Deletes the
+    /// keys from number 50 up to `deleted_end`. Returns the last revision.
+    pub async fn fill(&self, puts: usize, keys: usize, deleted_end: usize, compacted: i64) -> i64 {
+        const LEASE: i64 = 77;
+        let key = |number: usize| format!("key/{number:04}");
+        self.lease().lease_grant(pb::LeaseGrantRequest { ttl: 100_000, id: LEASE }).await.expect("a lease is granted");
+        for number in 0..puts {
+            let length = if number % 97 == 0 { 70_000 } else { number % 300 };
+            let lease = if number % 10 == 0 { LEASE } else { 0 };
+            let request = pb::PutRequest { lease, ..put(&key(number % keys), vec![b'v'; length]) };
+            self.try_put(request).await.expect("a key is put");
+        }
+        let delete = pb::DeleteRangeRequest { key: key(50).into(), range_end: key(deleted_end).into(), prev_kv: false };
+        self.kv().delete_range(delete).await.expect("keys are deleted");
+        self.compact(compacted, true).await.expect("the compaction succeeds");
+        self.put("last", "one").await
+    }
+
     /// A summary of the stored data, which a refused request must leave unchanged.
     pub async fn fingerprint(&self) -> Fingerprint {
         let hashed = self.maintenance().hash_kv(pb::HashKvRequest { revision: 0 }).await.expect("a hash").into_inner();

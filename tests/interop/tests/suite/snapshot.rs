@@ -9,28 +9,6 @@ use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
 use serde_json::Value;
 
-const KEYS: usize = 2_000;
-
-/// Writes overwritten, deleted, compacted and leased keys, and values longer than a page. Returns the last revision.
-async fn fill(member: &Member) -> i64 {
-    let mut client = member.client().kv();
-    let lease = pb::LeaseGrantRequest { ttl: 100_000, id: 77 };
-    member.client().lease().lease_grant(lease).await.expect("a lease is granted");
-    for number in 0..KEYS {
-        let length = if number % 97 == 0 { 70_000 } else { number % 300 };
-        let lease = if number % 10 == 0 { 77 } else { 0 };
-        let key = format!("key/{:04}", number % 1_500).into();
-        let put = pb::PutRequest { key, value: vec![b'v'; length].into(), lease, ..Default::default() };
-        client.put(put).await.expect("a key is put");
-    }
-    let range_end = "key/0100".into();
-    let delete = pb::DeleteRangeRequest { key: "key/0050".into(), range_end, ..Default::default() };
-    client.delete_range(delete).await.expect("keys are deleted");
-    client.compact(pb::CompactionRequest { revision: 700, physical: true }).await.expect("the compaction succeeds");
-    let put = pb::PutRequest { key: "last".into(), value: "one".into(), ..Default::default() };
-    client.put(put).await.expect("a key is put").into_inner().header.expect("a header").revision
-}
-
 async fn keys(member: &Member) -> pb::RangeResponse {
     let all = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     let mut response = member.client().kv().range(all).await.expect("all keys").into_inner();
@@ -86,7 +64,7 @@ async fn etcd_is_restored_from_our_snapshot() {
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
     let ours = Member::start(&server, &[]).expect("the server must start");
-    let revision = fill(&ours).await;
+    let revision = ours.client().fill(2_000, 1_500, 100, 700).await;
     for etcdctl in etcdctls {
         let folder = Folder::new();
         let file = folder.path().join("snapshot.db");
