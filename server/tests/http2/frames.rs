@@ -1,45 +1,17 @@
 //! Raw HTTP/2 frames, to send what no library sends. Blocking; responses are read in the order in which they arrive.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use kvorum_server::start::Running;
-
-pub const DATA: u8 = 0;
-pub const HEADERS: u8 = 1;
-pub const PRIORITY: u8 = 2;
-pub const RST_STREAM: u8 = 3;
-pub const SETTINGS: u8 = 4;
-pub const PING: u8 = 6;
-pub const GOAWAY: u8 = 7;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
-
-pub const END_STREAM: u8 = 0x01;
-pub const END_HEADERS: u8 = 0x04;
+pub use kvorum_testkit::frames::*;
 
 /// How much a client is willing to receive on its connection.
 const WINDOW_BYTES: u32 = 1 << 30;
 
-pub struct Frame {
-    pub kind: u8,
-    pub flags: u8,
-    pub stream: u32,
-    pub payload: Vec<u8>,
-}
-
 pub struct Client {
     pub stream: TcpStream,
-}
-
-/// The bytes of a frame.
-pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
-    frame.extend_from_slice(&[kind, flags]);
-    frame.extend_from_slice(&stream.to_be_bytes());
-    frame.extend_from_slice(payload);
-    frame
 }
 
 impl Client {
@@ -53,7 +25,7 @@ impl Client {
         stream.set_nodelay(true).expect("the option can be set");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("the option can be set");
         let mut client = Self { stream };
-        client.stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("the member reads");
+        client.stream.write_all(PREFACE).expect("the member reads");
         client.send(SETTINGS, 0, 0, &[]);
         client.send(WINDOW_UPDATE, 0, 0, &WINDOW_BYTES.to_be_bytes());
         client
@@ -81,16 +53,11 @@ impl Client {
 
     /// The next frame; `None` once the member has closed the connection.
     pub fn try_next(&mut self) -> Option<Frame> {
-        let mut head = [0; 9];
-        match self.stream.read_exact(&mut head) {
-            Ok(()) => {}
-            Err(error) if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => return None,
+        match read_frame(&mut self.stream) {
+            Ok(frame) => Some(frame),
+            Err(error) if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => None,
             Err(error) => panic!("{error}"),
         }
-        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-        self.stream.read_exact(&mut payload).expect("frames are complete");
-        let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
-        Some(Frame { kind: head[3], flags: head[4], stream, payload })
     }
 
     /// The first frame that ends a stream or the connection, and all data received before it.

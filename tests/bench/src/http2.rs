@@ -9,6 +9,10 @@ use std::task::{Context, Poll};
 
 use kvorum_net::hpack::{Decoder, encode_remembered};
 use kvorum_net::stream::Stream;
+use kvorum_testkit::frames::{
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PREFACE, PUSH_PROMISE, RST_STREAM,
+    SETTINGS, WINDOW_UPDATE, put_frame,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -16,25 +20,11 @@ use tokio_rustls::TlsConnector;
 use crate::tls;
 use crate::wire;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
 /// The largest frame that a peer may send unless we announce another limit; every peer accepts it as well.
 const FRAME_BYTES_MAX: usize = 16_384;
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PUSH_PROMISE: u8 = 5;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
-const CONTINUATION: u8 = 9;
-
-const ACK: u8 = 1;
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 0x20;
 
@@ -343,14 +333,6 @@ fn first_call_block(authority: &str, path: &str, token: Option<&str>) -> Vec<u8>
 fn later_call_block(with_token: bool) -> Vec<u8> {
     let entries = if with_token { 5 } else { 4 };
     [0x83, 0x86].into_iter().chain((0..entries).rev().map(|entry| 0x80 | (62 + entry))).collect()
-}
-
-fn put_frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-    let length = u32::try_from(payload.len()).expect("frames are at most 16 KiB").to_be_bytes();
-    let stream = stream.to_be_bytes();
-    let head = [length[1], length[2], length[3], kind, flags, stream[0], stream[1], stream[2], stream[3]];
-    output.extend_from_slice(&head);
-    output.extend_from_slice(payload);
 }
 
 struct Frame<'a> {

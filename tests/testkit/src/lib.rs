@@ -22,7 +22,7 @@
 //! Modules in reading order: [`embed`] and [`process`] start members, [`client`] sends requests to them, [`wait`] waits
 //! for results, [`folder`], [`ports`], [`certificates`] and [`name_server`] provide what members need, [`tools`] finds programs.
 //! [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has typical times.
-//! [`usage`] tells what a process costs, [`reference`](mod@reference) compares generated pages.
+//! [`frames`] builds HTTP/2 frames, [`usage`] tells what a process costs, [`reference`](mod@reference) compares generated pages.
 //! With the feature `traces`, `traces::Collector` takes the traces of members.
 
 pub mod certificates;
@@ -30,6 +30,7 @@ pub mod client;
 #[cfg(feature = "embed")]
 pub mod embed;
 pub mod folder;
+pub mod frames;
 pub mod name_server;
 pub mod network;
 pub mod ports;

@@ -5,19 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use kvorum_net::hpack;
-
-pub const DATA: u8 = 0;
-pub const HEADERS: u8 = 1;
-pub const RST_STREAM: u8 = 3;
-pub const SETTINGS: u8 = 4;
-pub const PING: u8 = 6;
-const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
-
-pub const END_STREAM: u8 = 1;
-pub const END_HEADERS: u8 = 4;
-
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub use kvorum_testkit::frames::*;
 
 /// How long a write may wait for the server, so that an attacker can end.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -68,14 +56,6 @@ impl Wire {
             }
         }
     }
-}
-
-pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
-    frame.extend_from_slice(&[kind, flags]);
-    frame.extend_from_slice(&stream.to_be_bytes());
-    frame.extend_from_slice(payload);
-    frame
 }
 
 /// The header block of a connection's first call; [`LATER_CALL`] is that of all later calls to the same method.

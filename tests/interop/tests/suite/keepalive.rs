@@ -2,25 +2,18 @@
 //! the connection. Every script runs against both etcd and the server under test; the received frames must be equal,
 //! except for settings and window updates.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::pair::Half;
+use kvorum_testkit::frames::{
+    self, ACK, DATA, END_HEADERS, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, frame,
+};
 use kvorum_testkit::tools;
 use prost::Message;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const GO_AWAY: u8 = 7;
-const ACK: u8 = 1;
-const END_HEADERS: u8 = 4;
 const CANCEL: [u8; 4] = [0, 0, 0, 8];
 
 const MEASURING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
@@ -72,15 +65,11 @@ impl Connection {
     /// The next relevant frame.
     fn next(&mut self) -> Frame {
         loop {
-            let mut head = [0; 9];
-            match self.socket.read_exact(&mut head) {
-                Ok(()) => {}
+            let frames::Frame { kind, flags, payload, .. } = match frames::read_frame(&mut self.socket) {
+                Ok(frame) => frame,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => panic!("no frame received in time"),
                 Err(_) => return Frame::Closed,
-            }
-            let [a, b, c, kind, flags, ..] = head;
-            let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
-            self.socket.read_exact(&mut payload).expect("frames are complete");
+            };
             let word = |at: usize| u32::from_be_bytes(payload[at..at + 4].try_into().expect("four bytes"));
             match kind {
                 DATA => {
@@ -98,7 +87,7 @@ impl Connection {
                     self.ping = payload;
                     return Frame::Ping;
                 }
-                GO_AWAY => {
+                GOAWAY => {
                     let text = String::from_utf8_lossy(&payload[8..]).into_owned();
                     return Frame::GoAway(word(0), word(4), text);
                 }
@@ -126,14 +115,6 @@ impl Connection {
 /// Whether these bytes are a complete message with its prefix.
 fn is_message(data: &[u8]) -> bool {
     matches!(data, [_, a, b, c, d, message @ ..] if message.len() == u32::from_be_bytes([*a, *b, *c, *d]) as usize)
-}
-
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let [_, a, b, c] = u32::try_from(payload.len()).expect("frames are short").to_be_bytes();
-    let mut frame = vec![a, b, c, kind, flags];
-    frame.extend(stream.to_be_bytes());
-    frame.extend(payload);
-    frame
 }
 
 /// Frames that create a watch on stream 1.
