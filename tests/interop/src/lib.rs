@@ -22,9 +22,9 @@
 //! Modules in reading order: [`raw`] sends gRPC calls, [`call`] defines requests and replies, [`random`] and
 //! [`generate`] generate them, [`compare`] compares a pair of replies, [`watching`] follows watch streams, [`pair`]
 //! sends one request to two servers, [`differ`] drives them in lockstep, [`history`] computes the hash of a history,
-//! [`workload`] records and checks what the clients of all following workloads see,
-//! [`crash`] writes until the server is killed and checks its data afterwards, [`disk`] also loses unsynced writes,
-//! [`machine`] combines the two, [`load`] keeps clusters busy, [`full_speed`] changes leaders
+//! [`workload`] records and checks what the clients of all following workloads see, [`crash`] writes until the server
+//! is killed and checks its data afterwards, [`disk`] also loses unsynced writes, [`machine`] combines the two,
+//! [`load`] keeps clusters busy, [`full_speed`] changes leaders
 //! under maximum load, [`faults`] injects faults into whole clusters, [`migration`] moves a cluster from etcd to Kvorum
 //! and back, [`year`] operates one from its first start to the loss of its quorum, [`transcript`] compares the output of
 //! two command line tools, [`hostile`] generates messages that no normal client would send.
