@@ -49,14 +49,15 @@ commands:
   mixed --minutes N [--etcd PATH] [--kvorum PATH]
                    run such clusters at full speed for N minutes, while leaders are moved and killed
   package          build the published crates from their packages, with the oldest supported Rust; takes minutes
-  pictures         redraw the README's pictures from the measured figures
+  pictures         redraw the book's pictures from the measured figures
   platforms [--run]
                    check the types for Linux on arm64, macOS and Windows, or run tests for arm64 in an emulator
   simulate [--seconds N | --operations N | --seeds N] [--jobs N] [--keep-going] [--bug NAME] [--seed S] [--trace]
                    run simulated clusters with new seeds for N seconds (60), or repeat one seed
   test [NAME...]   all tests, or those with one of these texts in their names; faster with cargo-nextest
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
-                   operate a cluster from its first start to the loss of its quorum, and print the effect on clients";
+                   operate a cluster from its first start on the previous release to the loss of its quorum,
+                   and print the effect on clients";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -111,9 +111,10 @@ pub(super) fn check_quota(config: &Config, sizes: Option<Sizes>, findings: &mut 
 }
 
 pub(super) fn check_memory(config: &Config, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
-    if config.store.memory_mlock && !may_lock_memory() {
-        findings
-            .refuse("--memory-mlock locks all memory of the process: run with CAP_IPC_LOCK or `ulimit -l unlimited`");
+    if config.store.memory_mlock
+        && let Err(reason) = kvorum_config::machine::check_memory_lock()
+    {
+        findings.refuse(reason);
     }
     report_memory(memory::limit_bytes(), config.store.value_budget_bytes, sizes, findings);
 }
@@ -132,16 +133,6 @@ fn report_memory(limit: u64, budget: u64, sizes: Option<Sizes>, findings: &mut F
     } else {
         findings.confirm(text);
     }
-}
-
-/// Whether the process has no limit for locked memory, or Linux's capability to exceed it.
-fn may_lock_memory() -> bool {
-    const CAP_IPC_LOCK: u32 = 14;
-    let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return false };
-    let capabilities =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
-    capabilities.is_some_and(|bits| bits >> CAP_IPC_LOCK & 1 == 1)
-        || rustix::process::getrlimit(rustix::process::Resource::Memlock).current.is_none()
 }
 
 #[cfg(test)]
