@@ -117,7 +117,7 @@ impl Load {
         recorder.ask_until_done(CONTROL, &route, read(prefix(PREFIX)), LONG).await;
         let short = self.shared.short.lock().expect("no panic").clone();
         wait_for_expiry(&member, &short).await;
-        self.workload.finish(&route, LONG).await;
+        self.workload.finish(&route, LONG, LONG).await;
         let violations = recorder.check();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
         counts

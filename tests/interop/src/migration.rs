@@ -30,7 +30,7 @@ const DELETE_EVERY: usize = 11;
 /// TTL of a lease that nobody renews, which must still exist at the end.
 const PARKED_SECONDS: i64 = 3_600;
 
-/// How long the last requests may take, and a watcher to catch up.
+/// How long a client's last requests may take, and a watcher to catch up.
 const CATCH_UP: Duration = Duration::from_secs(60);
 
 /// The two programs to migrate between.
@@ -190,7 +190,7 @@ pub async fn run(migration: &Migration) -> Result<Reports, String> {
     // The members that remain must have the whole history, too.
     let root = site.client(ROOT).await;
     workload.add_watcher(|recorder, last| watch(root, WatchEnd::Violation, recorder, last));
-    let last = workload.finish(&Route::Library(control), CATCH_UP).await.unwrap_or(0);
+    let last = workload.finish(&Route::Library(control), site::REQUEST, CATCH_UP).await.unwrap_or(0);
     let hashes = site.hashes(last).await;
     if hashes.iter().any(|hash| *hash != hashes[0]) {
         recorder.report(format!("members hold different data: {hashes:?}"));

@@ -74,13 +74,13 @@ impl Workload {
     }
 
     /// Stops the clients, makes a last write that all watchers must see, and reads all keys. Returns the revision of that
-    /// write. What does not succeed within `patience` is a violation.
-    pub async fn finish(mut self, route: &Route, patience: Duration) -> Option<i64> {
+    /// write. A request that does not succeed within `patience` is a violation, as is a watcher that needs more than `catch_up`.
+    pub async fn finish(mut self, route: &Route, patience: Duration, catch_up: Duration) -> Option<i64> {
         self.stop_clients().await;
         let keys = self.recorder.keys().clone();
         let end = put([&keys.key[..], b"end"].concat(), "");
         let revision = self.recorder.ask_until_done(CONTROL, route, end, patience).await?;
-        if let Err(violation) = self.stop_watchers(revision, patience).await {
+        if let Err(violation) = self.stop_watchers(revision, catch_up).await {
             self.recorder.report(violation);
         }
         self.recorder.ask_until_done(CONTROL, route, read(keys), patience).await;

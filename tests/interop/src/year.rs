@@ -118,7 +118,7 @@ async fn live_through(
     workload.stop_clients().await;
     let counts = recorder.counts(first..recorder.now());
     if let Some(client) = clients.first() {
-        workload.finish(&Route::Library(client.clone()), PATIENCE).await;
+        workload.finish(&Route::Library(client.clone()), PATIENCE, PATIENCE).await;
     }
     let typed = std::mem::take(&mut operator.typed);
     let compared = tokio::task::spawn_blocking(move || {

@@ -1,6 +1,5 @@
 //! Security bugs of etcd that a client can trigger, one test for each, with its number in the name. Bugs without a
-//! number are named after the release that fixed them. docs/threat-model.md has the whole list, including tests
-//! elsewhere.
+//! number are named after the release that fixed them. docs/threat-model.md lists the bugs.
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;

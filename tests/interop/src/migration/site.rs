@@ -25,7 +25,7 @@ pub const USER: (&str, &str) = ("app", "the app's password");
 const CHECK: Duration = Duration::from_millis(20);
 
 /// Time limit of a client's request, including repetitions.
-const REQUEST: Duration = Duration::from_secs(5);
+pub const REQUEST: Duration = Duration::from_secs(5);
 
 /// How often clients update their list of members.
 const SYNC: Duration = Duration::from_secs(1);
