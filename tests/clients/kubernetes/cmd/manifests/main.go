@@ -1,4 +1,4 @@
-// Command manifests checks the files in deploy/kubernetes as Kubernetes, cert-manager and Prometheus read them: an unknown field
+// Command manifests checks the files in packaging/kubernetes as Kubernetes, cert-manager and Prometheus read them: an unknown field
 // is an error. It also checks what they would accept although it cannot work, such as a probe of a port that has no such name.
 //
 // It prints, as JSON, how the members are started and which metrics the alerts need, so that a test can start members and
