@@ -6,6 +6,7 @@ use std::fmt;
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use super::descendants::Descendants;
 use crate::command::{EXIT_ERROR, Word};
@@ -88,42 +89,72 @@ pub enum Stop {
     Everything,
 }
 
+/// How long processes that a command has left may take to end before they are named.
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
+
 /// Like [`run`], but sends SIGTERM when `must_stop` completes. Then it also ends what the command leaves behind, and waits
-/// for that. Nothing else in this process may have children meanwhile.
+/// for that until a further signal arrives. The first variable must have a value that no other process has. Nothing else in
+/// this process may have children meanwhile.
 ///
 /// # Errors
 /// Those of [`run`].
-pub async fn run_until<'a>(
+pub async fn run_until(
     command: &[Word],
-    environment: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+    environment: [(&str, &OsStr); 2],
     must_stop: impl Future<Output = Stop>,
 ) -> Result<(), ChildError> {
     let failed = |error| ChildError::Start(command[0].to_string(), error);
     let Some(mut prepared) = prepare(command, environment) else { return Ok(()) };
     let mut exits = signal(SignalKind::child()).map_err(failed)?;
-    let mut descendants = Descendants::adopt();
+    let (name, value) = environment[0];
+    let mut descendants = Descendants::adopt([name.as_bytes(), value.as_encoded_bytes()].join(&b'='));
     let child = Pid::from_child(&prepared.spawn().map_err(failed)?);
-    let (mut must_stop, mut is_stopping, mut status) = (std::pin::pin!(must_stop), false, None);
-    loop {
-        while let Ok(Some((process, exited))) = wait(WaitOptions::NOHANG) {
-            status = status.or((process == child).then(|| ExitStatus::from_raw(exited.as_raw())));
-        }
-        if let Some(status) = status
-            && !(is_stopping && descendants.terminate_all())
-        {
-            return outcome(status);
+    let (mut must_stop, mut is_stopping) = (std::pin::pin!(must_stop), false);
+    let status = loop {
+        if let Some(status) = reap(child) {
+            break status;
         }
         tokio::select! {
             _ = exits.recv() => {}
             stop = &mut must_stop, if !is_stopping => {
                 is_stopping = true;
                 if stop == Stop::Everything {
-                    descendants.terminate_all();
+                    descendants.terminate_all(child);
                 }
                 descendants.terminate(child);
             }
         }
+    };
+    let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut interrupted = signal(SignalKind::interrupt()).map_err(failed)?;
+    let (mut notice, mut is_noticed) = (std::pin::pin!(tokio::time::sleep(NOTICE_DELAY)), false);
+    while is_stopping {
+        reap(child);
+        let left = descendants.terminate_all(child);
+        if left.is_empty() {
+            break;
+        }
+        tokio::select! {
+            _ = exits.recv() => {}
+            _ = terminated.recv() => is_stopping = false,
+            _ = interrupted.recv() => is_stopping = false,
+            () = &mut notice, if !is_noticed => {
+                is_noticed = true;
+                let numbers: Vec<String> = left.iter().map(|process| process.as_raw_nonzero().to_string()).collect();
+                eprintln!("waiting for processes of the command that got SIGTERM: {}; Ctrl-C or SIGTERM ends the wait", numbers.join(" "));
+            }
+        }
     }
+    outcome(status)
+}
+
+/// Collects all children that have exited. Returns the status of `wanted`, if it is one of them.
+fn reap(wanted: Pid) -> Option<ExitStatus> {
+    let mut status = None;
+    while let Ok(Some((process, exited))) = wait(WaitOptions::NOHANG) {
+        status = status.or((process == wanted).then(|| ExitStatus::from_raw(exited.as_raw())));
+    }
+    status
 }
 
 /// None if the command has no words.

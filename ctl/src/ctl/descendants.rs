@@ -4,23 +4,28 @@
 //! process adopts the command's orphans, and finds the others through their parents.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
-/// All processes below this one, except those that it had before the command.
+/// A process shows no variables for a moment while it starts another program, so they are read again.
+const EMPTY_READS_MAX: usize = 20;
+
+/// The command and all processes below it, also those whose parent has ended.
 pub struct Descendants {
-    /// Children that the program before this one in the process has left, such as a shell's `>(tee log)`.
-    foreign: Vec<Pid>,
+    /// `NAME=value` of a variable that only the command got. This process also adopts orphans of others: of children that
+    /// a shell had before its `exec`, and as process 1 those of the whole container.
+    mark: Vec<u8>,
     signaled: HashSet<Pid>,
 }
 
 impl Descendants {
     /// Call it before the command starts. From then on, the caller must wait for every child of this process.
-    pub fn adopt() -> Self {
+    pub fn adopt(mark: Vec<u8>) -> Self {
         // Without it, orphans are not found.
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(getpid())).ok();
-        Self { foreign: children(&processes(), getpid()).collect(), signaled: HashSet::new() }
+        Self { mark, signaled: HashSet::new() }
     }
 
     /// Sends SIGTERM to one process, unless it has got it before.
@@ -28,15 +33,18 @@ impl Descendants {
         if self.signaled.insert(process) {
             // Fails if it has just exited, or belongs to another user.
             kill_process(process, Signal::TERM).ok();
+            // A stopped process would not act on it.
+            kill_process(process, Signal::CONT).ok();
         }
     }
 
-    /// Sends SIGTERM to each child that has not got it, and to all below that child. What a process starts after its signal
-    /// is left to it, as long as it lives. Returns whether there are children.
-    pub fn terminate_all(&mut self) -> bool {
+    /// Sends SIGTERM to the command and each of its orphans that has not got it, and to all below them. What a process starts
+    /// after its signal is left to it, as long as it lives. Returns the command, if it runs, and these orphans.
+    pub fn terminate_all(&mut self, command: Pid) -> Vec<Pid> {
         let all = processes();
-        let mut pending: Vec<Pid> = children(&all, getpid()).filter(|child| !self.foreign.contains(child)).collect();
-        let has_children = !pending.is_empty();
+        let is_own = |child: &Pid| *child == command || self.signaled.contains(child) || self.has_mark(*child);
+        let own: Vec<Pid> = children(&all, getpid()).filter(is_own).collect();
+        let mut pending = own.clone();
         // Parents first, so that no script continues with its next command.
         while let Some(process) = pending.pop() {
             if !self.signaled.contains(&process) {
@@ -44,7 +52,18 @@ impl Descendants {
                 pending.extend(children(&all, process));
             }
         }
-        has_children
+        own
+    }
+
+    fn has_mark(&self, process: Pid) -> bool {
+        for _ in 0..EMPTY_READS_MAX {
+            let Ok(environment) = std::fs::read(format!("/proc/{}/environ", process.as_raw_nonzero())) else { break };
+            if !environment.is_empty() {
+                return environment.split(|byte| *byte == 0).any(|variable| variable == self.mark);
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        false
     }
 }
 

@@ -117,6 +117,38 @@ fn what_a_command_has_started_ends_before_the_lock_does() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn orphans_of_others_are_spared_and_a_second_signal_ends_the_wait() {
+    let server = TestServer::start();
+    let process = |line: String| rustix::process::Pid::from_raw(line.parse().expect("a number")).expect("a process");
+    let deaf = "(trap '' TERM; exec sh -c 'echo $$; exec sleep 120 >&- 2>&-') & exec sleep 120";
+    let lock = server.command(&["lock", "l", "--", "sh", "-c", deaf]);
+    // The shell leaves a child and a grandchild to kvorumctl, which adopts the latter when the former is killed.
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", r#"sh -c 'sleep 120 >&- 2>&- & echo parent $$ $!; exec sleep 120 >&- 2>&-' & exec "$0" "$@""#]);
+    shell.arg(lock.get_program()).args(lock.get_args()).env("KVORUMCTL_ENDPOINTS", server.address());
+    let command = RunningCommand::start(shell);
+    let mut lines = command.next_lines(2);
+    lines.sort();
+    let (deaf, foreign) = (lines[0].clone(), lines[1].split(' ').map(str::to_owned).collect::<Vec<_>>());
+    let status = |number: &str| std::fs::read_to_string(format!("/proc/{number}/status")).unwrap_or_default();
+    rustix::process::kill_process(process(foreign[1].clone()), Signal::KILL).expect("it runs");
+    while status(&foreign[2]).contains(&format!("PPid:\t{}\n", foreign[1])) {
+        std::thread::yield_now();
+    }
+    command.signal(Signal::TERM);
+    let notice = command.next_error_line();
+    assert!(notice.contains("waiting for processes") && notice.contains(&format!(": {deaf};")), "{notice}");
+    command.signal(Signal::TERM);
+    assert_eq!(command.next_error_line(), "Error: signal: terminated");
+    assert_eq!(server.output("get --prefix l/"), "");
+    for spared in [deaf, foreign[2].clone()] {
+        assert!(status(&spared).contains("VmRSS"), "{spared} has ended");
+        rustix::process::kill_process(process(spared), Signal::KILL).expect("it runs");
+    }
+}
+
+#[test]
 fn election_with_observer() {
     let server = TestServer::start();
     let key_events = server.spawn("watch e/ --prefix --rev 2");
