@@ -199,16 +199,29 @@ pub fn is_local(socket: &tokio::net::TcpStream) -> bool {
     rustix::net::getsockname(socket).is_ok_and(|address| address.address_family() == AddressFamily::UNIX)
 }
 
-/// Removes a socket file to which nobody listens.
-fn remove_stale(path: &Path) -> io::Result<()> {
+/// Fails as [`Listener::bind_local`] would, unless the reason is a socket in use. Changes nothing.
+pub fn check_local(path: &str) -> io::Result<()> {
+    crate::local::address(path)?.as_pathname().map_or(Ok(()), |path| has_socket(path).map(drop))
+}
+
+/// Whether there is a socket file. Any other file is an error.
+fn has_socket(path: &Path) -> io::Result<bool> {
     let file = match fs::symlink_metadata(path) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error),
     };
     if !file.file_type().is_socket() {
         let text = "a file that is no socket is in the way: remove it or choose another path";
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
+    }
+    Ok(true)
+}
+
+/// Removes a socket file to which nobody listens.
+fn remove_stale(path: &Path) -> io::Result<()> {
+    if !has_socket(path)? {
+        return Ok(());
     }
     let socket = socket(AddressFamily::UNIX, SocketType::STREAM, None)?;
     rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;

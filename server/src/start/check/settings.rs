@@ -80,6 +80,8 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
         if let Some(path) = url.socket_path() {
             if !path.starts_with('@') && !folder_of(Path::new(&path)).is_dir() {
                 findings.refuse(format!("cannot listen on {url}: its directory does not exist"));
+            } else if let Err(error) = kvorum_net::listener::check_local(&path) {
+                findings.refuse(format!("cannot listen on {url}: {error}"));
             }
             continue;
         }

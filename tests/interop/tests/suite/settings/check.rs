@@ -205,6 +205,24 @@ fn confined(has_own_network: bool) -> Option<(PathBuf, Vec<String>)> {
 }
 
 #[test]
+fn the_check_refuses_socket_paths_at_which_a_start_fails() {
+    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let folder = Folder::new();
+    std::fs::write(folder.join("file:1"), "precious").expect("the folder is writable");
+    std::fs::create_dir(folder.join("folder:1")).expect("the folder is writable");
+    for (name, is_refused) in [("free", false), ("file", true), ("folder", true), (&"long".repeat(30), true)] {
+        let mut check = Command::new(&server);
+        check.args(["--check", "--advertise-client-urls=http://a:1", &format!("--listen-client-urls=unix://{name}:1")]);
+        let refusal = tools::run(check.current_dir(folder.path())).err();
+        assert_eq!(
+            refusal.as_ref().map(|text| text.contains("cannot listen on")),
+            is_refused.then_some(true),
+            "{refusal:?}"
+        );
+    }
+}
+
+#[test]
 fn the_check_refuses_what_the_machine_does_not_permit() {
     let Some((unshare, arguments)) = confined(true) else { return };
     let folder = Folder::new();
