@@ -1,6 +1,8 @@
 //! Variables and settings of a file that have the names of an older etcd. etcd 3.7 ignores them. Here they take effect,
 //! unless that would prevent a start that etcd makes.
 
+use kvorum_telemetry::log::Value;
+
 use super::arguments::Values;
 use super::file::FileOnlySettings;
 use super::old_names::{Now, OldName};
@@ -11,7 +13,11 @@ pub(super) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notic
     let leftovers = std::mem::take(&mut values.leftovers).into_iter();
     let apply = |(old, text): (OldName, String)| {
         let applied = with_leftover(values, extras, old, &text).map(|changed| *values = changed);
-        notices::old_name(old, applied.err().as_deref())
+        let mut notice = notices::old_name(old, applied.as_ref().err().map(String::as_str));
+        if applied.is_ok() && old.translate(&text).is_ok_and(|flag| flag.is_some()) {
+            notice.fields.push(("effect", Value::text("it takes effect here, although etcd 3.7 ignores it")));
+        }
+        notice
     };
     leftovers.map(apply).collect()
 }

@@ -223,7 +223,9 @@ fn old_variables_and_settings_do_not_prevent_a_start() {
     let (config, _) = from_file(file).expect("etcd 3.7 accepts it");
     assert_eq!(config.files.snapshot_catchup_entries, 7);
     // Members of release 966bc37 may depend on this to reach each other.
-    let (config, _) = from_file("experimental-peer-skip-client-san-verification: true").expect("etcd 3.7 accepts it");
+    let (config, notices) =
+        from_file("experimental-peer-skip-client-san-verification: true").expect("etcd 3.7 accepts it");
+    assert!(notices.iter().any(|notice| notice.fields.iter().any(|(name, _)| *name == "effect")), "{notices:?}");
     assert!(config.listen.peer_tls.skip_client_san_verification);
     let (config, _) = with("--experimental-peer-skip-client-san-verification");
     assert!(config.listen.peer_tls.skip_client_san_verification);
