@@ -30,6 +30,7 @@ use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber, span};
 
+use crate::escapes::escape_controls;
 use crate::limits::LOG_FLUSH_TIME_MAX;
 use crate::rotating_file::{Clock, RotatingFile, Rotation};
 use journal::Journal;
@@ -229,6 +230,8 @@ pub fn report_panics() {
             BacktraceStatus::Captured => format!("stack backtrace:\n{backtrace}"),
             _ => "note: set RUST_BACKTRACE=1 for a backtrace".to_owned(),
         };
+        // The message may quote a client's text.
+        let panic = panic.to_string().split('\n').map(escape_controls).collect::<Vec<_>>().join("\n");
         print_error(&format!("thread '{}' {panic}\n{stack}", std::thread::current().name().unwrap_or("<unnamed>")));
     }));
 }

@@ -385,3 +385,34 @@ fn a_blocked_output_stops_neither_requests_nor_the_shutdown() {
         assert!(member.log().contains("closed etcd server"), "the other output is complete");
     }
 }
+
+/// Anybody can try to log in with any name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn control_and_direction_characters_are_escaped_in_the_log_and_the_audit_file() {
+    const NAME: &str =
+        "<\0\t\n\x1b\x7f\u{85}\u{9b}\u{61c}\u{200e}\u{200f}\u{2028}\u{2029}\u{202a}\u{202e}\u{2066}\u{2069}ü>";
+    let program = tools::server_under_test().expect("a server");
+    for format in ["--log-format=json", "--log-format=console"] {
+        let folder = Folder::new();
+        let audit = format!("--audit-log={}", folder.file("audit.log"));
+        let mut member = Member::start(&program, &[format, &audit, "--bcrypt-cost=4"]).expect("the member starts");
+        let (client, root) = (member.client(), || "root".to_owned());
+        client.put(NAME, "").await;
+        let user = pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() };
+        client.auth().user_add(user).await.expect("a user");
+        let role = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
+        client.auth().user_grant_role(role).await.expect("a role");
+        client.auth().auth_enable(pb::AuthEnableRequest {}).await.expect("enabled");
+        let login = pb::AuthenticateRequest { name: NAME.to_owned(), password: root() };
+        client.auth().authenticate(login).await.expect_err("no such user");
+        member.stop();
+        let audit = std::fs::read_to_string(folder.join("audit.log")).expect("an audit file");
+        for (text, count) in [(member.log(), 1), (audit, 2)] {
+            let is_raw = |letter: char| !matches!(letter, ' '..='~' | '\t' | '\n' | 'ü' | 'µ');
+            assert_eq!(text.lines().find(|line| line.contains(is_raw)), None, "{format}");
+            let quoted = text.match_indices("\"<\\u0000").map(|(start, _)| &text[start..]);
+            let names = quoted.filter_map(|rest| serde_json::Deserializer::from_str(rest).into_iter::<String>().next());
+            assert_eq!(names.flatten().filter(|name| name == NAME).count(), count, "{text}");
+        }
+    }
+}

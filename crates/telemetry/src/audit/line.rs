@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::escapes::escape_controls;
 use crate::limits::AUDITED_KEY_BYTES_MAX;
 
 /// An object that is being written. [`Self::end`] completes it.
@@ -39,7 +40,11 @@ impl<'a> Object<'a> {
     }
 
     pub fn text(&mut self, name: &str, text: &str) {
-        serde_json::to_writer(self.name(name), text).expect("a vector accepts all bytes");
+        if is_plain(text.as_bytes()) {
+            return self.word(name, text);
+        }
+        let json = serde_json::to_string(text).expect("any text has a JSON form");
+        self.name(name).extend_from_slice(escape_controls(&json).as_bytes());
     }
 
     /// A text of our own that needs no escapes.
@@ -80,9 +85,7 @@ impl<'a> Object<'a> {
     /// Something that a client chose and that may be long: its beginning, and then its length as `NAME_bytes`. Bytes
     /// that are no UTF-8 are written as `NAME_base64`.
     pub fn bytes(&mut self, name: &str, bytes: &[u8]) {
-        // Without an early exit, many bytes are checked at once.
-        let is_plain = |all, byte: &u8| all & matches!(byte, b' '..=b'~') & (*byte != b'"') & (*byte != b'\\');
-        if bytes.len() <= AUDITED_KEY_BYTES_MAX && bytes.iter().fold(true, is_plain) {
+        if bytes.len() <= AUDITED_KEY_BYTES_MAX && is_plain(bytes) {
             return quote(self.name(name), bytes);
         }
         let shown = &bytes[..bytes.len().min(AUDITED_KEY_BYTES_MAX)];
@@ -112,6 +115,12 @@ impl<'a> Object<'a> {
         }
         self.out.push(b']');
     }
+}
+
+/// Whether no byte needs an escape. Without an early exit, many are checked at once.
+#[inline]
+fn is_plain(bytes: &[u8]) -> bool {
+    bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~') & (*byte != b'"') & (*byte != b'\\'))
 }
 
 #[inline]

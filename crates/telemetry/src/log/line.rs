@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Level;
+use crate::escapes::escape_controls;
 use kvorum_base::golang::duration_text;
 use kvorum_base::golang::json::escape_into;
 
@@ -64,8 +65,8 @@ pub(super) fn console<N: AsRef<str>>(
     fields: &[(N, Value)],
 ) -> String {
     let mut line = format!("{time}\t{}\t{caller}\t", level.as_str());
-    // Unlike zap, escape line breaks, so that each message stays on one line.
-    line.push_str(&message.replace('\n', "\\n").replace('\r', "\\r"));
+    // Unlike zap, escape the message too, so that it stays on one line.
+    line.push_str(&escape_controls(message));
     for (index, (name, value)) in fields.iter().enumerate() {
         line.push_str(if index == 0 { "\t{" } else { ", " });
         quote_into(&mut line, name.as_ref());
@@ -85,8 +86,10 @@ pub(super) fn short_caller(file: &str, line: u32) -> String {
 }
 
 fn quote_into(line: &mut String, text: &str) {
+    let mut json = String::with_capacity(text.len());
+    escape_into(&mut json, text);
     line.push('"');
-    escape_into(line, text);
+    line.push_str(&escape_controls(&json));
     line.push('"');
 }
 

@@ -7,6 +7,7 @@ use std::io::{self, IsTerminal};
 use std::time::SystemTime;
 
 use super::{Level, Value};
+use crate::escapes::needs_escape;
 use crate::rotating_file::local_time;
 use kvorum_base::calendar::utc_text;
 
@@ -151,12 +152,7 @@ fn readable(text: &str) -> String {
     for letter in text.trim_end().chars() {
         match letter {
             '\n' => clean.push_str(INDENT),
-            // The latter change the direction of the text around them.
-            _ if letter.is_control()
-                || matches!(letter, '\u{200e}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') =>
-            {
-                clean.extend(letter.escape_default());
-            }
+            _ if needs_escape(letter) => clean.extend(letter.escape_default()),
             _ => clean.push(letter),
         }
     }
@@ -187,11 +183,11 @@ mod tests {
 
     #[test]
     fn text_from_clients_does_not_control_the_terminal() {
-        let hostile = "\x1b]0;x\x07\r\u{9b}2J\n07:35:52 ERROR forged\u{202e}";
+        let hostile = "\x1b]0;x\x07\r\u{9b}2J\n07:35:52 ERROR forged\u{202e}\u{61c}";
         let text = line(COLORED, Level::Info, "07:35:52", "slow", &[("key", Value::text(hostile))]);
         let shown = text.replace("\x1b[2m", "").replace("\x1b[0m", "");
         assert!(
-            !shown.contains(|letter: char| (letter.is_control() && letter != '\n') || letter == '\u{202e}'),
+            !shown.contains(|letter: char| (letter.is_control() && letter != '\n') || !letter.is_ascii()),
             "{shown:?}"
         );
         assert!(shown.lines().skip(1).all(|line| line.starts_with("         ")), "{shown:?}");

@@ -203,3 +203,12 @@ fn a_panic_is_reported_after_the_last_line_and_does_not_wait_for_a_blocked_reade
     let (_unread, pipe) = io::pipe().expect("a pipe");
     assert_eq!(command.env(LINES, "10000").stderr(pipe).output().expect("it runs").status.code(), Some(7));
 }
+
+#[test]
+fn messages_and_lists_are_escaped_too() {
+    for format in [LogFormat::Json, LogFormat::Console] {
+        let hostile = "\t\x1b\u{9b}\u{202e}";
+        let line = written(format, Level::Info, hostile, &[(hostile, Value::list(&[hostile]))]);
+        assert_eq!(line.matches(r"\t\u001b\u009b\u202e").count(), 3, "{line:?}");
+    }
+}
