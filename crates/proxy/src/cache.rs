@@ -2,18 +2,21 @@
 //! through the same proxy touches its keys: writes that take another way are not noticed, which is what serializable
 //! reads allow.
 //!
-//! Unlike etcd's, a reply is returned only to callers with the token of the caller who got it, since others may not be
-//! allowed to see it, and a reply that is older than a write is never added. This module does no I/O.
+//! Unlike in etcd's, a reply has a limited age, one that is older than a write is never added, and only callers with the
+//! token of the caller who got it find it. Whether they may still read it is for the cluster to say: see [`Cached`]. This
+//! module does no I/O.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::RangeRequest;
 use prost::Message;
 
-use crate::limits::{CACHE_BYTES_MAX, CACHE_ENTRIES_MAX, CACHE_WRITE_KEY_BYTES_MAX, CACHE_WRITES_REMEMBERED};
+use crate::limits::{
+    CACHE_AGE_MAX, CACHE_BYTES_MAX, CACHE_ENTRIES_MAX, CACHE_WRITE_KEY_BYTES_MAX, CACHE_WRITES_REMEMBERED,
+};
 
 /// A reply larger than this part of the cache is not cached.
 const LARGEST_PART: usize = 16;
@@ -70,8 +73,24 @@ impl Question {
     }
 }
 
+/// A cached reply. A caller may have it only after the cluster has admitted its token to the keys, in a request that was sent
+/// after the caller arrived.
+pub struct Cached {
+    pub reply: Bytes,
+    /// When the last such request was sent; locked while one is in progress.
+    pub admitted: tokio::sync::Mutex<Instant>,
+}
+
+/// When a request was sent: by the clock, and in the order of writes.
+#[derive(Clone, Copy)]
+pub struct Asked {
+    time: Instant,
+    order: u64,
+}
+
 struct Entry {
-    reply: Bytes,
+    cached: Arc<Cached>,
+    asked: Instant,
     keys: Keys,
     /// When it was last used: its place in `by_use`.
     used: u64,
@@ -103,29 +122,29 @@ impl Cache {
     }
 
     /// The time to pass to [`Self::add`], taken before the request is sent.
-    pub fn now(&self) -> u64 {
-        self.now
+    pub fn asked(&self, time: Instant) -> Asked {
+        Asked { time, order: self.now }
     }
 
-    /// The cached reply, or an error if the requested revision is known to be compacted.
-    pub fn find(&mut self, question: &Question, revision: i64) -> Result<Option<Bytes>, EtcdError> {
-        if revision > 0 && revision < self.compacted_revision {
-            self.remove(question);
-            return Err(EtcdError::Compacted);
+    /// The cached reply, unless it is too old at this time or the requested revision is known to be compacted.
+    pub fn find(&mut self, question: &Question, revision: i64, time: Instant) -> Option<Arc<Cached>> {
+        let (question, entry) = self.entries.get_key_value(question)?;
+        let question = Arc::clone(question);
+        if (revision > 0 && revision < self.compacted_revision) || time > entry.asked + CACHE_AGE_MAX {
+            self.remove(&question);
+            return None;
         }
         self.now += 1;
-        let Some((question, _)) = self.entries.get_key_value(question) else { return Ok(None) };
-        let question = Arc::clone(question);
-        let Some(entry) = self.entries.get_mut(&question) else { return Ok(None) };
+        let entry = self.entries.get_mut(&question)?;
         self.by_use.remove(&entry.used);
         entry.used = self.now;
-        let reply = entry.reply.clone();
         self.by_use.insert(self.now, question);
-        Ok(Some(reply))
+        Some(Arc::clone(&entry.cached))
     }
 
     /// Stores the reply to a request that was sent at the time `asked`, unless one of its keys was written since.
-    pub fn add(&mut self, question: Question, request: &RangeRequest, reply: &[u8], asked: u64) {
+    pub fn add(&mut self, question: Question, request: &RangeRequest, reply: &[u8], asked: Asked) {
+        let Asked { time, order: asked } = asked;
         let keys = Keys::new(&request.key, &request.range_end);
         let is_current = request.revision <= 0;
         let is_outdated = is_current
@@ -138,7 +157,7 @@ impl Cache {
         }
         self.remove(&question);
         // A piece of a larger buffer would keep all of it in memory.
-        let reply = Bytes::copy_from_slice(reply);
+        let cached = Arc::new(Cached { reply: Bytes::copy_from_slice(reply), admitted: time.into() });
         let question = Arc::new(question);
         if is_current && keys.is_single() {
             self.singles.entry(keys.key.clone()).or_default().push(Arc::clone(&question));
@@ -147,7 +166,7 @@ impl Cache {
         }
         self.now += 1;
         self.by_use.insert(self.now, Arc::clone(&question));
-        self.entries.insert(question, Entry { reply, keys, used: self.now });
+        self.entries.insert(question, Entry { cached, asked: time, keys, used: self.now });
         self.bytes += size;
         while self.entries.len() > CACHE_ENTRIES_MAX || self.bytes > CACHE_BYTES_MAX {
             let Some((_, oldest)) = self.by_use.first_key_value() else { return };
@@ -192,7 +211,7 @@ impl Cache {
 
     fn remove(&mut self, question: &Question) {
         let Some((question, entry)) = self.entries.remove_entry(question) else { return };
-        self.bytes -= question.size() + entry.reply.len();
+        self.bytes -= question.size() + entry.cached.reply.len();
         self.by_use.remove(&entry.used);
         self.ranges.remove(&question);
         if let Some(questions) = self.singles.get_mut(&entry.keys.key) {
@@ -217,12 +236,12 @@ mod tests {
     }
 
     fn add(cache: &mut Cache, request: &RangeRequest) {
-        let now = cache.now();
+        let now = cache.asked(Instant::now());
         cache.add(Question::new(None, request), request, b"reply", now);
     }
 
     fn is_cached(cache: &mut Cache, request: &RangeRequest) -> bool {
-        cache.find(&Question::new(None, request), request.revision).expect("not compacted").is_some()
+        cache.find(&Question::new(None, request), request.revision, Instant::now()).is_some()
     }
 
     #[test]
@@ -248,16 +267,16 @@ mod tests {
     fn a_reply_that_a_write_overtook_is_not_cached() {
         let mut cache = Cache::default();
         let read = request("a", "");
-        let asked = cache.now();
+        let asked = cache.asked(Instant::now());
         cache.invalidate(&keys("b", ""));
         cache.add(Question::new(None, &read), &read, b"old", asked);
         assert!(is_cached(&mut cache, &read));
-        let asked = cache.now();
+        let asked = cache.asked(Instant::now());
         cache.invalidate(&keys("a", ""));
         cache.add(Question::new(None, &read), &read, b"old", asked);
         assert!(!is_cached(&mut cache, &read));
         // Too many writes to remember them all.
-        let asked = cache.now();
+        let asked = cache.asked(Instant::now());
         (0..=CACHE_WRITES_REMEMBERED).for_each(|_| cache.invalidate(&keys("b", "")));
         cache.add(Question::new(None, &read), &read, b"old", asked);
         assert!(!is_cached(&mut cache, &read));
@@ -285,15 +304,28 @@ mod tests {
     fn callers_see_only_what_was_read_with_their_token() {
         let mut cache = Cache::default();
         let (read, root): (_, Arc<str>) = (request("secret", ""), "root".into());
-        cache.add(Question::new(Some(&root), &read), &read, b"reply", 0);
+        cache.add(Question::new(Some(&root), &read), &read, b"reply", cache.asked(Instant::now()));
         assert!(!is_cached(&mut cache, &read));
-        assert_eq!(cache.find(&Question::new(Some(&root), &read), 0), Ok(Some("reply".into())));
+        let found = cache.find(&Question::new(Some(&root), &read), 0, Instant::now());
+        assert_eq!(found.expect("cached").reply, "reply");
         cache.forget_token(Some(&root));
-        assert_eq!(cache.find(&Question::new(Some(&root), &read), 0), Ok(None));
+        assert_eq!(cache.count(), 0);
     }
 
     #[test]
-    fn the_least_recently_used_replies_are_dropped_and_old_revisions_are_refused() {
+    fn the_age_of_a_reply_is_limited_however_often_it_is_used() {
+        for revision in [0, 5] {
+            let (mut cache, read) = (Cache::default(), RangeRequest { revision, ..request("a", "") });
+            let (question, sent) = (Question::new(None, &read), Instant::now());
+            cache.add(question.clone(), &read, b"reply", cache.asked(sent));
+            let ages = [CACHE_AGE_MAX / 2, CACHE_AGE_MAX, CACHE_AGE_MAX + std::time::Duration::from_nanos(1)];
+            assert_eq!(ages.map(|age| cache.find(&question, revision, sent + age).is_some()), [true, true, false]);
+            assert_eq!((cache.count(), cache.bytes), (0, 0));
+        }
+    }
+
+    #[test]
+    fn the_least_recently_used_replies_and_those_of_compacted_revisions_are_dropped() {
         let mut cache = Cache::default();
         let numbered = |number: usize| RangeRequest { key: number.to_string().into(), ..RangeRequest::default() };
         (0..CACHE_ENTRIES_MAX).for_each(|number| add(&mut cache, &numbered(number)));
@@ -306,6 +338,6 @@ mod tests {
         cache.invalidate(&keys("a", ""));
         assert!(is_cached(&mut cache, &old), "a past revision does not change");
         cache.compact(6);
-        assert_eq!(cache.find(&Question::new(None, &old), old.revision), Err(EtcdError::Compacted));
+        assert!(!is_cached(&mut cache, &old));
     }
 }

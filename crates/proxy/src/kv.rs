@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{
@@ -15,9 +16,11 @@ use kvorum_client::{Connection, namespace};
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::cache::{Cache, Keys, Question};
+use crate::cache::{Cache, Cached, Keys, Question};
 use crate::grpc::Status;
-use crate::limits::{CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, TXN_PARTS_MAX};
+use crate::limits::{
+    CACHE_CHECK_WAIT_MAX, CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, TXN_PARTS_MAX,
+};
 use crate::metrics::Metrics;
 use crate::ownership::{self, Guarded, Ownership};
 
@@ -85,20 +88,19 @@ impl Kv {
     ) -> Result<Bytes, Status> {
         let mut request: RangeRequest = decode(message.clone())?;
         let question = Question::new(token, &request);
-        let asked = {
-            let mut cache = self.cache.lock();
-            // A cached reply would be older than others.
-            if request.serializable && self.highest_revision.is_none() {
-                match cache.find(&question, request.revision) {
-                    Ok(None) => self.metrics.cache_misses.add(1),
-                    found => {
-                        self.metrics.cache_hits.add(1);
-                        return found.map(Option::unwrap_or_default).map_err(Status::from);
-                    }
-                }
+        // With ordering, a cached reply would be older than others.
+        if request.serializable && self.highest_revision.is_none() {
+            let arrived = Instant::now();
+            let cached = self.cache.lock().find(&question, request.revision, arrived);
+            if let Some(cached) = cached
+                && self.may_read(&cached, &request, connection, arrived).await
+            {
+                self.metrics.cache_hits.add(1);
+                return Ok(cached.reply.clone());
             }
-            cache.now()
-        };
+            self.metrics.cache_misses.add(1);
+        }
+        let asked = self.cache.lock().asked(Instant::now());
         if self.namespace.is_empty() {
             let reply = self.read(path, connection, message).await?;
             self.cache.lock().add(question, &request, &reply, asked);
@@ -111,6 +113,29 @@ impl Kv {
         let reply = encode(&reply);
         self.cache.lock().add(question, &unchanged, &reply, asked);
         Ok(reply)
+    }
+
+    /// Whether the cluster admits a caller who arrived at this time to a cached reply. Permissions and tokens change without
+    /// notice to the proxy, so it asks every time; callers who arrive during one check share the next.
+    async fn may_read(&self, cached: &Cached, range: &RangeRequest, connection: &Connection, arrived: Instant) -> bool {
+        let admitted = tokio::time::timeout(CACHE_CHECK_WAIT_MAX, cached.admitted.lock()).await.ok();
+        if admitted.as_deref().is_some_and(|admitted| *admitted > arrived) {
+            return true;
+        }
+        let (mut key, mut range_end) = (range.key.clone(), range.range_end.clone());
+        if !self.namespace.is_empty() {
+            namespace::enter(&self.namespace, &mut key, &mut range_end);
+        }
+        // Members check the permissions for both branches of a transaction. This branch is not taken, so no key is read.
+        let range = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() };
+        let failure = vec![RequestOp { request: Some(request_op::Request::RequestRange(range)) }];
+        let sent = Instant::now();
+        let is_admitted =
+            connection.forward(TXN, encode(&TxnRequest { failure, ..TxnRequest::default() })).await.is_ok();
+        if is_admitted && let Some(mut admitted) = admitted {
+            *admitted = sent;
+        }
+        is_admitted
     }
 
     /// Sends a range request, to several members if one is behind.

@@ -60,6 +60,12 @@ pub const COPIED_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 pub const CACHE_ENTRIES_MAX: usize = 2048;
 pub const CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// How long after its request a cached reply is used. A write that does not pass the proxy is noticed after this time.
+pub const CACHE_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// How long a caller waits to share the permission check for a cached reply with others. Then it asks the cluster itself.
+pub const CACHE_CHECK_WAIT_MAX: Duration = Duration::from_millis(100);
+
 /// Writes that the cache remembers, to detect replies that are older than a write. While a read takes longer than this
 /// many writes, its reply is not cached.
 pub const CACHE_WRITES_REMEMBERED: usize = 1024;

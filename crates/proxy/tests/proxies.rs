@@ -538,6 +538,76 @@ fn tokens_of_clients_are_passed_on_and_nothing_is_shared_between_them() {
     });
 }
 
+/// The changes are made at the member, so the proxy sees none of them.
+#[test]
+fn the_cache_answers_no_caller_whom_the_cluster_refuses() {
+    let server = kvorum_testkit::tools::server_under_test().unwrap();
+    for program in [Some(kvorum()), or_skip(etcd())].into_iter().flatten() {
+        run(async {
+            let member = Member::start(&program, &["--bcrypt-cost=4"]).unwrap();
+            let proxy = Proxy::start(&server, "grpc-proxy", &[member.url()], &["--namespace=ns/"]).unwrap();
+            member.client().put("ns/secret", "1").await;
+            let client = proxy.client();
+            let read = async |token: &str| {
+                let mut request = tonic::Request::new(pb::RangeRequest { serializable: true, ..key_range("secret") });
+                if !token.is_empty() {
+                    request.metadata_mut().insert("token", token.parse().unwrap());
+                }
+                let reply = client.kv().range(request).await;
+                reply.map_or_else(|error| error.message().to_owned(), |reply| reply.into_inner().count.to_string())
+            };
+            let fill_cache = async |token: &str| {
+                let hits = async || metric(&proxy, "etcd_grpc_proxy_cache_hits_total ").await;
+                let before = hits().await;
+                assert_eq!([read(token).await, read(token).await], ["1", "1"]);
+                assert_eq!(hits().await, before + 1.0);
+            };
+            let mut auth = member.client().auth();
+            for name in ["root", "revoked", "deleted", "changed"].map(str::to_owned) {
+                let user =
+                    pb::AuthUserAddRequest { name: name.clone(), password: "p".to_owned(), ..Default::default() };
+                auth.user_add(user).await.unwrap();
+                auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await.unwrap();
+                let perm = Some(kvorum_api::authpb::Permission { key: "ns/secret".into(), ..Default::default() });
+                let permission = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm };
+                auth.role_grant_permission(permission).await.unwrap();
+                auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name }).await.unwrap();
+            }
+            fill_cache("").await;
+            auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+            assert_eq!(read("").await, "etcdserver: user name is empty");
+
+            let login = async |name: &str| {
+                let login = pb::AuthenticateRequest { name: name.to_owned(), password: "p".to_owned() };
+                member.client().auth().authenticate(login).await.unwrap().into_inner().token
+            };
+            let root: tonic::metadata::AsciiMetadataValue = login("root").await.parse().unwrap();
+            let mut auth = pb::auth_client::AuthClient::with_interceptor(
+                member.client().channel(),
+                |mut request: tonic::Request<()>| {
+                    request.metadata_mut().insert("token", root.clone());
+                    Ok(request)
+                },
+            );
+            for user in ["revoked", "deleted", "changed"] {
+                let (token, name) = (login(user).await, user.to_owned());
+                fill_cache(&token).await;
+                let password = "new".to_owned();
+                let change = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
+                match user {
+                    "revoked" => auth.role_delete(pb::AuthRoleDeleteRequest { role: name }).await.map(drop),
+                    "deleted" => auth.user_delete(pb::AuthUserDeleteRequest { name }).await.map(drop),
+                    _ => auth.user_change_password(change).await.map(drop),
+                }
+                .unwrap();
+                let error = if user == "revoked" { "permission denied" } else { "invalid auth token" };
+                let (first, second, third) = tokio::join!(read(&token), read(&token), read(&token));
+                assert_eq!([first, second, third], [(); 3].map(|()| format!("etcdserver: {error}")), "{user}");
+            }
+        });
+    }
+}
+
 #[test]
 fn pages_show_health_and_metrics() {
     run(async {
@@ -724,5 +794,43 @@ fn a_write_that_is_canceled_behind_the_proxy_stays_in_doubt() {
         let error = proxy.client().try_put(put("a", "1")).await.unwrap_err();
         let expected = kvorum_api::EtcdError::TimeoutDueToConnectionLost.text();
         assert_eq!((error.code(), error.message()), (Code::Unavailable, expected));
+    });
+}
+
+/// The member admits the first caller to a cached reply, and refuses everybody from then on.
+#[test]
+fn a_caller_does_not_share_a_check_that_began_before_it_arrived() {
+    run(async {
+        let (sender, mut calls) = tokio::sync::mpsc::unbounded_channel();
+        let proxy = proxy_to_mock("", move |body, respond| {
+            drop(sender.send((body, respond)));
+            std::future::ready(())
+        })
+        .await;
+        let answer = |(_, mut respond): (h2::RecvStream, h2::server::SendResponse<_>), status: Option<&_>| {
+            let mut stream = respond.send_response(http::Response::new(()), false).unwrap();
+            stream.send_data(kvorum_api::framing::frame_of(&()), false).unwrap();
+            stream.send_trailers(kvorum_net::grpc::trailers(status)).unwrap();
+        };
+        let client = proxy.client();
+        let read = || {
+            let (mut kv, request) = (client.kv(), pb::RangeRequest { serializable: true, ..key_range("a") });
+            tokio::spawn(async move { kv.range(request).await.map(drop).map_err(|error| error.code()) })
+        };
+        let filling = read();
+        answer(calls.recv().await.unwrap(), None);
+        assert_eq!(filling.await.unwrap(), Ok(()));
+        let first = read();
+        let check = calls.recv().await.unwrap();
+        let second = read();
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total ").await, 0.0);
+        answer(check, None);
+        assert_eq!(first.await.unwrap(), Ok(()));
+        tokio::spawn(async move {
+            while let Some(call) = calls.recv().await {
+                answer(call, Some(&kvorum_api::EtcdError::PermissionDenied.into()));
+            }
+        });
+        assert_eq!(second.await.unwrap(), Err(Code::PermissionDenied));
     });
 }
