@@ -55,6 +55,7 @@ pub struct Credentials {
     /// Common name of the connection's verified client certificate, if such names count as users
     /// (`--client-cert-auth`).
     common_name: Option<Arc<str>>,
+    needs_token: bool,
 }
 
 impl Credentials {
@@ -64,12 +65,23 @@ impl Credentials {
         let token = headers.get("token").or_else(|| headers.get(http::header::AUTHORIZATION)).cloned();
         let by_gateway = || headers.contains_key("grpcgateway-accept");
         let common_name = certificate_user.filter(|_| !by_gateway()).cloned();
-        Self { token, common_name }
+        Self { token, common_name, needs_token: false }
     }
 
     /// The credentials that another member forwards for its client.
     pub fn of_token(token: Option<&str>) -> Self {
-        Self { token: token.and_then(|token| HeaderValue::from_str(token).ok()), common_name: None }
+        Self { token: token.and_then(|token| HeaderValue::from_str(token).ok()), ..Self::default() }
+    }
+
+    /// These credentials for a caller that reached the port with a certificate that is not its own.
+    #[must_use]
+    pub fn token_only(self) -> Self {
+        Self { token: self.token, common_name: None, needs_token: true }
+    }
+
+    /// Whether the caller may do nothing without a valid token, and so nothing while authentication is disabled.
+    pub fn needs_token(&self) -> bool {
+        self.needs_token
     }
 
     pub fn token_header(&self) -> Option<&HeaderValue> {

@@ -26,6 +26,8 @@ pub struct CallHeaders<'a> {
     has_leader: Option<&'a HeaderValue>,
     pub encoding: Option<&'a HeaderValue>,
     pub client_api_version: Option<&'a HeaderValue>,
+    /// Any of the headers by which [`origins`](crate::origins) recognizes a web page.
+    pub browser: Option<&'a HeaderValue>,
 }
 
 impl<'a> CallHeaders<'a> {
@@ -40,6 +42,7 @@ impl<'a> CallHeaders<'a> {
                 "hasleader" => &mut found.has_leader,
                 "grpc-encoding" => &mut found.encoding,
                 "client-api-version" => &mut found.client_api_version,
+                "origin" | "sec-fetch-site" => &mut found.browser,
                 _ => continue,
             };
             field.get_or_insert(value);

@@ -7,8 +7,8 @@
 //! (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others connect to:
 //! the ports themselves (`listener`), which protocol a client speaks (`protocol`), where h2 differs from Go's server
 //! (`authority`, `bursts`, `pings`, `pinger`), a client's socket with all of that (`client_socket`), TLS for them and for
-//! connections to other members (`tls`), and what all their answers have in common (`grpc`, `headers`, `pages`). With the feature
-//! `dns`: SRV and PTR records (`dns`).
+//! connections to other members (`tls`), which requests come from web pages (`origins`), and what all answers have in common
+//! (`grpc`, `headers`, `pages`). With the feature `dns`: SRV and PTR records (`dns`).
 //!
 //! This crate connects only to addresses that its callers name and to the system's name servers. It opens no files except
 //! those that the TLS options name, and the system's for authorities and names, such as `/etc/hosts`. It knows no service
@@ -41,6 +41,8 @@ pub mod keys;
 #[cfg(feature = "member")]
 pub mod listener;
 pub mod lookup;
+#[cfg(feature = "member")]
+pub mod origins;
 #[cfg(feature = "member")]
 pub mod pages;
 #[cfg(feature = "tls")]

@@ -7,6 +7,9 @@ use kvorum_base::golang::json::Object;
 pub const TEXT: &str = "text/plain; charset=utf-8";
 pub const METRICS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
+/// Request line and headers of an HTTP/1.1 request, as for HTTP/2. A larger one gets the status 431.
+pub const HEAD_BYTES_MAX: usize = crate::authority::HEADER_LIST_BYTES_MAX as usize;
+
 pub fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;

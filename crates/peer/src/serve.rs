@@ -26,6 +26,8 @@ use kvorum_base::calendar::utc_text;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_net::listener::{Acceptor, remote_address};
+use kvorum_net::origins::ForeignPage;
+use kvorum_net::pages::HEAD_BYTES_MAX;
 use kvorum_net::tls::IncomingTls;
 
 const STREAM_PREFIX: &str = "/raft/stream/";
@@ -134,12 +136,18 @@ async fn serve(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, stream: TcpSt
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(head_time)
+        .max_header_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     // An error here concerns only this connection.
     drop(connection.await);
 }
 
 async fn respond(shared: &Arc<Shared>, mut request: Request<Incoming>) -> Reply {
+    // This port has no pages of its own, so the stricter rule for connections with TLS fits all.
+    if let Some(page) = ForeignPage::of(request.method(), request.uri(), request.headers(), true) {
+        let refusal = page.forbid("the peer port serves no web page, whatever --cors lists; use a client port");
+        return refusal.map(Full::new).map(ResponseBody::Short);
+    }
     let path = request.uri().path().to_owned();
     match path.as_str() {
         "/raft" => receive_message(shared, &mut request).await,

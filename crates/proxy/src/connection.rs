@@ -15,6 +15,7 @@ use kvorum_net::ACCEPT_PAUSE;
 use kvorum_net::bursts::{self, Bodies};
 use kvorum_net::grpc::CallHeaders;
 use kvorum_net::listener::set_client_options;
+use kvorum_net::origins::ForeignPage;
 use kvorum_net::pinger::Pinger;
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_net::protocol::{self, Protocol};
@@ -79,9 +80,11 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
     if set_client_options(&socket, port.keepalive.timeout).is_err() {
         return;
     }
+    let mut has_certificate = false;
     let (stream, is_http2) = match &port.tls {
         Some(tls) => {
             let Some(accepted) = tls.accept(socket).await else { return };
+            has_certificate = accepted.certificate.is_some();
             let mut stream = accepted.stream;
             let is_http2 = match accepted.protocol {
                 Some(protocol) => protocol == HTTP2,
@@ -99,8 +102,8 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
         },
     };
     match &port.services {
-        Some(services) if is_http2 => serve_http2(stream, port, services).await,
-        _ => pages::serve(stream, &port.pages, port.tls.is_some(), port.has_profiles).await,
+        Some(services) if is_http2 => serve_http2(stream, port, services, has_certificate).await,
+        _ => pages::serve(stream, &port.pages, port.tls.is_some(), has_certificate, port.has_profiles).await,
     }
 }
 
@@ -112,6 +115,12 @@ async fn begins_http2(stream: &mut Stream) -> bool {
     }
 }
 
+/// The status for a call that a web page makes with its browser's certificate.
+fn refuse_page(request: &Request<RecvStream>) -> Option<kvorum_api::status::Status> {
+    CallHeaders::of(request.headers()).browser?;
+    Some(ForeignPage::of(request.method(), request.uri(), request.headers(), true)?.refuse(pages::NO_WEB_PAGES))
+}
+
 /// Why a connection is closed.
 #[derive(PartialEq, Eq)]
 enum End {
@@ -119,7 +128,7 @@ enum End {
     TooManyPings,
 }
 
-async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>) {
+async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>, has_certificate: bool) {
     let socket = Socket::new(stream, port.keepalive.gap_min);
     let handshake = bursts::server_builder()
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -147,7 +156,10 @@ async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>)
         }
         loop {
             match connection.poll_accept(context) {
-                Poll::Ready(Some(Ok((request, respond)))) => begin(services, &client, request, respond),
+                Poll::Ready(Some(Ok((request, respond)))) => match has_certificate.then(|| refuse_page(&request)) {
+                    Some(Some(status)) => Reply::new(respond, &client.unread).refuse(StatusCode::OK, &status),
+                    _ => begin(services, &client, request, respond),
+                },
                 Poll::Ready(Some(Err(_)) | None) => return Poll::Ready(End::Closed),
                 Poll::Pending => break,
             }

@@ -14,7 +14,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kvorum_client::transport::open_socket;
 use kvorum_client::{Client, EtcdError, Tls};
-use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body, redirect_to_clean_path};
+use kvorum_net::origins::ForeignPage;
+use kvorum_net::pages::{HEAD_BYTES_MAX, METRICS_TEXT, TEXT, answer, failure, health_body, redirect_to_clean_path};
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
@@ -24,6 +25,10 @@ use crate::limits::{METRICS_PAGE_BYTES_MAX, PAGE_HEAD_TIME};
 use crate::metrics::Metrics;
 use crate::upstream::Upstream;
 use crate::watch::Feeds;
+
+/// Why a web page is refused on a connection with a client certificate.
+pub const NO_WEB_PAGES: &str =
+    "it must not use the browser's client certificate, and the gRPC proxy has no --cors; use a member";
 
 /// The key that health checks read, as in etcd's proxy. It need not exist.
 const CHECKED_KEY: &str = "a";
@@ -50,11 +55,14 @@ pub struct Pages {
 }
 
 /// Serves the pages on one connection.
-pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_profiles: bool) {
+pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_certificate: bool, has_profiles: bool) {
     let service = service_fn(|request: Request<Incoming>| {
         let pages = Arc::clone(pages);
         async move {
             let (head, body) = request.into_parts();
+            if has_certificate && let Some(page) = ForeignPage::of(&head.method, &head.uri, &head.headers, is_secure) {
+                return Ok(page.forbid(NO_WEB_PAGES).map(Full::new));
+            }
             if let Some(redirect) = redirect_to_clean_path(&head.uri) {
                 return Ok(redirect.map(Full::new));
             }
@@ -68,7 +76,7 @@ pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_prof
         }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(PAGE_HEAD_TIME);
+    server.timer(TokioTimer::new()).header_read_timeout(PAGE_HEAD_TIME).max_header_size(HEAD_BYTES_MAX);
     // The error says that the client broke the connection.
     drop(server.serve_connection(TokioIo::new(stream), service).await);
 }

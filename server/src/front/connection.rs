@@ -71,10 +71,17 @@ pub async fn serve(
     #[cfg(test)]
     dispatcher.context.core.panic_points.strike(crate::member::panic_points::PanicPoint::Connection);
     let serves = port.serves;
-    let mut info = ConnectionInfo { serves, remote, is_secure: false, client_certificate_common_name: None };
+    let mut info = ConnectionInfo {
+        serves,
+        remote,
+        is_secure: false,
+        has_certificate: false,
+        client_certificate_common_name: None,
+    };
     let (stream, is_http2) = match (&port.tls, preface) {
         (Some(tls), Protocol::Tls) => {
             let Some(Accepted { stream, protocol, certificate }) = tls.accept(stream).await else { return };
+            info.has_certificate = certificate.is_some();
             let name = certificate.filter(|_| tls.names_users()).map(|certificate| certificate.common_name);
             (info.is_secure, info.client_certificate_common_name) = (true, name.map(Arc::from));
             (stream, protocol.as_deref() == Some(HTTP2))
@@ -240,10 +247,20 @@ fn begin_call(
         return;
     }
     // Authentication may be enabled while a stream is open; a unary call ends before.
-    let credentials = match streaming || dispatcher.context.callers.are_checked() {
+    let mut credentials = match streaming || dispatcher.context.callers.are_checked() {
         true => Credentials::of_call(&head.headers, info.client_certificate_common_name.as_ref()),
         false => Credentials::default(),
     };
+    if headers.browser.is_some() {
+        credentials = match http.admit_call(http.admission(&head), method, credentials) {
+            Ok(credentials) => credentials,
+            Err(status) => {
+                dispatcher.context.replies.fail(method, respond, status);
+                tokio::task::spawn_local(await_request_end(messages));
+                return;
+            }
+        };
+    }
     let call = Call { method, deadline, credentials, identity: None, require_leader, client: info.remote };
     if streaming {
         return dispatcher.begin_stream(call, messages, respond, watches);

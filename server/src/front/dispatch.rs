@@ -64,7 +64,7 @@ impl Dispatcher {
         if let Some(error) = refusal(&self.context.core, &call) {
             return self.context.replies.fail(call.method, respond, error);
         }
-        if !self.context.callers.are_checked() || matrix::row(call.method).0 == RequiredIdentity::Open {
+        if !self.context.callers.is_checked(&call.credentials) || matrix::row(call.method).0 == RequiredIdentity::Open {
             return self.dispatch(call, message, respond);
         }
         if let Some(identity) = self.context.callers.identify_known(&call.credentials) {
@@ -222,7 +222,7 @@ impl Dispatcher {
         let CallContext { core, callers, replies } = &*self.context;
         // Long-lived streams (LeaseKeepAlive) identify the caller at each message instead.
         if matches!(call.method, M::RangeStream | M::Snapshot | M::Observe)
-            && callers.are_checked()
+            && callers.is_checked(&call.credentials)
             && let Err(error) = callers.admit_stream(&mut call).await
         {
             if let Some(audit) = &core.audit {

@@ -5,5 +5,6 @@ mod command_line;
 mod embed;
 mod failure;
 mod grpc_options;
+mod limits;
 mod log_lines;
 mod tls;

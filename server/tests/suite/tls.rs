@@ -1,6 +1,8 @@
 //! Tests of the TLS flags: what each one makes a member refuse on its ports. Also what else depends on TLS: pages,
 //! certificate files replaced at runtime, connections between members.
 
+mod web_pages;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -4,14 +4,18 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use http::request::Parts;
-use http::{Response, StatusCode};
+use http::{Method, Response, StatusCode};
+use kvorum_api::GrpcMethod;
+use kvorum_auth::Credentials;
 use kvorum_gateway::routes;
 use kvorum_net::pages::failure;
 
 use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
 use crate::front::dispatch::Dispatcher;
-use crate::front::transport::{BufferedBytes, ConnectionConfig, ConnectionInfo};
+use crate::front::transport::{
+    Admission, BufferedBytes, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status,
+};
 
 /// What the requests of one connection share.
 #[derive(Clone)]
@@ -24,17 +28,52 @@ pub struct HttpContext {
     pub client: Option<SharedStream>,
 }
 
-/// The response to a request that this connection may not make, whatever it asks for.
-pub fn refuse(context: &HttpContext, head: &Parts) -> Option<Response<ResponseBody>> {
+impl HttpContext {
+    pub fn admission<'a>(&self, head: &'a Parts) -> Admission<'a> {
+        self.config.access.admission(head, self.info.is_secure, self.info.has_certificate)
+    }
+
+    /// The credentials with which a call may begin, or the status that refuses its web page.
+    pub fn admit_call(
+        &self,
+        admission: Admission<'_>,
+        method: GrpcMethod,
+        credentials: Credentials,
+    ) -> Result<Credentials, Status> {
+        match admission {
+            Admission::Full => Ok(credentials),
+            Admission::TokenOnly(_) if self.dispatcher.context.callers.may_begin_with_token(method, &credentials) => {
+                Ok(credentials.token_only())
+            }
+            Admission::TokenOnly(page) => Err(page.refuse(NOT_LOGGED_IN)),
+            Admission::Unlisted(page) => Err(page.refuse(NOT_LISTED)),
+        }
+    }
+}
+
+/// The response to a request that this connection may not make. A call of the gateway must also pass
+/// [`HttpContext::admit_call`].
+pub fn refuse(context: &HttpContext, head: &Parts, admission: Admission<'_>) -> Option<Response<ResponseBody>> {
     let HttpContext { dispatcher, config, info, .. } = context;
-    let refused = if !info.is_secure {
+    let has_api = info.serves != PortContent::Metrics;
+    let is_call = || has_api && config.gateway_calls.is_some() && gateway_route(head.uri.path()).is_some();
+    let has_users = || dispatcher.context.callers.are_checked();
+    let refused = if let Admission::Unlisted(page) = admission {
+        page.forbid(NOT_LISTED)
+    } else if let Admission::TokenOnly(page) = admission
+        // A browser asks with OPTIONS before it sends a token.
+        && !(has_users() && (is_call() || head.method == Method::OPTIONS))
+    {
+        page.forbid(NOT_LOGGED_IN)
+    } else if !has_api {
+        return None;
+    } else if !info.is_secure {
         config.access.refuse(&head.uri, &head.headers)?
     } else {
         // The gateway's callers log in with a token. A client that presents a user's certificate would be surprised to be
         // nobody.
         let names_user = info.client_certificate_common_name.as_ref().is_some_and(|name| !name.is_empty());
-        let is_call = config.gateway_calls.is_some() && gateway_route(head.uri.path()).is_some();
-        if !names_user || !is_call || !dispatcher.context.callers.are_checked() {
+        if !names_user || !is_call() || !has_users() {
             return None;
         }
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";

@@ -29,8 +29,8 @@ use super::context::HttpContext;
 use super::shared_stream::SharedStream;
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
-    BufferedBytes, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart, ReplyReceiver,
-    Responder, Status, deadline_reached,
+    Admission, BufferedBytes, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart,
+    ReplyReceiver, Responder, Status, deadline_reached,
 };
 use crate::limits::JSON_SLICE_BYTES;
 
@@ -51,7 +51,13 @@ thread_local! {
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
 /// Answers a request for a path from [`gateway_route`](super::context::gateway_route).
-pub async fn serve(context: &HttpContext, path: &str, head: &Parts, body: RequestBody) -> Response<ResponseBody> {
+pub async fn serve(
+    context: &HttpContext,
+    path: &str,
+    head: &Parts,
+    admission: Admission<'_>,
+    body: RequestBody,
+) -> Response<ResponseBody> {
     let Some(method) = routes::find(path).and_then(GrpcMethod::from_path) else {
         discard(body);
         return failure(context, &Status::new(Code::NotFound, "Not Found"), false);
@@ -60,7 +66,7 @@ pub async fn serve(context: &HttpContext, path: &str, head: &Parts, body: Reques
         discard(body);
         return failure(context, &Status::new(Code::Unimplemented, "Method Not Allowed"), false);
     }
-    let mut reply = match begin(context, method, &head.headers, body).await {
+    let mut reply = match begin(context, method, &head.headers, admission, body).await {
         Ok(reply) => reply,
         Err(status) => return failure(context, &status, false),
     };
@@ -80,6 +86,7 @@ async fn begin(
     context: &HttpContext,
     method: GrpcMethod,
     headers: &HeaderMap,
+    admission: Admission<'_>,
     body: RequestBody,
 ) -> Result<GatewayReply, Status> {
     let HttpContext { dispatcher, config, info, buffered, client } = context;
@@ -87,7 +94,14 @@ async fn begin(
         discard(body);
         return Err(EtcdError::RequestTooManyRequests.into());
     }
-    let call = Call { client: info.remote, ..call(method, headers)? };
+    let call = call(method, headers)?;
+    let call = match context.admit_call(admission, method, call.credentials) {
+        Ok(credentials) => Call { client: info.remote, credentials, ..call },
+        Err(status) => {
+            discard(body);
+            return Err(status);
+        }
+    };
     let descriptor = descriptors::method(method.path()).expect("every method is described");
     let mut messages = RequestMessages::new(descriptor.request, body, config.message_bytes_max, buffered);
     let calls = config.gateway_calls.as_ref().expect("the gateway is enabled");
@@ -311,11 +325,13 @@ impl RequestMessages {
     /// Reads the next JSON value.
     fn poll_value(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Encoder, Status>>> {
         loop {
-            if let Some(value) = self.reader.read(&mut self.chunk) {
-                return Poll::Ready(Some(value.map_err(invalid)));
-            }
-            let bytes = self.reader.incomplete_bytes();
+            let available = self.reader.incomplete_bytes() + self.chunk.len();
+            let value = self.reader.read(&mut self.chunk).transpose().map_err(invalid)?;
+            let bytes = available - self.chunk.len();
             self.check_size(bytes, self.message_bytes_max.saturating_mul(JSON_BYTES_PER_BYTE_MAX))?;
+            if let Some(value) = value {
+                return Poll::Ready(Some(Ok(value)));
+            }
             self.incomplete.check(bytes, context)?;
             match ready!(self.body.as_mut().poll_next(context)) {
                 Some(Ok(data)) => self.chunk = data,

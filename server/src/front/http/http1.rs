@@ -11,6 +11,7 @@ use http_body_util::BodyDataStream;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use kvorum_net::pages::HEAD_BYTES_MAX;
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -49,9 +50,15 @@ pub async fn serve(context: HttpContext, stream: Stream) {
         .half_close(true)
         // Header names as Go writes them, for clients that do not ignore case.
         .title_case_headers(true)
+        .max_header_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream.clone()), service);
-    // An error concerns only this client's connection.
-    let Ok(ended) = connection.without_shutdown().await else { return };
+    let ended = match connection.without_shutdown().await {
+        Ok(ended) => ended,
+        // hyper has answered, while the client may still be sending.
+        Err(error) if error.is_parse() => return close(stream).await,
+        // An error concerns only this client's connection.
+        Err(_) => return,
+    };
     let stream = ended.io.into_inner();
     let upgraded = upgraded.take();
     match upgraded {

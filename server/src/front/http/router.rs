@@ -17,6 +17,11 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
     let HttpContext { dispatcher, config, info, buffered, .. } = context;
     let core = &*dispatcher.context.core;
     let whole = |page: Response<Bytes>| page.map(|page| ResponseBody::whole(page, buffered));
+    let admission = context.admission(head);
+    if let Some(refused) = refuse(context, head, admission) {
+        discard(body);
+        return refused;
+    }
     let redirect = redirect_to_clean_path(&head.uri);
     if info.serves == PortContent::Metrics {
         discard(body);
@@ -24,10 +29,6 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
             Some(redirect) => redirect,
             None => pages::respond_to_metrics_port(core, &core.metrics, &head.method, target(head)).await,
         });
-    }
-    if let Some(refused) = refuse(context, head) {
-        discard(body);
-        return refused;
     }
     let mut response = match (redirect, gateway_route(head.uri.path())) {
         _ if head.method == Method::OPTIONS => {
@@ -38,7 +39,9 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
             discard(body);
             whole(redirect)
         }
-        (_, Some(path)) if config.gateway_calls.is_some() => gateway::serve(context, &path, head, body).await,
+        (_, Some(path)) if config.gateway_calls.is_some() => {
+            gateway::serve(context, &path, head, admission, body).await
+        }
         _ if config.has_console && kvorum_console::has_page(head.uri.path()) => {
             discard(body);
             whole(kvorum_console::respond(head))

@@ -15,6 +15,9 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::BodyDataStream;
+use kvorum_api::GrpcMethod;
+use kvorum_auth::Credentials;
+use kvorum_gateway::routes;
 use kvorum_net::pages::failure;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
@@ -47,8 +50,15 @@ fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
 
 /// The response to such a request. The connection becomes a WebSocket if its status is 101.
 pub fn accept(context: &HttpContext, head: &Parts) -> Response<ResponseBody> {
-    if let Some(refused) = refuse(context, head) {
+    let admission = context.admission(head);
+    if let Some(refused) = refuse(context, head, admission) {
         return refused;
+    }
+    let method = gateway_route(head.uri.path()).and_then(|path| routes::find(&path).and_then(GrpcMethod::from_path));
+    let token = Credentials::of_call(&credentials(&head.headers), None);
+    if let Some(Err(status)) = method.map(|method| context.admit_call(admission, method, token)) {
+        return failure(StatusCode::FORBIDDEN, &status.message)
+            .map(|text| ResponseBody::whole(text, &context.buffered));
     }
     let header = |name| head.headers.get(name);
     let key = header(SEC_WEBSOCKET_KEY).filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
@@ -72,9 +82,11 @@ pub fn accept(context: &HttpContext, head: &Parts) -> Response<ResponseBody> {
 }
 
 /// Serves one call over the WebSocket. `received` are bytes that followed the request.
-pub async fn serve(context: &HttpContext, connection: SharedStream, received: Bytes, mut head: Parts) {
+pub async fn serve(context: &HttpContext, connection: SharedStream, received: Bytes, handshake: Parts) {
+    let admission = context.admission(&handshake);
+    let mut head = handshake.clone();
     head.method = Method::POST;
-    head.headers = credentials(&head.headers);
+    head.headers = credentials(&handshake.headers);
     let config = WebSocketConfig::default()
         .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
@@ -83,7 +95,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     let (sender, mut receiver) = mpsc::channel(1);
     let body = futures_util::stream::poll_fn(move |context| receiver.poll_recv(context));
     let path = gateway_route(head.uri.path()).expect("the path was checked");
-    let response = stream::once(gateway::serve(context, &path, &head, Box::pin(body)));
+    let response = stream::once(gateway::serve(context, &path, &head, admission, Box::pin(body)));
     let mut output = pin!(response.flat_map(|response| BodyDataStream::new(response.into_body())));
     // Pieces of the request that the call has not read yet. Until it has, no more are read from the client.
     let mut pending: VecDeque<Bytes> = VecDeque::new();

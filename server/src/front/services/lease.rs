@@ -205,7 +205,7 @@ impl<'a> RenewalBatch<'a> {
     async fn add(&mut self, callers: &Callers, call: &Call, message: Result<Bytes, Status>) -> Result<(), Status> {
         let message = message?;
         self.received_bytes += message.len() as u64;
-        let mut admitted = callers.are_checked().then(|| call.clone());
+        let mut admitted = callers.is_checked(&call.credentials).then(|| call.clone());
         if let Some(call) = &mut admitted {
             callers.admit_stream(call).await?;
         }

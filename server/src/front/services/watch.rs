@@ -73,7 +73,7 @@ impl Requests {
             *self.caller_identity.borrow_mut() = identity;
             return None;
         }
-        if !self.context.callers.are_checked() {
+        if !self.context.callers.is_checked(&self.credentials) {
             // Authentication is disabled, so the token cannot be checked and is ignored.
             *self.caller_identity.borrow_mut() = Ok(None);
             return None;

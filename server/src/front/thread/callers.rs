@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use http::HeaderValue;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::TxnRequest;
+use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
 use kvorum_store::{Access, AuthState};
 
@@ -37,6 +37,17 @@ impl Callers {
         self.core.reader.auth_generation() != 0
     }
 
+    /// Whether the caller with these credentials must be identified.
+    pub fn is_checked(&self, credentials: &Credentials) -> bool {
+        credentials.needs_token() || self.are_checked()
+    }
+
+    /// Whether a caller that [needs a token](Credentials::needs_token) may begin a call. Its token is verified later.
+    pub fn may_begin_with_token(&self, method: GrpcMethod, credentials: &Credentials) -> bool {
+        let is_login = matches!(method, GrpcMethod::Authenticate | GrpcMethod::AuthStatus);
+        self.are_checked() && (is_login || credentials.token_header().is_some())
+    }
+
     /// Users, roles and permissions; `None` while authentication is disabled.
     pub fn auth(&self) -> Option<ThreadAuth> {
         let generation = self.core.reader.auth_generation();
@@ -53,7 +64,12 @@ impl Callers {
 
     /// The caller with these credentials, if that can be determined without waiting.
     pub fn identify_known(&self, credentials: &Credentials) -> Option<Result<Option<Identity>, EtcdError>> {
-        let revision = self.auth().map_or(0, |auth| auth.revision());
+        let revision = self.auth().map(|auth| auth.revision());
+        // Authentication was disabled after the call began.
+        if revision.is_none() && credentials.needs_token() {
+            return Some(Err(EtcdError::PermissionDenied));
+        }
+        let revision = revision.unwrap_or(0);
         let Some(token) = credentials.token_header() else {
             return Some(Ok(kvorum_auth::certified(credentials, revision)));
         };

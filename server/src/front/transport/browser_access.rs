@@ -1,14 +1,32 @@
-//! Decides which web pages may request the HTTP pages and the JSON gateway: `--cors` and `--host-whitelist`. A browser sends any request
-//! that a web page tells it to, even to a member on the same host. The request contains the host name that the page was
-//! loaded from (CVE-2018-5702, "DNS rebinding"). Over TLS the host is not checked: no certificate would match it.
+//! Decides which web pages may make requests. A browser sends any request that a web page tells it to, even to a member on the
+//! same host, and presents its user's client certificate.
 //!
-//! gRPC is not checked: browsers do not speak HTTP/2 without TLS.
+//! - `--cors` is about the page's origin, and covers every request.
+//! - `--host-whitelist` is about the host name that the page was loaded from (CVE-2018-5702, "DNS rebinding"). Over TLS the
+//!   host is not checked: no certificate would match it. Nor is it for gRPC: browsers do not speak HTTP/2 without TLS.
 
 use bytes::Bytes;
 use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri};
 use kvorum_base::golang::quote;
+use kvorum_net::origins::ForeignPage;
 use kvorum_net::pages::failure;
+
+/// Why a web page is refused.
+pub const NOT_LISTED: &str = "--cors does not list this origin; add it if you trust its pages";
+pub const NOT_LOGGED_IN: &str = "it must not use the browser's client certificate. List its origin by name in --cors, \
+                                 or enable authentication and let the page send a token";
+
+/// What a request may do, by the web page that makes it.
+#[derive(Clone, Copy)]
+pub enum Admission<'a> {
+    Full,
+    /// The browser's certificate opened the connection, and is not the page's to use. The page may only log in and make calls
+    /// with a token.
+    TokenOnly(ForeignPage<'a>),
+    Unlisted(ForeignPage<'a>),
+}
 
 /// The origins and hosts that the operator allows. An empty list or a `*` allows all.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +38,22 @@ pub struct Access {
 impl Access {
     pub fn new(cors: &[String], host_whitelist: &[String]) -> Self {
         Self { origins: cors.to_vec(), hosts: host_whitelist.to_vec() }
+    }
+
+    /// What a request may do on a connection with or without TLS and a verified client certificate.
+    pub fn admission<'a>(&self, head: &'a Parts, is_secure: bool, has_certificate: bool) -> Admission<'a> {
+        let Some(page) = ForeignPage::of(&head.method, &head.uri, &head.headers, is_secure) else {
+            return Admission::Full;
+        };
+        if self.origins.iter().any(|listed| listed != "*" && Some(listed.as_str()) == page.origin) {
+            Admission::Full
+        } else if !allows(&self.origins, "*") {
+            Admission::Unlisted(page)
+        } else if has_certificate {
+            Admission::TokenOnly(page)
+        } else {
+            Admission::Full
+        }
     }
 
     /// etcd's error response if the request's host is not allowed.

@@ -17,7 +17,7 @@ pub struct ConnectionConfig {
     pub concurrent_streams_max: u32,
     pub keepalive: KeepaliveConfig,
     pub limits: ConnectionLimits,
-    /// Which web pages and hosts may request the HTTP pages and the gateway (`--cors`, `--host-whitelist`).
+    /// Which web pages and hosts may make requests (`--cors`, `--host-whitelist`).
     pub access: Access,
     /// Calls that the JSON gateway may still start, over all connections; `None` with `--enable-grpc-gateway=false`.
     pub gateway_calls: Option<Arc<Semaphore>>,
@@ -55,6 +55,8 @@ pub struct ConnectionInfo {
     pub remote: Option<SocketAddr>,
     /// The connection uses TLS.
     pub is_secure: bool,
+    /// The client presented a certificate, which was verified.
+    pub has_certificate: bool,
     /// The common name in the client's verified certificate. Set only with `--client-cert-auth`: etcd accepts
     /// certificate names as user names then, but not when `--trusted-ca-file` alone requests certificates. An empty
     /// name is a user that does not exist.

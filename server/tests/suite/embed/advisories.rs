@@ -354,7 +354,7 @@ fn cve_2018_5702_dns_rebinding() {
         assert!(good.starts_with("http/1.1 200 ok\r\n"), "{good}");
         assert!(good.contains("access-control-allow-origin: https://good.example\r\n"), "{good}");
         let evil = ask("127.0.0.1", "https://evil.example").await;
-        assert!(evil.starts_with("http/1.1 200 ok\r\n") && !evil.contains("access-control"), "{evil}");
+        assert!(evil.starts_with("http/1.1 403 forbidden\r\n") && !evil.contains("access-control"), "{evil}");
         for host in ["evil.example:2379", "evil.example", "localhost.evil.example", ""] {
             let refused = ask(host, "https://good.example").await;
             assert!(refused.starts_with("http/1.1 421 misdirected request\r\n"), "{host}: {refused}");

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// A response.
@@ -31,7 +31,10 @@ pub struct Http2 {
 
 impl Http2 {
     pub async fn connect(address: &str) -> Self {
-        let socket = TcpStream::connect(address).await.expect("the port is open");
+        Self::over(TcpStream::connect(address).await.expect("the port is open")).await
+    }
+
+    pub async fn over(socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Self {
         let (sender, connection) = h2::client::handshake(socket).await.expect("a handshake");
         tokio::spawn(async move { drop(connection.await) });
         Self { sender }
