@@ -43,9 +43,13 @@ const FILES: &[File] = files![
     SCRIPT "actions.js",
     SCRIPT "api.js",
     SCRIPT "bytes.js",
+    SCRIPT "change.js",
     SCRIPT "chart.js",
     SCRIPT "diff.js",
     SCRIPT "dom.js",
+    SCRIPT "editor.js",
+    SCRIPT "field.js",
+    SCRIPT "folder.js",
     SCRIPT "format.js",
     SCRIPT "key.js",
     SCRIPT "keys.js",
@@ -57,11 +61,16 @@ const FILES: &[File] = files![
     SCRIPT "now.js",
     SCRIPT "poll.js",
     SCRIPT "protobuf.js",
+    SCRIPT "scan.js",
     SCRIPT "screen.js",
+    SCRIPT "search.js",
     SCRIPT "stages.js",
+    SCRIPT "syntax.js",
+    SCRIPT "transfer.js",
     SCRIPT "tree.js",
     SCRIPT "users.js",
     SCRIPT "values.js",
+    SCRIPT "watch.js",
 ];
 
 /// A browser that obeys these headers runs no script but the console's files, even if a key or value got into the page as
@@ -130,7 +139,7 @@ mod tests {
     use super::*;
 
     /// The page must load quickly over a bad connection, too.
-    const BYTES_MAX: usize = 150_000;
+    const BYTES_MAX: usize = 200_000;
 
     fn get(path: &str, known: Option<HeaderValue>) -> Response<Bytes> {
         let mut request = http::Request::get(path);

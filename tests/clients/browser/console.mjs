@@ -5,31 +5,8 @@
 // $CHROMIUM is the browser, and $MODULES the folder where npm installed `package.json`.
 
 import assert from "node:assert/strict";
-import { createRequire } from "node:module";
-import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
-
-const [, , server, pictures] = process.argv;
-const require = createRequire(join(process.env.MODULES, "/"));
-const { chromium } = require("playwright-core");
-const { source: axe } = require("axe-core");
-
-const sizes = { wide: { width: 1440, height: 900 }, narrow: { width: 390, height: 844 } };
-const users = { root: "correct horse", reader: "battery staple" };
-
-const base64 = (text) => Buffer.from(text).toString("base64");
-
-/** Calls the gateway directly, as another client. */
-async function post(path, request, token) {
-  const headers = token ? { authorization: token } : {};
-  const response = await fetch(`${server}/v3/${path}`, { method: "POST", headers, body: JSON.stringify(request) });
-  const reply = await response.json();
-  assert.equal(response.status, 200, `${path}: ${JSON.stringify(reply)}`);
-  return reply;
-}
-
-const put = (key, value, token) => post("kv/put", { key: base64(key), value: base64(value) }, token);
-const logInto = async (name) => (await post("auth/authenticate", { name, password: users[name] })).token;
+import { address, base64, browser, check, logIn, logInto, open, picture, post, put, sizes, users, visit } from "./support.mjs";
 
 // Data
 
@@ -83,54 +60,6 @@ async function fill() {
   await post("auth/user/grant", { user: "reader", role: "jobs" });
   await post("auth/enable", {});
 }
-
-// The browser
-
-const browser = await chromium.launch({
-  executablePath: process.env.CHROMIUM,
-  args: ["--disable-background-networking", "--disable-component-update", "--disable-sync"],
-});
-
-/** Opens the console in a new session. Whatever the page reports as an error fails the test. */
-async function open({ size = "wide", colorScheme = "light" } = {}) {
-  const context = await browser.newContext({ viewport: sizes[size], colorScheme });
-  const page = await context.newPage();
-  page.setDefaultTimeout(20_000);
-  page.problems = [];
-  page.on("pageerror", (error) => page.problems.push(String(error)));
-  page.on("console", (line) => {
-    // Refused calls are shown in the page; the browser logs them as well.
-    if (line.type() === "error" && !line.text().includes("Failed to load resource")) page.problems.push(line.text());
-  });
-  page.on("dialog", (dialog) => page.problems.push(`a dialog: ${dialog.message()}`));
-  page.on("request", (request) => {
-    if (!request.url().startsWith(server)) page.problems.push(`a request to ${request.url()}`);
-  });
-  await page.goto(`${server}/console`);
-  return page;
-}
-
-async function logIn(page, name, password = users[name]) {
-  await page.getByLabel("User").fill(name);
-  await page.getByLabel("Password").fill(password);
-  await page.getByRole("button", { name: "Log in" }).click();
-}
-
-const visit = (page, address) => page.evaluate((hash) => (location.hash = hash), `#/${address}`);
-const address = (key) => `keys/${encodeURIComponent(key)}`;
-
-/** Fails if axe finds a barrier, the page is wider than the screen, or it has reported a problem. */
-async function check(page, name) {
-  // The page's policy forbids to add scripts; this runs it as the developer tools do.
-  await page.evaluate(axe);
-  const { violations } = await page.evaluate(() => globalThis.axe.run());
-  const found = violations.map(({ id, nodes }) => `${id}: ${nodes.map((node) => node.html).join(", ")}`);
-  assert.deepEqual(found, [], `accessibility of ${name}`);
-  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is too wide`);
-  assert.deepEqual(page.problems, [], name);
-}
-
-const picture = (page, name) => page.screenshot({ path: join(pictures, `${name}.png`) });
 
 /** Changes the replies to a call before the page gets them. */
 const changeReplies = (page, path, change) =>
@@ -309,11 +238,11 @@ async function createsKeyThatLooksLikeFlag(page, token) {
   await page.getByRole("button", { name: "jobs/" }).waitFor();
   await page.getByRole("button", { name: "New key…" }).click();
   await page.getByRole("textbox", { name: "Key" }).fill(key);
-  assert.equal(await command(), `kvorumctl put -- ${key} ''`);
+  assert.equal(await command(), `printf '%s\\n' 'mod("${key}") = "0"' '' 'put -- "${key}" ""' '' '' | kvorumctl txn`);
   await page.getByRole("button", { name: "Create key" }).click();
   await page.getByRole("link", { name: key }).waitFor();
   await page.getByRole("button", { name: "Delete…" }).click();
-  assert.equal(await command(), `kvorumctl del -- ${key}`);
+  assert.ok((await command()).includes(`'del -- "${key}"'`));
   await page.keyboard.press("Escape");
   await post("kv/deleterange", { key: base64(key) }, token);
 }

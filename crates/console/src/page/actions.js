@@ -1,25 +1,39 @@
-// Dialogs for everything that changes the cluster. Each shows the command of kvorumctl that does the same, so that people
-// can repeat it in a script.
+// Dialogs for everything that changes the cluster. Each shows the command of kvorumctl that does the same, if there is one, so
+// that people can repeat it in a script.
 
-import { printableText } from "./bytes.js";
-import { alertBox, h, replace } from "./dom.js";
+import { printable, printableText } from "./bytes.js";
+import { alertBox, h, replace, verbatim } from "./dom.js";
+import { integer } from "./format.js";
+
+export const NAMES_SHOWN = 1000;
 
 /**
  * Opens a dialog and runs the action if somebody confirms it.
  * @param {object} action
  * @param {string} action.title also the text of its button
  * @param {string} action.text what will happen
- * @param {{name: string, label: string, type?: string, value?: string, optional?: boolean, options?: string[]}[]} action.fields what to ask for
- * @param {string} action.confirm for dangerous actions: the name that must be typed
- * @param {(values: object) => string} action.command the command of kvorumctl
- * @param {(values: object) => Promise<void>} action.run
+ * @param {unknown} [action.details] a preview
+ * @param {{name: string, label: string, type?: string, value?: string, optional?: boolean, options?: string[], field?: object}[]} [action.fields]
+ * what to ask for; `field` is a control from field.js
+ * @param {string} [action.confirm] for dangerous actions: the name that must be typed
+ * @param {(values: object) => string | null} [action.command] the arguments of kvorumctl
+ * @param {(values: object) => string | null} [action.script] instead of these, a whole line for a shell
+ * @param {(values: object, closed: AbortSignal) => Promise<void>} action.run
  */
-export function openAction({ title, text, fields = [], confirm, command, run }) {
+export function openAction({ title, text, details, fields = [], confirm, command, script, run }) {
   const problem = h("div", {});
-  const shownCommand = h("code", {});
+  const shownCommand = commandBox();
+  const closing = new AbortController();
+  let isRunning = false;
   const button = h("button", { class: confirm ? "danger" : "primary", disabled: confirm !== undefined }, title);
-  const inputs = fields.map(({ name, label, type = "text", value = "", optional, options }) => {
-    const attributes = { id: `field-${name}`, name, required: !optional, value };
+  const refuseLines = (event) => {
+    if (!/[\r\n]/.test(event.clipboardData.getData("text/plain").replace(/\r?\n$/, ""))) return;
+    event.preventDefault();
+    replace(problem, alertBox("Nothing was pasted: this field takes one line, and the text has several."));
+  };
+  const inputs = fields.map(({ name, label, type = "text", value = "", optional, options, field }) => {
+    if (field) return [h("label", { for: `field-${name}` }, label), field.element];
+    const attributes = { id: `field-${name}`, name, required: !optional, value, onpaste: refuseLines };
     const control = options
       ? h(
           "select",
@@ -31,21 +45,30 @@ export function openAction({ title, text, fields = [], confirm, command, run }) 
   });
   const typed =
     confirm !== undefined && h("input", { id: "confirm", autocomplete: "off", autocapitalize: "none", spellcheck: "false" });
-  const values = () => Object.fromEntries(fields.map(({ name }) => [name, form.elements[name].value]));
+  const valueOf = ({ name, type, field }) => {
+    const value = field ? field.text() : form.elements[name].value;
+    // The gateway and kvorumctl read 1e3 and 010 differently.
+    return type === "number" && value && Number.isSafeInteger(Number(value)) ? String(Number(value)) : value;
+  };
+  const values = () => Object.fromEntries(fields.map((field) => [field.name, valueOf(field)]));
   const refresh = () => {
-    shownCommand.textContent = `kvorumctl ${command(values())}`;
-    if (typed) button.disabled = typed.value !== printableText(confirm);
+    const words = command?.(values());
+    shownCommand.show(words ? `kvorumctl ${words}` : script?.(values()));
+    button.disabled = isRunning || (typed && typed.value !== printableText(confirm));
   };
   const submit = async (event) => {
     event.preventDefault();
-    button.disabled = true;
+    if (button.disabled) return;
+    button.disabled = isRunning = true;
     replace(problem);
     try {
-      await run(values());
+      await run(values(), closing.signal);
       dialog.close();
     } catch (error) {
       replace(problem, alertBox(error.message));
-      button.disabled = false;
+      problem.scrollIntoView({ block: "nearest" });
+      isRunning = false;
+      refresh();
     }
   };
   const form = h(
@@ -53,17 +76,40 @@ export function openAction({ title, text, fields = [], confirm, command, run }) 
     { onsubmit: submit, oninput: refresh },
     h("h2", { id: "action" }, title),
     h("p", {}, text),
+    details,
     inputs,
     typed && [h("label", { for: "confirm" }, "To confirm, type ", h("code", {}, confirm)), typed],
-    h("p", { class: "command" }, h("span", { class: "quiet" }, "The same in a terminal"), shownCommand),
+    shownCommand.element,
     problem,
     h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), button),
   );
-  const dialog = h("dialog", { "aria-labelledby": "action", onclose: () => dialog.remove() }, form);
+  const dialog = h("dialog", { "aria-labelledby": "action", onclose: () => (closing.abort(), dialog.remove()) }, form);
   document.body.append(dialog);
   refresh();
   dialog.showModal();
-  (form.querySelector("input, select") ?? button).focus();
+  (form.querySelector("input, select, textarea") ?? button).focus();
+}
+
+/** Shows a line for a shell, or nothing. */
+export function commandBox() {
+  const code = h("code", { tabindex: 0 });
+  const element = h("p", { class: "command" }, h("span", { class: "quiet" }, "The same in a terminal"), code);
+  const show = (line) => {
+    element.hidden = !line;
+    code.textContent = line ?? "";
+  };
+  return { element, show };
+}
+
+/** For a preview: the first of `count` keys that an action concerns. */
+export function nameList(label, keys, count = keys.length) {
+  const shown = keys.slice(0, NAMES_SHOWN);
+  return (
+    count > 0 && [
+      h("h3", {}, count > shown.length ? `${label}: the first ${integer(shown.length)} of ${integer(count)}` : label),
+      h("pre", { tabindex: 0, role: "region", "aria-label": label }, verbatim(shown.map(printable).join("\n"))),
+    ]
+  );
 }
 
 /** A button that opens such a dialog. */

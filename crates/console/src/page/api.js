@@ -3,7 +3,17 @@
 const gateway = new URL("../v3/", import.meta.url);
 
 /** gRPC's codes for errors that the console handles. */
-export const Code = { invalidArgument: 3, deadlineExceeded: 4, permissionDenied: 7, unavailable: 14, unauthenticated: 16 };
+export const Code = {
+  canceled: 1,
+  unknown: 2,
+  invalidArgument: 3,
+  deadlineExceeded: 4,
+  permissionDenied: 7,
+  exhausted: 8,
+  internal: 13,
+  unavailable: 14,
+  unauthenticated: 16,
+};
 
 /** How long the page waits for the leader when it opens. A member takes a while to notice that its leader is gone. */
 const LEADER_SECONDS_MAX = 4;
@@ -30,48 +40,82 @@ export const session = {
   get user() {
     return sessionStorage.getItem(storage.user);
   },
+  get token() {
+    return sessionStorage.getItem(storage.token);
+  },
 };
 
 let lostSession = () => {};
 
-/** Sets what happens when the server no longer accepts the token. */
+/** Sets what happens when the server no longer accepts the token. It gets the name of the user, but not after a logout. */
 export const onLostSession = (handler) => (lostSession = handler);
 
 /**
  * Makes one call, such as `call("kv/range", { key })`, and returns the response.
- * @param {{signal?: AbortSignal, seconds?: number, needsLeader?: boolean}} options cancel the call; `needsLeader` does so at once
- * if the member has no leader
+ * @param {string} path
+ * @param {object} request
+ * @param {{signal?: AbortSignal, seconds?: number, needsLeader?: boolean, bytesMax?: number}} options cancel the call;
+ * `needsLeader` does so at once if the member has no leader, `bytesMax` if the reply is longer
  */
-export async function call(path, request = {}, { signal, seconds = 10, needsLeader = false } = {}) {
-  const token = sessionStorage.getItem(storage.token);
-  const headers = { "content-type": "application/json", "grpc-timeout": `${seconds}S` };
-  if (token) headers.authorization = token;
+export async function call(path, request = {}, { signal, seconds = 10, needsLeader = false, bytesMax = Infinity } = {}) {
+  const { token } = session;
+  const headers = { "grpc-timeout": `${seconds}S` };
   if (needsLeader) headers["grpc-metadata-hasleader"] = "true";
   // The server observes the timeout too. The browser's is for a server that does not answer.
   const signals = [AbortSignal.timeout((seconds + 2) * 1000), signal].filter(Boolean);
   let response;
   let text;
   try {
-    response = await fetch(new URL(path, gateway), {
-      method: "POST",
-      headers,
-      body: JSON.stringify(request),
-      cache: "no-store",
-      signal: AbortSignal.any(signals),
-    });
-    text = await response.text();
+    response = await send(path, request, headers, AbortSignal.any(signals));
+    text = await (bytesMax === Infinity ? response.text() : readAtMost(response, bytesMax));
   } catch (error) {
     if (signal?.aborted) throw error;
     throw new CallError(error.name === "TimeoutError" ? "The member does not answer." : "The member cannot be reached.");
   }
+  if (text === null) throw new CallError("The reply is too large.", Code.exhausted);
   const reply = parse(text);
   if (response.ok && reply) return reply;
-  const code = reply?.code;
-  if (token && code === Code.unauthenticated && path !== "auth/authenticate") {
-    forget();
-    lostSession();
+  const error = new CallError(reply?.message ?? (text.trim() || `HTTP status ${response.status}`), reply?.code);
+  if (path !== "auth/authenticate" && checkLogin(token, error)) {
+    throw new CallError("Your login had expired, so the request was refused. Try again.", Code.unauthenticated);
   }
-  throw new CallError(reply?.message ?? (text.trim() || `HTTP status ${response.status}`), code);
+  throw error;
+}
+
+export function send(path, request, headers, signal) {
+  return fetch(new URL(path, gateway), {
+    method: "POST",
+    headers: { "content-type": "application/json", ...headers, ...(session.token && { authorization: session.token }) },
+    body: JSON.stringify(request),
+    cache: "no-store",
+    signal,
+  });
+}
+
+async function readAtMost(response, bytesMax) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let text = "";
+  while (text.length <= bytesMax) {
+    const { done, value } = await reader.read();
+    if (done) return text;
+    text += value;
+  }
+  await reader.cancel();
+  return null;
+}
+
+/** Returns whether an error means that this token has expired. If it is still in use, the session ends. */
+export function checkLogin(token, error) {
+  const { code, message } = error;
+  // A watch is refused without a code. A JWT is also outdated by any change of users or roles.
+  if (!token || !(code === Code.unauthenticated || /invalid auth token|revision of auth store is old/.test(message)))
+    return false;
+  if (token === session.token) {
+    const { user } = session;
+    forget();
+    lostSession(user);
+  }
+  return true;
 }
 
 function parse(text) {

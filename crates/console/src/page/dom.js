@@ -90,5 +90,7 @@ export const panel = (title, ...content) => h("section", { class: "panel" }, h("
 /** An error or another message that a screen reader reads out at once. */
 export const alertBox = (text) => h("p", { class: "message bad", role: "alert" }, text);
 
+export const errorBox = (error) => alertBox(error.message);
+
 /** Shows that work is under way, but only if it takes long enough to notice. */
 export const waiting = () => h("p", { class: "waiting", role: "status" }, "Loading…");

@@ -8,6 +8,8 @@ const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 
 export const integer = (value) => whole.format(number(value));
 
+export const keyCount = (count) => `${integer(count)} ${number(count) === 1 ? "key" : "keys"}`;
+
 /** Three significant digits with a unit, as in `1.25 MB`. */
 function scaled(value, step, units) {
   let unit = 0;
@@ -55,8 +57,9 @@ export function quote(value) {
   const bytes = typeof value === "string" ? fromText(value) : value;
   if (bytes.includes(0)) return "(a zero byte cannot be typed)";
   const text = toText(bytes);
-  if (text !== null && /^[\w@%+=:,./-]+$/.test(text)) return text;
-  if (text !== null && text === printable(bytes)) return `'${text.replaceAll("'", "'\\''")}'`;
+  // zsh expands a word that begins with "=", and browsers copy a no-break space as a space.
+  if (text !== null && /^(?![=%])[\w@%+=:,./-]+$/.test(text)) return text;
+  if (text !== null && text === printable(bytes) && !/[^\S ]/.test(text)) return `'${text.replaceAll("'", "'\\''")}'`;
   const isPlain = (byte) => byte > 31 && byte < 127 && !"'\\".includes(String.fromCharCode(byte));
   const escaped = Array.from(bytes, (byte) =>
     isPlain(byte) ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`,

@@ -2,66 +2,82 @@
 
 import { openAction } from "./actions.js";
 import { Code, call } from "./api.js";
-import { equal, fromBase64, fromText, printable, toBase64 } from "./bytes.js";
-import { differences } from "./diff.js";
-import { alertBox, h, replace, verbatim, waiting } from "./dom.js";
-import { identifier, integer, number, operands, size } from "./format.js";
-import { decode, textBlock } from "./values.js";
+import { fromBase64, printable, toBase64 } from "./bytes.js";
+import { alertBox, h, replace, waiting } from "./dom.js";
+import { deletion, editor, restoration } from "./editor.js";
+import { identifier, integer, number, size } from "./format.js";
+import { backLink } from "./tree.js";
+import { decode, differenceBlock, textBlock } from "./values.js";
+import { throttled, watch } from "./watch.js";
 
 const REVISIONS_PER_PAGE = 10;
-/** Longer texts are compared only up to here. */
-const COMPARED_CHARACTERS_MAX = 500_000;
-/** Each line of a comparison is an element of the page. */
-const DIFFERENCE_LINES_MAX = 2000;
 
-/** Fills `detail`. Calls `changed` after a deletion. */
+/** Fills `detail`, and follows the key until `signal`. Calls `changed` when the key appears or disappears. */
 export async function showKey(detail, key, signal, changed) {
-  const reload = () => showKey(detail, key, signal, changed);
   const heading = h("h2", { class: "key" }, h("bdi", {}, printable(key)));
-  // The previous key stays until there is something to show instead of it.
-  const patience = setTimeout(() => replace(detail, heading, waiting()), 100);
-  detail.shown = key;
-  let revisions;
-  try {
-    revisions = await readRevisions(key, 0, signal);
-  } catch (error) {
-    clearTimeout(patience);
-    if (!signal.aborted && detail.shown === key) replace(detail, back(), heading, alertBox(refusal(error)));
-    return;
-  }
-  clearTimeout(patience);
-  if (detail.shown !== key) return;
-  const [current] = revisions.found;
-  if (!current) {
-    replace(detail, back(), heading, h("p", { class: "message" }, "This key does not exist."));
-    return;
-  }
-  const history = h("div", {});
-  const showCurrent = () => replace(history, historyOf(key, revisions, signal));
-  const edit = () => replace(history, editor(key, current, reload, showCurrent));
-  if (current.isDeleted) {
-    const text = `This key was deleted at revision ${integer(current.mod_revision)}.`;
-    replace(detail, back(), heading, h("p", { class: "message" }, text), history);
-    return showCurrent();
-  }
-  const isText = decode(current.value).source !== null;
-  replace(
-    detail,
-    back(),
-    heading,
-    facts(current),
-    h(
-      "div",
-      { class: "buttons" },
-      h("button", { onclick: edit, disabled: !isText, title: isText ? null : "Only text can be edited here." }, "Edit"),
-      h("button", { class: "danger", onclick: () => openAction(deletion(key, current, () => (changed(), reload()))) }, "Delete…"),
-    ),
-    history,
-  );
-  showCurrent();
-}
+  const [summary, notice] = [h("div", {}), h("div", { role: "status" })];
+  // What somebody reads or edits is not replaced: a notice tells of the change.
+  let [isInUse, isEditing] = [false, false];
+  const use = () => (isInUse = true);
+  const history = h("div", { onpointerdown: use, onfocusin: use, onwheel: use, onchange: use });
+  let current;
+  const exists = () => Boolean(current) && !current.isDeleted;
 
-const back = () => h("a", { class: "back", href: "#/keys" }, "‹ Keys");
+  const edit = () => {
+    isEditing = editButton.disabled = true;
+    replace(history, editor(key, current, reload));
+    history.querySelector("textarea").focus();
+  };
+  const editButton = h("button", { onclick: edit }, "Edit");
+  const deleteButton = h("button", { class: "danger", onclick: () => openAction(deletion(key, current, reload)) }, "Delete…");
+  const buttons = h("div", { class: "buttons" }, editButton, deleteButton);
+  const draw = (revisions) => {
+    const existed = exists();
+    const isFirst = !summary.hasChildNodes();
+    [current] = revisions.found;
+    isInUse = isEditing = false;
+    const absence = current ? `This key was deleted at revision ${integer(current.mod_revision)}.` : "This key does not exist.";
+    replace(summary, exists() ? facts(current) : h("p", { class: "message" }, absence));
+    buttons.hidden = !exists();
+    editButton.disabled = !exists() || decode(current.value).source === null;
+    editButton.title = editButton.disabled ? "Only text can be edited here." : "";
+    const newest = current;
+    replace(notice);
+    replace(history, current && historyOf(key, revisions, signal, (old) => openAction(restoration(key, newest, old, reload))));
+    if (!isFirst && existed !== exists()) changed();
+  };
+  const warn = (error) => replace(notice, h("p", { class: "message warn" }, `This may be out of date. ${refusal(error)}`));
+  // One read at a time, so that an older reply never replaces a newer one.
+  let reading = Promise.resolve();
+  const inTurn = (work) => (reading = reading.then(work).catch(warn));
+  const reload = () => inTurn(async () => draw(await readRevisions(key, 0, signal)));
+  const update = async () => {
+    const { kvs: [stored] = [] } = await call("kv/range", { key: toBase64(key), keys_only: true }, { signal });
+    if (stored?.mod_revision === (exists() ? current.mod_revision : undefined)) return replace(notice);
+    const revisions = !isInUse && !isEditing && (await readRevisions(key, 0, signal));
+    if (revisions && !isInUse && !isEditing) return draw(revisions);
+    const text = stored ? `This key has a newer revision, ${integer(stored.mod_revision)}. ` : "This key no longer exists. ";
+    replace(notice, h("p", { class: "message warn" }, text, !isEditing && showButton));
+  };
+  const showButton = h("button", { class: "plain", onclick: reload }, "Show");
+
+  // The previous key stays until there is something to show instead of it.
+  const patience = setTimeout(() => signal.aborted || replace(detail, heading, waiting()), 100);
+  try {
+    draw(await readRevisions(key, 0, signal));
+  } catch (error) {
+    if (!signal.aborted) replace(detail, backLink(), heading, alertBox(refusal(error)));
+    return;
+  } finally {
+    clearTimeout(patience);
+  }
+  if (signal.aborted) return;
+  replace(detail, backLink(), heading, summary, h("div", { class: "toolbar" }, buttons, notice), history);
+  watch({ key: toBase64(key) }, signal, {
+    changed: throttled(signal, () => inTurn(update)),
+    failed: (message) => warn({ message }),
+  });
+}
 
 const refusal = (error) =>
   error.code === Code.permissionDenied ? "You may not read this key: none of your roles has the permission." : error.message;
@@ -97,7 +113,10 @@ async function readRevisions(key, before, signal) {
   const first = found.at(-1);
   if (!first) return { found, end: "" };
   const isCreated = !first.isDeleted && number(first.version) === 1;
-  return { found, end: isCreated ? `Created at revision ${integer(first.mod_revision)}.` : "Older revisions have been compacted." };
+  return {
+    found,
+    end: isCreated ? `Created at revision ${integer(first.mod_revision)}.` : "Older revisions have been compacted.",
+  };
 }
 
 /** A revision with its value and who made it. `null` if it has just been compacted. */
@@ -113,21 +132,24 @@ async function readRevision(name, { revision, version, last_revision, change }, 
 }
 
 /** The list of revisions, and beside it the chosen one: its value, or how it differs from another one. */
-function historyOf(key, { found, end }, signal) {
+function historyOf(key, { found, end }, signal, restore) {
   const revisions = [...found];
   const view = h("div", { class: "view" });
   const list = h("ol", { class: "revisions" });
   const other = h("select", { id: "other" });
   let chosen = 0;
+  const restoreButton = h("button", { onclick: () => restore(revisions[chosen]) }, "Restore…");
 
   const draw = () => {
     const { value, mod_revision, isDeleted } = revisions[chosen];
     const compared = revisions.find((revision) => revision.mod_revision === other.value);
+    const { text, kind } = decode(value);
+    restoreButton.hidden = chosen === 0 || Boolean(isDeleted);
     replace(
       view,
       compared
         ? differenceView(compared, revisions[chosen])
-        : textBlock(isDeleted ? "(deleted)" : decode(value).text || "(empty)", `Value at revision ${integer(mod_revision)}`),
+        : textBlock(isDeleted ? "(deleted)" : text || "(empty)", `Value at revision ${integer(mod_revision)}`, kind),
     );
     for (const [index, item] of [...list.children].entries()) {
       item.querySelector("button")?.setAttribute("aria-pressed", String(index === chosen));
@@ -176,7 +198,12 @@ function historyOf(key, { found, end }, signal) {
     "div",
     { class: "history" },
     h("div", { class: "panel" }, h("h3", {}, "History"), list),
-    h("div", { class: "panel value" }, h("div", { class: "compare" }, h("label", { for: "other" }, "Compare with"), other), view),
+    h(
+      "div",
+      { class: "panel value" },
+      h("div", { class: "compare" }, h("label", { for: "other" }, "Compare with"), other, restoreButton),
+      view,
+    ),
   );
 }
 
@@ -193,9 +220,6 @@ const revisionButton = ({ mod_revision, version, value, isDeleted, change }, onc
 const author = ({ time, user, client }) =>
   [user, client?.replace(/:\d+$/, ""), time && new Date(time).toLocaleString("en-GB")].filter(Boolean).join(" · ");
 
-/** Lines of context around a change. */
-const CONTEXT_LINES = 3;
-
 function differenceView(from, to) {
   const [before, after] = number(from.mod_revision) < number(to.mod_revision) ? [from, to] : [to, from];
   return differenceBlock(
@@ -203,134 +227,4 @@ function differenceView(from, to) {
     after.value,
     `Changes from revision ${integer(before.mod_revision)} to ${integer(after.mod_revision)}`,
   );
-}
-
-function differenceBlock(before, after, label) {
-  const note = (text) => h("p", { class: "quiet" }, text);
-  if (equal(before, after)) return note("The values are the same.");
-  const decoded = [before, after].map(decode);
-  const [old, now] = decoded.map(({ text }) => text.slice(0, COMPARED_CHARACTERS_MAX));
-  if (old === now) return note("The values differ beyond what is shown: in a part that is left out, or in their formatting.");
-  const lines = differences(old, now);
-  const isNear = lines.map((_, index) =>
-    lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(({ kind }) => kind !== "same"),
-  );
-  const tags = { same: "span", removed: "del", added: "ins" };
-  const signs = { same: " ", removed: "−", added: "+" };
-  // Of the lines between two changes, the first stands for all.
-  const relevant = [...lines.keys()].filter((index) => index === 0 || isNear[index] || isNear[index - 1]);
-  const shown = relevant.slice(0, DIFFERENCE_LINES_MAX).map((index) => {
-    const { kind, text } = lines[index];
-    if (isNear[index]) return h(tags[kind], { class: "line" }, verbatim(`${signs[kind]} ${text}\n`));
-    return h("span", { class: "line quiet" }, verbatim("…\n"));
-  });
-  const isShortened = decoded.some(({ text, isPartial }) => isPartial || text.length > COMPARED_CHARACTERS_MAX);
-  return [
-    note(label),
-    h("pre", { tabindex: 0, role: "region", "aria-label": label }, shown),
-    relevant.length > shown.length && note(`The first ${integer(shown.length)} of ${integer(relevant.length)} lines.`),
-    isShortened && note("The values may also differ in parts that are not shown."),
-  ];
-}
-
-/**
- * A form for the value. It only overwrites the revision that it began with: if somebody else was faster, it shows what they
- * changed.
- */
-function editor(key, opened, saved, cancel) {
-  const problem = h("div", {});
-  let current = opened;
-  // A form field turns all ends of lines into line feeds.
-  const source = decode(opened.value).source;
-  const hasReturns = source.includes("\r\n");
-  if (source.replaceAll("\r\n", "").includes("\r") || (hasReturns && /(^|[^\r])\n/.test(source))) {
-    return h("p", { class: "message" }, "This value mixes different ends of lines, which would be lost here.");
-  }
-  const area = h("textarea", { id: "value", class: "key", spellcheck: "false", rows: 16, value: source });
-  const typed = () => fromText(hasReturns ? area.value.replaceAll("\n", "\r\n") : area.value);
-  const save = async (event) => {
-    event.preventDefault();
-    replace(problem);
-    try {
-      const { succeeded, newer } = await replaceValue(key, current.mod_revision, typed());
-      if (succeeded) return saved();
-      if (!newer) return replace(problem, alertBox("Not saved: somebody deleted this key in the meantime."));
-      replace(
-        problem,
-        conflict(newer, typed()),
-        h(
-          "button",
-          {
-            type: "button",
-            onclick: () => {
-              current = newer;
-              replace(
-                problem,
-                h("p", { class: "message", role: "status" }, `Save now replaces revision ${integer(newer.mod_revision)}.`),
-              );
-            },
-          },
-          "Keep my text anyway",
-        ),
-      );
-    } catch (error) {
-      replace(problem, alertBox(error.message));
-    }
-  };
-  return h(
-    "form",
-    { class: "panel editor", onsubmit: save },
-    h("label", { for: "value" }, "Value"),
-    area,
-    problem,
-    h(
-      "p",
-      { class: "command" },
-      h("span", { class: "quiet" }, "The same in a terminal"),
-      h("code", {}, `kvorumctl put --ignore-lease ${operands(key)} < FILE`),
-    ),
-    h(
-      "div",
-      { class: "buttons" },
-      h("button", { type: "button", onclick: cancel }, "Cancel"),
-      h("button", { class: "primary" }, "Save"),
-    ),
-  );
-}
-
-const conflict = (newer, mine) => [
-  alertBox(`Not saved: somebody changed this key in the meantime, at revision ${integer(newer.mod_revision)}.`),
-  differenceBlock(newer.value, mine, "From their value to yours"),
-];
-
-const unchangedSince = (key, revision) => ({ key, target: "MOD", result: "EQUAL", mod_revision: String(revision) });
-
-/** Replaces the value if the key is still at this revision. Otherwise returns the newer one. */
-async function replaceValue(key, revision, value) {
-  const name = toBase64(key);
-  const { succeeded, responses } = await call("kv/txn", {
-    compare: [unchangedSince(name, revision)],
-    success: [{ request_put: { key: name, value: toBase64(value), ignore_lease: true } }],
-    failure: [{ request_range: { key: name } }],
-  });
-  const [newer] = responses[0].response_range?.kvs ?? [];
-  return { succeeded, newer: newer && { ...newer, value: fromBase64(newer.value) } };
-}
-
-function deletion(key, { mod_revision }, done) {
-  return {
-    title: "Delete key",
-    text: `Deletes ${printable(key)}. Its value can be read until its revisions are compacted, with --rev=${mod_revision}.`,
-    confirm: printable(key),
-    command: () => `del ${operands(key)}`,
-    async run() {
-      const encoded = toBase64(key);
-      const { succeeded } = await call("kv/txn", {
-        compare: [unchangedSince(encoded, mod_revision)],
-        success: [{ request_delete_range: { key: encoded } }],
-      });
-      if (!succeeded) throw new Error("Not deleted: somebody changed this key in the meantime. Open it again to see how.");
-      done();
-    },
-  };
 }

@@ -2,22 +2,14 @@
 
 import { call, readOwnRoles, session } from "./api.js";
 import { openAction } from "./actions.js";
-import {
-  describeRange,
-  empty,
-  equal,
-  everything,
-  fromAddress,
-  fromBase64,
-  fromText,
-  prefixEnd,
-  toAddress,
-  toBase64,
-} from "./bytes.js";
+import { describeRange, empty, equal, everything, fromAddress, fromBase64, fromText, prefixEnd, toAddress } from "./bytes.js";
 import { alertBox, h, replace } from "./dom.js";
-import { operands } from "./format.js";
+import { creation } from "./editor.js";
+import { showFolder } from "./folder.js";
 import { showKey } from "./key.js";
-import { keyLink, markCurrent, tree } from "./tree.js";
+import { rangeOf } from "./scan.js";
+import { searchResults } from "./search.js";
+import { FOLDER, folderAddress, folderLink, keyLink, markCurrent, tree, updateTree } from "./tree.js";
 
 const SEARCH_DELAY_MILLISECONDS = 150;
 
@@ -39,8 +31,30 @@ export function showKeys(main, rest, signal) {
     { "aria-label": "Folders end with" },
     ["/", ".", ":", "-"].map((text) => h("option", {}, text)),
   );
-  const refresh = () =>
-    showTree(list, search.value, fromText(separator.value), signal).catch((error) => replace(list, alertBox(error.message)));
+  const modes = { prefix: "Name begins with", name: "Name contains", value: "Name or value contains" };
+  const mode = h(
+    "select",
+    { "aria-label": "Kind of search" },
+    Object.entries(modes).map(([value, text]) => h("option", { value }, text)),
+  );
+  const prefix = () => (mode.value === "prefix" ? search.value : "");
+  const all = h("a", {});
+  const [nextList, nextDetail] = [successive(signal), successive(signal)];
+  const refresh = async () => {
+    const listing = nextList();
+    all.href = folderAddress(fromText(prefix()));
+    replace(all, prefix() ? "All with this prefix" : "All keys");
+    search.placeholder = search.ariaLabel = mode.value === "prefix" ? "Search by prefix" : "Search for a text";
+    try {
+      if (prefix() === search.value) return await showTree(list, search.value, fromText(separator.value), listing);
+      const readable = session.isRoot ? [rangeOf(empty)] : await readableRanges(listing);
+      const ranges = readable.map(({ key = rangeOf(empty).key, range_end }) => ({ key, range_end }));
+      replace(list, searchResults(ranges, search.value, mode.value === "value", listing));
+    } catch (error) {
+      if (!listing.aborted) replace(list, alertBox(error.message));
+    }
+  };
+  mode.addEventListener("change", refresh);
   let timer;
   search.addEventListener("input", () => {
     clearTimeout(timer);
@@ -49,16 +63,23 @@ export function showKeys(main, rest, signal) {
   separator.addEventListener("change", refresh);
   const open = (event) => {
     event.preventDefault();
-    if (search.value) location.hash = `#/keys/${toAddress(fromText(search.value))}`;
+    if (prefix()) location.hash = `#/keys/${toAddress(fromText(search.value))}`;
   };
 
-  const choose = (address) => {
+  let chosen = null;
+  const choose = (written) => {
+    const suffix = written.endsWith(FOLDER) ? FOLDER : "";
+    const key = fromAddress(written.slice(0, written.length - suffix.length));
     // Others may write the same key differently in a link.
-    if (address !== "") history.replaceState(null, "", `#/keys/${toAddress(fromAddress(address))}`);
+    const address = toAddress(key) + suffix;
+    if (address !== "") history.replaceState(null, "", `#/keys/${address}`);
+    if (address === chosen) return;
+    chosen = address;
+    const showing = nextDetail();
     screen.classList.toggle("chosen", address !== "");
     markCurrent(list);
     if (address === "") replace(detail, h("p", { class: "quiet" }, "Choose a key, or type its whole name and press Enter."));
-    else showKey(detail, fromAddress(address), signal, refresh);
+    else (suffix ? showFolder : showKey)(detail, key, showing, () => updateTree(list));
   };
 
   replace(
@@ -66,9 +87,9 @@ export function showKeys(main, rest, signal) {
     h(
       "div",
       { class: "side panel" },
-      h("form", { class: "search", role: "search", onsubmit: open }, search, separator),
+      h("form", { class: "search", role: "search", onsubmit: open }, mode, separator, search),
       list,
-      h("div", { class: "buttons" }, h("button", { onclick: () => openAction(newKey(search.value, refresh)) }, "New key…")),
+      h("div", { class: "buttons" }, h("button", { onclick: () => openAction(creation(prefix(), refresh)) }, "New key…"), all),
     ),
     detail,
   );
@@ -76,6 +97,18 @@ export function showKeys(main, rest, signal) {
   choose(rest);
   refresh();
   return choose;
+}
+
+/** Returns a function that gives out signals. Each ends with the next one, or with `signal`. */
+function successive(signal) {
+  let last = new AbortController();
+  signal.addEventListener("abort", () => last.abort());
+  return () => {
+    last.abort();
+    last = new AbortController();
+    if (signal.aborted) last.abort();
+    return last.signal;
+  };
 }
 
 /** Shows what begins with the searched text; without one, everything that the user may read. */
@@ -91,7 +124,10 @@ async function showTree(list, searched, separator, signal) {
       const [begin, end] = [fromBase64(key), fromBase64(range_end)];
       if (end.length === 0) return h("p", {}, keyLink(begin));
       if (!equal(end, prefixEnd(begin))) return h("p", { class: "key" }, describeRange(key, range_end));
-      return [h("h2", { class: "key" }, describeRange(key, range_end)), tree(begin, separator, signal)];
+      return [
+        h("div", { class: "row" }, h("h2", { class: "key" }, describeRange(key, range_end)), folderLink(begin)),
+        tree(begin, separator, signal),
+      ];
     }),
   );
 }
@@ -104,23 +140,3 @@ async function readableRanges(signal) {
 
 const isEverything = ({ key, range_end }) =>
   equal(fromBase64(range_end), everything) && [empty, everything].some((first) => equal(fromBase64(key), first));
-
-const newKey = (prefix, created) => ({
-  title: "Create key",
-  text: "If the key exists already, nothing changes.",
-  fields: [
-    { name: "key", label: "Key", value: prefix },
-    { name: "value", label: "Value", optional: true },
-  ],
-  command: ({ key, value }) => `put ${operands(key, value)}`,
-  async run({ key, value }) {
-    const name = toBase64(fromText(key));
-    const { succeeded } = await call("kv/txn", {
-      compare: [{ key: name, target: "CREATE", result: "EQUAL", create_revision: "0" }],
-      success: [{ request_put: { key: name, value: toBase64(fromText(value)) } }],
-    });
-    if (!succeeded) throw new Error("This key exists already. Open it to change it.");
-    location.hash = `#/keys/${toAddress(fromText(key))}`;
-    created();
-  },
-});

@@ -4,7 +4,7 @@ import { actionButton } from "./actions.js";
 import { call } from "./api.js";
 import { fromBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
-import { identifier, integer, number, seconds } from "./format.js";
+import { identifier, integer, number, operands, seconds } from "./format.js";
 import { refreshable, then } from "./screen.js";
 import { keyLink } from "./tree.js";
 
@@ -74,7 +74,7 @@ const grant = (refresh) => ({
   title: "Grant lease",
   text: "Keys can be attached to it. They are deleted when it expires.",
   fields: [{ name: "ttl", label: "Seconds", type: "number", value: "60" }],
-  command: ({ ttl }) => `lease grant ${ttl}`,
+  command: ({ ttl }) => `lease grant ${operands(ttl)}`,
   run: then(({ ttl }) => call("lease/grant", { TTL: ttl }), refresh),
 });
 

@@ -5,8 +5,8 @@ import { alertBox, h, replace } from "./dom.js";
 
 const NO_LEADER = "Logging in needs a leader, and this member reaches none. Check that most members run and reach each other.";
 
-/** Shows the form until somebody has logged in, then calls `done`. */
-export function showLogin(main, done) {
+/** Shows the form until somebody has logged in, then calls `done`. `draftOwner` is a user whose unsaved work is kept. */
+export function showLogin(main, done, draftOwner) {
   const problem = h("div", {}, session.isProvisional && alertBox(NO_LEADER));
   const button = h("button", { class: "primary" }, "Log in");
   const name = h("input", { id: "user", name: "username", autocomplete: "username", autocapitalize: "none", required: true });
@@ -31,6 +31,8 @@ export function showLogin(main, done) {
       "form",
       { class: "login panel", onsubmit: submit },
       h("h1", {}, "Log in"),
+      draftOwner &&
+        h("p", { class: "message" }, `Your login has expired. Log in as ${draftOwner} to continue with what you typed.`),
       h("label", { for: "user" }, "User"),
       name,
       h("label", { for: "password" }, "Password"),

@@ -26,6 +26,8 @@ const account = h("div", { class: "account" });
 const main = h("main", { id: "main", tabindex: -1 }, waiting());
 let leaving = new AbortController();
 let shown = { name: "", change: null };
+/** While a user whose login expired logs in again: the screen and the dialogs with what was typed. */
+let draft = null;
 
 /** `#/keys/some/key` is the screen `keys` with the rest `some/key`. */
 function address() {
@@ -38,6 +40,11 @@ function show() {
   if (name === shown.name && shown.change) return shown.change(rest);
   leaving.abort();
   leaving = new AbortController();
+  showFrame(name);
+  shown = { name, change: screens[name].show(main, rest, leaving.signal) };
+}
+
+function showFrame(name) {
   document.title = `${screens[name].title} · Kvorum`;
   replace(
     navigation,
@@ -52,15 +59,14 @@ function show() {
       h("button", { class: "plain", onclick: logOut }, "Log out"),
     ],
   );
-  shown = { name, change: screens[name].show(main, rest, leaving.signal) };
 }
 
 async function begin() {
   try {
     if (await beginSession()) askToLogIn();
-    else show();
+    else resume();
   } catch (error) {
-    leave();
+    if (!draft) leave();
     replace(main, alertBox(error.message), h("button", { onclick: begin }, "Try again"));
   }
 }
@@ -70,16 +76,37 @@ function leave() {
   shown = { name: "", change: null };
 }
 
-function askToLogIn() {
-  leave();
+function resume() {
+  const kept = draft;
+  draft = null;
+  if (!kept) return show();
+  if (session.required && session.user !== kept.user) return (leave(), show());
+  history.replaceState(null, "", kept.address);
+  showFrame(shown.name);
+  replace(main, kept.content);
+  for (const dialog of kept.dialogs) {
+    dialog.removeAttribute("open");
+    document.body.append(dialog);
+    dialog.showModal();
+  }
+}
+
+function askToLogIn(expiredUser) {
+  const dialogs = [...document.querySelectorAll("dialog[open]")];
+  if (expiredUser && !draft && (dialogs.length > 0 || main.querySelector(".editor"))) {
+    draft = { user: expiredUser, address: location.href, content: [...main.childNodes], dialogs };
+  }
+  for (const dialog of dialogs) dialog.remove();
+  if (!draft) leave();
   document.title = "Log in · Kvorum";
   replace(navigation);
   replace(account);
-  showLogin(main, begin);
+  showLogin(main, begin, draft?.user);
 }
 
 onLostSession(askToLogIn);
 addEventListener("hashchange", () => {
+  if (draft) return;
   if (session.isProvisional) begin();
   else if (!session.required || session.user) show();
 });

@@ -52,7 +52,7 @@ export function showMembers(main, _rest, signal) {
           "p",
           { class: "message bad" },
           `Alarm ${alarm.alarm} of ${nameOf(members, alarm.memberID)}. `,
-          session.isRoot && actionButton(disarm(alarm, refresh)),
+          session.isRoot && actionButton(disarm(alarm, alarmsOf(status).length === 1, refresh)),
         ),
       ),
       panel(
@@ -76,7 +76,7 @@ export function showMembers(main, _rest, signal) {
             "div",
             { class: "buttons" },
             actionButton(compact(status.header.revision, refresh)),
-            actionButton(defragment(own?.name, refresh)),
+            actionButton(defragment(own ?? {}, refresh)),
           ),
         ),
     ];
@@ -137,11 +137,12 @@ const remove = (member, members, refresh) => ({
   run: then(() => call("cluster/member/remove", { ID: member.ID }), refresh),
 });
 
-const disarm = ({ memberID, alarm }, refresh) => ({
+const disarm = ({ memberID, alarm }, isOnly, refresh) => ({
   title: "Disarm",
   text: "Do this after its cause is gone: while it is active, it protects the data.",
   confirm: alarm,
-  command: () => "alarm disarm",
+  // The command clears all alarms.
+  command: () => (isOnly ? "alarm disarm" : null),
   run: then(() => call("maintenance/alarm", { action: "DEACTIVATE", memberID, alarm }), refresh),
 });
 
@@ -150,13 +151,14 @@ const compact = (revision, refresh) => ({
   text: "Forgets all older revisions of all keys. Their history can no longer be read, and watches that lag behind end.",
   fields: [{ name: "revision", label: "Keep everything from this revision on", type: "number", value: String(number(revision)) }],
   confirm: "compact",
-  command: (values) => `compaction ${values.revision}`,
+  command: (values) => `compaction ${operands(values.revision)}`,
   run: then((values) => call("kv/compaction", { revision: values.revision }), refresh),
 });
 
-const defragment = (name, refresh) => ({
+const defragment = ({ name, clientURLs: [url] = [] }, refresh) => ({
   title: "Defragment",
   text: `Returns unused space of ${name} to the disk. It continues to serve clients.`,
-  command: () => "defrag",
+  // The flag would be refused where ETCDCTL_ENDPOINTS is set.
+  script: () => (url ? `KVORUMCTL_ENDPOINTS=${quote(url)} kvorumctl defrag` : null),
   run: then(() => call("maintenance/defragment", {}, { seconds: DEFRAGMENT_SECONDS_MAX }), refresh),
 });

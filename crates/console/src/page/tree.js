@@ -19,38 +19,67 @@ export function tree(prefix, separator, signal) {
 async function load(list, prefix, separator, signal, start = empty) {
   const pending = h("li", {}, waiting());
   list.append(pending);
+  list.update = null;
   try {
-    const request = { prefix: toBase64(prefix), separator: toBase64(separator), start: toBase64(start), limit: ENTRIES_PER_CALL };
-    const { entries = [], next } = await call("keys/folder", request, { signal });
-    const shared = parentLength(prefix, separator);
-    const items = entries.map(({ key, is_folder }) => {
-      const whole = fromBase64(key);
-      const name = printable(whole.subarray(shared)) || "(empty name)";
-      return is_folder ? folder(whole, name, separator, signal) : leaf(whole, name);
-    });
-    const more =
-      next &&
-      h(
-        "li",
-        {},
-        h(
-          "button",
-          {
-            class: "plain",
-            onclick: (event) => {
-              event.target.closest("li").remove();
-              load(list, prefix, separator, signal, fromBase64(next));
-            },
-          },
-          "More…",
-        ),
-      );
-    const nothing = items.length === 0 && !next && start === empty && h("li", { class: "quiet" }, "No keys");
-    pending.replaceWith(...[...items, more, nothing].filter(Boolean));
+    const items = await readItems(list, prefix, separator, signal, start);
+    if (!pending.parentNode) return;
+    pending.replaceWith(...items);
     markCurrent(list);
+    list.calls = start === empty ? 1 : list.calls + 1;
+    list.update = () => update(list, prefix, separator, signal);
   } catch (error) {
     if (!signal.aborted) replace(pending, alertBox(error.message));
   }
+}
+
+/** Adds and removes entries of the open folders. The others stay, with the focus and what is open inside of them. */
+export const updateTree = (element) =>
+  Promise.allSettled([...element.querySelectorAll("ul:not([hidden])")].map((list) => list.update?.()));
+
+async function update(list, prefix, separator, signal) {
+  const started = list.update;
+  const items = await readItems(list, prefix, separator, signal, empty);
+  for (let calls = 1; calls < list.calls && items.at(-1).next; calls++) {
+    items.push(...(await readItems(list, prefix, separator, signal, fromBase64(items.pop().next))));
+  }
+  if (list.update !== started || list.hidden) return;
+  const kept = new Set(items);
+  for (const old of [...list.children]) if (!kept.has(old)) old.remove();
+  for (const [index, item] of items.entries()) if (list.children[index] !== item) list.insertBefore(item, list.children[index]);
+  markCurrent(list);
+}
+
+async function readItems(list, prefix, separator, signal, start) {
+  const request = { prefix: toBase64(prefix), separator: toBase64(separator), start: toBase64(start), limit: ENTRIES_PER_CALL };
+  const { entries = [], next } = await call("keys/folder", request, { signal });
+  const shared = parentLength(prefix, separator);
+  const known = new Map([...list.children].map((item) => [item.entry, item]));
+  const items = entries.map(({ key, is_folder }) => {
+    const whole = fromBase64(key);
+    const name = printable(whole.subarray(shared)) || "(empty name)";
+    const entry = `${key} ${is_folder}`;
+    return known.get(entry) ?? Object.assign(is_folder ? folder(whole, name, separator, signal) : leaf(whole, name), { entry });
+  });
+  const more =
+    next &&
+    h(
+      "li",
+      {},
+      h(
+        "button",
+        {
+          class: "plain",
+          onclick: (event) => {
+            event.target.closest("li").remove();
+            load(list, prefix, separator, signal, fromBase64(next));
+          },
+        },
+        "More…",
+      ),
+    );
+  const nothing = items.length === 0 && !next && start === empty && h("li", { class: "quiet" }, "No keys");
+  if (more) more.next = next;
+  return [...items, more, nothing].filter(Boolean);
 }
 
 /** The length of the part of a prefix that names complete folders; entries are shown without it. */
@@ -72,10 +101,29 @@ function folder(prefix, name, separator, signal) {
   const button = h("button", { class: "folder", "aria-expanded": "false", onclick: toggle }, h("bdi", {}, name));
   // The way to the key that is open.
   if (location.hash.startsWith(addressOf(prefix))) toggle();
-  return h("li", {}, button, inside);
+  return h("li", {}, h("div", { class: "row" }, button, folderLink(prefix)), inside);
 }
 
 const addressOf = (key) => `#/keys/${toAddress(key)}`;
+
+/** After an address, this means all keys that begin with it. In a key, the question mark is escaped. */
+export const FOLDER = "?folder";
+
+export const folderAddress = (prefix) => addressOf(prefix) + FOLDER;
+
+export const folderLink = (prefix) =>
+  h(
+    "a",
+    {
+      class: "tools",
+      href: folderAddress(prefix),
+      "aria-label": `Folder ${printable(prefix)}`,
+      title: "Watch, find, export, import, delete",
+    },
+    "⋯",
+  );
+
+export const backLink = () => h("a", { class: "back", href: "#/keys" }, "‹ Keys");
 
 export const keyLink = (key, name = printable(key)) => h("a", { class: "key", href: addressOf(key) }, h("bdi", {}, name));
 
@@ -91,8 +139,8 @@ export function markCurrent(list) {
 
 /** Up and down go through everything that is visible, right and left open and close folders. */
 function moveFocus(event) {
-  const shown = [...event.currentTarget.querySelectorAll("button, a")].filter((item) => item.offsetParent);
-  const position = shown.indexOf(document.activeElement);
+  const shown = [...event.currentTarget.querySelectorAll("button, a:not(.tools)")].filter((item) => item.offsetParent);
+  const position = shown.indexOf(document.activeElement.closest(".row")?.firstChild ?? document.activeElement);
   const expanded = document.activeElement.getAttribute("aria-expanded");
   const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
   if (step) shown[position + step]?.focus();

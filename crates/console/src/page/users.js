@@ -1,9 +1,10 @@
 // Users, their roles, and what the roles may do.
 
-import { actionButton } from "./actions.js";
+import { actionButton, openAction } from "./actions.js";
 import { call, readOwnRoles, session } from "./api.js";
-import { describeRange, everything, fromBase64, fromText, prefixEnd, toBase64 } from "./bytes.js";
+import { describeRange, equal, everything, fromBase64, fromText, prefixEnd, toBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
+import { keyField } from "./field.js";
 import { integer, operands } from "./format.js";
 import { refreshable, then } from "./screen.js";
 
@@ -107,7 +108,7 @@ function roleTable(roles, refresh) {
         h(
           "div",
           { class: "actions" },
-          actionButton(grantPermission(name, refresh)),
+          h("button", { onclick: () => openAction(grantPermission(name, refresh)) }, "Grant permission…"),
           perm.map((one) =>
             actionButton(revokePermission(name, one, refresh), `Revoke ${describeRange(one.key, one.range_end)}`),
           ),
@@ -219,7 +220,7 @@ const grantPermission = (name, refresh) => ({
   text: `Lets users with the role ${name} use all keys that begin with a prefix; without one, all keys.`,
   fields: [
     { name: "type", label: "May", options: ["read", "write", "readwrite"] },
-    { name: "prefix", label: "Keys that begin with", optional: true },
+    { name: "prefix", label: "Keys that begin with", field: keyField("field-prefix", "", false) },
   ],
   command: ({ type, prefix }) => `role grant-permission --prefix ${operands(name, type, prefix)}`,
   run: then(({ type, prefix }) => {
@@ -233,6 +234,10 @@ const revokePermission = (role, { key, range_end }, refresh) => ({
   title: "Revoke permission",
   text: `Users with the role ${role} may no longer use ${describeRange(key, range_end)}.`,
   confirm: role,
-  command: () => `role revoke-permission ${operands(role, ...[key, range_end].filter(Boolean).map(fromBase64))}`,
+  command: () => {
+    const [begin, end] = [fromBase64(key), fromBase64(range_end)];
+    if (!equal(end, everything)) return `role revoke-permission ${operands(role, begin, ...(end.length ? [end] : []))}`;
+    return `role revoke-permission --from-key ${operands(role, equal(begin, everything) ? "" : begin)}`;
+  },
   run: then(() => call("auth/role/revoke", { role, key, range_end }), refresh),
 });

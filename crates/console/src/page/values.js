@@ -1,15 +1,23 @@
-// Shows values: text, JSON, Kubernetes' objects, or bytes.
+// Shows values (text, JSON, YAML, Kubernetes' objects, or bytes), and how two of them differ.
 
-import { startsWith, toText } from "./bytes.js";
+import { equal, startsWith, toText } from "./bytes.js";
+import { differences } from "./diff.js";
 import { h, replace, verbatim } from "./dom.js";
 import { integer, size } from "./format.js";
 import { kubernetesMagic, kubernetesText } from "./protobuf.js";
+import { highlight, looksLikeYaml } from "./syntax.js";
 
 /** More than this is only laid out if somebody asks for it. */
 const CHARACTERS_SHOWN = 60_000;
 const DUMPED_BYTES_MAX = 16_384;
 /** Each level of JSON indents all lines inside it further, so deep nesting would take a lot of space. */
 const INDENT_MAX = 2 * 64;
+/** Longer texts are compared only up to here. */
+const COMPARED_CHARACTERS_MAX = 500_000;
+/** Each line of a comparison is an element of the page. */
+const DIFFERENCE_LINES_MAX = 2000;
+/** Lines of context around a change. */
+const CONTEXT_LINES = 3;
 
 /**
  * Says what a value is: `{ kind, text, source, isPartial }`. `text` is what to show and compare, `source` the text to edit, or
@@ -24,7 +32,9 @@ export function decode(bytes) {
     return { kind: "binary", text: dump(bytes), source: null, isPartial: bytes.length > DUMPED_BYTES_MAX };
   }
   const json = indentJson(source);
-  return json === null ? { kind: "text", text: visible(source), source } : { kind: "JSON", text: visible(json), source };
+  return json === null
+    ? { kind: looksLikeYaml(source) ? "YAML" : "text", text: visible(source), source }
+    : { kind: "JSON", text: visible(json), source };
 }
 
 /** Characters that change the order of others would let a value look like a different one. */
@@ -76,18 +86,51 @@ function dump(bytes) {
 }
 
 /** A block of text that can be scrolled with the keyboard; a long one is cut until somebody asks for the rest. */
-export function textBlock(text, label) {
-  const block = h("pre", { tabindex: 0, role: "region", "aria-label": label }, verbatim(text.slice(0, CHARACTERS_SHOWN)));
+export function textBlock(text, label, kind = "text") {
+  const language = kind === "Kubernetes object" ? "YAML" : kind;
+  const block = h(
+    "pre",
+    { tabindex: 0, role: "region", "aria-label": label },
+    highlight(text.slice(0, CHARACTERS_SHOWN), language),
+  );
   if (text.length <= CHARACTERS_SHOWN) return block;
   const showAll = () => {
     replace(rest);
-    replace(block, verbatim(text));
+    replace(block, highlight(text, language));
   };
   const rest = h(
     "p",
     { class: "quiet" },
     `The first ${size(CHARACTERS_SHOWN)} of ${size(text.length)}. `,
-    h("button", { class: "plain", onclick: showAll }, "Show everything"),
+    h("button", { type: "button", class: "plain", onclick: showAll }, "Show everything"),
   );
   return [block, rest];
+}
+
+export function differenceBlock(before, after, label) {
+  const note = (text) => h("p", { class: "quiet" }, text);
+  if (equal(before, after)) return note("The values are the same.");
+  const decoded = [before, after].map(decode);
+  const [old, now] = decoded.map(({ text }) => text.slice(0, COMPARED_CHARACTERS_MAX));
+  if (old === now) return note("The values differ beyond what is shown: in a part that is left out, or in their formatting.");
+  const lines = differences(old, now);
+  const isNear = lines.map((_, index) =>
+    lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(({ kind }) => kind !== "same"),
+  );
+  const tags = { same: "span", removed: "del", added: "ins" };
+  const signs = { same: " ", removed: "−", added: "+" };
+  // Of the lines between two changes, the first stands for all.
+  const relevant = [...lines.keys()].filter((index) => index === 0 || isNear[index] || isNear[index - 1]);
+  const shown = relevant.slice(0, DIFFERENCE_LINES_MAX).map((index) => {
+    const { kind, text } = lines[index];
+    if (isNear[index]) return h(tags[kind], { class: "line" }, verbatim(`${signs[kind]} ${text}\n`));
+    return h("span", { class: "line quiet" }, verbatim("…\n"));
+  });
+  const isShortened = decoded.some(({ text, isPartial }) => isPartial || text.length > COMPARED_CHARACTERS_MAX);
+  return [
+    note(label),
+    h("pre", { tabindex: 0, role: "region", "aria-label": label }, shown),
+    relevant.length > shown.length && note(`The first ${integer(shown.length)} of ${integer(relevant.length)} lines.`),
+    isShortened && note("The values may also differ in parts that are not shown."),
+  ];
 }

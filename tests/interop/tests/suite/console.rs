@@ -1,4 +1,4 @@
-//! The console in a real browser: `tests/clients/browser/console.mjs` uses it as people do.
+//! The console in a real browser: `console.mjs` and `editing.mjs` in `tests/clients/browser` use it as people do.
 
 use std::process::Command;
 
@@ -16,15 +16,18 @@ const WRITE: &str = "KVORUM_WRITE_PICTURES";
 async fn people_use_the_console() {
     let Some(browser) = tools::or_skip(tools::browser()) else { return };
     let member = Program::new("infra", &tools::kvorum());
-    let cluster = Cluster::bootstrap(&[&member; 3], &[]).await;
+    let kvorumctl = tools::kvorumctl();
     let folder = Folder::new();
     let pictures = folder.path().join("pictures");
-    let script = tools::workspace_root().join("tests/clients/browser/console.mjs");
-    let mut visit = Command::new(&browser.node);
-    visit.arg(script).arg(&cluster.urls()[0]).arg(&pictures);
-    visit.env("CHROMIUM", &browser.chromium).env("MODULES", &browser.modules);
-    let visited = tokio::task::spawn_blocking(move || tools::run(&mut visit)).await.expect("no panic");
-    visited.unwrap_or_else(|error| panic!("{error}"));
+    for (script, members) in [("console.mjs", &[&member; 3][..]), ("editing.mjs", &[&member][..])] {
+        let cluster = Cluster::bootstrap(members, &[]).await;
+        let script = tools::workspace_root().join("tests/clients/browser").join(script);
+        let mut visit = Command::new(&browser.node);
+        visit.arg(script).arg(&cluster.urls()[0]).arg(&pictures);
+        visit.env("CHROMIUM", &browser.chromium).env("MODULES", &browser.modules).env("CTL", &kvorumctl);
+        let visited = tokio::task::spawn_blocking(move || tools::run(&mut visit)).await.expect("no panic");
+        visited.unwrap_or_else(|error| panic!("{error}"));
+    }
     if std::env::var(WRITE).as_deref() == Ok("1") {
         for name in PICTURES {
             let file = format!("{name}.png");

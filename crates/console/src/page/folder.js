@@ -1,0 +1,169 @@
+// All keys with a prefix: their changes as they happen, a search, export, import and deletion.
+
+import { NAMES_SHOWN, nameList, openAction } from "./actions.js";
+import { Code, call } from "./api.js";
+import { fromBase64, printable } from "./bytes.js";
+import { transact } from "./change.js";
+import { alertBox, h, panel, replace, replaceTables, table } from "./dom.js";
+import { integer, keyCount, number, size } from "./format.js";
+import { rangeOf } from "./scan.js";
+import { searchResults } from "./search.js";
+import { exportKeys, planImport } from "./transfer.js";
+import { backLink, keyLink } from "./tree.js";
+import { throttled, watch } from "./watch.js";
+
+/** @typedef {import("./transfer.js").Report} Report */
+
+const CHANGES_SHOWN = 100;
+/** A deletion is one step, during which the cluster applies no other write. */
+const DELETED_KEYS_MAX = 100_000;
+
+/**
+ * Fills `detail`. Calls `changed` when keys appear or disappear.
+ * @param {HTMLElement} detail
+ * @param {Uint8Array} prefix
+ * @param {AbortSignal} signal
+ * @param {() => Promise<unknown>} changed
+ */
+export function showFolder(detail, prefix, signal, changed) {
+  const outcome = h("div", { class: "outcome", role: "status" });
+  /** @type {Report} */
+  const report = (text, isBad) => replace(outcome, text && h("p", { class: isBad ? "message bad" : "message" }, text));
+  const buttons = h("fieldset", { class: "buttons" });
+  const update = throttled(signal, changed);
+  /** @param {() => Promise<any>} prepare returns the action to confirm, if there is one */
+  const begin = async (prepare) => {
+    report("");
+    buttons.disabled = true;
+    try {
+      const action = await prepare();
+      if (action && !signal.aborted)
+        openAction({ ...action, run: (values, canceled) => action.run(values, canceled).finally(update) });
+    } catch (/** @type {any} */ error) {
+      report(
+        error.code === Code.permissionDenied ? "You may not read all of these keys. Choose a smaller folder." : error.message,
+        true,
+      );
+    }
+    buttons.disabled = false;
+  };
+  const choose = () => {
+    const [chosen] = file.files;
+    // Otherwise the browser ignores it if the same file is chosen again.
+    file.value = "";
+    if (chosen) begin(() => planImport(chosen, prefix, signal, report));
+  };
+  const file = h("input", { type: "file", hidden: true, onchange: choose });
+  replace(
+    buttons,
+    h("button", { onclick: () => begin(() => exportKeys(prefix, signal, report)) }, "Export"),
+    h("button", { onclick: () => file.click() }, "Import…"),
+    prefix.length > 0 &&
+      h("button", { class: "danger", onclick: () => begin(() => planDeletion(prefix, signal, report)) }, "Delete folder…"),
+    file,
+  );
+  const heading = h(
+    "h2",
+    { class: "key" },
+    prefix.length ? ["Keys that begin with ", h("bdi", {}, printable(prefix))] : "All keys",
+  );
+  replace(detail, backLink(), heading, buttons, outcome, search(prefix, signal), liveChanges(prefix, signal, update));
+}
+
+/**
+ * Reads what is in a folder, and returns the action that deletes it unless a key was added or changed since.
+ * @param {Uint8Array} prefix
+ * @param {AbortSignal} signal
+ * @param {Report} report
+ */
+async function planDeletion(prefix, signal, report) {
+  const range = rangeOf(prefix);
+  const { header, kvs = [], count = 0 } = await call("kv/range", { ...range, keys_only: true, limit: NAMES_SHOWN }, { signal });
+  if (kvs.length === 0) return report("There are no keys to delete.");
+  if (count > DELETED_KEYS_MAX) {
+    throw new Error(
+      `Deleting ${keyCount(count)} at once would stall the cluster. Take folders of at most ${keyCount(DELETED_KEYS_MAX)}.`,
+    );
+  }
+  const names = kvs.map((/** @type {{key: string}} */ { key }) => fromBase64(key));
+  return {
+    title: "Delete folder",
+    text: `Deletes ${keyCount(count)} in one step. If a key is added or changed before that, nothing is deleted.`,
+    details: nameList("To delete", names, number(count)),
+    confirm: printable(prefix),
+    async run() {
+      const { succeeded, responses } = await transact({
+        compare: [{ ...range, target: "MOD", result: "LESS", mod_revision: String(BigInt(header.revision) + 1n) }],
+        success: [{ request_delete_range: range }],
+      });
+      if (!succeeded) throw new Error("Not deleted: somebody added or changed a key after this preview. Cancel, and look again.");
+      const deleted = number(responses[0].response_delete_range.deleted);
+      report(
+        `Deleted ${keyCount(deleted)}.${deleted < count ? ` ${integer(count - deleted)} had been deleted in the meantime.` : ""}`,
+      );
+    },
+  };
+}
+
+/**
+ * @param {Uint8Array} prefix
+ * @param {AbortSignal} signal
+ */
+function search(prefix, signal) {
+  const text = h("input", {
+    type: "search",
+    required: true,
+    "aria-label": "Text in names or values",
+    placeholder: "Text in names or values",
+  });
+  const results = h("div", {});
+  let searching = new AbortController();
+  signal.addEventListener("abort", () => searching.abort());
+  const submit = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    searching.abort();
+    searching = new AbortController();
+    replace(results, searchResults([rangeOf(prefix)], text.value, true, searching.signal));
+  };
+  return panel("Find in these keys", h("form", { class: "search", onsubmit: submit }, text, h("button", {}, "Find")), results);
+}
+
+/**
+ * @param {Uint8Array} prefix
+ * @param {AbortSignal} signal
+ * @param {() => void} keysChanged
+ */
+function liveChanges(prefix, signal, keysChanged) {
+  /** @typedef {{key: Uint8Array, revision: string, what: string}} Row */
+  /** @type {Row[]} */
+  let rows = [];
+  let hadGap = false;
+  const [state, list] = [h("div", {}), h("div", {})];
+  const columns = [
+    { title: "Revision", cell: (/** @type {Row} */ row) => integer(row.revision) },
+    { title: "Key", class: "key", cell: (/** @type {Row} */ row) => keyLink(row.key) },
+    { title: "Change", cell: (/** @type {Row} */ row) => row.what },
+  ];
+  const draw = throttled(signal, () => paused.checked || replaceTables(list, rows.length > 0 && table("Changes", columns, rows)));
+  const paused = h("input", { type: "checkbox", onchange: draw });
+  watch(rangeOf(prefix), signal, {
+    changed(events, hasGap) {
+      hadGap ||= hasGap;
+      if (events.length === 0) {
+        const gap = hadGap ? " Some were left out: they came too fast, or were compacted." : "";
+        replace(state, h("p", { class: "quiet" }, `Watching. The last ${CHANGES_SHOWN} changes appear here.${gap}`));
+      }
+      const added = events.slice(-CHANGES_SHOWN).map(({ type, kv }) => ({
+        key: fromBase64(kv.key),
+        revision: kv.mod_revision,
+        what:
+          type === "DELETE" ? "deleted" : `${kv.version === "1" ? "created" : "changed"}, ${size(atob(kv.value ?? "").length)}`,
+      }));
+      rows = [...added.reverse(), ...rows].slice(0, CHANGES_SHOWN);
+      if (added.length > 0) draw();
+      if (hasGap || events.some(({ kv }) => number(kv.version) <= 1)) keysChanged();
+    },
+    failed: (reason) => replace(state, alertBox(`Changes are not shown: ${reason}`)),
+  });
+  return panel("Live changes", h("label", { class: "pause" }, paused, " Pause"), state, list);
+}
