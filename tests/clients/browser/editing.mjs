@@ -84,8 +84,8 @@ async function paste(name, text) {
 }
 
 async function go(hash) {
-  await visit(page, "leases");
-  await button("Grant lease…").waitFor();
+  await visit(page, "members");
+  await button("Compact…").waitFor();
   await visit(page, hash);
 }
 
@@ -352,6 +352,12 @@ test("a folder lists changes, also those while its watch was broken, and the tre
   await putAll(numbered("live/many/", 150), "");
   await page.getByRole("cell", { name: "live/many/00149" }).waitFor();
   assert.equal(await page.locator("tbody tr").count(), 100);
+});
+
+test("a folder says when it leaves changes out", async () => {
+  await page.route("**/v3/watch", (route) => route.fulfill({ body: " ".repeat(4_100_000) }), { times: 1 });
+  await openFolder("flood/");
+  await see("Some were left out");
 });
 
 // History
