@@ -11,8 +11,8 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::bolt::snapshot::{self, SnapshotStatus, StatusCounter};
 use crate::bolt::{BoltError, BoltFile};
-use crate::format::{self, FormatError};
-use crate::lmdb::{Records, is_lmdb, live_file};
+use crate::format::FormatError;
+use crate::lmdb::{Records, format_record, is_lmdb, live_file};
 use crate::{DiskError, ExchangeError, Generation, RealFileSystem};
 
 /// Enough to recognize each format.
@@ -88,9 +88,9 @@ pub fn locate(path: &Path) -> Result<PathBuf, FormatError> {
     let is_as_in_etcd = absolute.ends_with("snap/db");
     let member = absolute.ancestors().nth(2);
     if let Some(member) = member.filter(|_| is_as_in_etcd || absolute.ends_with("data.mdb")) {
-        format::check_directory(member)?;
+        crate::directory::check_format(member)?;
     }
-    format::check_database(path)?;
+    format_record::check(path)?;
     let member = member.filter(|_| is_as_in_etcd && !path.exists());
     Ok(member.and_then(|member| live_file(&member.join("backend")).ok()?).unwrap_or_else(|| path.to_owned()))
 }

@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::bolt::BoltError;
-use crate::format::FormatError;
+use crate::format::{self, FormatError};
+use crate::lmdb::{format_record, live_file};
 use crate::wal::WalOpenError;
 use crate::{DiskError, ExchangeError};
 
@@ -132,6 +133,14 @@ impl fmt::Display for DirectoryError {
 }
 
 impl std::error::Error for DirectoryError {}
+
+/// Checks the number of the data format in the folder `member` of a data directory, and in its live database. Neither needs
+/// to exist.
+pub fn check_format(member: &Path) -> Result<(), FormatError> {
+    format::check_file(member)?;
+    // Whoever opens the backend reports a folder that cannot be listed.
+    live_file(&member.join("backend")).ok().flatten().map_or(Ok(()), |file| format_record::check(&file))
+}
 
 /// The id of the process that holds the lock on a file or folder, if the system reveals it.
 pub fn lock_holder(file: &std::fs::File) -> Option<u32> {

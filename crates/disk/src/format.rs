@@ -9,7 +9,6 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::lmdb::{format_record, live_file};
 use crate::{DiskError, FileSystem, OpenMode, RealFileSystem};
 
 /// The format that this release writes, and the highest that it reads. `docs/formats.md` says when to raise it.
@@ -58,24 +57,14 @@ impl fmt::Display for FormatError {
 
 impl std::error::Error for FormatError {}
 
-/// Checks the folder `member` of a data directory, and its live database. Neither needs to exist.
-pub fn check_directory(member: &Path) -> Result<(), FormatError> {
+/// Checks the file in the folder `member`, if there is one. [`crate::directory::check_format`] checks the database too.
+pub(crate) fn check_file(member: &Path) -> Result<(), FormatError> {
     let path = member.join(FILE);
-    match read(&path) {
-        Ok(Some(text)) => check(&path, &text)?,
-        Ok(None) => {}
-        Err(cause) => return Err(FormatError::Disk(DiskError::new("read", &path, cause))),
-    }
-    // Whoever opens the backend reports a folder that cannot be listed.
-    live_file(&member.join("backend")).ok().flatten().map_or(Ok(()), |file| check_database(&file))
+    let text = read(&path).map_err(|cause| FormatError::Disk(DiskError::new("read", &path, cause)))?;
+    text.map_or(Ok(()), |text| check(&path, &text))
 }
 
-/// Checks a database. Call this before looking for damage, which is what a later format may look like.
-pub(crate) fn check_database(file: &Path) -> Result<(), FormatError> {
-    format_record::read(file).map_or(Ok(()), |text| check(file, &text))
-}
-
-fn check(path: &Path, text: &[u8]) -> Result<(), FormatError> {
+pub(crate) fn check(path: &Path, text: &[u8]) -> Result<(), FormatError> {
     let digits = text.trim_ascii();
     let is_number = text.len() < TEXT_BYTES_MAX && digits.iter().all(u8::is_ascii_digit);
     let format = String::from_utf8_lossy(digits).parse().ok().filter(|format| is_number && *format > 0);
@@ -143,7 +132,7 @@ mod tests {
     fn a_number_that_cannot_be_read_is_not_taken_for_a_missing_one() {
         let member = tempfile::tempdir().expect("a folder");
         let path = member.path().join(FILE);
-        let is_refused = || matches!(check_directory(member.path()), Err(FormatError::Disk(_)));
+        let is_refused = || matches!(check_file(member.path()), Err(FormatError::Disk(_)));
         assert!(!is_refused());
         std::os::unix::fs::symlink("nowhere", &path).expect("a link");
         assert!(is_refused());

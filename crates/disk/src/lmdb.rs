@@ -90,7 +90,7 @@ impl LmdbBackend {
     /// see [`crate::format`], [`find_truncation`] and [`find_damage`].
     pub fn open(directory: &Path, options: LmdbOptions) -> Result<Self, BackendError> {
         if let Some(file) = live_file(directory)? {
-            crate::format::check_database(&file).map_err(|error| BackendError(error.to_string()))?;
+            format_record::check(&file).map_err(|error| BackendError(error.to_string()))?;
         }
         if let Some(truncation) = find_truncation(directory)? {
             return Err(BackendError(truncation.to_string()));

@@ -60,7 +60,7 @@ struct StoppedMember {
 
 fn open_stopped_member(data: &str, parsed: &Parsed) -> Result<StoppedMember, Failure> {
     let paths = MemberPaths::new(Path::new(data), None);
-    kvorum_disk::format::check_directory(&paths.member).map_err(|error| to_failure(&error))?;
+    kvorum_disk::directory::check_format(&paths.member).map_err(|error| to_failure(&error))?;
     let has_backend = || LmdbBackend::exists(&paths.backend()).map_err(|error| to_failure(&error));
     if !has_backend()? {
         check_exists(&paths.database())?;

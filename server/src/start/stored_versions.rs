@@ -14,7 +14,7 @@ use crate::start::StartError;
 
 /// Checks that the data directory has a format that this release knows.
 pub fn check_format(config: &Config) -> Result<(), StartError> {
-    kvorum_disk::format::check_directory(&config.member_dir()).map_err(|error| StartError(error.to_string()))
+    kvorum_disk::directory::check_format(&config.member_dir()).map_err(|error| StartError(error.to_string()))
 }
 
 /// Checks that the database was written by this release or an older one, before anything in it is changed. Errors

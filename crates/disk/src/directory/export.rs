@@ -20,7 +20,7 @@ pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Res
     if !is_vacant(target, Some(&log))? || !is_vacant(&log, None)? {
         return Err(DirectoryError::refused(target, "it is not empty: name a directory that does not exist yet"));
     }
-    crate::format::check_directory(&places.member).map_err(DirectoryError::Format)?;
+    super::check_format(&places.member).map_err(DirectoryError::Format)?;
     if !LmdbBackend::exists(&places.backend())? {
         return Err(DirectoryError::refused(data_directory, "it holds no database of Kvorum"));
     }

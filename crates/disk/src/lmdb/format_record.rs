@@ -12,13 +12,18 @@ use super::truncation::{
     self, IS_LEAF, META_BYTES, NODES_END_AT, PAGE_BYTES_MAX, PAGE_FLAGS_AT, PAGE_HEADER_BYTES, PAGE_SIZE_AT,
     TREE_DEPTH_MAX, is_lmdb, last_committed_meta, u16_at, u32_at, u64_at,
 };
-use crate::format::{FORMAT, TEXT_BYTES_MAX};
+use crate::format::{self, FORMAT, FormatError, TEXT_BYTES_MAX};
 
 const KEY: &[u8] = b"kvorum-data-format";
 
 pub(super) fn write(environment: &Env<WithoutTls>, transaction: &mut RwTxn<'_>) -> Result<(), heed::Error> {
     let names: Database<Bytes, Bytes> = environment.create_database(transaction, None)?;
     names.put(transaction, KEY, FORMAT.to_string().as_bytes())
+}
+
+/// Checks a database. Call this before looking for damage, which is what a later format may look like.
+pub(crate) fn check(file: &Path) -> Result<(), FormatError> {
+    read(file).map_or(Ok(()), |text| format::check(file, &text))
 }
 
 /// Reads the value without LMDB, which would create a lock file and trust the pages. `None` also if the file is unreadable

@@ -51,7 +51,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         findings.refuse(reason);
         return None;
     }
-    if let Err(error) = kvorum_disk::format::check_directory(&places.member) {
+    if let Err(error) = kvorum_disk::directory::check_format(&places.member) {
         findings.refuse(error);
         return None;
     }
