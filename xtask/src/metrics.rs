@@ -38,6 +38,7 @@ fn declared(text: &str) -> Vec<&str> {
 
 fn is_written(code: &str, name: &str) -> bool {
     ["add", "increment", "observe", "set"].iter().any(|method| code.contains(&format!(".{name}.{method}")))
+        || code.contains(&format!("timed(&metrics.{name},"))
 }
 
 /// Appends all code without tests, and without spaces, because a call may continue on the next line.

@@ -5,15 +5,16 @@ use std::path::Path;
 use std::process::Command;
 
 use flate2::read::GzDecoder;
+use kvorum_api::etcdserverpb as pb;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::kv_client::KvClient;
+use kvorum_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
 use serde_json::Value;
 
-use super::contents::{self, answer, log_in};
-use super::store::set_alarm;
+use super::contents::{self, Session, answer, log_in};
 use super::{ARCHIVE, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, SNAPSHOT, SNAPSHOT_CONTENTS};
 use crate::year::Programs;
 
@@ -96,4 +97,10 @@ pub(super) fn prepare(folder: Folder, server: &Path) -> (Member, Vec<String>) {
     let mut member = Member::prepare_in(folder, server, &[]);
     member.set_flags(flags.clone());
     (member, flags)
+}
+
+/// The alarm is that of a member that does not exist, so it has the same name in a restored cluster.
+pub(super) async fn set_alarm(root: &Session, action: AlarmAction) {
+    let request = pb::AlarmRequest { action: action.into(), member_id: 0xa1a, alarm: pb::AlarmType::Nospace.into() };
+    answer(MaintenanceClient::new(root.clone()).alarm(request).await);
 }

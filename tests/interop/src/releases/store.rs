@@ -19,7 +19,7 @@ use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request::{RequestDeleteRange, RequestPut};
 
-use super::check::prepare;
+use super::check::{prepare, set_alarm};
 use super::contents::{self, Session, answer, log_in, password};
 use super::{ARCHIVE, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, SNAPSHOT, SNAPSHOT_CONTENTS};
 use crate::year::Programs;
@@ -169,12 +169,6 @@ async fn grant(root: &Session, id: i64, hours: i64, keys: &[&str]) {
     for key in keys {
         answer(KvClient::new(root.clone()).put(pb::PutRequest { lease: id, ..put(key, "leased") }).await);
     }
-}
-
-/// The alarm is that of a member that does not exist, so it has the same name in a restored cluster.
-pub(super) async fn set_alarm(root: &Session, action: AlarmAction) {
-    let request = pb::AlarmRequest { action: action.into(), member_id: 0xa1a, alarm: pb::AlarmType::Nospace.into() };
-    answer(MaintenanceClient::new(root.clone()).alarm(request).await);
 }
 
 /// The archive names no owner and no time.
