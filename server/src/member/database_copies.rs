@@ -63,6 +63,9 @@ impl Databases {
 
     /// Waits until another copy may be written.
     pub async fn turn(&self) -> SemaphorePermit<'_> {
+        if let Ok(free) = self.turns.try_acquire() {
+            return free;
+        }
         self.waiting.send_modify(|count| *count += 1);
         let _waiting = Waiting(&self.waiting);
         self.turns.acquire().await.expect("the semaphore is never closed")
@@ -152,5 +155,28 @@ impl Write for Pieces<'_> {
     fn flush(&mut self) -> io::Result<()> {
         let piece = std::mem::take(&mut self.piece);
         if piece.is_empty() { Ok(()) } else { self.send(CopyEvent::Piece(piece.into())) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use kvorum_disk::lmdb::LmdbOptions;
+
+    use super::*;
+
+    /// Stalled copies on other threads end as soon as they see a request that waits.
+    #[test]
+    fn a_request_counts_as_waiting_only_if_it_has_to_wait() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let backend = LmdbBackend::open(&folder.path().join("backend"), LmdbOptions { unsafe_no_fsync: true });
+        let databases =
+            Databases::new(Arc::new(backend.expect("it opens")), folder.path().into(), CopyLimits::default());
+        let waiting = databases.waiting.subscribe();
+        let _turns = [(); DATABASE_COPIES_MAX].map(|()| databases.turn().now_or_never().expect("a turn is free"));
+        assert!(!waiting.has_changed().expect("the sender exists"));
+        let mut further = std::pin::pin!(databases.turn());
+        assert!((&mut further).now_or_never().is_none());
+        assert_eq!(*waiting.borrow(), 1);
     }
 }
