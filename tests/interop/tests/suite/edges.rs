@@ -340,7 +340,7 @@ async fn pages() {
 
 /// Alarms for unknown members and of unknown kinds, invalid downgrades, and a member without a quota.
 #[tokio::test]
-async fn alarms_downgrades_and_the_status_of_them() {
+async fn alarms_and_the_status_of_them() {
     let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let flags = ["--quota-backend-bytes=-5"];
@@ -370,6 +370,12 @@ async fn alarms_downgrades_and_the_status_of_them() {
             }
         }
     }
+}
+
+/// On servers of its own: etcd panics in a downgrade if its log has an alarm of an unknown type.
+#[tokio::test]
+async fn downgrades() {
+    let Some((left, right)) = start().await else { return };
     let (validate, enable, cancel) = (0, 1, 2);
     let steps = [
         (validate, "3.6"),
