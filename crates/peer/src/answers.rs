@@ -229,7 +229,8 @@ async fn diagnostics_page(shared: &Shared, request: &mut Request<Incoming>, meth
     let Ok(body) = collect(request.body_mut(), PEER_REQUEST_BYTES_MAX, shared.config.read_timeout).await else {
         return failure(StatusCode::BAD_REQUEST, "error reading body");
     };
-    shared.answers.diagnostics(method, body).map_or_else(not_found, |bytes| answer(StatusCode::OK, PROTOBUF, bytes))
+    let answered = shared.answers.diagnostics(method, body).await;
+    answered.map_or_else(not_found, |bytes| answer(StatusCode::OK, PROTOBUF, bytes))
 }
 
 async fn downgrade_page(shared: &Shared, method: &Method) -> Reply {

@@ -90,7 +90,7 @@ pub trait PeerAnswers: Send + Sync + 'static {
 
     /// What this member tells about itself: `method` and messages are those of the gRPC service Diagnostics. `None` for a
     /// method or a request that this version does not know.
-    fn diagnostics(&self, method: &str, request: Bytes) -> Option<Vec<u8>>;
+    fn diagnostics(&self, method: &str, request: Bytes) -> Answer<Option<Vec<u8>>>;
 }
 
 /// The error text of [`PeerAnswers::hash_kv`] for a compacted revision.

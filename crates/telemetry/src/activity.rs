@@ -1,8 +1,8 @@
 //! What this member did during the last minute and the last hour, for whom, and its slowest requests of the last day.
 //!
 //! Each connection thread counts its own calls ([`ThreadActivity`]) and adds them to the member's [`History`] twice a
-//! second, so that a call costs neither a lock nor a cache line that threads share. The memory is fixed, whatever the
-//! clients do. Nothing here reads a clock.
+//! second and before each answer ([`Activity::gather`]), so that a call costs neither a lock nor a cache line that threads
+//! share. The memory is fixed, whatever the clients do. Nothing here reads a clock.
 
 mod history;
 mod key_prefix;
@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvorum_api::kvorumpb::{Interval, LaggingWatcher, MemberActivity, Period, Stage, StageTime};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 /// The number of values of [`Stage`].
 const STAGES: usize = 9;
@@ -100,6 +101,9 @@ pub struct Activity {
     lagging: Mutex<Vec<Vec<LaggingWatcher>>>,
     /// Open client connections.
     connections: AtomicU64,
+    /// How often [`Self::gather`] was called, and how many of these calls each thread has served.
+    wanted: watch::Sender<u64>,
+    served: watch::Sender<Vec<u64>>,
 }
 
 impl Activity {
@@ -110,7 +114,22 @@ impl Activity {
             slowest: Mutex::default(),
             lagging: Mutex::new(vec![Vec::new(); threads]),
             connections: AtomicU64::new(0),
+            wanted: watch::Sender::new(0),
+            served: watch::Sender::new(vec![0; threads]),
         }
+    }
+
+    /// Returns once every connection thread has added what it had counted when this was called.
+    pub async fn gather(&self) {
+        self.wanted.send_modify(|wanted| *wanted += 1);
+        let wanted = *self.wanted.borrow();
+        // The sender lives as long as `self`.
+        let _ = self.served.subscribe().wait_for(|served| served.iter().all(|served| *served >= wanted)).await;
+    }
+
+    /// Changes whenever a connection thread should call [`Self::collect`] at once.
+    pub fn wanted(&self) -> watch::Receiver<u64> {
+        self.wanted.subscribe()
     }
 
     /// Writes what happened in the period into the answer, with up to `limit` entries in each list. `unix_now` is the same
@@ -142,5 +161,8 @@ impl Activity {
             self.minute.lock().add(now, &gathered);
             self.hour.lock().add(now, &gathered);
         }
+        // The thread has ended no call since it took its counts.
+        let wanted = *self.wanted.borrow();
+        self.served.send_modify(|served| served[thread] = wanted);
     }
 }

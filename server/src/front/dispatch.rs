@@ -159,9 +159,9 @@ impl Dispatcher {
     }
 
     async fn answer(&self, call: &Call, message: Bytes) -> Result<Bytes, Status> {
-        let CallContext { core, callers, replies } = &*self.context;
+        let CallContext { core, callers, .. } = &*self.context;
         let Resources { dialer, defragmentation, answers, .. } = &*self.resources;
-        let diagnostics = Diagnostics { core, dialer, answers, replies, hub: &self.watch.hub };
+        let diagnostics = Diagnostics { core, dialer, answers };
         match call.method {
             M::LeaseGrant => lease::grant(core, call, message).await,
             M::LeaseRevoke => lease::revoke(core, call, message).await,

@@ -38,6 +38,7 @@ pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: 
     spawn(core, flush_batches(flush, Rc::clone(&kv)));
     spawn(core, deliver_mail(Arc::clone(core.mailbox(worker)), Rc::clone(&kv)));
     spawn(core, sweep(worker, Rc::clone(&kv), Rc::clone(&hub)));
+    spawn(core, report_when_wanted(Rc::clone(&context), Rc::clone(&hub)));
 
     let watch = Rc::new(Watch { context: Rc::clone(&context), hub });
     let (renewer, groups) = (Arc::clone(&resources.renewer), Semaphore::new(RENEWAL_GROUPS_PER_THREAD));
@@ -91,5 +92,13 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>) {
         kv.proposals.withdraw(|write| write.respond.is_abandoned());
         kv.context.replies.collect_activity(&hub);
         kv.context.core.records.turns.count(CountedThread::Connections(worker));
+    }
+}
+
+/// Reports to the member's records between two sweeps, when somebody is about to read them.
+async fn report_when_wanted(context: Rc<CallContext>, hub: Rc<WatchHub>) {
+    let mut wanted = context.core.records.activity.wanted();
+    while wanted.changed().await.is_ok() {
+        context.replies.collect_activity(&hub);
     }
 }

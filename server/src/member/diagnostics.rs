@@ -25,6 +25,9 @@ use kvorum_telemetry::condition::{READING_INTERVAL, Reading};
 /// How long another member may take to answer, at each of its URLs.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// How long an answer waits for the latest counts of a connection thread that is busy.
+const GATHER_TIME_MAX: Duration = Duration::from_millis(500);
+
 /// The length of lists for a request without a limit.
 const LIST_DEFAULT: usize = 10;
 
@@ -34,7 +37,8 @@ pub fn list_limit(requested: u32) -> usize {
 }
 
 /// What this member did in the period.
-pub fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity {
+pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity {
+    let _ = tokio::time::timeout(GATHER_TIME_MAX, core.records.activity.gather()).await;
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let members = core.reader.members();
     let own = members.members.get(&core.config.member_id);
@@ -111,11 +115,11 @@ pub fn slow_requests(core: &Core, request: &SlowRequestsRequest) -> Vec<SlowRequ
 }
 
 /// Answers another member. `None` for a method or request that is not known.
-pub fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>> {
+pub async fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>> {
     let header = core.response_header(core.reader.revision());
     Some(match method {
         "Activity" => {
-            let members = vec![activity(core, &ActivityRequest::decode(request).ok()?)];
+            let members = vec![activity(core, &ActivityRequest::decode(request).ok()?).await];
             ActivityResponse { header, members }.encode_to_vec()
         }
         "SlowRequests" => {

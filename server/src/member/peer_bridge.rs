@@ -414,8 +414,9 @@ impl PeerAnswers for PeerBridge {
         })
     }
 
-    fn diagnostics(&self, method: &str, request: Bytes) -> Option<Vec<u8>> {
-        diagnostics::answer(&*self.core.upgrade()?, method, request)
+    fn diagnostics(&self, method: &str, request: Bytes) -> Answer<Option<Vec<u8>>> {
+        let (core, method) = (self.core.upgrade(), method.to_owned());
+        Box::pin(async move { diagnostics::answer(&*core?, &method, request).await })
     }
 }
 

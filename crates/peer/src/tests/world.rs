@@ -170,8 +170,8 @@ impl PeerAnswers for Answers {
         })
     }
 
-    fn diagnostics(&self, method: &str, request: Bytes) -> Option<Vec<u8>> {
-        (method == "Diagnose").then(|| request.to_vec())
+    fn diagnostics(&self, method: &str, request: Bytes) -> Answer<Option<Vec<u8>>> {
+        Box::pin(std::future::ready((method == "Diagnose").then(|| request.to_vec())))
     }
 
     fn promote(&self, member_id: u64, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>> {

@@ -9,10 +9,8 @@ use kvorum_api::kvorumpb::{
 };
 use kvorum_peer::Dialer;
 use kvorum_telemetry::diagnosis;
-use kvorum_watch::WatchHub;
 
 use super::shared_answers::SharedAnswers;
-use crate::front::thread::Replies;
 use crate::front::transport::{Status, decode, frame_of};
 use crate::member::core::Core;
 use crate::member::diagnostics::{self, NoAnswer};
@@ -21,8 +19,6 @@ pub struct Diagnostics<'a> {
     pub core: &'a Core,
     pub dialer: &'a Dialer,
     pub answers: &'a SharedAnswers,
-    pub replies: &'a Replies,
-    pub hub: &'a WatchHub,
 }
 
 impl Diagnostics<'_> {
@@ -71,8 +67,7 @@ impl Diagnostics<'_> {
     }
 
     async fn activity_of_members(&self, request: &ActivityRequest) -> Vec<MemberActivity> {
-        self.replies.collect_activity(self.hub);
-        let mut members = vec![diagnostics::activity(self.core, request)];
+        let mut members = vec![diagnostics::activity(self.core, request).await];
         if request.only_this_member {
             return members;
         }

@@ -26,3 +26,18 @@ fn a_watcher_whose_client_does_not_read_is_named() {
         drop(unread);
     });
 }
+
+#[test]
+fn an_answer_counts_the_calls_that_ended_just_before_it_on_any_connection() {
+    run(async {
+        let member = Member::start();
+        let administrator = kvorum_client::Client::connect(member.client_url()).await.expect("the member serves");
+        for puts in 1..=20 {
+            // Each new connection goes to another thread.
+            kvorum_testkit::Client::new(&member.client_url()).put("a", "1").await;
+            let activity = administrator.diagnostics().activity(ActivityRequest::default()).await.expect("an answer");
+            let counted = activity.members[0].keys.iter().find(|key| key.name == "a");
+            assert_eq!(counted.map(|key| key.calls), Some(puts));
+        }
+    });
+}
