@@ -29,9 +29,8 @@ pub mod start;
 
 #[doc(inline)]
 pub use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
-
-/// Kvorum's own version.
-pub const KVORUM_VERSION: &str = env!("CARGO_PKG_VERSION");
+#[doc(inline)]
+pub use kvorum_base::KVORUM_VERSION;
 
 /// The limit of open files, which bounds the connections of a member.
 pub mod descriptors {

@@ -22,6 +22,7 @@ pub fn lint() -> Result<(), String> {
     step("published crates are complete", packages::check)?;
     step("no circles of modules", circles::check)?;
     step("every metric is written", metrics::check)?;
+    step("the tests that have a schedule exist", tests::check_schedule)?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;
     step("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     // The workspace builds the client with the feature `tls`, because other crates enable it.

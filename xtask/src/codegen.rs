@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use protox::prost_reflect::DescriptorPool;
 
+use crate::cargo::{cargo, succeed};
 use crate::descriptors;
 
 type Files = BTreeMap<String, String>;
@@ -27,11 +27,7 @@ pub fn write() -> Result<(), String> {
 /// See `tests/testkit/src/reference.rs`.
 fn write_reference() -> Result<(), String> {
     let tests = ["test", "--workspace", "--lib", "--quiet", "reference_page"];
-    let status = Command::new(env!("CARGO")).args(tests).env("KVORUM_WRITE_REFERENCE", "1").status();
-    match status {
-        Ok(status) if status.success() => Ok(()),
-        _ => Err("the reference pages could not be written".to_owned()),
-    }
+    succeed(cargo(&tests).env("KVORUM_WRITE_REFERENCE", "1"))
 }
 
 /// Fails when a committed file differs from what `write` would produce.

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cargo::{metadata, succeed};
+use crate::cargo::{cargo, metadata, output, succeed};
 use crate::codegen::workspace_root;
 
 const ROOTS: &[&str] = &["kvorum-client", "kvorum-server"];
@@ -36,8 +36,8 @@ pub fn check() -> Result<(), String> {
 
 /// Fails if the documentation of [`ROOTS`] has warnings, such as links that lead nowhere.
 fn document() -> Result<(), String> {
-    let mut command = Command::new(env!("CARGO"));
-    command.current_dir(workspace_root()).env("RUSTDOCFLAGS", "-D warnings").args(["doc", "--no-deps", "--lib"]);
+    let mut command = cargo(&["doc", "--no-deps", "--lib", "--all-features"]);
+    command.env("RUSTDOCFLAGS", "-D warnings");
     succeed(command.args(ROOTS.iter().flat_map(|name| ["-p", name])))
 }
 
@@ -46,8 +46,7 @@ pub fn build() -> Result<(), String> {
     let packages = Packages::of(metadata()?)?;
     packages.check()?;
     document()?;
-    let mut command = Command::new(env!("CARGO"));
-    command.current_dir(workspace_root()).args(["package", "--locked"]);
+    let mut command = cargo(&["package", "--locked", "--all-features"]);
     for name in packages.published()? {
         command.args(["-p", name]);
     }
@@ -56,11 +55,17 @@ pub fn build() -> Result<(), String> {
     succeed(&mut command)
 }
 
+/// The compiler that `OLDEST_RUSTC` names, or else rustup's.
 fn oldest_rustc(version: &str) -> Result<PathBuf, String> {
-    let output = Command::new("rustup").args(["which", "rustc", "--toolchain", version]).output();
-    let path = output.ok().filter(|output| output.status.success()).map(|output| output.stdout);
-    let path = path.and_then(|path| String::from_utf8(path).ok()).map(|path| PathBuf::from(path.trim()));
-    path.ok_or_else(|| format!("Rust {version} is not installed: rustup toolchain install {version} --profile minimal"))
+    let path = match std::env::var("OLDEST_RUSTC") {
+        Ok(path) => path,
+        Err(_) => output(Command::new("rustup").args(["which", "rustc", "--toolchain", version])).map_err(|_| {
+            format!("Rust {version} is not installed: rustup toolchain install {version} --profile minimal")
+        })?,
+    };
+    let path = PathBuf::from(path.trim());
+    let is_oldest = output(Command::new(&path).arg("--version"))?.starts_with(&format!("rustc {version}"));
+    if is_oldest { Ok(path) } else { Err(format!("{} is not Rust {version}", path.display())) }
 }
 
 /// What `cargo metadata` says about the workspace and its dependencies.

@@ -3,7 +3,8 @@
 
 use std::process::Command;
 
-use crate::cargo::{cargo, has_subcommand, succeed, target_folder};
+use crate::cargo::{cargo, has_subcommand, output, succeed, target_folder};
+use crate::codegen::workspace_root;
 
 /// Runs the tests whose names contain one of the filters, or all without filters.
 pub fn run(filters: &[&str]) -> Result<(), String> {
@@ -30,6 +31,23 @@ pub fn run(filters: &[&str]) -> Result<(), String> {
         std::fs::remove_file(&skipped).map_err(|error| format!("{}: {error}", skipped.display()))?;
     }
     result
+}
+
+/// nextest says nothing if a filter matches no test, so a renamed test would lose its place in the schedule.
+pub fn check_schedule() -> Result<(), String> {
+    let path = workspace_root().join(".config/nextest.toml");
+    let schedule = std::fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let filters = schedule.split("test(").skip(1).filter_map(|rest| rest.split(')').next());
+    filters.flat_map(|filter| filter.trim_matches(['/', '^']).split_terminator("::")).try_for_each(|name| {
+        let mut search = Command::new("grep");
+        search.current_dir(workspace_root()).args([
+            "-rqE",
+            "--include=*.rs",
+            &format!("(mod|fn) {name}"),
+            "tests/interop",
+        ]);
+        output(&mut search).map(drop).map_err(|_| format!("no test or module is called {name}"))
+    })
 }
 
 fn nextest() -> Command {

@@ -16,9 +16,6 @@ pub const HEALTHY_MILLISECONDS_MIN: u64 = 5_000;
 /// The fraction of the leader's log that a learner must have to be promoted.
 const LEARNER_READY_MIN: f64 = 0.9;
 
-/// The path at which a peer promotes a member, followed by the member's id in decimal; called with POST.
-pub const PROMOTE_PATH: &str = "/members/promote/";
-
 /// The connections of this member to the other members.
 pub struct Connections<F> {
     pub own_id: u64,

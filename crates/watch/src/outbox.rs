@@ -150,11 +150,6 @@ impl Outbox {
         self.state.borrow().is_full()
     }
 
-    /// The number of bytes queued.
-    pub fn len_bytes(&self) -> usize {
-        self.state.borrow().bytes
-    }
-
     pub(super) fn handle(&self) -> OutboxHandle {
         OutboxHandle { state: Rc::clone(&self.state) }
     }

@@ -76,6 +76,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     create_durable_directories(&*file_system, &config.files.data_dir)
         .map_err(|error| StartError::new("data directory", error))?;
     let lock = FolderLock::take(&config.files.data_dir).map_err(StartError)?;
+    // Again, under the lock: a later release may have used the directory since the first check.
     check_format(config)?;
     check_data_loss(&*file_system, config)?;
     let log_exists =

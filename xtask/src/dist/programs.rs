@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cargo::output;
+use crate::cargo::{cargo, output, succeed};
 use crate::codegen::workspace_root;
 use crate::platforms::{ARM64, ARM64_COMPILER, ARM64_EMULATOR};
 
@@ -104,20 +104,15 @@ fn build(profile: &str, platform: &Platform, target: &Path, revision: &str) -> R
     let mut rust_flags = vec!["-Ctarget-feature=+crt-static".to_owned(), format!("-Clinker={}", platform.compiler)];
     rust_flags.extend(mapped("--remap-path-prefix"));
     println!("building with the profile {profile}; a first build takes many minutes");
-    let status = Command::new(env!("CARGO"))
-        .current_dir(workspace_root())
-        .args(["build", "--locked", "--profile", profile, "--target", triple, "--bins"])
+    let mut build = cargo(&["build", "--locked", "--profile", profile, "--target", triple, "--bins"]);
+    build
         .args(["--package", "kvorum-server", "--package", "kvorum-ctl"])
         .env("CARGO_TARGET_DIR", target)
         .env("CARGO_ENCODED_RUSTFLAGS", rust_flags.join("\u{1f}"))
         .env(format!("CFLAGS_{}", triple.replace('-', "_")), mapped("-ffile-prefix-map").join(" "))
         .env("KVORUM_GIT_SHA", revision)
-        .env("SOURCE_DATE_EPOCH", C_COMPILE_TIME)
-        .status()
-        .map_err(|error| format!("cargo: {error}"))?;
-    if !status.success() {
-        return Err("the programs do not build".to_owned());
-    }
+        .env("SOURCE_DATE_EPOCH", C_COMPILE_TIME);
+    succeed(&mut build)?;
     // Other profiles may add debug information, which names them.
     if profile == "dist" {
         let root = workspace_root();

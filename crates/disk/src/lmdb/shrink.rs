@@ -256,11 +256,6 @@ impl Shrink {
         self.mirror.progress.lock().copied_bytes
     }
 
-    /// Bytes in use in the live environment, which is about how much there is to copy.
-    pub fn source_bytes(&self) -> u64 {
-        self.mirror.source.page_bytes()
-    }
-
     /// Whether another environment has replaced the source in the meantime, so that there is nothing left to shrink.
     pub fn is_overtaken(&self) -> bool {
         !Arc::ptr_eq(&self.backend.generation(), &self.mirror.source)
