@@ -18,6 +18,8 @@
 //! # Ok(()) }
 //! ```
 
+mod environment;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -39,7 +41,7 @@ pub const DEFAULT_MAX_RECEIVE_BYTES: usize = i32::MAX as usize;
 /// (`--grpc-keepalive-min-time`).
 pub const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(5);
 
-/// The configuration of a [`crate::Client`].
+/// The configuration of a [`crate::Client`]. [`Config::from_env`] reads it from etcdctl's environment variables.
 ///
 /// | option | default | clientv3 |
 /// |---|---|---|

@@ -22,11 +22,20 @@
 //!
 //! Reads are linearizable unless [`Get::serializable`] is set. A write is retried only if it was certainly not executed
 //! (see [`crate::Connection`]); `at_least_once` changes that for one put or delete.
+//!
+//! Common transactions are ready-made: [`Kv::create`], [`Kv::compare_and_swap`], [`Kv::update`] and [`Kv::batch`].
+//! With [`Kv::ordered`], serializable reads never go back in time.
 
+mod batch;
 mod get;
+mod ordering;
 mod pages;
+mod swap;
 mod txn;
 mod write;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{CompactionRequest, RequestOp, ResponseOp};
@@ -38,8 +47,10 @@ use crate::method;
 use crate::namespace;
 use crate::response::CompactResponse;
 
+pub use batch::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, BatchError};
 pub use get::{Get, SortBy};
 pub use pages::{Chunks, Pages};
+pub use swap::{Swap, SwapResponse};
 pub use txn::{Compare, CompareWith, IntoOps, Op, OpResponse, Txn, TxnResponse};
 pub use write::{Compact, Delete, Put};
 
@@ -48,13 +59,15 @@ pub use write::{Compact, Delete, Put};
 pub struct Kv {
     pub(crate) connection: Connection,
     namespace: Option<Bytes>,
+    /// The newest revision of any answer, if reads are ordered.
+    newest_revision: Option<Arc<AtomicI64>>,
 }
 
 impl Kv {
     /// Uses a connection, which may be shared with other modules.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
-        Self { connection: connection.clone(), namespace: None }
+        Self { connection: connection.clone(), namespace: None, newest_revision: None }
     }
 
     /// The same API, with `prefix` added to every key: see [`crate::recipes::namespace`].

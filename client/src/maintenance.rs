@@ -10,6 +10,8 @@
 //! # Ok(()) }
 //! ```
 
+mod save;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +33,8 @@ use crate::response::{
     AlarmMember, AlarmResponse, AlarmType, DefragmentResponse, DowngradeResponse, HashKvResponse, HashResponse, Header,
     MemberId, MoveLeaderResponse, StatusResponse,
 };
+
+pub use save::SaveError;
 
 /// Length of the checksum at the end of a snapshot.
 const CHECKSUM_BYTES: usize = 32;
@@ -243,22 +247,7 @@ impl Maintenance {
     }
 
     /// Downloads a snapshot of a member's database, as the bytes of a file for `etcdutl snapshot restore`.
-    ///
-    /// ```no_run
-    /// # async fn save(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use std::io::Write;
-    ///
-    /// let mut snapshot = client.maintenance().snapshot().await?;
-    /// let mut file = std::fs::File::create("backup.db.part")?;
-    /// while let Some(piece) = snapshot.next().await? {
-    ///     file.write_all(&piece)?;
-    /// }
-    /// file.sync_all()?;
-    /// // The checksum is verified at the end of the stream, so the file is complete only now.
-    /// std::fs::rename("backup.db.part", "backup.db")?;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// [`Self::save_snapshot`] writes that file.
     ///
     /// # Errors
     /// The errors common to all calls.

@@ -9,7 +9,6 @@ use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use super::{Chunks, Kv, Pages};
 use crate::error::Result;
 use crate::keys::{self, IntoBytes};
-use crate::method;
 use crate::response::GetResponse;
 use crate::transport::BoxFuture;
 
@@ -85,7 +84,8 @@ impl<B> Get<B> {
         self
     }
 
-    /// Lets a member answer from its own data without asking the leader: faster, but possibly stale.
+    /// Lets a member answer from its own data without asking the leader: faster, but possibly stale, and older
+    /// than the previous answer unless reads are [`Kv::ordered`].
     pub fn serializable(mut self) -> Self {
         self.request.serializable = true;
         self
@@ -182,8 +182,7 @@ impl Kv {
 
     /// Sends a read whose range already has the namespace's prefix.
     pub(super) async fn send_entered_get(&self, request: &RangeRequest) -> Result<GetResponse> {
-        let method = if request.serializable { method::RANGE.without_leader() } else { method::RANGE };
-        let mut response: GetResponse = self.connection.call(method, request).await?;
+        let mut response = self.send_read(request).await?;
         self.leave_all(&mut response.kvs);
         Ok(response)
     }

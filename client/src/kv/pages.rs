@@ -64,12 +64,16 @@ impl Stream for Pages {
 /// `count` and `more`. Other servers send pages, which all have these fields.
 ///
 /// `RangeStream` supports neither sorting nor filters by revision: such ranges are read in pages from any server, and
-/// sorted ones in a single page.
+/// sorted ones in a single page. [`Kv::ordered`] reads in pages too.
 #[must_use = "a stream does nothing unless polled"]
 pub struct Chunks(BoxStream<'static, Result<GetResponse>>);
 
 impl Chunks {
     pub(super) fn new(kv: Kv, request: RangeRequest) -> Self {
+        // Only the last chunk has a revision, which is too late to drop stale ones.
+        if kv.newest_revision.is_some() {
+            return Self(pages(kv, request, FALLBACK_PAGE_KEYS).boxed());
+        }
         let begin = async move {
             let entered = kv.entered(request.clone());
             match kv.connection.download::<_, RangeStreamResponse>(method::RANGE_STREAM, &entered).await {

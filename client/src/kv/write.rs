@@ -88,6 +88,7 @@ impl IntoFuture for Put<Kv> {
             kv.enter(&mut self.request.key, &mut bytes::Bytes::new());
             let method = repeated(method::PUT, self.at_least_once);
             let mut response: PutResponse = kv.connection.call(method, &self.request).await?;
+            kv.observe(response.header);
             response.prev_kv.iter_mut().for_each(|previous| kv.leave(previous));
             Ok(response)
         })
@@ -145,6 +146,7 @@ impl IntoFuture for Delete<Kv> {
             kv.enter(&mut self.request.key, &mut self.request.range_end);
             let method = repeated(method::DELETE_RANGE, self.at_least_once);
             let mut response: DeleteResponse = kv.connection.call(method, &self.request).await?;
+            kv.observe(response.header);
             kv.leave_all(&mut response.prev_kvs);
             Ok(response)
         })
