@@ -101,6 +101,8 @@ pub mod kv;
 pub mod lease;
 pub mod maintenance;
 pub mod namespace;
+#[cfg(feature = "serde")]
+pub mod naming;
 pub mod recipes;
 pub mod response;
 #[cfg(feature = "opentelemetry")]

@@ -9,6 +9,8 @@ use kvorum_client::{Client, Code, Config, ErrorKind, EtcdError, Permission, Tls}
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::{Folder, embed, process, tools};
 
+use crate::world::LONG;
+
 /// The dial timeout of clients that are always refused.
 const REFUSED: Duration = Duration::from_millis(500);
 
@@ -86,6 +88,45 @@ async fn certificates_are_checked() {
     for server in servers() {
         check_certificates(&server).await;
     }
+}
+
+/// Each set of variables lets both etcdctl and the library in, or neither.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn variables_mean_what_they_mean_to_etcdctl() {
+    let Some(etcdctl) = tools::or_skip(tools::released("etcdctl")) else { return };
+    let server = Secured::start(None);
+    let tls = server.with_identity().ca_pem(server.read("ca.crt"));
+    let config = server.config("localhost").tls(tls).unwrap().dial_timeout(LONG).request_timeout(LONG);
+    crate::auth::enable(&Client::connect_with(config).await.unwrap()).await;
+    let cases = [
+        (true, "CACERT=ca.crt,USER=app:app secret"),
+        (true, "CACERT=ca.crt,USER=app,PASSWORD=app secret,AUTH_JWT_TOKEN=,MAX_REQUEST_BYTES=0"),
+        (true, "INSECURE_SKIP_TLS_VERIFY=T,USER=app:app secret"),
+        (false, "CACERT=ca.crt,USER=app:app secret,PASSWORD=app secret"),
+        (false, "CACERT=ca.crt,USER=app:app secret,AUTH_JWT_TOKEN=wrong"),
+        (false, "CACERT=ca.crt,USER=app:app secret,MAX_RECV_BYTES=5"),
+        (false, "CACERT=ca.crt,USER=app:app secret,KEY="),
+        (false, "CACERT=stranger-ca.crt,USER=app:app secret"),
+        (false, "INSECURE_TRANSPORT=false,USER=app:app secret"),
+    ];
+    let check = async |(expected, words): (bool, &str)| {
+        let limit = if expected { "2m" } else { "1s" };
+        let words = format!(
+            "ENDPOINTS= localhost:{},DIAL_TIMEOUT={limit},COMMAND_TIMEOUT={limit},CERT=client.crt,KEY=client.key,{words}",
+            server.port
+        );
+        let variables = words.split(',').map(|word| word.split_once('=').unwrap()).map(|(name, value)| {
+            let is_file = value.ends_with(".crt") || value.ends_with(".key");
+            (format!("ETCDCTL_{name}"), if is_file { server.folder.file(value) } else { value.to_owned() })
+        });
+        let mut command = std::process::Command::new(&etcdctl);
+        command.env_clear().envs(variables.clone()).args(["get", "app/a"]);
+        let theirs = tokio::task::spawn_blocking(move || tools::run(&mut command));
+        let ours = async { Client::connect_with(Config::from_variables(variables)?).await?.get("app/a").await }.await;
+        let theirs = theirs.await.unwrap();
+        assert_eq!((ours.is_ok(), theirs.is_ok()), (expected, expected), "{words}: {ours:?}, {theirs:?}");
+    };
+    futures_util::future::join_all(cases.map(check)).await;
 }
 
 async fn check_certificates(server: &Secured) {

@@ -1,0 +1,125 @@
+//! The changes of a service's endpoints. Applied in order, they give what [`super::list`] returns.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use futures_util::stream::{self, BoxStream, StreamExt};
+
+use super::{Endpoint, decode_all, prefix};
+use crate::client::Client;
+use crate::error::Result;
+use crate::recipes::listing::{Update, Updates, list_then_watch};
+use crate::response::EventExt;
+use crate::runtime;
+
+/// Follows the endpoints of a service. The first item inserts all that exist, and is empty if there are none.
+///
+/// The stream outlasts lost connections and leaders. After a compaction it reads the endpoints again and reports the
+/// differences, for which it keeps a copy of them.
+///
+/// # Errors
+/// Fails if `service` is empty or the first read fails. Later, only an error that is not transient is reported, such
+/// as a withdrawn permission, and ends the stream.
+pub async fn watch(client: &Client, service: &str) -> Result<Changes> {
+    let prefix = prefix(service)?;
+    let updates = list_then_watch(client, &prefix);
+    let mut follower = Follower { client: client.clone(), prefix, updates, known: BTreeMap::new() };
+    let first = follower.next_update().await?;
+    let later = stream::try_unfold(follower, |mut follower| async move {
+        follower.next_changes().await.map(|changes| Some((changes, follower)))
+    });
+    Ok(Changes(stream::iter([Ok(first)]).chain(later).fuse().boxed()))
+}
+
+/// A change of one endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A key has a new endpoint, which replaces any that it had.
+    Insert {
+        /// The whole key, with the name of the service.
+        key: Bytes,
+        /// The new endpoint.
+        endpoint: Endpoint,
+    },
+    /// A key that had an endpoint was deleted, or overwritten with a foreign value.
+    Remove {
+        /// The whole key, with the name of the service.
+        key: Bytes,
+        /// The endpoint that it had.
+        endpoint: Endpoint,
+    },
+}
+
+/// A [`Stream`] of [`Change`]s that ends only after an error. Changes of one revision are in the same item.
+#[must_use = "a stream does nothing unless polled"]
+pub struct Changes(BoxStream<'static, Result<Vec<Change>>>);
+
+impl Changes {
+    /// The next changes; None after an error. Dropping the future loses none.
+    pub async fn next(&mut self) -> Option<Result<Vec<Change>>> {
+        self.0.next().await
+    }
+}
+
+impl Stream for Changes {
+    type Item = Result<Vec<Change>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
+struct Follower {
+    client: Client,
+    prefix: String,
+    updates: Updates,
+    known: BTreeMap<Bytes, Endpoint>,
+}
+
+impl Follower {
+    /// Waits for at least one change.
+    async fn next_changes(&mut self) -> Result<Vec<Change>> {
+        let mut backoff = self.client.connection().backoff();
+        loop {
+            match self.next_update().await {
+                Ok(changes) if changes.is_empty() => backoff.reset(),
+                Err(error) if error.is_transient() => {
+                    tracing::warn!(%error, "cannot read the endpoints of a service; trying again");
+                    tokio::time::sleep(backoff.pause()).await;
+                    self.updates = list_then_watch(&self.client, &self.prefix);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn next_update(&mut self) -> Result<Vec<Change>> {
+        let states: Vec<(Bytes, Option<Endpoint>)> = match self.updates.next().await.ok_or_else(runtime::ended)?? {
+            Update::Listed { kvs, .. } => {
+                let listed = decode_all(kvs);
+                let gone = self.known.keys().filter(|key| !listed.contains_key(*key));
+                let gone: Vec<_> = gone.map(|key| (key.clone(), None)).collect();
+                // New endpoints come first, so that a consumer is not left without any in between.
+                listed.into_iter().map(|(key, endpoint)| (key, Some(endpoint))).chain(gone).collect()
+            }
+            // The value of a deletion is empty, and so no endpoint.
+            Update::Changed { events, .. } => events
+                .iter()
+                .map(|event| (Bytes::copy_from_slice(event.key()), Endpoint::decode(event.value())))
+                .collect(),
+        };
+        Ok(states.into_iter().filter_map(|(key, endpoint)| self.set(key, endpoint)).collect())
+    }
+
+    /// Records the state of a key, and returns the change if it is one.
+    fn set(&mut self, key: Bytes, endpoint: Option<Endpoint>) -> Option<Change> {
+        let Some(endpoint) = endpoint else {
+            return self.known.remove(&key).map(|endpoint| Change::Remove { key, endpoint });
+        };
+        let previous = self.known.insert(key.clone(), endpoint.clone());
+        (previous.as_ref() != Some(&endpoint)).then_some(Change::Insert { key, endpoint })
+    }
+}

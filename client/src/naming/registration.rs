@@ -1,0 +1,143 @@
+//! Keeps one endpoint registered. It removes its key only by revoking its own leases, so never that of a successor.
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use super::{Endpoint, prefix};
+use crate::client::Client;
+use crate::error::{Error, EtcdError, Result};
+use crate::kv::{Compare, Put};
+use crate::lease::{LeaseEnd, LeaseGuard};
+use crate::response::Header;
+use crate::runtime;
+
+/// Registers an endpoint under the key `service/address`, and keeps it registered until the result is dropped. If the
+/// program dies or is cut off, the key is deleted after `ttl_seconds`.
+///
+/// The key is written again after its lease is lost, and after it is deleted or overwritten without a lease. A later
+/// registration of the same address replaces this one until it ends: use that to change the metadata without a gap.
+///
+/// # Errors
+/// Fails if `service` or the address is empty, and if the first registration fails; the user must be allowed to read
+/// and write the key. Later failures are logged as warnings and retried.
+pub async fn register(client: &Client, service: &str, endpoint: Endpoint, ttl_seconds: i64) -> Result<Registration> {
+    if endpoint.address.is_empty() {
+        return Err(Error::configuration("the address of the endpoint is empty"));
+    }
+    let key = prefix(service)? + &endpoint.address;
+    let mut keeper =
+        Keeper { client: client.clone(), key: key.clone(), value: endpoint.encode(), ttl_seconds, leases: Vec::new() };
+    keeper.register().await?;
+    let (stop, stopped) = oneshot::channel();
+    let task = tokio::spawn(async move {
+        tokio::select! {
+            () = keeper.stay_registered() => {}
+            _ = stopped => {}
+        }
+        keeper.revoke().await
+    });
+    Ok(Registration { key, stop, task })
+}
+
+/// A registered endpoint. Dropping it deletes the key in the background. If the runtime ends first, as at the end of
+/// `main`, the key stays until its lease expires: call [`Self::deregister`] there.
+#[derive(Debug)]
+#[must_use = "an endpoint is registered only until this is dropped"]
+pub struct Registration {
+    key: String,
+    /// Ends the task when dropped.
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<Result<()>>,
+}
+
+impl Registration {
+    /// The key of the endpoint.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Ends the registration, and waits until the key is deleted.
+    ///
+    /// # Errors
+    /// The errors common to all calls; the key then stays until its lease expires.
+    pub async fn deregister(self) -> Result<()> {
+        drop(self.stop);
+        self.task.await.map_err(|_| runtime::ended())?
+    }
+}
+
+struct Keeper {
+    client: Client,
+    key: String,
+    value: String,
+    ttl_seconds: i64,
+    /// The lease of the key; while the key moves to a new lease, also that one.
+    leases: Vec<LeaseGuard>,
+}
+
+impl Keeper {
+    /// Writes the key with a new lease.
+    async fn register(&mut self) -> Result<()> {
+        let lease = self.client.lease().hold(self.ttl_seconds).revoke_on_drop().await?;
+        let put = self.client.put(&self.key, &self.value).with_lease(lease.id()).at_least_once();
+        self.leases.push(lease);
+        let written = put.await;
+        // A lease that counts as lost may still exist. Revoking it before the put would delete the key for a moment.
+        let newest = self.leases.pop();
+        if written.is_ok() {
+            self.leases = Vec::from_iter(newest);
+        }
+        written.map(drop)
+    }
+
+    async fn stay_registered(&mut self) {
+        while let Some(lease) = self.leases.last() {
+            let end = tokio::select! {
+                end = lease.lost() => end,
+                () = self.keep_key(lease) => LeaseEnd::NotFound,
+            };
+            // Starts with the words of etcd's gRPC proxy, which operators search for.
+            tracing::warn!(%end, "session expired; possible network partition or server restart; registering again");
+            let mut backoff = self.client.connection().backoff();
+            loop {
+                tokio::time::sleep(backoff.pause()).await;
+                let Err(error) = self.register().await else { break };
+                tracing::warn!(%error, "cannot register an endpoint; trying again");
+            }
+        }
+    }
+
+    /// Restores the key whenever it is missing. Returns once the server no longer has the lease.
+    async fn keep_key(&self, lease: &LeaseGuard) {
+        let mut backoff = self.client.connection().backoff();
+        loop {
+            match self.restore_then_wait(lease).await {
+                Ok(()) => backoff.reset(),
+                Err(error) if error.is(EtcdError::LeaseNotFound) => return,
+                Err(error) => tracing::warn!(%error, "cannot check the key of a registration; trying again"),
+            }
+            tokio::time::sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Writes the key unless some lease holds it, and waits until it may have changed.
+    async fn restore_then_wait(&self, lease: &LeaseGuard) -> Result<()> {
+        let put = Put::new(&self.key, &self.value).with_lease(lease.id());
+        let checked = self.client.txn().when(Compare::lease(&self.key).equals(0)).then(put).await?;
+        let mut watch = self.client.watch(&self.key).from_revision(checked.revision() + 1).await?;
+        while watch.next().await.transpose()?.is_some_and(|response| response.is_progress()) {}
+        Ok(())
+    }
+
+    async fn revoke(self) -> Result<()> {
+        for lease in self.leases {
+            // Also the answer to a retry, if the answer to the first attempt was lost.
+            lease
+                .revoke()
+                .await
+                .or_else(|error| if error.is(EtcdError::LeaseNotFound) { Ok(()) } else { Err(error) })?;
+        }
+        Ok(())
+    }
+}
