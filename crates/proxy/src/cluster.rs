@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::{Member, MemberListResponse};
+use kvorum_client::naming::{self, Endpoint};
 use kvorum_client::{Client, EventExt as _};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -55,37 +56,19 @@ impl Proxies {
     }
 }
 
+/// Registers as etcd's proxy does, so that proxies and clients of both kinds find each other.
 async fn stay_registered(client: Client, registration: Registration, host_name: String) {
-    loop {
-        let Registration { prefix, address, ttl_seconds } = &registration;
-        match client.lease().hold(*ttl_seconds).await {
-            Ok(guard) => {
-                let registered = client.put(format!("{prefix}/{address}"), entry(address, &host_name));
-                match registered.with_lease(guard.id()).await {
-                    Ok(_) => {
-                        tracing::info!(
-                            addr = address.as_str(),
-                            lease_ttl = ttl_seconds,
-                            "registered session with lease"
-                        );
-                        let end = guard.lost().await;
-                        tracing::warn!(%end, "session expired; possible network partition or server restart");
-                        tracing::warn!("creating a new session to rejoin");
-                    }
-                    Err(error) => tracing::warn!(%error, "failed to create a session"),
-                }
-            }
+    let Registration { prefix, address, ttl_seconds } = &registration;
+    let endpoint = Endpoint::new(address).with_metadata(json!({ "name": host_name }).to_string());
+    let _registered = loop {
+        match naming::register(&client, prefix, endpoint.clone(), *ttl_seconds).await {
+            Ok(registered) => break registered,
             Err(error) => tracing::warn!(%error, "failed to create a session"),
         }
         tokio::time::sleep(REGISTRATION_PAUSE).await;
-    }
-}
-
-/// The value that etcd's `naming/endpoints` stores, so that proxies and clients of both kinds find each other.
-fn entry(address: &str, host_name: &str) -> String {
-    let metadata = json!({ "name": host_name }).to_string();
-    // Written out, because etcd's order of the fields is not the alphabetical one.
-    format!(r#"{{"Op":0,"Addr":{},"Metadata":{}}}"#, json!(address), json!(metadata))
+    };
+    tracing::info!(addr = address.as_str(), lease_ttl = ttl_seconds, "registered session with lease");
+    std::future::pending().await
 }
 
 fn member(value: &[u8]) -> Option<Member> {
@@ -137,8 +120,7 @@ mod tests {
 
     #[test]
     fn registrations_have_the_form_of_etcd() {
-        let written = entry("127.0.0.1:23790", "host");
-        assert_eq!(written, r#"{"Op":0,"Addr":"127.0.0.1:23790","Metadata":"{\"name\":\"host\"}"}"#);
+        let written = r#"{"Op":0,"Addr":"127.0.0.1:23790","Metadata":"{\"name\":\"host\"}"}"#;
         let member = member(written.as_bytes()).expect("valid");
         assert_eq!((member.name.as_str(), member.client_urls), ("host", vec!["127.0.0.1:23790".to_owned()]));
         assert_eq!(super::member(b"{}"), None);

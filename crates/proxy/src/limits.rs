@@ -124,7 +124,7 @@ pub const KEEP_ALIVE_QUEUE_MAX: usize = 1024;
 /// Pause before a keep-alive stream to the cluster is opened again.
 pub const KEEP_ALIVE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Pause before the proxy registers itself again, and before it lists the registered proxies again, after a failure.
+/// Pause after a failure before the proxy tries its first registration again, or lists the registered proxies again.
 pub const REGISTRATION_PAUSE: Duration = Duration::from_secs(1);
 
 /// Registered proxies that are listed as members; further ones are ignored.
