@@ -42,6 +42,7 @@
 //! | clientv3 | this crate |
 //! |---|---|
 //! | `clientv3.New(Config{Endpoints, DialTimeout})` | [`Client::connect_with`]; [`Client::lazy`] does not wait for a connection |
+//! | `yaml.NewConfig` | [`Config::from_env`], which reads etcdctl's variables instead of a file |
 //! | `Username`, `Password`, `TLS` in `Config` | [`Config::user`], `Config::tls` (feature `tls`) |
 //! | `context.WithTimeout` | [`Client::with_timeout`], or dropping the future |
 //! | `cli.Get(ctx, k, WithPrefix(), WithRev(r))` | `client.get(k).prefix().at_revision(r).await`; all options: [`Get`] |
@@ -56,6 +57,9 @@
 //! | `cli.UserAdd`, `RoleGrantPermission`, … | [`Auth`], from `client.auth()` |
 //! | `rpctypes.ErrCompacted` and others | [`Error::is`] with an [`EtcdError`]: `error.is(EtcdError::Compacted)` |
 //! | `concurrency` (`Session`, `Mutex`, `Election`, `STM`), `mirror` | [`recipes`] |
+//! | `naming/endpoints` | the module `naming` (feature `serde`) |
+//! | `ordering` | [`Kv::ordered`] |
+//! | `snapshot.Save` | [`Maintenance::save_snapshot`] |
 //! | `namespace` | [`Client::in_namespace`] |
 //! | Kubernetes' reflector | [`recipes::listing`] |
 //!
@@ -75,6 +79,7 @@
 //! | feature | default | adds |
 //! |---|---|---|
 //! | `tls` | off | `https://` endpoints, using rustls; `Tls::rustls` accepts any cryptography provider |
+//! | `serde` | off | service discovery in the module `naming`, and typed values in caches |
 //! | `opentelemetry` | off | calls continue the trace of the active OpenTelemetry context, see the module `trace_context` |
 //!
 //! The oldest supported Rust is 1.88; only a new minor version (0.2, 0.3, …) raises it.

@@ -1,5 +1,7 @@
 //! Keeps one endpoint registered. It removes its key only by revoking its own leases, so never that of a successor.
 
+use std::time::Duration;
+
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -123,11 +125,20 @@ impl Keeper {
 
     /// Writes the key unless some lease holds it, and waits until it may have changed.
     async fn restore_then_wait(&self, lease: &LeaseGuard) -> Result<()> {
-        let put = Put::new(&self.key, &self.value).with_lease(lease.id());
-        let checked = self.client.txn().when(Compare::lease(&self.key).equals(0)).then(put).await?;
-        let mut watch = self.client.watch(&self.key).from_revision(checked.revision() + 1).await?;
-        while watch.next().await.transpose()?.is_some_and(|response| response.is_progress()) {}
-        Ok(())
+        let read = self.client.get(&self.key).await?;
+        let mut revision = read.revision();
+        if read.kvs.first().is_none_or(|kv| kv.lease == 0) {
+            let put = Put::new(&self.key, &self.value).with_lease(lease.id());
+            revision = self.client.txn().when(Compare::lease(&self.key).equals(0)).then(put).await?.revision();
+        }
+        let changed = async {
+            let mut watch = self.client.watch(&self.key).from_revision(revision + 1).await?;
+            while watch.next().await.transpose()?.is_some_and(|response| response.is_progress()) {}
+            Ok(())
+        };
+        // A watch can miss the deletion: after a restore, and on etcd 3.4 if its revision is the compacted one.
+        let interval = Duration::from_secs(self.ttl_seconds.max(1).unsigned_abs());
+        tokio::time::timeout(interval, changed).await.unwrap_or(Ok(()))
     }
 
     async fn revoke(self) -> Result<()> {

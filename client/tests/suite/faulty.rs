@@ -1,4 +1,4 @@
-//! Clients of a real server that lose chosen answers, or receive damaged snapshots.
+//! Clients of a real server that lose chosen answers, or receive damaged streams.
 
 use std::task::{Context, Poll};
 
@@ -8,9 +8,10 @@ use kvorum_client::transport::{BoxFuture, CallHead, Failure, Http2, ReceiveHalf,
 use kvorum_client::{Client, Code, Config, Connection, Error, Transport};
 use prost::Message as _;
 
-/// What happens to a snapshot at its second message.
+/// What happens to a stream at its second message.
 #[derive(Clone, Copy)]
 pub enum Fault {
+    /// Only for snapshots.
     Change,
     End,
     Break,
@@ -19,13 +20,14 @@ pub enum Fault {
 
 /// The chosen calls are executed, but fail as if the connection had broken.
 pub fn losing_answers(config: Config, is_lost: impl Fn(&CallHead) -> bool + Send + Sync + 'static) -> Client {
-    let transport = Faulty { inner: Http2::start(&config).unwrap(), is_lost: Box::new(is_lost), snapshots: None };
+    let transport = Faulty { inner: Http2::start(&config).unwrap(), is_lost: Box::new(is_lost), streams: None };
     Client::over(&Connection::over(transport, config))
 }
 
-pub fn damaging_snapshots(config: Config, fault: Fault) -> Client {
+/// Damages the streams of the method with this name.
+pub fn damaging_streams(config: Config, method: &'static str, fault: Fault) -> Client {
     let transport =
-        Faulty { inner: Http2::start(&config).unwrap(), is_lost: Box::new(|_| false), snapshots: Some(fault) };
+        Faulty { inner: Http2::start(&config).unwrap(), is_lost: Box::new(|_| false), streams: Some((method, fault)) };
     Client::over(&Connection::over(transport, config))
 }
 
@@ -36,7 +38,7 @@ fn broken() -> Failure {
 struct Faulty {
     inner: Http2,
     is_lost: Box<dyn Fn(&CallHead) -> bool + Send + Sync>,
-    snapshots: Option<Fault>,
+    streams: Option<(&'static str, Fault)>,
 }
 
 impl Transport for Faulty {
@@ -47,11 +49,12 @@ impl Transport for Faulty {
     }
 
     fn stream(&self, head: CallHead) -> BoxFuture<'static, Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure>> {
+        let fault = self.streams.filter(|(method, _)| head.path.ends_with(method));
         let opening = self.inner.stream(head);
-        let Some(fault) = self.snapshots else { return opening };
+        let Some((_, fault)) = fault else { return opening };
         Box::pin(async move {
             let (send, inner) = opening.await?;
-            Ok((send, Box::new(FaultySnapshot { inner, fault, messages: 0 }) as _))
+            Ok((send, Box::new(FaultyStream { inner, fault, messages: 0 }) as _))
         })
     }
 
@@ -68,13 +71,13 @@ impl Transport for Faulty {
     }
 }
 
-struct FaultySnapshot {
+struct FaultyStream {
     inner: Box<dyn ReceiveHalf>,
     fault: Fault,
     messages: usize,
 }
 
-impl ReceiveHalf for FaultySnapshot {
+impl ReceiveHalf for FaultyStream {
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
         match (self.messages, self.fault) {
             (1, Fault::End) => return Poll::Ready(Ok(None)),
@@ -84,12 +87,11 @@ impl ReceiveHalf for FaultySnapshot {
         }
         let message = std::task::ready!(self.inner.poll_receive(context))?;
         self.messages += 1;
-        Poll::Ready(Ok(message.map(|message| {
-            let mut piece = SnapshotResponse::decode(message).unwrap();
-            if self.messages == 2 {
-                piece.blob = piece.blob.iter().map(|byte| !byte).collect();
-            }
-            piece.encode_to_vec().into()
-        })))
+        if self.messages != 2 {
+            return Poll::Ready(Ok(message));
+        }
+        let mut piece = SnapshotResponse::decode(message.unwrap()).unwrap();
+        piece.blob = piece.blob.iter().map(|byte| !byte).collect();
+        Poll::Ready(Ok(Some(piece.encode_to_vec().into())))
     }
 }

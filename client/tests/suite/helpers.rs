@@ -11,7 +11,7 @@ use kvorum_client::maintenance::SaveError;
 use kvorum_client::{Client, Delete, Error, EtcdError, Get, Header, KeyValue, KeyValueExt, Op, OpResponse, Put, Txn};
 use kvorum_testkit::{Folder, tools, wait};
 
-use crate::faulty::{Fault, damaging_snapshots, losing_answers};
+use crate::faulty::{Fault, damaging_streams, losing_answers};
 use crate::world::{ALL_SERVERS, World, run_on, tests_on};
 
 tests_on!(crate::world::ALL_SERVERS =>
@@ -175,11 +175,12 @@ async fn only_a_verified_snapshot_gets_the_name(world: World) {
     let files = || fs::read_dir(folder.path()).unwrap().count();
     fs::write(&path, "the previous backup").unwrap();
     for fault in [Fault::Change, Fault::End, Fault::Break] {
-        let error = damaging_snapshots(world.config(), fault).maintenance().save_snapshot(&path).await.unwrap_err();
+        let error =
+            damaging_streams(world.config(), "Snapshot", fault).maintenance().save_snapshot(&path).await.unwrap_err();
         assert!(matches!(error, SaveError::Download(_)), "{error}");
         assert_eq!(files(), 1);
     }
-    let stalled = damaging_snapshots(world.config(), Fault::Stall);
+    let stalled = damaging_streams(world.config(), "Snapshot", Fault::Stall);
     tokio::select! {
         saved = stalled.maintenance().save_snapshot(&path) => panic!("{saved:?}"),
         () = wait::eventually(|| files() == 2) => {}

@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_client::naming::{self, Change, Changes, Endpoint};
-use kvorum_client::{Client, Config, ErrorKind, EtcdError, Header, KeyValue, Put};
+use kvorum_client::{Client, Config, ErrorKind, EtcdError, EventExt, Header, KeyValue, Put};
 use kvorum_testkit::tools;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::faulty::losing_answers;
+use crate::faulty::{Fault, damaging_streams, losing_answers};
 use crate::world::{ALL_SERVERS, LONG, Mode, World, retry_transient, run_on, tests_on};
 
 tests_on!(crate::world::ALL_SERVERS =>
     a_registration_returns_until_it_is_dropped,
     a_registration_returns_after_it_was_cut_off,
+    a_deletion_is_noticed_without_its_event,
     a_successor_keeps_the_key,
     changes_skip_foreign_values,
     changes_survive_a_compaction_and_a_failed_read,
@@ -27,7 +28,13 @@ tests_on!(crate::world::ALL_SERVERS =>
 const KEY: &str = "search/a:1";
 
 async fn register(client: &Client, ttl_seconds: i64) -> naming::Registration {
-    naming::register(client, "search", Endpoint::new("a:1"), ttl_seconds).await.unwrap()
+    loop {
+        match naming::register(client, "search", Endpoint::new("a:1"), ttl_seconds).await {
+            Ok(registration) => return registration,
+            // On a busy machine, a short lease may end before the key is written.
+            Err(error) => assert!(error.is(EtcdError::LeaseNotFound), "{error:?}"),
+        }
+    }
 }
 
 /// The next changes, as words such as `+search/a:1=a:1`.
@@ -78,17 +85,21 @@ async fn a_registration_returns_until_it_is_dropped(world: World) {
 async fn a_registration_returns_after_it_was_cut_off(world: World) {
     let direct = Client::connect_with(Config::new(world.direct_url()).request_timeout(LONG)).await.unwrap();
     let mut changes = naming::watch(&direct, "search").await.unwrap();
-    // On a busy machine, so short a lease may end before the key is written.
-    let _registration = loop {
-        match naming::register(&world.client, "search", Endpoint::new("a:1"), 2).await {
-            Ok(registration) => break registration,
-            Err(error) => assert!(error.is(EtcdError::LeaseNotFound), "{error:?}"),
-        }
-    };
+    let _registration = register(&world.client, 2).await;
     world.proxy.set(Mode::Cut);
     assert!(next(&mut changes, 2).await.starts_with("+search/a:1=a:1 -search/a:1=a:1"));
     world.proxy.set(Mode::Pass);
     while !next(&mut changes, 1).await.ends_with("+search/a:1=a:1") {}
+}
+
+async fn a_deletion_is_noticed_without_its_event(world: World) {
+    let _registration = register(&damaging_streams(world.config(), "Watch", Fault::Stall), 2).await;
+    // The first deletion may precede the registration's first look at the key.
+    for _ in 0..2 {
+        let deleted = world.client.delete(KEY).await.unwrap().revision();
+        let mut puts = world.client.watch(KEY).from_revision(deleted + 1).without_deletes().await.unwrap();
+        assert_eq!(puts.next().await.unwrap().unwrap().events[0].value(), &entry("a:1"));
+    }
 }
 
 async fn a_successor_keeps_the_key(world: World) {
