@@ -56,7 +56,8 @@
 //! | `cli.MoveLeader(ctx, id)`, sent to the leader | [`Maintenance::move_leader`], which finds the leader |
 //! | `cli.UserAdd`, `RoleGrantPermission`, … | [`Auth`], from `client.auth()` |
 //! | `rpctypes.ErrCompacted` and others | [`Error::is`] with an [`EtcdError`]: `error.is(EtcdError::Compacted)` |
-//! | `concurrency` (`Session`, `Mutex`, `Election`, `STM`), `mirror` | [`recipes`] |
+//! | `concurrency` (`Session`, `Mutex`, `Election`, `STM`), `experimental/recipes`, `mirror` | [`recipes`] |
+//! | `cache` | the module `cache` |
 //! | `naming/endpoints` | the module `naming` (feature `serde`) |
 //! | `ordering` | [`Kv::ordered`] |
 //! | `snapshot.Save` | [`Maintenance::save_snapshot`] |
@@ -67,7 +68,8 @@
 //!
 //! - **Timeouts.** Every call ends within [`Config::request_timeout`], whatever the network does; the error says what
 //!   the call was waiting for. Streams (watches, keep-alives) run until they are dropped; opening one counts as a call.
-//!   Only waiting for a lock or an election has no time limit.
+//!   Waiting for a lock, an election, a barrier or an entry of a queue has no time limit. Helpers that make several calls,
+//!   such as [`Kv::batch`], apply the timeout to each.
 //! - **Cancellation.** Any future may be dropped at any time. This cancels its own call and no other.
 //! - **Retries.** Reads are retried. Writes are retried only if they were certainly not executed: see the table at
 //!   [`Connection`]. An [`Error`] says whether the request may have been executed.
