@@ -110,7 +110,8 @@ async fn variables_mean_what_they_mean_to_etcdctl() {
         (false, "INSECURE_TRANSPORT=false,USER=app:app secret"),
     ];
     let check = async |(expected, words): (bool, &str)| {
-        let limit = if expected { "2m" } else { "1s" };
+        // An untrusted server is tried until the timeout.
+        let limit = if words.contains("stranger") || words.contains("TRANSPORT") { "1s" } else { "2m" };
         let words = format!(
             "ENDPOINTS= localhost:{},DIAL_TIMEOUT={limit},COMMAND_TIMEOUT={limit},CERT=client.crt,KEY=client.key,{words}",
             server.port
