@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Endpoint, decode_all, prefix};
 use crate::client::Client;
@@ -15,10 +17,14 @@ use crate::recipes::listing::{Update, Updates, list_then_watch};
 use crate::response::EventExt;
 use crate::runtime;
 
+/// How often all endpoints are read again. A watch can miss a change: after a restore, and on etcd 3.4 a deletion whose
+/// revision is the compacted one.
+const READ_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Follows the endpoints of a service. The first item inserts all that exist, and is empty if there are none.
 ///
-/// The stream outlasts lost connections and leaders. After a compaction it reads the endpoints again and reports the
-/// differences, for which it keeps a copy of them.
+/// The stream outlasts lost connections and leaders. After a compaction, and once a minute, it reads the endpoints again
+/// and reports the differences, for which it keeps a copy of them.
 ///
 /// # Errors
 /// Fails if `service` is empty or the first read fails. Later, only an error that is not transient is reported, such
@@ -26,7 +32,7 @@ use crate::runtime;
 pub async fn watch(client: &Client, service: &str) -> Result<Changes> {
     let prefix = prefix(service)?;
     let updates = list_then_watch(client, &prefix);
-    let mut follower = Follower { client: client.clone(), prefix, updates, known: BTreeMap::new() };
+    let mut follower = Follower { client: client.clone(), prefix, updates, next_read: None, known: BTreeMap::new() };
     let first = follower.next_update().await?;
     let later = stream::try_unfold(follower, |mut follower| async move {
         follower.next_changes().await.map(|changes| Some((changes, follower)))
@@ -76,6 +82,8 @@ struct Follower {
     client: Client,
     prefix: String,
     updates: Updates,
+    /// None while the endpoints are being read.
+    next_read: Option<Instant>,
     known: BTreeMap<Bytes, Endpoint>,
 }
 
@@ -89,16 +97,29 @@ impl Follower {
                 Err(error) if error.is_transient() => {
                     tracing::warn!(%error, "cannot read the endpoints of a service; trying again");
                     tokio::time::sleep(backoff.pause()).await;
-                    self.updates = list_then_watch(&self.client, &self.prefix);
+                    self.read_again();
                 }
                 outcome => return outcome,
             }
         }
     }
 
+    fn read_again(&mut self) {
+        self.updates = list_then_watch(&self.client, &self.prefix);
+        self.next_read = None;
+    }
+
     async fn next_update(&mut self) -> Result<Vec<Change>> {
-        let states: Vec<(Bytes, Option<Endpoint>)> = match self.updates.next().await.ok_or_else(runtime::ended)?? {
+        let update = loop {
+            let Some(next_read) = self.next_read else { break self.updates.next().await };
+            match timeout_at(next_read, self.updates.next()).await {
+                Ok(update) => break update,
+                Err(_) => self.read_again(),
+            }
+        };
+        let states: Vec<(Bytes, Option<Endpoint>)> = match update.ok_or_else(runtime::ended)?? {
             Update::Listed { kvs, .. } => {
+                self.next_read = Some(Instant::now() + READ_INTERVAL);
                 let listed = decode_all(kvs);
                 let gone = self.known.keys().filter(|key| !listed.contains_key(*key));
                 let gone: Vec<_> = gone.map(|key| (key.clone(), None)).collect();

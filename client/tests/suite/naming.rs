@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::faulty::{Fault, damaging_streams, losing_answers};
-use crate::world::{ALL_SERVERS, LONG, Mode, World, retry_transient, run_on, tests_on};
+use crate::world::{ALL_SERVERS, Kind, LONG, Mode, World, retry_transient, run_on, soon, tests_on};
 
 tests_on!(crate::world::ALL_SERVERS =>
     a_registration_returns_until_it_is_dropped,
@@ -209,4 +209,17 @@ fn registrations_are_shared_with_go() {
                         delete search/10.0.0.1:80\n";
         assert_eq!(go.await.unwrap().unwrap(), expected);
     });
+}
+
+#[tokio::test]
+async fn changes_include_a_deletion_that_the_watch_missed() {
+    let world = World::start(Kind::Kvorum, &[]).await.unwrap();
+    world.client.put(KEY, entry("a:1")).await.unwrap();
+    let mut changes = naming::watch(&damaging_streams(world.config(), "Watch", Fault::Stall), "search").await.unwrap();
+    next(&mut changes, 1).await;
+    world.client.delete(KEY).await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(60)).await;
+    tokio::time::resume();
+    assert_eq!(soon(next(&mut changes, 1)).await, "-search/a:1=a:1");
 }
