@@ -42,6 +42,7 @@
 //! | clientv3 | this crate |
 //! |---|---|
 //! | `clientv3.New(Config{Endpoints, DialTimeout})` | [`Client::connect_with`]; [`Client::lazy`] does not wait for a connection |
+//! | `yaml.NewConfig` | [`Config::from_env`], which reads etcdctl's variables instead of a file |
 //! | `Username`, `Password`, `TLS` in `Config` | [`Config::user`], `Config::tls` (feature `tls`) |
 //! | `context.WithTimeout` | [`Client::with_timeout`], or dropping the future |
 //! | `cli.Get(ctx, k, WithPrefix(), WithRev(r))` | `client.get(k).prefix().at_revision(r).await`; all options: [`Get`] |
@@ -55,7 +56,11 @@
 //! | `cli.MoveLeader(ctx, id)`, sent to the leader | [`Maintenance::move_leader`], which finds the leader |
 //! | `cli.UserAdd`, `RoleGrantPermission`, … | [`Auth`], from `client.auth()` |
 //! | `rpctypes.ErrCompacted` and others | [`Error::is`] with an [`EtcdError`]: `error.is(EtcdError::Compacted)` |
-//! | `concurrency` (`Session`, `Mutex`, `Election`, `STM`), `mirror` | [`recipes`] |
+//! | `concurrency` (`Session`, `Mutex`, `Election`, `STM`), `experimental/recipes`, `mirror` | [`recipes`] |
+//! | `cache` | the module `cache` |
+//! | `naming/endpoints` | the module `naming` (feature `serde`) |
+//! | `ordering` | [`Kv::ordered`] |
+//! | `snapshot.Save` | [`Maintenance::save_snapshot`] |
 //! | `namespace` | [`Client::in_namespace`] |
 //! | Kubernetes' reflector | [`recipes::listing`] |
 //!
@@ -63,7 +68,8 @@
 //!
 //! - **Timeouts.** Every call ends within [`Config::request_timeout`], whatever the network does; the error says what
 //!   the call was waiting for. Streams (watches, keep-alives) run until they are dropped; opening one counts as a call.
-//!   Only waiting for a lock or an election has no time limit.
+//!   Waiting for a lock, an election, a barrier or an entry of a queue has no time limit. Helpers that make several calls,
+//!   such as [`Kv::batch`], apply the timeout to each.
 //! - **Cancellation.** Any future may be dropped at any time. This cancels its own call and no other.
 //! - **Retries.** Reads are retried. Writes are retried only if they were certainly not executed: see the table at
 //!   [`Connection`]. An [`Error`] says whether the request may have been executed.
@@ -75,6 +81,7 @@
 //! | feature | default | adds |
 //! |---|---|---|
 //! | `tls` | off | `https://` endpoints, using rustls; `Tls::rustls` accepts any cryptography provider |
+//! | `serde` | off | service discovery in the module `naming`, and typed values in caches |
 //! | `opentelemetry` | off | calls continue the trace of the active OpenTelemetry context, see the module `trace_context` |
 //!
 //! The oldest supported Rust is 1.88; only a new minor version (0.2, 0.3, …) raises it.
@@ -101,6 +108,8 @@ pub mod kv;
 pub mod lease;
 pub mod maintenance;
 pub mod namespace;
+#[cfg(feature = "serde")]
+pub mod naming;
 pub mod recipes;
 pub mod response;
 #[cfg(feature = "opentelemetry")]
