@@ -1,6 +1,6 @@
 //! The keep-alive protocol in the background task of a [`super::Lease`]. A lease is renewed when a third of its time
-//! has passed, and considered lost if no answer arrives within all of it (clientv3's `lease.go`). The task must never
-//! wait for a reader.
+//! has passed, and considered lost if no answer arrives within all of it (clientv3's `lease.go`). The time counts from
+//! the request, so that it never ends later than the server's. The task must never wait for a reader.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};
@@ -41,6 +41,8 @@ struct Entry {
     due: Instant,
     /// When the lease must be considered lost.
     end: Instant,
+    /// When the last request was queued.
+    sent: Instant,
     /// A request is in flight on this stream.
     is_in_flight: bool,
 }
@@ -79,6 +81,7 @@ impl Owner for Task {
                     readers: BTreeMap::new(),
                     due: now,
                     end: now + lasts,
+                    sent: now,
                     is_in_flight: false,
                 });
                 entry.readers.insert(number, buffer);
@@ -123,11 +126,12 @@ impl Owner for Task {
             self.finish(id, &LeaseEnd::NotFound);
             return Ok(());
         };
-        let now = Instant::now();
         let ttl = Duration::from_secs(ttl);
         entry.is_in_flight = false;
-        entry.due = now + ttl / 3;
-        entry.end = now + ttl;
+        entry.due = entry.sent + ttl / 3;
+        // A slow answer does not shorten the wait for the next one, whose request is due at once.
+        let end = entry.sent + ttl;
+        entry.end = if entry.due <= Instant::now() { entry.end.max(end) } else { end };
         for buffer in entry.readers.values() {
             buffer.push_newest(Ok(message), BUFFERED_ANSWERS_MAX, |_| false);
         }
@@ -185,6 +189,7 @@ impl Task {
     fn queue_request(&mut self, id: i64) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.is_in_flight = true;
+        entry.sent = Instant::now();
         self.outgoing.push_back(id);
         self.times.push(Reverse((entry.end, id)));
     }
@@ -195,5 +200,25 @@ impl Task {
             self.numbers.remove(&number);
             buffer.finish(Err(end.clone()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    /// The server may have renewed the lease as soon as the request was sent, however late its answer arrives.
+    #[tokio::test]
+    async fn a_renewal_counts_from_its_request() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let connection = Connection::lazy(Config::new(silent.local_addr().unwrap().to_string())).unwrap();
+        let (mut task, ttl) = (Task::new(), Duration::from_secs(600));
+        task.handle_command(Command::Keep { number: 0, id: 1, buffer: Buffer::new(), lasts: ttl });
+        task.on_open();
+        let sent = Instant::now();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        task.handle_answer(LeaseKeepAliveResponse { header: None, id: 1, ttl: 600 }, &connection).unwrap();
+        assert!(task.entries[&1].end <= sent + ttl);
     }
 }
