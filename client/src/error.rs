@@ -73,6 +73,8 @@ pub enum ErrorKind {
     LeaseLost,
     /// Any other gRPC status of the server: see [`Error::code`] and [`Error::text`].
     Status,
+    /// A double barrier already has all its participants.
+    BarrierFull,
 }
 
 /// Whether a failed request may have been executed.

@@ -88,6 +88,11 @@ impl Lease {
         Hold::new(self, ttl_seconds)
     }
 
+    /// Keeps a lease that exists alive until the guard is dropped. Fails with [`EtcdError::LeaseNotFound`] if it has ended.
+    pub fn hold_existing(&self, id: impl Into<LeaseId>) -> Hold {
+        Hold::existing(self, id.into())
+    }
+
     /// Revokes a lease and deletes the keys attached to it.
     ///
     /// # Errors
@@ -246,7 +251,7 @@ impl Drop for KeepAlive {
     }
 }
 
-/// Why a lease is no longer kept alive.
+/// Why a lease is no longer kept alive, or a lock or leadership no longer held.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum LeaseEnd {
@@ -256,6 +261,8 @@ pub enum LeaseEnd {
     Expired,
     /// The lease cannot be kept alive, because of this error.
     Failed(Error),
+    /// The key of a lock or leadership was deleted, although its lease may still exist. Only their guards report this.
+    KeyDeleted,
 }
 
 impl fmt::Display for LeaseEnd {
@@ -264,6 +271,7 @@ impl fmt::Display for LeaseEnd {
             Self::NotFound => formatter.write_str(EtcdError::LeaseNotFound.text()),
             Self::Expired => formatter.write_str("the lease could not be kept alive in time"),
             Self::Failed(error) => write!(formatter, "the lease cannot be kept alive: {error}"),
+            Self::KeyDeleted => formatter.write_str("the key of the lock or leadership was deleted"),
         }
     }
 }

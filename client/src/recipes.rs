@@ -1,5 +1,5 @@
-//! Recipes built on keys, leases and watches: locks, elections, transactional memory, mirrors. They use the same keys
-//! as Go's `concurrency`, `namespace` and `mirror`, so that programs in both languages can share locks and elections.
+//! Recipes built on keys, leases and watches: locks, elections, barriers, queues, transactional memory, mirrors. They use
+//! the same keys as Go's `concurrency`, `recipe`, `namespace` and `mirror`, so that programs in both languages can share them.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -13,10 +13,16 @@
 //! # Ok(()) }
 //! ```
 
+pub mod barrier;
 pub mod election;
+mod entry;
+mod keeper;
 pub mod listing;
 pub mod mirror;
 pub mod mutex;
+pub mod queue;
+pub mod recovery;
+pub mod rwlock;
 pub mod session;
 pub mod stm;
 mod waiting;

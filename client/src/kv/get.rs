@@ -194,7 +194,7 @@ impl Kv {
     }
 
     /// The key with the namespace's prefix, as the server stores it.
-    pub(super) fn entered_key(&self, key: &[u8]) -> Bytes {
+    pub(crate) fn entered_key(&self, key: &[u8]) -> Bytes {
         let mut key = Bytes::copy_from_slice(key);
         self.enter(&mut key, &mut Bytes::new());
         key

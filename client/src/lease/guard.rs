@@ -4,6 +4,7 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::{Grant, Lease, LeaseEnd};
 use crate::error::Result;
@@ -11,17 +12,23 @@ use crate::response::LeaseId;
 use crate::runtime;
 use crate::transport::BoxFuture;
 
-/// A request to grant a lease and keep it alive, created by [`Lease::hold`]. `.await` sends it.
+/// A request to keep a lease alive, created by [`Lease::hold`] or [`Lease::hold_existing`]. `.await` sends it.
 #[derive(Clone)]
 #[must_use = "a lease is not granted until it is awaited"]
 pub struct Hold {
     grant: Grant,
+    /// The lease with the grant's id exists, so the grant is not sent.
+    exists: bool,
     revoke_on_drop: bool,
 }
 
 impl Hold {
     pub(super) fn new(lease: &Lease, ttl_seconds: i64) -> Self {
-        Self { grant: lease.grant(ttl_seconds), revoke_on_drop: false }
+        Self { grant: lease.grant(ttl_seconds), exists: false, revoke_on_drop: false }
+    }
+
+    pub(super) fn existing(lease: &Lease, id: LeaseId) -> Self {
+        Self { exists: true, ..Self::new(lease, 0).with_id(id) }
     }
 
     /// Requests this id instead of one chosen by the server.
@@ -45,9 +52,20 @@ impl IntoFuture for Hold {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let lease = self.grant.lease.clone();
-            let granted = self.grant.await?;
-            let ttl = u64::try_from(granted.ttl).unwrap_or(0);
-            Ok(LeaseGuard::new(lease, LeaseId(granted.id), Duration::from_secs(ttl), self.revoke_on_drop))
+            let seconds = |ttl: i64| Duration::from_secs(u64::try_from(ttl).unwrap_or(0));
+            let (mut id, mut ttl) = (LeaseId(self.grant.request.id), Duration::ZERO);
+            // The server's time may begin as soon as the request is sent.
+            let mut sent = Instant::now();
+            if !self.exists {
+                let granted = self.grant.await?;
+                (id, ttl) = (LeaseId(granted.id), seconds(granted.ttl));
+            }
+            // After a slow grant, as with an existing lease, too little of the time is certain.
+            if sent.elapsed() >= ttl / 3 {
+                sent = Instant::now();
+                ttl = seconds(lease.keep_alive_once(id).await?.ttl);
+            }
+            Ok(LeaseGuard::new(lease, id, ttl.saturating_sub(sent.elapsed()), self.revoke_on_drop))
         })
     }
 }

@@ -16,8 +16,9 @@
 
 use bytes::Bytes;
 
+use super::entry::Entry;
+use super::keeper::{Ending, Request};
 use super::session::Session;
-use super::waiting::{QueueEntry, Remover, join_queue, wait_for_turn};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::keys::IntoBytes;
@@ -41,25 +42,19 @@ impl Election {
     }
 
     /// Runs for leadership and waits until elected, without a time limit. `value` is published as the leader's value.
-    /// Dropping the future withdraws the candidate.
+    /// An error or dropping the future withdraws the candidate.
     ///
     /// # Errors
     /// [`crate::ErrorKind::LeaseLost`] if the session is lost meanwhile, and the errors of reads and watches.
     pub async fn campaign<'a>(&self, session: &'a Session, value: impl IntoBytes) -> Result<Leadership<'a>> {
         let value = value.into_bytes();
-        let (entry, remover) = join_queue(&self.client, &self.prefix, session.lease(), value.clone()).await?;
-        let mut leadership = Leadership { session, client: self.client.clone(), entry, remover };
-        if leadership.entry.existing.as_ref().is_some_and(|existing| existing.value != value) {
+        let prefix = &self.prefix;
+        let request = Request { prefix: prefix.clone(), is_shared: true, value: value.clone(), rivals: prefix.clone() };
+        let mut leadership = Leadership { entry: Entry::join(session, &self.client, request).await? };
+        if leadership.entry.created.existing.as_ref().is_some_and(|existing| existing.value != value) {
             leadership.proclaim(value).await?;
         }
-        tokio::select! {
-            turn = wait_for_turn(&self.client, &self.prefix, leadership.entry.revision) => turn?,
-            end = session.lost() => return Err(end.into()),
-        };
-        if self.client.get(&leadership.entry.key).await?.kvs.is_empty() {
-            return Err(Error::lease_lost("the session ended during the campaign"));
-        }
-        leadership.remover.arm();
+        leadership.entry.wait_for_turn(prefix).await?;
         Ok(leadership)
     }
 
@@ -82,29 +77,27 @@ impl Election {
 /// Leadership of an election. Dropping this resigns in the background.
 #[must_use = "a leader resigns when this is dropped"]
 pub struct Leadership<'a> {
-    session: &'a Session,
-    client: Client,
-    entry: QueueEntry,
-    remover: Remover,
+    entry: Entry<'a>,
 }
 
 impl Leadership<'_> {
     /// The leader's key in the store.
     #[must_use]
     pub fn key(&self) -> &str {
-        &self.entry.key
+        &self.entry.claim.key
     }
 
     /// The revision at which the campaign began: it grows with each leader, so it works as a fencing token.
     #[must_use]
+    #[doc(alias = "fencing_token")]
     pub fn revision(&self) -> i64 {
-        self.entry.revision
+        self.entry.created.revision
     }
 
     /// A condition for transactions that holds only as long as this leadership lasts.
     #[must_use]
     pub fn is_leader(&self) -> Compare {
-        Compare::create_revision(&self.entry.key).equals(self.entry.revision)
+        self.entry.exists()
     }
 
     /// Publishes another value.
@@ -112,27 +105,27 @@ impl Leadership<'_> {
     /// # Errors
     /// [`crate::ErrorKind::LeaseLost`] if the leadership is lost, and the errors of a transaction.
     pub async fn proclaim(&self, value: impl IntoBytes) -> Result<()> {
-        let put = Put::new(&self.entry.key, value).with_lease(self.session.lease());
-        let outcome = self.client.txn().when([self.is_leader()]).then(put).await?;
+        let put = Put::new(self.key(), value).with_lease(self.entry.session.lease());
+        let outcome = self.entry.client.txn().when([self.is_leader()]).then(put).await?;
         if outcome.succeeded { Ok(()) } else { Err(Error::lease_lost("the session of the leader has ended")) }
     }
 
-    /// Waits until the session, and the leadership with it, is lost.
+    /// Waits until the leadership is lost, like [`super::mutex::MutexGuard::lost`].
     pub async fn lost(&self) -> LeaseEnd {
-        self.session.lost().await
+        self.entry.lost().await
     }
 
     /// Resigns and waits for the answer.
     ///
     /// # Errors
-    /// The errors of a deletion; the leadership then ends with the session at the latest.
+    /// The errors of a deletion, which is then retried in the background; the leadership ends with the session at the latest.
     pub async fn resign(self) -> Result<()> {
-        self.remover.remove().await
+        self.entry.claim.end().await
     }
 
     /// Keeps the leadership until the session ends, without this guard.
-    pub fn detach(self) {
-        self.remover.keep();
+    pub fn detach(mut self) {
+        self.entry.claim.ending = Ending::Detach(self.revision());
     }
 }
 

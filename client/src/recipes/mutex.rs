@@ -3,6 +3,7 @@
 //!
 //! The lock is advisory: a holder that was paused for longer than its session lasts may believe that it still holds the
 //! lock. If only the holder may write something, write it in a transaction with the condition [`MutexGuard::is_owner`].
+//! Pass [`MutexGuard::revision`] to other systems as a fencing token, and stop working when [`MutexGuard::lost`] completes.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -19,14 +20,17 @@
 
 use bytes::Bytes;
 
+use super::entry::Entry;
+use super::keeper::Request;
 use super::session::Session;
-use super::waiting::{QueueEntry, Remover, join_queue, wait_for_turn};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::kv::Compare;
-use crate::response::{Header as _, ResponseHeader};
+use crate::lease::LeaseEnd;
+use crate::response::ResponseHeader;
 
 /// A lock, identified by its name. A session has only one place in the queue: locking a second time with the same
-/// session succeeds at once.
+/// session succeeds at once, and either guard unlocks. To exclude tasks that share a session, use
+/// [`super::rwlock::RwLock::write`].
 pub struct Mutex<'a> {
     session: &'a Session,
     prefix: String,
@@ -39,29 +43,14 @@ impl<'a> Mutex<'a> {
         Self { session, prefix: format!("{name}/") }
     }
 
-    /// Waits for the lock without a time limit. Dropping the future leaves the queue.
+    /// Waits for the lock without a time limit. An error or dropping the future leaves the queue: a background task
+    /// deletes the key, also if its creation got no answer, and retries as long as the session exists.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::LeaseLost`] if the session is lost meanwhile, and the errors of reads and watches.
+    /// [`crate::ErrorKind::LeaseLost`] if the session is lost or its key is deleted meanwhile, and the errors of
+    /// transactions and watches.
     pub async fn lock(&self) -> Result<MutexGuard<'a>> {
-        let (mut guard, is_first) = self.join_queue().await?;
-        if is_first {
-            return Ok(guard);
-        }
-        let client = self.session.client();
-        let turn = wait_for_turn(client, &self.prefix, guard.entry.revision);
-        tokio::select! {
-            turn = turn => turn?,
-            end = self.session.lost() => return Err(end.into()),
-        };
-        // The session may have ended during the wait, and its place in the queue with it.
-        let own = client.get(&guard.entry.key).await?;
-        guard.entry.header = own.header();
-        if own.kvs.is_empty() {
-            return Err(Error::lease_lost("the session ended while waiting for the lock"));
-        }
-        guard.remover.arm();
-        Ok(guard)
+        MutexGuard::acquire(self.session, self.request()).await
     }
 
     /// Takes the lock if nobody else holds it or waits for it; otherwise returns None (Go's `ErrLocked`).
@@ -69,68 +58,71 @@ impl<'a> Mutex<'a> {
     /// # Errors
     /// The errors of a transaction.
     pub async fn try_lock(&self) -> Result<Option<MutexGuard<'a>>> {
-        let (guard, is_first) = self.join_queue().await?;
-        if is_first {
-            return Ok(Some(guard));
+        let mut entry = Entry::join(self.session, self.session.client(), self.request()).await?;
+        if !entry.created.is_first {
+            return entry.claim.end().await.map(|()| None);
         }
-        guard.unlock().await?;
-        Ok(None)
+        entry.take_turn();
+        Ok(Some(MutexGuard { entry }))
     }
 
-    async fn join_queue(&self) -> Result<(MutexGuard<'a>, bool)> {
-        let session = self.session;
-        let (entry, mut remover) = join_queue(session.client(), &self.prefix, session.lease(), Bytes::new()).await?;
-        let is_first = entry.head.as_ref().is_none_or(|head| head.create_revision == entry.revision);
-        if is_first {
-            remover.arm();
-        }
-        Ok((MutexGuard { session, remover, entry }, is_first))
+    fn request(&self) -> Request {
+        Request { prefix: self.prefix.clone(), is_shared: true, value: Bytes::new(), rivals: self.prefix.clone() }
     }
 }
 
-/// A held lock. Dropping this unlocks it in the background.
+/// A held [`Mutex`] or [`super::rwlock::RwLock`]. Dropping this unlocks it in the background.
 #[must_use = "a lock is released when its guard is dropped"]
 pub struct MutexGuard<'a> {
-    session: &'a Session,
-    entry: QueueEntry,
-    remover: Remover,
+    entry: Entry<'a>,
 }
 
-impl MutexGuard<'_> {
+impl<'a> MutexGuard<'a> {
+    pub(super) async fn acquire(session: &'a Session, request: Request) -> Result<Self> {
+        let rivals = request.rivals.clone();
+        let mut entry = Entry::join(session, session.client(), request).await?;
+        entry.wait_for_turn(&rivals).await?;
+        Ok(Self { entry })
+    }
+
     /// The holder's key in the store.
     #[must_use]
     pub fn key(&self) -> &str {
-        &self.entry.key
+        &self.entry.claim.key
     }
 
-    /// The revision at which the holder joined the queue: it grows with each holder, so it works as a fencing token.
+    /// The fencing token: the revision at which the holder joined the queue. It is greater than that of every earlier
+    /// holder that excludes this one, so a resource can refuse a token below the greatest that a writer has shown it.
     #[must_use]
+    #[doc(alias = "fencing_token")]
     pub fn revision(&self) -> i64 {
-        self.entry.revision
+        self.entry.created.revision
     }
 
     /// The header of the answer that confirmed the lock.
     #[must_use]
     pub fn header(&self) -> ResponseHeader {
-        self.entry.header
+        self.entry.created.header
     }
 
     /// A condition for transactions that holds only as long as the lock is held.
     #[must_use]
     pub fn is_owner(&self) -> Compare {
-        Compare::create_revision(&self.entry.key).equals(self.entry.revision)
+        self.entry.exists()
     }
 
-    /// Waits until the session, and the lock with it, is lost.
-    pub async fn lost(&self) -> crate::lease::LeaseEnd {
-        self.session.lost().await
+    /// Waits until the lock is lost: its lease has ended, its key was deleted, or no renewal was confirmed in time. Each
+    /// call reads and watches the key, so keep one future across the rounds of a loop.
+    pub async fn lost(&self) -> LeaseEnd {
+        self.entry.lost().await
     }
 
     /// Unlocks and waits for the answer.
     ///
     /// # Errors
-    /// The errors of a deletion; the lock is then released when the session ends, at the latest.
+    /// The errors of a deletion, which is then retried in the background; the lock is released when the session ends,
+    /// at the latest.
     pub async fn unlock(self) -> Result<()> {
-        self.remover.remove().await
+        self.entry.claim.end().await
     }
 }

@@ -1,5 +1,6 @@
 //! A session: a lease that is kept alive, for locks, elections and service registration (Go's `concurrency.Session`). When the
 //! lease is lost, its locks, leaderships and keys are lost with it; [`Session::lost`] reports that.
+//! [`super::recovery`] has a session that replaces itself then.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -12,9 +13,12 @@
 //! # Ok(()) }
 //! ```
 
+use tokio::sync::watch;
+
+use super::keeper::Keepers;
 use crate::client::Client;
 use crate::error::Result;
-use crate::lease::{LeaseEnd, LeaseGuard};
+use crate::lease::{Hold, LeaseEnd, LeaseGuard};
 use crate::response::LeaseId;
 
 /// The default time of a session's lease in Go's `concurrency`, in seconds.
@@ -25,6 +29,9 @@ pub const DEFAULT_TTL_SECONDS: i64 = 60;
 pub struct Session {
     client: Client,
     guard: LeaseGuard,
+    keepers: Keepers,
+    /// Whether a recipe has found that the lease is gone, which the next renewal would find later.
+    is_gone: watch::Sender<bool>,
 }
 
 impl Session {
@@ -33,8 +40,35 @@ impl Session {
     /// # Errors
     /// The errors of granting a lease.
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Self> {
-        let guard = client.lease().hold(ttl_seconds).revoke_on_drop().await?;
-        Ok(Self { client: client.clone(), guard })
+        Self::start(client, client.lease().hold(ttl_seconds)).await
+    }
+
+    /// Takes over an existing lease, for example from [`Self::orphan`] before a restart (Go's `WithLease`). Like any
+    /// session, it revokes the lease when closed or dropped. Locking or campaigning finds the place that the lease has
+    /// in a mutex or election; its keys in read-write locks and double barriers stay until the lease ends.
+    ///
+    /// # Errors
+    /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
+    pub async fn from_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
+        Self::start(client, client.lease().hold_existing(lease)).await
+    }
+
+    async fn start(client: &Client, hold: Hold) -> Result<Self> {
+        let guard = hold.revoke_on_drop().await?;
+        Ok(Self {
+            client: client.clone(),
+            keepers: Keepers::new(guard.id()),
+            guard,
+            is_gone: watch::Sender::new(false),
+        })
+    }
+
+    pub(super) fn keepers(&self) -> &Keepers {
+        &self.keepers
+    }
+
+    pub(super) fn mark_gone(&self) {
+        self.is_gone.send_replace(true);
     }
 
     /// The client that the session was started with.
@@ -51,13 +85,18 @@ impl Session {
 
     /// Waits until the session is lost, and returns the reason.
     pub async fn lost(&self) -> LeaseEnd {
-        self.guard.lost().await
+        let mut is_gone = self.is_gone.subscribe();
+        tokio::select! {
+            biased;
+            end = self.guard.lost() => end,
+            _ = is_gone.wait_for(|&is_gone| is_gone) => LeaseEnd::NotFound,
+        }
     }
 
     /// Whether the session is lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.guard.is_lost()
+        self.guard.is_lost() || *self.is_gone.borrow()
     }
 
     /// Ends the session and waits for the answer.

@@ -23,7 +23,7 @@
 //!
 //! A commit whose outcome is unknown is an error ([`crate::Error::maybe_applied`]) and is never retried.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -106,8 +106,18 @@ struct Written {
 }
 
 impl State {
+    /// The answer for a key that needs no request. The key counts as read.
+    fn cached(&mut self, key: &Bytes) -> Option<GetResponse> {
+        let prefetched = self.prefetched.remove(key).map(|response| self.record_read(key.clone(), response));
+        prefetched.or_else(|| self.read.get(key).cloned())
+    }
+
     fn record_read(&mut self, key: Bytes, response: GetResponse) -> GetResponse {
-        self.first_revision.get_or_insert(response.revision());
+        if self.first_revision.is_none() {
+            self.first_revision = Some(response.revision());
+            // Answers of another revision would break the snapshot.
+            self.prefetched.retain(|_, prefetched| prefetched.revision() == response.revision());
+        }
         self.read.entry(key).or_insert(response).clone()
     }
 }
@@ -135,6 +145,25 @@ impl Stm {
         Ok(response.kvs.first().map_or(0, |kv| kv.mod_revision))
     }
 
+    /// Reads several keys with one request, so that [`Self::get`] needs none for them (Go's `WithPrefetch`). They count
+    /// as read: a change to any of them is a conflict.
+    ///
+    /// # Errors
+    /// The errors of a transaction, which by default has at most 128 operations.
+    pub async fn prefetch(&self, keys: impl IntoIterator<Item: IntoBytes>) -> Result<()> {
+        let keys = keys.into_iter().map(IntoBytes::into_bytes);
+        let missing: BTreeSet<Bytes> = keys.filter(|key| self.state.lock().cached(key).is_none()).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let revision = self.read_revision();
+        let gets: Vec<Get> = missing.iter().map(|key| Get::new(key).at_revision(revision)).collect();
+        let answers = answers_by_key(missing, self.client.txn().then(gets).await?);
+        let mut state = self.state.lock();
+        answers.into_iter().for_each(|(key, response)| drop(state.record_read(key, response)));
+        Ok(())
+    }
+
     /// Writes a key at the commit.
     pub fn put(&self, key: impl IntoBytes, value: impl IntoBytes) {
         self.put_with_lease(key, value, LeaseId(0));
@@ -156,22 +185,16 @@ impl Stm {
         matches!(self.isolation, Isolation::SerializableSnapshot | Isolation::Serializable)
     }
 
+    /// The revision to read at; 0 for the current one.
+    fn read_revision(&self) -> i64 {
+        self.state.lock().first_revision.filter(|_| self.is_serializable()).unwrap_or(0)
+    }
+
     async fn read(&self, key: Bytes) -> Result<GetResponse> {
-        let first_revision = {
-            let mut state = self.state.lock();
-            if let Some(response) = state.read.get(&key) {
-                return Ok(response.clone());
-            }
-            if let Some(response) = state.prefetched.remove(&key) {
-                return Ok(state.record_read(key, response));
-            }
-            state.first_revision
-        };
-        let get = self.client.get(&key);
-        let response = match first_revision {
-            Some(revision) if self.is_serializable() => get.at_revision(revision).await?,
-            _ => get.await?,
-        };
+        if let Some(response) = self.state.lock().cached(&key) {
+            return Ok(response);
+        }
+        let response = self.client.get(&key).at_revision(self.read_revision()).await?;
         Ok(self.state.lock().record_read(key, response))
     }
 
@@ -203,15 +226,16 @@ impl Stm {
             return Ok(Some(outcome));
         }
         if self.is_serializable() {
-            let revision = outcome.header.revision;
-            let responses = outcome.responses.into_iter().filter_map(OpResponse::into_get);
-            let mut prefetched: BTreeMap<Bytes, GetResponse> = read.into_keys().zip(responses).collect();
-            // Answers within a transaction need not have a header.
-            for response in prefetched.values_mut() {
-                response.header.get_or_insert_default().revision = revision;
-            }
-            self.state.lock().prefetched = prefetched;
+            self.state.lock().prefetched = answers_by_key(read.into_keys(), outcome);
         }
         Ok(None)
     }
+}
+
+/// The answers of a transaction that read these keys.
+fn answers_by_key(keys: impl IntoIterator<Item = Bytes>, outcome: TxnResponse) -> BTreeMap<Bytes, GetResponse> {
+    let responses = outcome.responses.into_iter().filter_map(OpResponse::into_get);
+    // Answers within a transaction need not have a header.
+    let with_header = responses.map(|response| GetResponse { header: Some(outcome.header), ..response });
+    keys.into_iter().zip(with_header).collect()
 }

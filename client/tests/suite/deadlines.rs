@@ -3,10 +3,14 @@
 
 use std::time::Duration;
 
+use kvorum_client::recipes::barrier::{Barrier, DoubleBarrier, Participant};
 use kvorum_client::recipes::election::{Election, Leadership};
 use kvorum_client::recipes::listing::list_then_watch;
 use kvorum_client::recipes::mirror::Mirror;
 use kvorum_client::recipes::mutex::{Mutex, MutexGuard};
+use kvorum_client::recipes::queue::{PriorityQueue, Queue};
+use kvorum_client::recipes::recovery::RecoveringSession;
+use kvorum_client::recipes::rwlock::RwLock;
 use kvorum_client::recipes::session::Session;
 use kvorum_client::recipes::stm::{Isolation, transact};
 use kvorum_client::response::{AlarmMember, AlarmType};
@@ -33,6 +37,8 @@ struct Resources<'a> {
     leaderships: [Leadership<'a>; 2],
     lease: LeaseGuard,
     session: Session,
+    participant: Participant<'a>,
+    recovering: RecoveringSession,
 }
 
 impl<'a> Resources<'a> {
@@ -45,6 +51,13 @@ impl<'a> Resources<'a> {
             leaderships: [lead("led").await, lead("also led").await],
             lease: retry_transient(async || client.lease().hold(60).await).await,
             session: retry_transient(async || Session::new(client, 60).await).await,
+            participant: retry_transient(async || {
+                // The participant of an earlier round may not have left yet.
+                let name = format!("entered/{}", client.put("round", "").await?.revision());
+                DoubleBarrier::new(session, &name, 1).enter().await
+            })
+            .await,
+            recovering: retry_transient(async || RecoveringSession::new(client, 60).await).await,
         }
     }
 }
@@ -66,7 +79,7 @@ fn calls<'a>(
     config: &'a Config,
     url: &'a str,
 ) -> Calls<'a> {
-    let Resources { lock, leaderships, lease, session: other } = held;
+    let Resources { lock, leaderships, lease, session: other, participant, recovering } = held;
     let mut all = connection_calls(client, config);
     all.extend(key_calls(client));
     all.extend(lease_calls(client, lease));
@@ -74,6 +87,7 @@ fn calls<'a>(
     all.extend(auth_calls(client));
     all.extend(recipe_calls(client));
     all.extend(session_calls(client, session, other, lock, leaderships));
+    all.extend(calls!["barrier::leave" => participant.leave(), "recovery::close" => recovering.close()]);
     all
 }
 
@@ -179,6 +193,15 @@ fn auth_calls(client: &Client) -> Calls<'_> {
 fn recipe_calls(client: &Client) -> Calls<'_> {
     calls![
         "session::new" => Session::new(client, 60),
+        "session::from_lease" => Session::from_lease(client, 7),
+        "recovery::new" => RecoveringSession::new(client, 60),
+        "barrier::hold" => async { Barrier::new(client, "barrier").hold().await },
+        "barrier::release" => async { Barrier::new(client, "barrier").release().await },
+        "barrier::wait" => async { Barrier::new(client, "barrier").wait().await },
+        "queue::push" => async { Queue::new(client, "queue").push("a").await },
+        "queue::pop" => async { Queue::new(client, "queue").pop().await },
+        "queue::push with a priority" => async { PriorityQueue::new(client, "priorities").push("a", 1).await },
+        "stm::prefetch" => transact(client, Isolation::default(), |stm| async move { stm.prefetch(["a"]).await }),
         "election::leader" => async { Election::new(client, "led").leader().await },
         "election::next" => async { Election::new(client, "led").observe().next().await },
         "election::next_with_header" => async { Election::new(client, "led").observe().next_with_header().await },
@@ -202,6 +225,9 @@ fn session_calls<'a>(
         "session::close" => other.close(),
         "mutex::lock" => async { Mutex::new(session, "lock").lock().await },
         "mutex::try_lock" => async { Mutex::new(session, "try").try_lock().await },
+        "rwlock::read" => async { RwLock::new(session, "shared").read().await },
+        "rwlock::write" => async { RwLock::new(session, "shared").write().await },
+        "barrier::enter" => async { DoubleBarrier::new(session, "double", 100).enter().await },
         "mutex::unlock" => lock.unlock(),
         "election::campaign" => async { Election::new(client, "election").campaign(session, "x").await },
         "election::proclaim" => async { leadership.proclaim("two").await },
@@ -210,7 +236,15 @@ fn session_calls<'a>(
 }
 
 /// Futures without a time limit by design.
-const UNLIMITED: [&str; 5] = ["watcher::next", "guard::lost", "session::lost", "mutex::lost", "election::lost"];
+const UNLIMITED: [&str; 7] = [
+    "recovery::current",
+    "recovery::next_loss",
+    "watcher::next",
+    "guard::lost",
+    "session::lost",
+    "mutex::lost",
+    "election::lost",
+];
 
 /// Functions that only call a future in the tables.
 const SHORTCUTS: [&str; 1] = ["client::connect"];
@@ -236,10 +270,14 @@ fn every_public_future_is_in_the_tables() {
         "lease/guard.rs",
         "lease.rs",
         "maintenance.rs",
+        "recipes/barrier.rs",
         "recipes/election.rs",
         "recipes/listing.rs",
         "recipes/mirror.rs",
         "recipes/mutex.rs",
+        "recipes/queue.rs",
+        "recipes/recovery.rs",
+        "recipes/rwlock.rs",
         "recipes/session.rs",
         "recipes/stm.rs",
         "watcher.rs",

@@ -1,5 +1,13 @@
 //! Sessions, locks, elections, transactional memory, mirrors.
 
+mod barriers;
+mod go;
+mod kills;
+mod locks;
+mod queues;
+mod sessions;
+mod tampering;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,6 +32,8 @@ tests_on!(crate::world::CURRENT_SERVERS =>
     observing,
     transactional_memory_keeps_sums,
     isolation,
+    prefetched_keys_need_no_request_and_can_conflict,
+    a_repeated_transaction_reads_one_revision,
     mirrors,
     a_local_copy_is_kept_up_to_date,
     keys_are_compatible_with_go,
@@ -243,6 +253,44 @@ async fn isolation(world: World) {
         assert_eq!(runs.load(Ordering::SeqCst), runs_expected, "{isolation:?}");
     }
     assert_eq!(client.get("z").await.unwrap().kvs[0].value, "mine");
+}
+
+async fn prefetched_keys_need_no_request_and_can_conflict(world: World) {
+    let (tamperer, client) = tampering::Tamperer::start(&world);
+    let (direct, tamperer, runs) = (&world.client, &tamperer, &AtomicUsize::new(0));
+    let set = async |value| direct.txn().then(["x", "y", "z"].map(|key| Put::new(key, value))).await;
+    set("0").await.unwrap();
+    let transaction = transact(&client, Isolation::Serializable, |stm: Stm| async move {
+        let x = number(stm.get("x").await?);
+        if runs.fetch_add(1, Ordering::SeqCst) == 0 {
+            set("1").await?;
+        }
+        stm.prefetch(["x", "z", "y", "missing", "y"]).await?;
+        tamperer.plan(0, tampering::Fault::LoseRequest);
+        assert_eq!([number(stm.get("y").await?), number(stm.get("z").await?)], [x, x]);
+        assert_eq!(stm.get("missing").await?, None);
+        assert!(!tamperer.has_struck(), "a prefetched key was requested");
+        Ok(x)
+    });
+    assert_eq!((transaction.await.unwrap().0, runs.load(Ordering::SeqCst)), (1, 2));
+}
+
+/// The second run begins with a key that did not come with the failed commit, and then reads one that did.
+async fn a_repeated_transaction_reads_one_revision(world: World) {
+    let (client, runs) = (&world.client, &AtomicUsize::new(0));
+    let transaction = transact(client, Isolation::Serializable, |stm: Stm| async move {
+        match runs.fetch_add(1, Ordering::SeqCst) {
+            0 => drop((stm.get("x").await?, client.put("x", "1").await?)),
+            1 => {
+                client.txn().then((Put::new("x", "2"), Put::new("y", "2"))).await?;
+                assert_eq!(stm.get("y").await?, stm.get("x").await?);
+            }
+            _ => {}
+        }
+        Ok(())
+    });
+    transaction.await.unwrap();
+    assert_eq!(runs.load(Ordering::SeqCst), 2);
 }
 
 async fn mirrors(world: World) {

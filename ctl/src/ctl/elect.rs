@@ -67,7 +67,7 @@ async fn campaign(session: &Session, name: &str, proposal: &[u8]) -> Result<(), 
     session.printer.print(&session.client.get(leadership.key()).await?)?;
     let outcome = tokio::select! {
         () = signal => leadership.resign().await.map_err(Failure::from),
-        _ = leadership.lost() => Err(Failure::new(EXIT_ERROR, "elect: session expired")),
+        _ = lease.lost() => Err(Failure::new(EXIT_ERROR, "elect: session expired")),
     };
     // An error does not matter here, because the lease also expires by itself.
     drop(lease.close().await);

@@ -1,11 +1,10 @@
 //! `lock`: holds a distributed lock until interrupted, or while a command runs.
 
 use std::ffi::OsStr;
-use std::time::Duration;
 
+use kvorum_client::Client;
 use kvorum_client::recipes::mutex::{Mutex, MutexGuard};
 use kvorum_client::recipes::session::Session as LeaseSession;
-use kvorum_client::{Client, EventExt as _};
 
 use super::child::{self, Stop};
 use super::session;
@@ -13,9 +12,6 @@ use super::session::{Session, interrupted, terminated};
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed, Word};
 
 const TTL: Flag = Flag::number("ttl", "release the lock this many seconds after this command was killed").or("10");
-
-/// Pause before the key of a lock is watched again after a failure.
-const WATCH_PAUSE: Duration = Duration::from_secs(1);
 
 const KEY_DELETED: &str = "its key was deleted, or its lease has ended";
 
@@ -52,7 +48,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
             }
         };
         let outcome = match command {
-            [] => hold(&session, guard, signal).await,
+            [] => hold(&session, &lease, guard, signal).await,
             // On Ctrl-C, the terminal also interrupts the command, but a container's runtime sends SIGTERM to this process
             // alone. The exit of the command releases the lock.
             command => run_locked(&session.client, guard, command, terminated).await,
@@ -63,7 +59,12 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     })
 }
 
-async fn hold(session: &Session, guard: MutexGuard<'_>, signal: impl Future<Output = ()>) -> Result<(), Failure> {
+async fn hold(
+    session: &Session,
+    lease: &LeaseSession,
+    guard: MutexGuard<'_>,
+    signal: impl Future<Output = ()>,
+) -> Result<(), Failure> {
     let lock_key = session.client.get(guard.key()).await?;
     if lock_key.kvs.is_empty() {
         return Err(Failure::new(EXIT_ERROR, "lock lost on init"));
@@ -71,7 +72,7 @@ async fn hold(session: &Session, guard: MutexGuard<'_>, signal: impl Future<Outp
     session.printer.print(&lock_key)?;
     tokio::select! {
         () = signal => Ok(guard.unlock().await?),
-        _ = guard.lost() => Err(Failure::new(EXIT_ERROR, "session expired")),
+        _ = lease.lost() => Err(Failure::new(EXIT_ERROR, "session expired")),
     }
 }
 
@@ -88,7 +89,6 @@ async fn run_locked(
         tokio::select! {
             () = terminated => {}
             end = guard.lost() => loss = Some(end.to_string()),
-            () = key_deleted(client, &guard) => loss = Some(KEY_DELETED.to_owned()),
         }
         if loss.is_some() { Stop::Everything } else { Stop::Command }
     };
@@ -104,28 +104,6 @@ async fn run_locked(
     };
     exited.map_err(|error| Failure::new(error.exit_code(), error.to_string()))?;
     Ok(released?)
-}
-
-/// Completes when the lock's key is gone. The next holder gets the lock at that moment, before a renewal fails.
-async fn key_deleted(client: &Client, guard: &MutexGuard<'_>) {
-    let watch_once = async || -> Result<bool, kvorum_client::Error> {
-        let found = client.get(guard.key()).await?;
-        if found.kvs.first().is_none_or(|kv| kv.create_revision != guard.revision()) {
-            return Ok(true);
-        }
-        let next_revision = found.header.unwrap_or_default().revision + 1;
-        let mut watch = client.watch(guard.key()).from_revision(next_revision).await?;
-        while let Some(response) = watch.next().await {
-            if response?.events.iter().any(|event| event.is_delete()) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    };
-    // An error says nothing about the lock: if the cluster stays out of reach, the lease is lost.
-    while !watch_once().await.unwrap_or(false) {
-        tokio::time::sleep(WATCH_PAUSE).await;
-    }
 }
 
 fn lock_lost(cause: &str) -> Failure {

@@ -1,0 +1,164 @@
+//! Barriers, with the keys of Go's `recipe` package. A [`Barrier`] blocks clients until somebody releases it. A
+//! [`DoubleBarrier`] lets a fixed number of participants begin and end a piece of work together.
+//!
+//! ```no_run
+//! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! use kvorum_client::recipes::barrier::{Barrier, DoubleBarrier};
+//! use kvorum_client::recipes::session::Session;
+//!
+//! let migration = Barrier::new(&client, "barriers/migration");
+//! assert!(migration.hold().await?);
+//! tokio::try_join!(migration.wait(), migration.release())?;
+//!
+//! let session = Session::new(&client, 10).await?;
+//! let step = DoubleBarrier::new(&session, "barriers/step", 2);
+//! let (one, two) = tokio::try_join!(step.enter(), step.enter())?;
+//! tokio::try_join!(one.leave(), two.leave())?;
+//! # Ok(()) }
+//! ```
+
+use bytes::Bytes;
+
+use super::entry::Entry;
+use super::keeper::Request;
+use super::session::Session;
+use super::waiting::{next_deletion, next_put, until_deleted};
+use crate::client::Client;
+use crate::error::{Code, Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Get, OpResponse, Put, SortBy};
+use crate::response::Header as _;
+
+/// A barrier that is held while its key exists. The key has no lease: it outlasts the client that holds the barrier, and
+/// any client may release it.
+#[derive(Clone)]
+pub struct Barrier {
+    client: Client,
+    key: String,
+}
+
+impl Barrier {
+    /// The barrier with this key.
+    #[must_use]
+    pub fn new(client: &Client, key: &str) -> Self {
+        Self { client: client.clone(), key: key.to_owned() }
+    }
+
+    /// Holds the barrier. Returns false if it was already held (Go's `ErrKeyExists`).
+    ///
+    /// # Errors
+    /// The errors of a transaction. After [`Error::maybe_applied`], or if the future is dropped, the barrier may be held.
+    pub async fn hold(&self) -> Result<bool> {
+        Ok(self.client.txn().when(Compare::is_missing(&self.key)).then(Put::new(&self.key, "")).await?.succeeded)
+    }
+
+    /// Releases the barrier, if it is held.
+    ///
+    /// # Errors
+    /// The errors of a deletion.
+    pub async fn release(&self) -> Result<()> {
+        self.client.delete(&self.key).await.map(drop)
+    }
+
+    /// Waits without a time limit until the barrier is released, even if it is held again at once. Returns at once if
+    /// it is not held.
+    ///
+    /// # Errors
+    /// The errors of reads and watches.
+    pub async fn wait(&self) -> Result<()> {
+        match self.client.get(&self.key).keys_only().await?.kvs.first() {
+            Some(held) => until_deleted(&self.client, &held.key, held.create_revision).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// A barrier that participants enter together and leave together. Each has a key `NAME/waiters/NUMBER`, and the last to
+/// enter writes `NAME/ready`. Tasks may share a session, and the barrier may be entered again after leaving it.
+pub struct DoubleBarrier<'a> {
+    session: &'a Session,
+    waiters: String,
+    ready: String,
+    count: usize,
+}
+
+impl<'a> DoubleBarrier<'a> {
+    /// A barrier for `count` participants, which must all use the same count.
+    #[must_use]
+    pub fn new(session: &'a Session, name: &str, count: usize) -> Self {
+        Self { session, waiters: format!("{name}/waiters/"), ready: format!("{name}/ready"), count }
+    }
+
+    /// Waits without a time limit until all participants have entered. After an error, or if the future is dropped, the
+    /// participant's key is deleted in the background; until then, others count it.
+    ///
+    /// # Errors
+    /// [`ErrorKind::BarrierFull`] if enough participants came earlier and have not all left, and the errors of
+    /// [`super::mutex::Mutex::lock`].
+    pub async fn enter(&self) -> Result<Participant<'a>> {
+        if self.count == 0 {
+            return Err(Error::configuration("a double barrier needs a count of at least 1"));
+        }
+        let (client, waiters) = (self.session.client(), &self.waiters);
+        let request =
+            Request { prefix: waiters.clone(), is_shared: false, value: Bytes::new(), rivals: waiters.clone() };
+        let entry = Entry::join(self.session, client, request).await?;
+        let own = entry.created.revision;
+        let was_full = usize::try_from(entry.created.rivals).is_ok_and(|entered| entered > self.count);
+        loop {
+            let until_own = Get::new(waiters).prefix().keys_only().max_create_revision(own);
+            let read = entry.read(vec![until_own, Get::new(&self.ready)]).await?;
+            let mut keys = read.responses.into_iter().filter_map(OpResponse::into_get).map(|found| found.kvs);
+            let until_own = keys.next().unwrap_or_default();
+            // An earlier round may have left this key behind, so only its revision counts.
+            let opened = keys.next().and_then(|ready| Some(ready.first()?.mod_revision)).unwrap_or(0);
+            let is_late = opened < own && until_own.iter().any(|waiter| waiter.create_revision < opened);
+            if was_full || is_late {
+                entry.claim.end().await?;
+                let text = format!(
+                    "the double barrier is in use by {} other participants; enter after they have left",
+                    self.count
+                );
+                return Err(Error::new(ErrorKind::BarrierFull, Code::ResourceExhausted, text));
+            }
+            if opened > own {
+                return Ok(Participant { entry, waiters: waiters.clone(), ready: self.ready.clone(), opened });
+            }
+            if until_own.len() >= self.count {
+                client.txn().when(entry.exists()).then(Put::new(&self.ready, "")).await?;
+            } else {
+                entry.wait(next_put(client.watch(&self.ready), read.header.revision), read.header.revision).await?;
+            }
+        }
+    }
+}
+
+/// A participant that has entered a [`DoubleBarrier`]. If this is dropped or its session ends, it leaves without waiting.
+/// If all do so, `NAME/ready` stays, which affects no later round.
+#[must_use = "a participant leaves when this is dropped"]
+pub struct Participant<'a> {
+    entry: Entry<'a>,
+    waiters: String,
+    ready: String,
+    /// The revision at which all had entered.
+    opened: i64,
+}
+
+impl Participant<'_> {
+    /// Leaves, and waits without a time limit until all participants have left.
+    ///
+    /// # Errors
+    /// The errors of transactions, reads and watches. The participant leaves in any case.
+    pub async fn leave(self) -> Result<()> {
+        let Entry { client, claim, .. } = self.entry;
+        claim.end().await?;
+        loop {
+            // Younger keys belong to the next round.
+            let inside =
+                client.get(&self.waiters).last_by(SortBy::CreateRevision).max_create_revision(self.opened).await?;
+            let Some(last) = inside.kvs.first() else { break };
+            next_deletion(&client, &last.key, inside.revision()).await?;
+        }
+        let is_this_round = Compare::mod_revision(&self.ready).equals(self.opened);
+        client.txn().when(is_this_round).then(Delete::new(&self.ready)).await.map(drop)
+    }
+}

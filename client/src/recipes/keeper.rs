@@ -1,0 +1,313 @@
+//! Creates and deletes a session's keys in locks, elections and double barriers. Each key in use has a task, its keeper,
+//! which sends these requests one at a time. So a cancelled caller leaves no key behind, and the deletion after one
+//! call never removes the key of the next.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::waiting::next_put;
+use crate::backoff;
+use crate::client::Client;
+use crate::connection::deadline_after;
+use crate::error::{Error, Result};
+use crate::kv::{Compare, Delete, Get, Put, SortBy};
+use crate::response::{Header as _, KeyValue, LeaseId, ResponseHeader};
+use crate::runtime;
+use crate::transport::Sent;
+
+/// How long a keeper watches for a key whose creation got no answer: the request may still be on its way. Linux
+/// retransmits for about this long.
+const LATE_REQUEST_WAIT: Duration = Duration::from_secs(15 * 60);
+
+/// The keepers of one session.
+pub struct Keepers {
+    lease: LeaseId,
+    /// Distinguishes the keys of this session from all others, even from those of another session with its lease.
+    number: u64,
+    senders: Arc<Senders>,
+}
+
+/// The queues of the keepers, by key including its namespace. Each claim sends two commands, which bounds a queue.
+type Senders = Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>;
+
+/// What a call wants to create.
+pub struct Request {
+    /// The beginning of the key.
+    pub prefix: String,
+    /// Whether all calls of the session use one key, named after its lease. Otherwise each call has its own.
+    pub is_shared: bool,
+    pub value: Bytes,
+    /// The prefix of the keys that go first if they are older.
+    pub rivals: String,
+}
+
+/// A key that was created or found.
+pub struct Created {
+    pub revision: i64,
+    pub header: ResponseHeader,
+    /// Whether no rival is older.
+    pub is_first: bool,
+    /// How many rivals there are, older or not.
+    pub rivals: i64,
+    /// The key's content, if it already existed.
+    pub existing: Option<KeyValue>,
+}
+
+/// One call's use of a key. Dropping it ends the use in the background.
+pub struct Claim {
+    pub key: String,
+    /// What happens to the key at the end.
+    pub ending: Ending,
+    /// None after the end.
+    commands: Option<mpsc::UnboundedSender<Command>>,
+    timeout: Duration,
+}
+
+#[derive(Clone, Copy)]
+pub enum Ending {
+    /// Deletes the key, unless another call uses it or it is detached.
+    Withdraw,
+    /// Deletes the key that was created at this revision.
+    Release(i64),
+    /// Keeps the key that was created at this revision.
+    Detach(i64),
+}
+
+enum Command {
+    Create { client: Client, value: Bytes, rivals: String, reply: oneshot::Sender<Result<Created>> },
+    End { ending: Ending, reply: oneshot::Sender<Result<()>> },
+}
+
+impl Keepers {
+    pub fn new(lease: LeaseId) -> Self {
+        Self { lease, number: backoff::random(), senders: Arc::default() }
+    }
+
+    /// Creates a key with the session's lease, or finds the one that the session already has.
+    pub async fn claim(&self, client: &Client, request: Request) -> Result<(Claim, Created)> {
+        runtime::check()?;
+        let (reply, answer) = oneshot::channel();
+        let claim = self.send_create(client, request, reply);
+        let created = wait_for_keeper(answer, claim.timeout).await?;
+        Ok((claim, created))
+    }
+
+    fn send_create(&self, client: &Client, request: Request, reply: oneshot::Sender<Result<Created>>) -> Claim {
+        let Request { prefix, is_shared, value, rivals } = request;
+        let mut senders = self.senders.lock();
+        // Taking the first key without a claim lets a repeated call wait for the deletion of its predecessor's key.
+        let mut slot = 0;
+        let (key, full_key) = loop {
+            let key = if is_shared {
+                format!("{prefix}{}", self.lease)
+            } else {
+                format!("{prefix}{:020}{slot}", self.number)
+            };
+            let full_key = client.kv().entered_key(key.as_bytes());
+            if is_shared || senders.get(&full_key).is_none_or(|sender| sender.strong_count() == 1) {
+                break (key, full_key);
+            }
+            slot += 1;
+        };
+        let running = senders.get(&full_key).filter(|sender| !sender.is_closed()).cloned();
+        let sender = running.unwrap_or_else(|| {
+            let (sender, commands) = mpsc::unbounded_channel();
+            senders.insert(full_key.clone(), sender.clone());
+            let keeper = Keeper {
+                client: client.clone(),
+                key: key.clone(),
+                lease: self.lease,
+                commands,
+                claims: 0,
+                revision: None,
+                detached: None,
+                in_doubt_until: None,
+            };
+            tokio::spawn(keeper.run(Arc::downgrade(&self.senders), full_key));
+            sender
+        });
+        drop(sender.send(Command::Create { client: client.clone(), value, rivals, reply }));
+        Claim { key, ending: Ending::Withdraw, commands: Some(sender), timeout: client.connection().timeout() }
+    }
+}
+
+impl Claim {
+    /// Ends the use and waits for the first attempt to delete the key.
+    pub async fn end(mut self) -> Result<()> {
+        wait_for_keeper(self.send_end(), self.timeout).await
+    }
+
+    fn send_end(&mut self) -> oneshot::Receiver<Result<()>> {
+        let (reply, answer) = oneshot::channel();
+        if let Some(commands) = self.commands.take() {
+            drop(commands.send(Command::End { ending: self.ending, reply }));
+        }
+        answer
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        drop(self.send_end());
+    }
+}
+
+/// Allows the time of two calls: the caller's own, and an earlier one for the same key.
+async fn wait_for_keeper<T>(answer: oneshot::Receiver<Result<T>>, timeout: Duration) -> Result<T> {
+    runtime::check()?;
+    match timeout_at(deadline_after(timeout.saturating_mul(2)), answer).await {
+        Ok(answer) => answer.unwrap_or_else(|_| Err(runtime::ended())),
+        Err(_) => Err(Error::deadline("the cluster does not answer an earlier request for the same key", Sent::Maybe)),
+    }
+}
+
+struct Keeper {
+    client: Client,
+    key: String,
+    lease: LeaseId,
+    commands: mpsc::UnboundedReceiver<Command>,
+    claims: usize,
+    /// The revision of the key's creation, if it is known to exist.
+    revision: Option<i64>,
+    /// The same for a key that stays without a claim.
+    detached: Option<i64>,
+    /// Until when a request without an answer may still create the key.
+    in_doubt_until: Option<Instant>,
+}
+
+impl Keeper {
+    async fn run(mut self, senders: Weak<Senders>, full_key: Bytes) {
+        loop {
+            let is_unused = self.claims == 0 && self.revision.is_none();
+            if is_unused
+                && self.in_doubt_until.is_none()
+                && let Some(senders) = senders.upgrade()
+            {
+                // Under the lock, no command can arrive.
+                let mut senders = senders.lock();
+                if self.commands.is_empty() {
+                    senders.remove(&full_key);
+                    return;
+                }
+            }
+            let stray = async {
+                match self.in_doubt_until {
+                    Some(deadline) if is_unused => find_stray(&self.client, &self.key, deadline).await,
+                    _ => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                command = self.commands.recv() => match command {
+                    Some(command) => self.handle(command).await,
+                    None => return,
+                },
+                stray = stray => match stray {
+                    Some(revision) => self.delete(revision, None).await,
+                    None => self.in_doubt_until = None,
+                },
+            }
+        }
+    }
+
+    async fn handle(&mut self, command: Command) {
+        match command {
+            Command::Create { client, value, rivals, reply } => {
+                self.claims += 1;
+                if reply.is_closed() {
+                    return;
+                }
+                self.client = client;
+                let created = self.create(value, rivals).await;
+                match &created {
+                    Ok(created) => self.revision = Some(created.revision),
+                    Err(error) if error.maybe_applied() => {
+                        self.in_doubt_until = Some(deadline_after(LATE_REQUEST_WAIT))
+                    }
+                    Err(_) => {}
+                }
+                drop(reply.send(created));
+            }
+            Command::End { ending, reply } => {
+                self.claims -= 1;
+                if let Ending::Detach(revision) = ending {
+                    self.detached = self.detached.max(Some(revision));
+                }
+                let abandoned = self.revision.filter(|_| self.claims == 0 && self.revision != self.detached);
+                // An abandoned key is never older than a released one, which is gone if they differ.
+                match (abandoned, ending) {
+                    (Some(revision), _) | (None, Ending::Release(revision)) => self.delete(revision, Some(reply)).await,
+                    _ => drop(reply.send(Ok(()))),
+                }
+            }
+        }
+    }
+
+    async fn create(&self, value: Bytes, rivals: String) -> Result<Created> {
+        let oldest = Get::new(rivals).first_by(SortBy::CreateRevision).keys_only();
+        let outcome = (self.client.txn())
+            .when(Compare::create_revision(&self.key).equals(0))
+            .then((Put::new(&self.key, value).with_lease(self.lease), oldest.clone()))
+            .otherwise((Get::new(&self.key), oldest))
+            .await?;
+        let mut reads = outcome.responses.into_iter().map(|response| response.into_get().unwrap_or_default());
+        let existing = reads.next().and_then(|mut own| own.kvs.pop());
+        let oldest = reads.next().unwrap_or_default();
+        let revision = existing.as_ref().map_or(outcome.header.revision, |existing| existing.create_revision);
+        let is_first = oldest.kvs.first().is_none_or(|oldest| oldest.create_revision >= revision);
+        Ok(Created { revision, header: outcome.header, is_first, rivals: oldest.count, existing })
+    }
+
+    /// Deletes the key if it was created at `revision`, so that a late request does no harm. Reports the first attempt,
+    /// and retries as long as the session exists.
+    async fn delete(&mut self, revision: i64, mut reply: Option<oneshot::Sender<Result<()>>>) {
+        let mut backoff = self.client.connection().backoff();
+        loop {
+            let is_same = Compare::create_revision(&self.key).equals(revision);
+            let outcome = self.client.txn().when(is_same).then(Delete::new(&self.key)).await.map(drop);
+            if let Some(reply) = reply.take() {
+                drop(reply.send(outcome.clone()));
+            }
+            match outcome {
+                Ok(()) => break,
+                Err(error) if self.commands.is_closed() || !may_pass(&error) => {
+                    tracing::debug!(%error, "cannot delete the key of a lock or election; it is deleted when its session ends");
+                    self.in_doubt_until = None;
+                    break;
+                }
+                Err(_) => sleep(backoff.pause()).await,
+            }
+        }
+        self.revision.take_if(|known| *known == revision);
+    }
+}
+
+/// Waits for a key that no call wants, and returns the revision of its creation; None if it is missing after the
+/// deadline.
+async fn find_stray(client: &Client, key: &str, deadline: Instant) -> Option<i64> {
+    let mut backoff = client.connection().backoff();
+    loop {
+        let outcome = match client.get(key).keys_only().await {
+            Ok(found) if !found.kvs.is_empty() || Instant::now() >= deadline => {
+                return found.kvs.first().map(|kv| kv.create_revision);
+            }
+            Ok(found) => timeout_at(deadline, next_put(client.watch(key), found.revision())).await.unwrap_or(Ok(())),
+            Err(error) => Err(error),
+        };
+        if outcome.is_err_and(|error| !may_pass(&error)) {
+            return None;
+        }
+        sleep(backoff.pause()).await;
+    }
+}
+
+/// Whether another attempt may succeed. A proxy or a stopping member can end a call with any code.
+fn may_pass(error: &Error) -> bool {
+    error.is_transient() || error.maybe_applied()
+}
