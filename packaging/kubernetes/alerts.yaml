@@ -97,3 +97,34 @@ groups:
         annotations:
           summary: The member {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors
           description: At 100 % it accepts no further connections. Raise the limit, or find the client that opens so many.
+
+      # The members judge their reserves themselves: disks, memory, connections, certificates and more. The value is the time left.
+      - alert: KvorumRunsOut
+        expr: kvorum_reserve_seconds_left{job="kvorum"} and kvorum_reserve_severity{job="kvorum"} == 3
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: >-
+            The {{ $labels.kind }} ({{ $labels.name }}) of {{ $labels.instance }} is about to run out or expire; time left:
+            {{ if lt $value 1e12 }}{{ $value | humanizeDuration }}{{ else }}unknown{{ end }}
+          description: kvorumctl why says what to do, as does the line "something runs out or expires" in the member's log.
+
+      # The quota and the descriptors have their own tickets above.
+      - alert: KvorumRunsLow
+        expr: >-
+          kvorum_reserve_seconds_left{job="kvorum", kind!~"quota|descriptors"} and kvorum_reserve_severity{job="kvorum"} == 2
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: >-
+            The {{ $labels.kind }} ({{ $labels.name }}) of {{ $labels.instance }} will run out or expire; time left:
+            {{ if lt $value 1e12 }}{{ $value | humanizeDuration }}{{ else }}unknown{{ end }}
+          description: kvorumctl why says what to do, as does the line "something runs out or expires" in the member's log.
+
+      - alert: KvorumIncidentsRepeat
+        expr: >-
+          kvorum_recent_incidents{job="kvorum", kind!="leader-change"} and kvorum_recent_incidents_severity{job="kvorum"} == 2
+        labels: {severity: ticket}
+        annotations:
+          summary: Incidents of the kind {{ $labels.kind }} repeat on {{ $labels.instance }} ({{ $value }} in the last hour)
+          description: kvorumctl why tells the latest one with its reason, also if the member has restarted since.

@@ -8,6 +8,7 @@
 //! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
 //! - [`diagnostics`]: what this member can tell about itself.
+//! - [`outlook`]: watches what may run out, and notes incidents.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`].
 
@@ -28,6 +29,7 @@ pub mod mailbox;
 pub mod membership_changes;
 pub mod misplaced_data;
 pub mod outgoing;
+pub mod outlook;
 #[cfg(test)]
 pub mod panic_points;
 pub mod peer_bridge;

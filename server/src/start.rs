@@ -8,6 +8,7 @@ mod client_port;
 #[doc(hidden)]
 pub mod descriptors;
 mod discovery_service;
+mod outlook;
 mod ports;
 #[doc(hidden)]
 pub mod recovery;
@@ -102,7 +103,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let config = with_members.as_ref().unwrap_or(config);
     // Before the ports, whose certificates may be generated into the data directory.
     stored_versions::check_format(config)?;
-    let Ports { urls, clients, metrics, peers, dialer } = Ports::open(config)?;
+    let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(config)?;
     let authenticator =
         Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)
             .map_err(|error| StartError::new("failed to create token provider", error))?;
@@ -125,6 +126,14 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let bridge = PeerBridge::new(&core, file_system, log_folder, config.member_dir(), snapshots);
     // From here on, an error stops what was started.
     let mut running = Running::new(&core, resources, &bridge, urls.clone());
+    let workers = worker_options(config, shares.clients);
+    running.start_outlook(outlook::observer(
+        config,
+        (&core, &opened.backend, &bridge),
+        secure,
+        &workers,
+        opened.is_restart,
+    ))?;
     core.set_peers(Arc::clone(&bridge) as Arc<dyn Peers>);
     core.run_until_idle();
     let peer_config = peer_config(config, &core.config, &dialer, shares.peers);
@@ -147,7 +156,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         folder_lock: opened.lock,
     })?;
     running.start_compactions(config)?;
-    let open = running.start_workers(&worker_options(config, shares.clients), worker_count(config), metrics)?;
+    let open = running.start_workers(&workers, worker_count(config), metrics)?;
     let client_port = PendingClientPort {
         lifecycle: Arc::clone(&core.lifecycle),
         quota_alarm: Arc::clone(&core.quota_alarm),

@@ -172,6 +172,11 @@ impl Authenticator {
         }
     }
 
+    /// The number of simple tokens; `None` with another kind.
+    pub fn token_count(&self, now: u64) -> Option<usize> {
+        if let Tokens::Simple(tokens) = &self.tokens { Some(tokens.count(now)) } else { None }
+    }
+
     /// The unguessable part of a simple token; empty for other kinds.
     pub fn token_prefix(&self) -> String {
         if matches!(self.tokens, Tokens::Simple(_)) { random_letters() } else { String::new() }

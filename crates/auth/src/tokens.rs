@@ -75,6 +75,16 @@ impl SimpleTokens {
         table.sessions.len() >= SIMPLE_TOKENS_MAX
     }
 
+    /// How many places of the table are taken.
+    pub fn count(&self, now: u64) -> usize {
+        let mut table = self.table.lock();
+        // Without logins, nothing else removes expired tokens.
+        if now >= table.swept_at.saturating_add(self.ttl_milliseconds) {
+            table.sweep(now);
+        }
+        table.sessions.len()
+    }
+
     /// Updates the table as applied entries require.
     pub fn note(&self, now: u64, changes: Vec<TokenChange>) {
         let mut table = self.table.lock();

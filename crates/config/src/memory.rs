@@ -41,43 +41,48 @@ fn machine_bytes() -> Option<u64> {
 
 /// The lowest limit of the process's control groups. `root` is that of the file system.
 fn control_group_bytes(root: &Path) -> Option<u64> {
-    let read = |path: &str| Some(String::from_utf8_lossy(&std::fs::read(root.join(path)).ok()?).into_owned());
-    let (groups, mounts) = (read("proc/self/cgroup")?, read("proc/self/mountinfo")?);
     let mut limits = Vec::new();
-    for (mount_point, group) in mounts.lines().filter_map(|mount| memory_group(mount, &groups)) {
-        for folder in group.ancestors().map(|group| root.join(mount_point).join(group)) {
-            let read = |name| std::fs::read_to_string(folder.join(name)).unwrap_or_default();
-            // Version 2 writes "max" for no limit. Above `memory.high`, the process is slowed down to a crawl.
-            let own = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(read);
-            // Version 1 also shows the limit of the groups above a container's, which are not mounted in it.
-            let statistics = read("memory.stat");
-            let inherited = statistics.lines().filter_map(|line| line.strip_prefix("hierarchical_memory_limit "));
-            limits.extend(
-                own.iter().map(|text| text.trim()).chain(inherited).filter_map(|text| text.parse::<u64>().ok()),
-            );
-        }
+    for folder in control_groups(root, "memory") {
+        let read = |name| std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+        // Version 2 writes "max" for no limit. Above `memory.high`, the process is slowed down to a crawl.
+        let own = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(read);
+        // Version 1 also shows the limit of the groups above a container's, which are not mounted in it.
+        let statistics = read("memory.stat");
+        let inherited = statistics.lines().filter_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+        limits.extend(own.iter().map(|text| text.trim()).chain(inherited).filter_map(|text| text.parse::<u64>().ok()));
     }
     limits.into_iter().min()
 }
 
-/// If a line of `mountinfo` is a hierarchy that can limit memory: where it is mounted, and the process's group below that,
+/// The folders of the process's control groups that may have this controller, and of the groups above them.
+pub fn control_groups(root: &Path, controller: &str) -> Vec<PathBuf> {
+    let read = |path: &str| String::from_utf8_lossy(&std::fs::read(root.join(path)).unwrap_or_default()).into_owned();
+    let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
+    let mut folders = Vec::new();
+    for (mount_point, group) in mounts.lines().filter_map(|mount| mounted_group(mount, &groups, controller)) {
+        folders.extend(group.ancestors().map(|group| root.join(mount_point).join(group)));
+    }
+    folders
+}
+
+/// If a line of `mountinfo` is a hierarchy that can have the controller: where it is mounted, and the process's group below that,
 /// both as relative paths. The lines look like these:
 ///
 /// ```text
 /// mountinfo  40 36 0:36 /docker/1f /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory
 /// cgroup     4:memory:/docker/1f
 /// ```
-fn memory_group<'a>(mount: &'a str, groups: &str) -> Option<(&'a str, PathBuf)> {
-    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+fn mounted_group<'a>(mount: &'a str, groups: &str, controller: &str) -> Option<(&'a str, PathBuf)> {
+    let has_controller = |list: &str| list.split(',').any(|name| name == controller);
     let (place, kind) = mount.split_once(" - ")?;
     let is_version_2 = match kind.split(' ').collect::<Vec<_>>()[..] {
         ["cgroup2", ..] => true,
-        ["cgroup", _, options] if has_memory(options) => false,
+        ["cgroup", _, options] if has_controller(options) => false,
         _ => return None,
     };
     let group = groups.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        if is_version_2 { controllers.is_empty() } else { has_memory(controllers) }.then_some(group)
+        if is_version_2 { controllers.is_empty() } else { has_controller(controllers) }.then_some(group)
     })?;
     let mut fields = place.split(' ').skip(3);
     // `mountinfo` escapes spaces, and the backslashes in systemd's names.

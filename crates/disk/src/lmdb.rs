@@ -197,6 +197,7 @@ pub struct Generation {
     /// Its folder since it became live. LMDB does not need the path after opening.
     moved_to: OnceLock<PathBuf>,
     size_bytes: AtomicU64,
+    map_bytes: u64,
     /// See [`sizes`].
     page_bytes: AtomicU64,
     record_bytes: AtomicU64,
@@ -251,6 +252,7 @@ impl Generation {
         directory: &Path,
     ) -> Self {
         let generation = Self {
+            map_bytes: environment.info().map_size as u64,
             environment,
             databases,
             other,

@@ -3,7 +3,8 @@
 //!
 //! In reading order: configuration ([`TlsOptions`], `versions`), files that are reloaded when they change (`files`),
 //! certificate verification (`verify`, `names`, on top of [`crate::trust`]), both sides of a handshake
-//! ([`IncomingTls`], [`OutgoingTls`]), and self-signed certificates (`self_signed`).
+//! ([`IncomingTls`], [`OutgoingTls`]), self-signed certificates (`self_signed`), and when certificates end
+//! ([`Lifetimes`]).
 //!
 //! Every handshake uses the current contents of the files: certificate, key, authorities and revocation list. Sessions
 //! are never resumed, so every connection presents its certificate again. If a file cannot be read, or key and
@@ -12,6 +13,7 @@
 
 mod files;
 mod incoming;
+mod lifetimes;
 mod names;
 mod options;
 mod outgoing;
@@ -24,6 +26,7 @@ mod versions;
 use std::time::Duration;
 
 pub use incoming::{Accepted, Checks, IncomingTls};
+pub use lifetimes::{Lifetime, Lifetimes, Origin};
 pub use options::TlsOptions;
 pub use outgoing::OutgoingTls;
 pub use self_signed::self_signed;

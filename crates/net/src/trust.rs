@@ -90,6 +90,11 @@ impl Trusted {
         self.0.is_empty()
     }
 
+    #[cfg(feature = "member")]
+    pub(crate) fn certificates(&self) -> &[Certificate] {
+        &self.0
+    }
+
     /// The subjects, by which a client can choose among its certificates.
     #[must_use]
     pub fn subjects(&self) -> Vec<DistinguishedName> {

@@ -48,7 +48,7 @@ use kvorum_api::raftpb;
 use kvorum_disk::FileSystem;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 pub use contract::{Answer, Arrival, LeaseRefusal, PeerAnswers, PeerEvents};
 pub use dialer::Dialer;
@@ -120,6 +120,8 @@ pub(crate) struct Shared {
     members: RwLock<Members>,
     reports: UnreachableReports,
     stream_wakers: StreamWakers,
+    /// For each port, the connections that it may still accept.
+    permits: Mutex<Vec<Arc<Semaphore>>>,
     stop: tokio::sync::watch::Sender<bool>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -200,6 +202,7 @@ impl PeerTransport {
             members: RwLock::default(),
             reports: UnreachableReports::default(),
             stream_wakers: StreamWakers::default(),
+            permits: Mutex::default(),
             stop: tokio::sync::watch::Sender::new(false),
             thread: Mutex::new(None),
         });
@@ -369,6 +372,13 @@ impl PeerTransport {
     /// The number of members with a working connection.
     pub fn active_peers(&self) -> usize {
         self.shared.members.read().peers.values().filter(|peer| peer.status.active_since().is_some()).count()
+    }
+
+    /// The open connections of the fullest port, and their limit.
+    pub fn connections(&self) -> (usize, usize) {
+        let limit = self.shared.config.connections_max;
+        let free = self.shared.permits.lock().iter().map(|permits| permits.available_permits()).min();
+        (limit - free.unwrap_or(limit), limit)
     }
 
     /// Traffic metrics of each member.

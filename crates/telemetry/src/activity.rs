@@ -127,6 +127,11 @@ impl Activity {
         let _ = self.served.subscribe().wait_for(|served| served.iter().all(|served| *served >= wanted)).await;
     }
 
+    /// The number of open client connections.
+    pub fn connections(&self) -> u64 {
+        self.connections.load(Ordering::Relaxed)
+    }
+
     /// Changes whenever a connection thread should call [`Self::collect`] at once.
     pub fn wanted(&self) -> watch::Receiver<u64> {
         self.wanted.subscribe()

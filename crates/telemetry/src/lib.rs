@@ -5,6 +5,7 @@
 //! - [`activity`] counts what clients do. [`timeline`] remembers when each log entry passed each stage, with which
 //!   [`slow_requests`] explains a slow request.
 //! - [`condition`] tells how the process is doing, and [`diagnosis`] finds what is wrong in a cluster.
+//! - [`outlook`]: what runs out or expires, and the incidents of the last hour.
 //! - [`traces`]: distributed tracing.
 //!
 //! This crate observes. It decides nothing about replicated state, and knows neither the server nor its connections.
@@ -17,6 +18,7 @@ mod escapes;
 pub mod limits;
 pub mod log;
 pub mod metrics;
+pub mod outlook;
 pub mod rotating_file;
 pub mod slow_requests;
 pub mod timeline;

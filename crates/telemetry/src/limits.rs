@@ -74,3 +74,12 @@ pub const AUDITED_REQUESTERS_MAX: usize = UNSYNCED_ENTRIES_MAX;
 /// Lines of the audit file per minute about refused calls and logins, for each address, user and error; the next line
 /// tells how many were left out.
 pub const AUDITED_DENIALS_PER_MINUTE_MAX: u32 = 20;
+
+/// Incidents of one kind that a member remembers; a further one displaces the oldest.
+pub const INCIDENTS_PER_KIND_MAX: usize = 10;
+
+/// Bytes of the reason of an incident; the rest is left out.
+pub const INCIDENT_DETAIL_BYTES_MAX: usize = 300;
+
+/// The size of the file of incidents, which has room for all of them.
+pub const INCIDENT_FILE_BYTES: usize = 48 * 1024;

@@ -7,12 +7,15 @@
 mod client_requests;
 mod durations;
 mod grpc;
+mod outlook;
 pub mod process;
 
 use client_requests::ClientRequests;
 use durations::Durations;
 pub use durations::{RequestDurations, RequestType, is_proposal_failure};
 pub use grpc::{GrpcCode, GrpcMetrics};
+use kvorum_api::status::Status;
+use kvorum_api::{Code, EtcdError};
 pub use kvorum_base::instruments::{Counter, Gauge, Histogram};
 use kvorum_peer::metrics::PeerMetrics;
 
@@ -69,6 +72,8 @@ pub struct Labels {
     pub known_peers: Vec<(String, bool)>,
     /// Metrics of the connections to other members.
     pub peers: Vec<std::sync::Arc<PeerMetrics>>,
+    /// Reserves, and the incidents of the last hour.
+    pub outlook: kvorum_api::kvorumpb::Outlook,
 }
 
 macro_rules! metrics {
@@ -227,6 +232,10 @@ metrics! {
     received_database_fsync_seconds: Histogram(DISK_BUCKETS) = "etcd_snap_db_fsync_duration_seconds" as histogram;
     /// Traces of calls that did not reach the OpenTelemetry collector.
     traces_dropped_total: Counter = "kvorum_traces_dropped_total" as counter;
+    /// Calls refused with "too many requests".
+    overload_refusals_total: Counter = "kvorum_overload_refusals_total" as counter;
+    /// Calls refused because the request or its reply was too large.
+    size_refusals_total: Counter = "kvorum_size_refusals_total" as counter;
     /// Whether the audit file cannot be written.
     audit_failing: Gauge = "kvorum_audit_failing" as gauge;
     /// Log entries without a line in the audit file, because it could not be written.
@@ -249,6 +258,19 @@ pub(crate) struct HealthCheckMetrics {
 }
 
 impl Metrics {
+    /// Counts a failed call if a limit refused it.
+    pub fn note_failure(&self, status: &Status) {
+        let is = |error: EtcdError| status.message == error.text();
+        if is(EtcdError::RequestTooManyRequests) {
+            self.overload_refusals_total.increment();
+        } else if is(EtcdError::RequestTooLarge)
+            || is(EtcdError::TooManyOps)
+            || (status.code == Code::ResourceExhausted && status.message.contains("larger than max"))
+        {
+            self.size_refusals_total.increment();
+        }
+    }
+
     /// Records the result of one of [`HEALTH_CHECKS`].
     pub fn note_health_check(&self, kind: &str, name: &str, healthy: bool) {
         let Some(index) = HEALTH_CHECKS.iter().position(|check| *check == (kind, name)) else { return };
@@ -270,6 +292,7 @@ impl Metrics {
         self.client_requests.render(&mut page);
         self.durations.render(&mut page);
         kvorum_peer::metrics::render(&mut page, &facts.server_id, &facts.peers);
+        outlook::render(&mut page, &facts.outlook);
         process::render(&mut page);
         page.into_text()
     }

@@ -223,6 +223,12 @@ impl WatchPublisher {
         }
         sum
     }
+
+    /// The watchers of the thread that has the most.
+    pub fn most_watchers(&self) -> i64 {
+        let threads = self.shared.threads.read();
+        threads.iter().map(|thread| thread.counters.watchers.load(Ordering::Relaxed)).max().unwrap_or(0)
+    }
 }
 
 /// The bytes of memory that published batches keep in use.

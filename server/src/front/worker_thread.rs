@@ -1,5 +1,6 @@
 //! Starts the connection threads, accepts connections and distributes them over the threads.
 
+use std::cell::Cell;
 use std::io;
 use std::net::TcpStream;
 use std::rc::Rc;
@@ -19,6 +20,7 @@ use crate::front::transport::{BufferedBytes, ConnectionConfig, Port};
 use crate::front::{connection, worker};
 use crate::limits::{READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::member::core::Core;
+use crate::member::outlook::MEASURING_INTERVAL;
 
 /// Configuration of the connection threads.
 #[derive(Clone)]
@@ -86,6 +88,7 @@ async fn run(
 ) {
     let dispatcher = worker::start(&core, resources, index, options.watch);
     let buffered_by_thread = Rc::default();
+    tokio::task::spawn_local(report_buffered(Arc::clone(&core), index, Rc::clone(&buffered_by_thread)));
     let config = Rc::new(options.connection);
     let mut stop = core.lifecycle.watch_stop();
     let mut connections = tokio::task::JoinSet::new();
@@ -110,6 +113,14 @@ async fn run(
     let finish = async { while connections.join_next().await.is_some() {} };
     // Connections that are still open after the grace period are closed with the runtime.
     drop(tokio::time::timeout(Duration::from_millis(STOP_GRACE_MILLISECONDS), finish).await);
+}
+
+/// Tells the member's outlook how many bytes the connections of a thread hold.
+async fn report_buffered(core: Arc<Core>, thread: usize, bytes: Rc<Cell<usize>>) {
+    loop {
+        tokio::time::sleep(MEASURING_INTERVAL).await;
+        core.records.outlook.note_buffered(thread, bytes.get());
+    }
 }
 
 fn start_accepting(

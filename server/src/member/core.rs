@@ -51,6 +51,7 @@ use kvorum_telemetry::activity::Activity;
 use kvorum_telemetry::audit::{Audit, Requester};
 use kvorum_telemetry::condition::Readings;
 use kvorum_telemetry::metrics::{Metrics, RequestType, is_proposal_failure};
+use kvorum_telemetry::outlook::{self, OutlookRecords};
 use kvorum_telemetry::timeline::Timeline;
 use kvorum_watch::WatchPublisher;
 
@@ -161,6 +162,8 @@ pub struct Records {
     pub timeline: Timeline,
     /// For the diagnosis.
     pub readings: Readings,
+    /// What may run out, and the incidents of the last hour.
+    pub outlook: Arc<OutlookRecords>,
     /// For systemd's watchdog.
     pub turns: Arc<Turns>,
 }
@@ -216,7 +219,8 @@ impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let name = std::thread::current().name().unwrap_or_default().to_owned();
-            self.0.fail(format!("thread {name:?} panicked; this is a bug, please report it with the panic message"));
+            let panic = outlook::take_panic().unwrap_or_else(|| "panicked".to_owned());
+            self.0.fail(format!("thread {name:?} {panic}; this is a bug, please report it with the panic message"));
         }
     }
 }
@@ -258,6 +262,7 @@ impl Core {
                 activity: Activity::new(workers),
                 timeline: Timeline::default(),
                 readings: Readings::begin(),
+                outlook: Arc::new(OutlookRecords::new(workers)),
                 turns: Arc::new(Turns::new(workers)),
             },
             lifecycle: Arc::default(),

@@ -15,6 +15,7 @@ use kvorum_config::Config;
 use kvorum_net::listener::{BindOptions, Listener, bind_tcp, listen_address};
 use kvorum_net::tls::{Checks, IncomingTls, TlsOptions, self_signed};
 use kvorum_peer::Dialer;
+use kvorum_telemetry::outlook::certificates::SecurePorts;
 
 /// A member's certificate must be valid for the address it connects from. Members use HTTP/1.1.
 const PEER_CHECKS: Checks = Checks { endpoint: "peer", addresses: true, protocols: &[b"http/1.1"] };
@@ -38,6 +39,7 @@ pub struct Ports {
     pub metrics: Listeners,
     pub peers: Vec<(Option<Arc<IncomingTls>>, Listener)>,
     pub dialer: Dialer,
+    pub secure: SecurePorts,
 }
 
 impl Ports {
@@ -74,6 +76,10 @@ impl Ports {
         let peers = peer_listeners.into_iter();
         Ok(Self {
             urls,
+            secure: SecurePorts {
+                clients: client_tls.iter().chain(&metrics_tls).map(|tls| tls.lifetimes()).collect(),
+                peers: peer_tls.as_ref().map(|tls| tls.lifetimes()),
+            },
             clients: clients.chain(http).collect(),
             metrics: metrics.collect(),
             peers: peers.map(|peer| (peer_tls.clone().filter(|_| peer.secure), peer.socket)).collect(),

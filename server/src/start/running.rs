@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::thread::JoinHandle;
 
 use kvorum_base::scheduling;
@@ -15,6 +16,7 @@ use crate::member::background::{self, BackendThread};
 use crate::member::core::Core;
 use crate::member::housekeeping::Housekeeping;
 use crate::member::membership_changes;
+use crate::member::outlook::{Files, Observer};
 use crate::member::peer_bridge::PeerBridge;
 use crate::start::client_port::PendingClientPort;
 use crate::start::ports::PortUrls;
@@ -34,6 +36,8 @@ pub struct Running {
     /// Ends last: it commits to the database what the others applied.
     backend: Option<JoinHandle<()>>,
     last_commit: Arc<AtomicBool>,
+    /// Its thread ends when the sender is dropped.
+    outlook: Option<(Arc<Files>, mpsc::Sender<()>)>,
 }
 
 impl Running {
@@ -48,6 +52,7 @@ impl Running {
             threads: Vec::new(),
             backend: None,
             last_commit: Arc::default(),
+            outlook: None,
         }
     }
 
@@ -71,6 +76,15 @@ impl Running {
             core.run_log_thread();
         })?);
         Ok(())
+    }
+
+    /// Starts the threads that watch reserves and note incidents.
+    pub(super) fn start_outlook(&mut self, observer: Observer) -> Result<(), StartError> {
+        let (files, (sender, stop)) = (Arc::clone(&observer.files), mpsc::channel());
+        self.outlook = Some((Arc::clone(&files), sender));
+        let thread = std::thread::Builder::new().name("outlook-files".to_owned());
+        thread.spawn(move || files.run(&stop)).map_err(|error| StartError::new("cannot start a thread", error))?;
+        self.start_thread("outlook", move |_| observer.run())
     }
 
     /// Starts the threads that compact.
@@ -186,6 +200,9 @@ impl Running {
         self.core.backend.request_commit();
         if let Some(backend) = self.backend.take() {
             drop(backend.join());
+        }
+        if let Some((files, _)) = self.outlook.take() {
+            files.close(self.core.lifecycle.failure());
         }
     }
 }

@@ -7,4 +7,5 @@ mod failure;
 mod grpc_options;
 mod limits;
 mod log_lines;
+mod outlook;
 mod tls;

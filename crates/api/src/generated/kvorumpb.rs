@@ -1506,3 +1506,243 @@ pub mod keys_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Outlook {
+    /// Unix time on the member's clock, as are the times of its incidents.
+    #[prost(int64, tag = "1")]
+    pub now_milliseconds: i64,
+    #[prost(message, repeated, tag = "2")]
+    pub reserves: ::prost::alloc::vec::Vec<Reserve>,
+    /// Oldest first, also from before the last start.
+    #[prost(message, repeated, tag = "3")]
+    pub incidents: ::prost::alloc::vec::Vec<Incident>,
+    /// What the member could not check, each with the reason.
+    #[prost(string, repeated, tag = "4")]
+    pub unchecked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Something that can be used up or expire.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reserve {
+    #[prost(enumeration = "reserve::Kind", tag = "1")]
+    pub kind: i32,
+    /// Tells reserves of one kind apart: usually the flag that sets it. No client can choose it.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// For people: the path, or which certificate it is.
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
+    #[prost(int64, tag = "4")]
+    pub used: i64,
+    #[prost(int64, tag = "5")]
+    pub limit: i64,
+    /// The reserve is low when no more than this is left.
+    #[prost(int64, tag = "6")]
+    pub margin: i64,
+    /// Whether an end is in sight: a date, or steady growth.
+    #[prost(bool, tag = "7")]
+    pub has_end: bool,
+    /// Negative after a date.
+    #[prost(int64, tag = "8")]
+    pub seconds_left: i64,
+}
+/// Nested message and enum types in `Reserve`.
+pub mod reserve {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unknown = 0,
+        /// In bytes.
+        DiskSpace = 1,
+        /// A second copy of the database, against the free space.
+        DiskForCopy = 2,
+        /// The quota, against the size of the disk.
+        DiskForQuota = 3,
+        Quota = 4,
+        /// The file, against LMDB's map and the process's limit for files.
+        DatabaseFile = 5,
+        Memory = 6,
+        /// Unread replies and incomplete requests of the fullest connection thread.
+        Buffers = 7,
+        /// Counted.
+        Inodes = 8,
+        Descriptors = 9,
+        Threads = 10,
+        Connections = 11,
+        /// Of the fullest connection thread.
+        Watchers = 12,
+        Tokens = 13,
+        /// In seconds: `limit` is the whole validity, and `used` is negative before it begins.
+        Certificate = 14,
+        AutomaticCertificate = 15,
+        /// `used` is of the moment at which a client presented it.
+        ClientCertificate = 16,
+        RevocationList = 17,
+        /// Exists only while certificate, key, authorities or revocation list cannot be loaded.
+        TlsFiles = 18,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::DiskSpace => "DISK_SPACE",
+                Self::DiskForCopy => "DISK_FOR_COPY",
+                Self::DiskForQuota => "DISK_FOR_QUOTA",
+                Self::Quota => "QUOTA",
+                Self::DatabaseFile => "DATABASE_FILE",
+                Self::Memory => "MEMORY",
+                Self::Buffers => "BUFFERS",
+                Self::Inodes => "INODES",
+                Self::Descriptors => "DESCRIPTORS",
+                Self::Threads => "THREADS",
+                Self::Connections => "CONNECTIONS",
+                Self::Watchers => "WATCHERS",
+                Self::Tokens => "TOKENS",
+                Self::Certificate => "CERTIFICATE",
+                Self::AutomaticCertificate => "AUTOMATIC_CERTIFICATE",
+                Self::ClientCertificate => "CLIENT_CERTIFICATE",
+                Self::RevocationList => "REVOCATION_LIST",
+                Self::TlsFiles => "TLS_FILES",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "DISK_SPACE" => Some(Self::DiskSpace),
+                "DISK_FOR_COPY" => Some(Self::DiskForCopy),
+                "DISK_FOR_QUOTA" => Some(Self::DiskForQuota),
+                "QUOTA" => Some(Self::Quota),
+                "DATABASE_FILE" => Some(Self::DatabaseFile),
+                "MEMORY" => Some(Self::Memory),
+                "BUFFERS" => Some(Self::Buffers),
+                "INODES" => Some(Self::Inodes),
+                "DESCRIPTORS" => Some(Self::Descriptors),
+                "THREADS" => Some(Self::Threads),
+                "CONNECTIONS" => Some(Self::Connections),
+                "WATCHERS" => Some(Self::Watchers),
+                "TOKENS" => Some(Self::Tokens),
+                "CERTIFICATE" => Some(Self::Certificate),
+                "AUTOMATIC_CERTIFICATE" => Some(Self::AutomaticCertificate),
+                "CLIENT_CERTIFICATE" => Some(Self::ClientCertificate),
+                "REVOCATION_LIST" => Some(Self::RevocationList),
+                "TLS_FILES" => Some(Self::TlsFiles),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Incident {
+    #[prost(enumeration = "incident::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(int64, tag = "2")]
+    pub began_milliseconds: i64,
+    /// When it was last seen.
+    #[prost(int64, tag = "3")]
+    pub ended_milliseconds: i64,
+    /// The refusals of a series; otherwise 1.
+    #[prost(uint64, tag = "4")]
+    pub count: u64,
+    /// The latest reason.
+    #[prost(string, tag = "5")]
+    pub detail: ::prost::alloc::string::String,
+    /// The state continues.
+    #[prost(bool, tag = "6")]
+    pub is_ongoing: bool,
+}
+/// Nested message and enum types in `Incident`.
+pub mod incident {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unknown = 0,
+        /// Noted at a start: the process before it ended without a stop.
+        Crash = 1,
+        /// The member stopped by itself.
+        Failure = 2,
+        /// Noted at a start after a clean stop.
+        Restart = 3,
+        LeaderChange = 4,
+        /// States that last for a time.
+        NoLeader = 5,
+        DiskStall = 6,
+        /// The process did not run.
+        Pause = 7,
+        Alarm = 8,
+        /// A reserve was used up.
+        Shortage = 9,
+        /// Series of refusals, with less than a minute between them.
+        Overload = 10,
+        LargeRequests = 11,
+        ClientTls = 12,
+        PeerTls = 13,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::Crash => "CRASH",
+                Self::Failure => "FAILURE",
+                Self::Restart => "RESTART",
+                Self::LeaderChange => "LEADER_CHANGE",
+                Self::NoLeader => "NO_LEADER",
+                Self::DiskStall => "DISK_STALL",
+                Self::Pause => "PAUSE",
+                Self::Alarm => "ALARM",
+                Self::Shortage => "SHORTAGE",
+                Self::Overload => "OVERLOAD",
+                Self::LargeRequests => "LARGE_REQUESTS",
+                Self::ClientTls => "CLIENT_TLS",
+                Self::PeerTls => "PEER_TLS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "CRASH" => Some(Self::Crash),
+                "FAILURE" => Some(Self::Failure),
+                "RESTART" => Some(Self::Restart),
+                "LEADER_CHANGE" => Some(Self::LeaderChange),
+                "NO_LEADER" => Some(Self::NoLeader),
+                "DISK_STALL" => Some(Self::DiskStall),
+                "PAUSE" => Some(Self::Pause),
+                "ALARM" => Some(Self::Alarm),
+                "SHORTAGE" => Some(Self::Shortage),
+                "OVERLOAD" => Some(Self::Overload),
+                "LARGE_REQUESTS" => Some(Self::LargeRequests),
+                "CLIENT_TLS" => Some(Self::ClientTls),
+                "PEER_TLS" => Some(Self::PeerTls),
+                _ => None,
+            }
+        }
+    }
+}

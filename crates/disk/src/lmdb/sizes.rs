@@ -26,6 +26,11 @@ impl Generation {
         self.page_bytes.load(Ordering::Relaxed)
     }
 
+    /// The address space of the file, beyond which it cannot grow while it is open.
+    pub fn map_bytes(&self) -> u64 {
+        self.map_bytes
+    }
+
     /// Reads the size of every record. Values that have pages of their own are not touched.
     pub(super) fn count_record_bytes(&self) -> Result<u64, BackendError> {
         let fail = |error| self.error("read", error);

@@ -212,6 +212,21 @@ pub fn revoked_serials(der: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
+/// When a revocation list was issued and when the next one is due, in seconds since 1970. `None` if it does not say.
+#[cfg(feature = "member")]
+pub fn revocation_list_validity(der: &[u8]) -> Option<(i64, i64)> {
+    let (mut start, mut end) = (0, 0);
+    // SAFETY: it is a `d2i` function. Both times are parts of the live list, and only the second may be null.
+    unsafe {
+        let (list, _) =
+            Owned::decode(der, |out, next, length| sys::d2i_X509_CRL(out, next, length), sys::X509_CRL_free)?;
+        let next_update = sys::X509_CRL_get0_nextUpdate(list.as_ptr()).as_ref()?;
+        succeeded(sys::ASN1_TIME_to_posix(sys::X509_CRL_get0_lastUpdate(list.as_ptr()), &raw mut start))?;
+        succeeded(sys::ASN1_TIME_to_posix(next_update, &raw mut end))?;
+    }
+    Some((start, end))
+}
+
 /// AWS-LC's decoder of certificates also takes some of BER.
 fn is_der(der: &[u8], depth: usize) -> bool {
     let is_valid = |element: &Element<'_>| match element.tag {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::alerts::received;
-use crate::certificate::{CertificateFields, Purpose};
+use crate::certificate::{Certificate, CertificateFields, Purpose};
 use crate::identity::{IdentityError, certified_key};
 use crate::listener::remote_address;
 use crate::stream::{ReadAhead, Stream};
@@ -19,6 +19,7 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError
 
 use super::HANDSHAKE_TIMEOUT;
 use super::files::{Cached, FileReader};
+use super::lifetimes::Lifetimes;
 use super::names::check_address;
 use super::options::TlsOptions;
 use super::verify::{ClientVerifier, RevocationList, load_trusted, name_not_allowed};
@@ -43,6 +44,7 @@ pub struct IncomingTls {
     revocation_list: Option<Arc<RevocationList>>,
     config: Cached<ServerConfig>,
     rejection_log_limits: RepeatLimits,
+    lifetimes: Arc<Lifetimes>,
 }
 
 /// Why a connection was rejected.
@@ -65,6 +67,7 @@ impl IncomingTls {
     pub fn new(options: TlsOptions, checks: Checks) -> Result<Self, String> {
         let revocation_list = options.crl_file.as_deref().map(|path| Arc::new(RevocationList::new(path)));
         let tls = Self {
+            lifetimes: Arc::new(Lifetimes::new(options.clone())),
             options,
             checks,
             revocation_list,
@@ -82,6 +85,11 @@ impl IncomingTls {
     /// Whether a certificate's common name authenticates an etcd user.
     pub fn names_users(&self) -> bool {
         self.options.client_cert_auth
+    }
+
+    /// When the certificates end, and which handshakes have failed.
+    pub fn lifetimes(&self) -> Arc<Lifetimes> {
+        Arc::clone(&self.lifetimes)
     }
 
     fn current(&self) -> Result<Arc<ServerConfig>, String> {
@@ -129,11 +137,13 @@ impl IncomingTls {
         let stream = TlsAcceptor::from(config).accept(ReadAhead::new(socket)).await.map_err(Rejection::new)?;
         let session = stream.get_ref().1;
         let protocol = session.alpn_protocol().map(<[u8]>::to_vec);
-        let certificate = match session.peer_certificates().and_then(<[_]>::first) {
+        let certificate = match session.peer_certificates().and_then(<[_]>::split_first) {
             None => None,
-            Some(certificate) => {
-                let fields = CertificateFields::parse(certificate);
-                Some(fields.map_err(|error| Rejection::new(io::Error::other(error.to_string())))?)
+            Some((leaf, intermediates)) => {
+                let leaf =
+                    Certificate::parse(leaf).map_err(|error| Rejection::new(io::Error::other(error.to_string())))?;
+                self.lifetimes.note_presented(&leaf, intermediates);
+                Some(leaf.fields)
             }
         };
         if let Some(fields) = &certificate
@@ -153,6 +163,10 @@ impl IncomingTls {
         // A connection closed before any handshake, as by a port scan or a health check, does not deserve a warning.
         if rejection.error.kind() == io::ErrorKind::UnexpectedEof {
             return tracing::debug!("remote-addr" = address, error, "rejected connection on {endpoint} endpoint");
+        }
+        // The other kinds mean that the client has gone, or is silent.
+        if matches!(rejection.error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) {
+            self.lifetimes.note_failure(format!("from {host}: {error}"));
         }
         // Quoted names, which the client chooses, and the time must not make a repeated rejection a new one.
         let cause = error.split('"').next().and_then(|text| text.split("current time").next()).unwrap_or_default();

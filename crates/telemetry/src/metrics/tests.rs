@@ -12,6 +12,7 @@ fn facts() -> Labels {
         alarms: vec![("8e9e05c52164694d".to_owned(), "NOSPACE")],
         feature_gates: vec![("LeaseCheckpoint", "ALPHA", false)],
         peers: Vec::new(),
+        outlook: Default::default(),
     }
 }
 

@@ -8,6 +8,7 @@ use super::pages::HealthSource;
 use super::variables;
 use crate::front::thread::linearize;
 use crate::member::core::Core;
+use crate::member::diagnostics::unix_now;
 
 impl HealthSource for Core {
     fn has_leader(&self) -> bool {
@@ -59,6 +60,7 @@ impl HealthSource for Core {
             feature_gates: self.config.feature_gates.clone(),
             peers: self.peer_metrics(),
             alarms: self.reader.alarms().iter().map(alarm_labels).collect(),
+            outlook: self.records.outlook.report(unix_now()),
         }
     }
 

@@ -56,6 +56,7 @@ impl Replies {
         if respond.record().is_some() {
             self.core.metrics.grpc.unary(method, GrpcCode::from_number(status.code as i32));
         }
+        self.core.metrics.note_failure(&status);
         if let Some(audit) = &self.core.audit {
             note_denial(audit, method, &respond, &status);
         }

@@ -28,6 +28,10 @@ var healthy = []string{
 	`etcd_disk_wal_fsync_duration_seconds_bucket{instance="a",le="+Inf"} 0+600x400`,
 	`os_fd_used{instance="a"} 100x400`,
 	`os_fd_limit{instance="a"} 1000x400`,
+	`kvorum_reserve_seconds_left{instance="a",kind="disk-space",name="--data-dir"} 86400x400`,
+	`kvorum_reserve_severity{instance="a",kind="disk-space",name="--data-dir"} 1x400`,
+	`kvorum_recent_incidents{instance="a",kind="crash"} 3x400`,
+	`kvorum_recent_incidents_severity{instance="a",kind="crash"} 1x400`,
 }
 
 // situations have the series that differ from those of a healthy cluster, and the alerts that they must cause.
@@ -98,6 +102,21 @@ var situations = []struct {
 		"clients open many connections",
 		[]string{`os_fd_used{instance="a"} 900x400`},
 		[]string{"KvorumRunsOutOfDescriptors"},
+	},
+	{
+		"a disk is low",
+		[]string{`kvorum_reserve_severity{instance="a",kind="disk-space",name="--data-dir"} 2x400`},
+		[]string{"KvorumRunsLow"},
+	},
+	{
+		"a disk is almost full",
+		[]string{`kvorum_reserve_severity{instance="a",kind="disk-space",name="--data-dir"} 3x400`},
+		[]string{"KvorumRunsOut"},
+	},
+	{
+		"a member is killed again and again",
+		[]string{`kvorum_recent_incidents_severity{instance="a",kind="crash"} 2x400`},
+		[]string{"KvorumIncidentsRepeat"},
 	},
 }
 

@@ -1,0 +1,99 @@
+//! Follows the reserves of a member over time: adds the time left, and logs those that are low.
+
+use std::collections::BTreeMap;
+
+use kvorum_api::kvorumpb::reserve::Kind;
+use kvorum_api::kvorumpb::{Reserve, Severity};
+use kvorum_base::repeats::NEVER_OMITTED;
+
+use super::trend::{HOUR, MINUTE, Trend};
+use super::{label, reserves};
+
+/// By kind and name, of which there is a fixed number.
+#[derive(Default)]
+pub struct Forecast(BTreeMap<(Kind, String), Followed>);
+
+#[derive(Default)]
+struct Followed {
+    trend: Trend,
+    announcements: Announcements,
+}
+
+impl Forecast {
+    /// `now` is in seconds, on a clock that only advances.
+    pub fn update(&mut self, now: i64, all: &mut [Reserve]) {
+        for reserve in all.iter_mut() {
+            let trend = &mut self.0.entry((reserve.kind(), reserve.name.clone())).or_default().trend;
+            if reserves::is_consumed(reserve) {
+                trend.add(now, reserve.used);
+                let left = reserves::left(reserve);
+                // Caches and connections grow for minutes after a start, and then stay.
+                let is_stored =
+                    matches!(reserve.kind(), Kind::DiskSpace | Kind::Inodes | Kind::Quota | Kind::DatabaseFile);
+                let window_min = if is_stored && reserve.used >= left { MINUTE } else { 10 * MINUTE };
+                let seconds = match left {
+                    ..=0 => Some(0),
+                    _ => trend.seconds_left(left, left <= reserve.margin, window_min),
+                };
+                (reserve.has_end, reserve.seconds_left) = (seconds.is_some(), seconds.unwrap_or(0));
+            }
+        }
+        for ((kind, name), followed) in &mut self.0 {
+            let reserve = all.iter().find(|reserve| reserve.kind() == *kind && reserve.name == *name);
+            if followed.announcements.is_due(now, reserve.and_then(reserves::severity)) {
+                log(*kind, name, reserve);
+            }
+        }
+    }
+}
+
+fn log(kind: Kind, name: &str, reserve: Option<&Reserve>) {
+    let kind = label(kind.as_str_name());
+    let Some((reserve, verdict)) =
+        reserve.and_then(|reserve| Some((reserve, reserves::verdict(reserve, "this member")?)))
+    else {
+        return tracing::info!(kind, name, "a reserve is sufficient again");
+    };
+    let (cause, reason, hint) = (verdict.cause, verdict.summary, verdict.advice);
+    if verdict.severity == Severity::Notice {
+        return tracing::info!(kind, name, cause, reason, hint, "a reserve may not be sufficient");
+    }
+    tracing::warn!(
+        kind,
+        name,
+        cause,
+        "seconds-left" = reserve.has_end.then_some(reserve.seconds_left),
+        reason,
+        hint,
+        repeated = NEVER_OMITTED,
+        "something runs out or expires"
+    );
+}
+
+/// Limits the log lines about one reserve, also if it hovers around a threshold.
+#[derive(Default)]
+pub(super) struct Announcements {
+    /// The severity of the last line and its time, unless that line said that all is well.
+    logged: Option<(Severity, i64)>,
+    last_low: i64,
+}
+
+impl Announcements {
+    /// A line is due when the severity rises, at intervals while it lasts, and a minute after it has ended.
+    pub(super) fn is_due(&mut self, now: i64, severity: Option<Severity>) -> bool {
+        let Some(severity) = severity else {
+            return now - self.last_low >= MINUTE && self.logged.take().is_some();
+        };
+        self.last_low = now;
+        let interval = match severity {
+            Severity::Critical => 10 * MINUTE,
+            Severity::Warning => HOUR,
+            Severity::Notice => 24 * HOUR,
+        };
+        let is_due = self.logged.is_none_or(|(logged, at)| severity > logged || now - at >= interval);
+        if is_due {
+            self.logged = Some((severity, now));
+        }
+        is_due
+    }
+}

@@ -1,0 +1,308 @@
+use std::fs;
+use std::path::Path;
+
+use kvorum_api::kvorumpb::incident::Kind as Happened;
+use kvorum_api::kvorumpb::reserve::Kind;
+use kvorum_net::tls::{Lifetime, Origin};
+use kvorum_testkit::Folder;
+
+use super::findings::{MemberOutlook, verdicts};
+use super::forecast::{Announcements, Forecast};
+use super::journal::Journal;
+use super::reserves::{reserve, severity};
+use super::system::{Place, System, disk_space};
+use super::trend::{DAY, HOUR, MINUTE};
+use super::*;
+use crate::limits::{INCIDENT_FILE_BYTES, INCIDENTS_PER_KIND_MAX};
+
+use Severity::{Critical, Notice, Warning};
+
+const MB: i64 = 1_000_000;
+const GB: i64 = 1_000 * MB;
+
+/// What `why` says about members m1, m2, … with these outlooks.
+fn said(outlooks: &[Outlook]) -> Vec<String> {
+    let members = (1..).zip(outlooks).map(|(id, outlook)| MemberOutlook { id, name: format!("m{id}"), outlook });
+    let found = verdicts(&members.collect::<Vec<_>>());
+    found.iter().map(|(_, found)| format!("{:?} {}: {}", found.severity, found.cause, found.summary)).collect()
+}
+
+fn with(reserve: Reserve) -> Outlook {
+    Outlook { reserves: vec![reserve], ..Outlook::default() }
+}
+
+#[test]
+fn a_disk_is_low_by_what_is_free_and_not_only_by_its_share() {
+    for (size, free, expected) in [
+        (333 * GB, 50 * GB, None),
+        (250 * GB, 5 * GB, None),
+        (10 * GB, 2 * GB, None),
+        (300 * MB, 290 * MB, None),
+        (10 * GB, 900 * MB, Some(Warning)),
+        (2_000 * GB, 19 * GB, Some(Warning)),
+        // The next segment of the log does not fit.
+        (300 * MB, 60 * MB, Some(Warning)),
+        (300 * MB, 3 * MB, Some(Critical)),
+        (250 * GB, 0, Some(Critical)),
+    ] {
+        let disk = |name| disk_space(name, (size - free) as u64, free as u64, 64 * MB as u64);
+        assert_eq!(severity(&disk("--data-dir")), expected, "{free} of {size}");
+        assert_eq!(severity(&disk("--log-outputs")), expected.min(Some(Warning)));
+    }
+}
+
+/// A reserve of 2 GB after each measurement, with the use that `used` gives for each second.
+fn follow(kind: Kind, seconds: i64, used: impl Fn(i64) -> i64) -> Vec<Reserve> {
+    let mut forecast = Forecast::default();
+    // Long histories are judged by a sample a minute.
+    let step = if seconds > HOUR { 60 } else { 2 };
+    let measure = |now| {
+        let mut all = [reserve(kind, "flag", used(now) as u64, 2 * GB as u64)];
+        forecast.update(now, &mut all);
+        all[0].clone()
+    };
+    (0..=seconds).step_by(step).map(measure).collect()
+}
+
+#[test]
+fn steady_growth_tells_the_time_left() {
+    for (seconds, start, per_second, expected) in [
+        (MINUTE, GB, 2 * MB, Warning),
+        (MINUTE, GB, 5 * MB, Critical),
+        (10 * MINUTE, 0, MB / 2, Warning),
+        (7 * HOUR, 0, 10_000, Warning),
+        // It is low already.
+        (20, 1_700 * MB, MB, Critical),
+        (20, 1_700 * MB, 100, Warning),
+    ] {
+        let last = follow(Kind::Quota, seconds, |now| start + now * per_second).pop().expect("measured");
+        let exact = (last.limit - last.used) / per_second;
+        assert!(last.has_end && last.seconds_left.abs_diff(exact) <= 1, "{exact}: {last:?}");
+        assert_eq!(severity(&last), Some(expected), "{last:?}");
+    }
+    let last = follow(Kind::Quota, MINUTE, |now| GB + now * 2 * MB).pop().expect("measured");
+    assert_eq!(
+        said(&[with(last.clone()), with(last)]),
+        [
+            "Warning database-fills-up: m1 is running out of quota (flag): 880 MB of 2.0 GB are left, which lasts 7 min at the \
+          current rate. At the quota, nothing can be written, only deleted. This also concerns m2."
+        ]
+    );
+}
+
+#[test]
+fn bursts_jumps_and_regular_cleanups_are_no_forecast() {
+    let never = |what, kind, seconds, used: &dyn Fn(i64) -> i64| {
+        let alarm = follow(kind, seconds, used).into_iter().enumerate().find(|(_, one)| severity(one).is_some());
+        assert_eq!(alarm, None, "{what}");
+    };
+    never("a burst", Kind::Quota, 20 * MINUTE, &|now| GB + (now - 100).clamp(0, 30) * 15 * MB);
+    never("a jump", Kind::DiskSpace, 20 * MINUTE, &|now| if now < 100 { 0 } else { 1_500 * MB });
+    never("a new cluster is loaded", Kind::Quota, 20 * MINUTE, &|now| now.min(3 * MINUTE) * 5 * MB);
+    never("a cache fills", Kind::Memory, 20 * MINUTE, &|now| now.min(5 * MINUTE) * 5 * MB);
+    never("slow growth", Kind::Quota, 7 * HOUR, &|now| now * 1_000);
+    // Until the first cleanup, nothing tells these from steady growth.
+    for (period, per_second, seconds) in [(5 * MINUTE, 3 * MB / 2, HOUR), (HOUR, 150_000, 8 * HOUR)] {
+        let all = follow(Kind::Quota, seconds, |now| GB + now % period * per_second);
+        let first = all.len() * (period + MINUTE) as usize / seconds as usize;
+        assert_eq!(all[first..].iter().find(|one| severity(one).is_some()), None, "{period}");
+    }
+}
+
+#[test]
+fn a_forecast_ends_with_the_growth() {
+    let all = follow(Kind::Quota, 150, |now| GB + now.min(2 * MINUTE) * 2 * MB);
+    assert_eq!([60, 75].map(|step| severity(&all[step])), [Some(Warning), None]);
+}
+
+#[test]
+fn certificates_are_judged_by_their_time_left_and_their_validity() {
+    let dated = |origin, validity: i64, left: i64| {
+        let lifetime = Lifetime { origin, description: "certificate \"a\"".to_owned(), valid: (left - validity, left) };
+        certificates::dated(lifetime, false, 0).expect("it is watched")
+    };
+    for (origin, validity, left, expected) in [
+        (Origin::CertFile, 365 * DAY, 31 * DAY, None),
+        (Origin::CertFile, 365 * DAY, 29 * DAY, Some(Warning)),
+        (Origin::CertFile, 365 * DAY, 23 * HOUR, Some(Critical)),
+        // Not due for its automatic renewal.
+        (Origin::CertFile, 90 * DAY, 29 * DAY, None),
+        (Origin::CertFile, DAY, 9 * HOUR, Some(Notice)),
+        (Origin::CertFile, HOUR, HOUR, Some(Warning)),
+        (Origin::TrustedCaFile, DAY, 2 * DAY, Some(Critical)),
+        (Origin::SelfSigned, 365 * DAY, -1, Some(Warning)),
+        (Origin::CrlFile, 7 * DAY, 3 * DAY, None),
+        (Origin::CrlFile, 7 * DAY, -DAY, Some(Warning)),
+        (Origin::Presented(0), 365 * DAY, 3 * DAY, Some(Warning)),
+        // It was fresh when it was presented.
+        (Origin::Presented(-50 * MINUTE), HOUR, 5 * MINUTE, Some(Notice)),
+    ] {
+        assert_eq!(severity(&dated(origin, validity, left)), expected, "{origin:?}: {left} of {validity}");
+    }
+    for (left, start) in [
+        (
+            12 * DAY,
+            "Warning certificate-expires: m1 uses the certificate \"a\" (--cert-file), which expires in 12 days.",
+        ),
+        (
+            -3 * HOUR,
+            "Critical certificate-expired: m1 uses the certificate \"a\" (--cert-file), which expired 3 h ago.",
+        ),
+        (
+            368 * DAY,
+            "Critical certificate-not-yet-valid: m1 uses the certificate \"a\" (--cert-file), which becomes valid only in 3 days.",
+        ),
+    ] {
+        let found = said(&[with(dated(Origin::CertFile, 365 * DAY, left))]);
+        assert!(found[0].starts_with(start), "{found:?}");
+    }
+}
+
+#[test]
+fn a_reserve_that_hovers_around_a_threshold_is_logged_rarely() {
+    let mut announcements = Announcements::default();
+    let severity = |now: i64| match now {
+        ..4_000 if now % 20 == 0 => Some(Warning),
+        4_000..4_700 => Some(Critical),
+        _ => None,
+    };
+    let lines: Vec<i64> = (0..10_000).filter(|now| announcements.is_due(*now, severity(*now))).collect();
+    assert_eq!(lines, [0, 3_600, 4_000, 4_600, 4_759]);
+}
+
+#[test]
+fn control_groups_are_read_and_what_is_missing_is_named() {
+    let folder = Folder::new();
+    let measure = |files: &[(&str, &str)]| {
+        let group = Folder::new();
+        files.iter().for_each(|(name, text)| fs::write(group.join(name), text).expect("writable"));
+        let place = |name, path: &Path| Place { name, path: path.to_owned(), needed_bytes: 0 };
+        let places =
+            vec![place("a", folder.path()), place("b", &folder.join("no/file")), place("c", Path::new("/dev/null"))];
+        let measured =
+            System { places, processes: folder.join("proc"), control_groups: vec![group.path().into()] }.measure();
+        assert_eq!(measured.unchecked.len(), 4, "{:?}", measured.unchecked);
+        let (disks, others): (Vec<_>, Vec<_>) = measured.reserves.into_iter().partition(|one| !one.detail.is_empty());
+        assert!(!disks.is_empty() && disks.iter().all(|disk| disk.name == "a"), "one file system: {disks:?}");
+        others.iter().map(|one| (one.kind(), one.used, one.limit, severity(one))).collect::<Vec<_>>()
+    };
+    let version_2 = [
+        ("memory.max", "1000\n"),
+        ("memory.high", "max\n"),
+        ("memory.stat", "anon 900\nfile 90\nanon_thp 7\nshmem 10\n"),
+    ];
+    assert_eq!(measure(&version_2), [(Kind::Memory, 910, 1000, Some(Warning))]);
+    let statistics = ("memory.stat", "cache 900\nshmem 5\ntotal_rss 90\ntotal_shmem 5\n");
+    assert_eq!(measure(&[("memory.limit_in_bytes", "1000"), statistics]), [(Kind::Memory, 95, 1000, None)]);
+    assert_eq!(measure(&[("memory.limit_in_bytes", "9223372036854771712"), statistics, ("pids.max", "max")]), []);
+    assert_eq!(measure(&[("pids.max", "100\n"), ("pids.current", "97\n")]), [(Kind::Threads, 97, 100, Some(Critical))]);
+}
+
+const SECOND: i64 = 1_000;
+
+fn at(seconds: i64, incidents: &mut Incidents) -> Vec<String> {
+    incidents.forget_old(seconds * SECOND);
+    said(&[Outlook { now_milliseconds: seconds * SECOND, incidents: incidents.list().to_vec(), ..Outlook::default() }])
+}
+
+#[test]
+fn an_incident_is_a_notice_once_it_has_ended_and_a_warning_if_it_repeats() {
+    let mut incidents = Incidents::default();
+    let mut expected = [
+        "Notice recent-no-leader: m1 had no leader 60 s ago, for 20 s.",
+        "Notice recent-no-leader: m1 had no leader 2 times in the last hour, most recently 60 s ago, for 40 s in total.",
+        "Warning recent-no-leader: m1 had no leader 3 times in the last hour, most recently 60 s ago, for 60 s in total.",
+    ]
+    .into_iter();
+    for start in [0, 600, 1_200] {
+        for second in start + 3..=start + 20 {
+            incidents.observe(Happened::NoLeader, second * SECOND, Some((start * SECOND, "")));
+        }
+        assert!(start > 0 || at(20, &mut incidents).is_empty(), "it continues");
+        incidents.observe(Happened::NoLeader, (start + 21) * SECOND, None);
+        assert_eq!(at(start + 80, &mut incidents), [expected.next().expect("three")]);
+    }
+    assert!(at(3_700, &mut incidents)[0].starts_with("Notice"));
+    assert_eq!(at(4_820, &mut incidents), [""; 0]);
+}
+
+#[test]
+fn many_refusals_are_a_warning_only_while_they_continue() {
+    let mut incidents = Incidents::default();
+    (0..100).for_each(|second| incidents.add_refusals(Happened::ClientTls, second * SECOND, 5, "expired"));
+    let text =
+        "recent-tls-failures: m1 had a failed TLS handshake with a client 500 times in the last hour, most recently";
+    assert_eq!(at(100, &mut incidents), [format!("Warning {text} 1.0 s ago: expired.")]);
+    assert_eq!(at(399, &mut incidents), [format!("Notice {text} 5 min ago: expired.")]);
+}
+
+/// Starts a member at this second and ends it: with a stop, a failure, or neither. Returns what `why` says after the start.
+fn run(folder: &Path, member_id: u64, second: i64, end: Option<Option<&str>>) -> Vec<String> {
+    let incidents = Mutex::new(Incidents::default());
+    let mut journal = Journal::open(folder, (member_id, 7), second * SECOND, &mut incidents.lock());
+    journal.save(&incidents).expect("writable");
+    let found = at(second, &mut incidents.lock());
+    if let Some(failure) = end {
+        journal.close(&incidents, second * SECOND, failure);
+        journal.save(&incidents).expect("it does nothing");
+    }
+    found
+}
+
+#[test]
+fn the_journal_tells_how_earlier_runs_ended() {
+    let folder = Folder::new();
+    let run = |second, end| run(folder.path(), 1, second, end);
+    for second in 0..4 {
+        assert_eq!(run(second, Some(None)), [""; 0]);
+    }
+    assert_eq!(run(10, Some(Some("the disk is full"))), [""; 0]);
+    assert_eq!(
+        run(20, Some(None)),
+        ["Notice recent-failure: m1 stopped after a fatal error 10 s ago: the disk is full."]
+    );
+    assert!(run(30, None)[1].starts_with("Warning recent-restarts: m1 was stopped and restarted 5 times"));
+    let crash =
+        "Notice recent-crash: m1 restarted after an unclean stop 1.0 s ago: the process was killed, or crashed.";
+    assert_eq!(run(4_000, None), [crash]);
+    run(4_001, None);
+    assert!(run(4_002, None)[0].starts_with("Warning recent-crash: m1 restarted after an unclean stop 3 times"));
+}
+
+#[test]
+fn a_journal_that_is_copied_foreign_or_damaged_counts_as_empty() {
+    let (folder, copy) = (Folder::new(), Folder::new());
+    let path = folder.join("incidents");
+    run(folder.path(), 1, 0, None);
+    fs::copy(&path, copy.join("incidents")).expect("writable");
+    assert_eq!(run(copy.path(), 1, 1, None), [""; 0]);
+    assert_eq!(run(folder.path(), 2, 1, None), [""; 0]);
+    let good = fs::read(&path).expect("readable");
+    let flipped = |place: usize| good.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == place)).collect();
+    for damaged in (0..20).map(flipped).chain([vec![], good[..12].to_vec(), vec![0xff; 100_000]]) {
+        fs::write(&path, damaged).expect("writable");
+        assert_eq!(run(folder.path(), 2, 2, None), [""; 0]);
+        assert_eq!(run(folder.path(), 2, 3, None).len(), 1, "it works again");
+    }
+    fs::remove_file(&path).and_then(|()| fs::create_dir(&path)).expect("writable");
+    let incidents = Mutex::new(Incidents::default());
+    let mut journal = Journal::open(folder.path(), (1, 7), 0, &mut incidents.lock());
+    assert!(journal.save(&incidents).is_err_and(|error| error.contains("incidents: ")));
+    journal.close(&incidents, 0, None);
+}
+
+#[test]
+fn the_file_has_room_for_all_incidents() {
+    let (folder, incidents, now) = (Folder::new(), Mutex::new(Incidents::default()), 1 << 50);
+    let mut journal = Journal::open(folder.path(), (u64::MAX, u64::MAX), now, &mut incidents.lock());
+    for kind in incidents::kinds() {
+        for minute in 0..30 {
+            incidents.lock().add_refusals(kind, now + minute * MINUTE * SECOND, u64::MAX, &"€".repeat(1_000));
+        }
+    }
+    journal.save(&incidents).expect("writable");
+    assert_eq!(fs::metadata(folder.join("incidents")).expect("it exists").len(), INCIDENT_FILE_BYTES as u64);
+    let mut restored = Incidents::default();
+    Journal::open(folder.path(), (u64::MAX, u64::MAX), now, &mut restored);
+    assert_eq!(restored.list().len(), incidents::kinds().count() * INCIDENTS_PER_KIND_MAX);
+}

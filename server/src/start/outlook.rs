@@ -1,0 +1,64 @@
+//! Derives from the configuration what a member's outlook watches, and makes the first measurement.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use kvorum_config::{Config, memory};
+use kvorum_disk::LmdbBackend;
+use kvorum_telemetry::log::LogOutput;
+use kvorum_telemetry::outlook::Measured;
+use kvorum_telemetry::outlook::certificates::SecurePorts;
+use kvorum_telemetry::outlook::journal::Journal;
+use kvorum_telemetry::outlook::reserves::LOG_FILES;
+use kvorum_telemetry::outlook::system::{Place, System};
+use parking_lot::Mutex;
+
+use crate::front::worker_thread::WorkerOptions;
+use crate::member::core::Core;
+use crate::member::diagnostics::unix_now;
+use crate::member::outlook::{DATA_DISK, Files, Limits, Observer, Seen};
+use crate::member::peer_bridge::PeerBridge;
+
+/// Reads the incidents of earlier runs, and records that this one has begun.
+pub fn observer(
+    config: &Config,
+    (core, backend, bridge): (&Arc<Core>, &Arc<LmdbBackend>, &Arc<PeerBridge>),
+    ports: SecurePorts,
+    workers: &WorkerOptions,
+    is_restart: bool,
+) -> Observer {
+    let records = Arc::clone(&core.records.outlook);
+    let ids = (core.config.member_id, core.config.cluster_id);
+    let journal = Mutex::new(Journal::open(&config.member_dir(), ids, unix_now(), &mut records.incidents.lock()));
+    let measured = Mutex::new((Measured::default(), Instant::now()));
+    let files = Arc::new(Files { system: system(config), ports, records, journal, measured });
+    files.update();
+    let limits = Limits {
+        client_connections: workers.connections_max,
+        thread_watchers: workers.watch.limits.thread_watchers,
+        thread_buffer_bytes: workers.connection.limits.held.thread_bytes,
+    };
+    let (core, backend, bridge) = (Arc::clone(core), Arc::clone(backend), Arc::clone(bridge));
+    let mut observer = Observer { core, backend, bridge, files, limits, is_restart, seen: Seen::default() };
+    observer.judge_reserves();
+    observer
+}
+
+fn system(config: &Config) -> System {
+    let place = |name, path: &Path, needed_bytes| Place { name, path: path.to_owned(), needed_bytes };
+    let mut places = vec![
+        place(DATA_DISK, &config.member_dir(), 0),
+        place("--wal-dir", &config.effective_wal_dir(), config.files.wal_segment_bytes),
+    ];
+    places.extend(config.audit.iter().map(|audit| place("--audit-log", &audit.path, 0)));
+    // The first file stands for all: each reserve needs a name of its own.
+    places.extend(config.log.outputs.iter().find_map(|output| match output {
+        LogOutput::File(path) => Some(place(LOG_FILES, path, 0)),
+        _ => None,
+    }));
+    let mut control_groups = ["memory", "pids"].map(|name| memory::control_groups(Path::new("/"), name)).concat();
+    control_groups.sort();
+    control_groups.dedup();
+    System { places, processes: "/proc".into(), control_groups }
+}
