@@ -8,8 +8,8 @@
 //! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
 //! - [`diagnostics`]: what this member can tell about itself.
-//! - [`outlook`]: watches what may run out, and notes incidents.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
+//! - [`outlook`]: watches what may run out, and notes incidents.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`].
 
 pub mod background;

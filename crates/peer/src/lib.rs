@@ -369,16 +369,16 @@ impl PeerTransport {
         self.shared.callers.foreign()
     }
 
-    /// The number of members with a working connection.
-    pub fn active_peers(&self) -> usize {
-        self.shared.members.read().peers.values().filter(|peer| peer.status.active_since().is_some()).count()
-    }
-
     /// The open connections of the fullest port, and their limit.
     pub fn connections(&self) -> (usize, usize) {
         let limit = self.shared.config.connections_max;
         let free = self.shared.permits.lock().iter().map(|permits| permits.available_permits()).min();
         (limit - free.unwrap_or(limit), limit)
+    }
+
+    /// The number of members with a working connection.
+    pub fn active_peers(&self) -> usize {
+        self.shared.members.read().peers.values().filter(|peer| peer.status.active_since().is_some()).count()
     }
 
     /// Traffic metrics of each member.

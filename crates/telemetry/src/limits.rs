@@ -81,5 +81,8 @@ pub const INCIDENTS_PER_KIND_MAX: usize = 10;
 /// Bytes of the reason of an incident; the rest is left out.
 pub const INCIDENT_DETAIL_BYTES_MAX: usize = 300;
 
+/// Reserves in another member's report that the diagnosis looks at; a member has fewer.
+pub const JUDGED_RESERVES_MAX: usize = 64;
+
 /// The size of the file of incidents, which has room for all of them.
 pub const INCIDENT_FILE_BYTES: usize = 48 * 1024;

@@ -3,6 +3,7 @@
 use kvorum_api::kvorumpb::{Outlook, incident, reserve};
 
 use super::{Verdict, incidents, reserves};
+use crate::limits::JUDGED_RESERVES_MAX;
 
 pub struct MemberOutlook<'a> {
     pub id: u64,
@@ -41,7 +42,7 @@ pub fn verdicts(members: &[MemberOutlook<'_>]) -> Vec<(u64, Verdict)> {
 fn of_member(member: &MemberOutlook<'_>) -> Vec<(Option<String>, Verdict)> {
     let MemberOutlook { name, outlook, .. } = member;
     let mut found = Vec::new();
-    for reserve in &outlook.reserves {
+    for reserve in outlook.reserves.iter().take(JUDGED_RESERVES_MAX) {
         let kind = reserve.kind();
         // The rules about the cluster's state report a database that is full, or nearly full without growing.
         if kind == reserve::Kind::Quota && (!reserve.has_end || has_no_space(outlook)) {
@@ -52,7 +53,11 @@ fn of_member(member: &MemberOutlook<'_>) -> Vec<(Option<String>, Verdict)> {
         found.push((is_shared.then(|| format!("{kind:?} {} {}", reserve.name, verdict.cause)), verdict));
     }
     for kind in incidents::kinds() {
-        use incident::Kind::{Alarm, ClientTls, LargeRequests, LeaderChange, NoLeader};
+        use incident::Kind::{Alarm, ClientTls, LargeRequests, LeaderChange, NoLeader, Overload};
+        // The rules about failing requests report these, with their clients.
+        if matches!(kind, Overload | LargeRequests) && incidents::is_flood(outlook, kind) {
+            continue;
+        }
         let topic =
             matches!(kind, NoLeader | LeaderChange | Alarm | ClientTls | LargeRequests).then(|| format!("{kind:?}"));
         found.extend(incidents::verdict(outlook, kind, name).map(|verdict| (topic, verdict)));

@@ -122,6 +122,14 @@ pub fn of_kind(outlook: &Outlook, kind: Kind) -> Vec<&Incident> {
     outlook.incidents.iter().filter(|incident| incident.kind() == kind).collect()
 }
 
+/// Whether a long series of refusals continues.
+pub fn is_flood(outlook: &Outlook, kind: Kind) -> bool {
+    of_kind(outlook, kind).last().is_some_and(|latest| {
+        latest.count >= SERIES_REFUSALS_MIN
+            && outlook.now_milliseconds.abs_diff(latest.ended_milliseconds) < SERIES_GAP_MILLISECONDS
+    })
+}
+
 /// What the incidents of one kind amount to: a notice, unless they repeat. A state that continues does not count, because the rules
 /// about the present report it.
 pub fn verdict(outlook: &Outlook, kind: Kind, member: &str) -> Option<Verdict> {
@@ -130,8 +138,7 @@ pub fn verdict(outlook: &Outlook, kind: Kind, member: &str) -> Option<Verdict> {
     incidents.retain(|incident| !incident.is_ongoing);
     let latest = *incidents.last().filter(|_| incidents.len() >= notice_from)?;
     let age = outlook.now_milliseconds.abs_diff(latest.ended_milliseconds);
-    let is_flood = age < SERIES_GAP_MILLISECONDS && latest.count >= SERIES_REFUSALS_MIN;
-    let repeats = warning_from.is_some_and(|times| incidents.len() >= times || is_flood);
+    let repeats = warning_from.is_some_and(|times| incidents.len() >= times || is_flood(outlook, kind));
     let time = |milliseconds: u64| units::time(Duration::from_millis(milliseconds.max(1000)));
     let sum = |amount: fn(&Incident) -> u64| incidents.iter().map(|one| amount(one)).fold(0, u64::saturating_add);
     let times = match sum(|incident| incident.count) {
@@ -167,7 +174,7 @@ fn rule(kind: Kind) -> Option<Rule> {
         Kind::Unknown => return None,
         Kind::Crash => ("recent-crash", "restarted after an unclean stop", 1, Some(3),
             "Find out what ended it: `journalctl -k` names processes that were killed for lack of memory, and `kubectl describe pod` \
-             failed probes. No acknowledged write is lost by this."),
+             failed probes."),
         Kind::Failure => ("recent-failure", "stopped after a fatal error", 1, Some(3),
             "Remove the cause, or it will stop again. Its log has the line \"stopping this member after a fatal error\"."),
         // Operators restart members, and each restart may move the leader.
