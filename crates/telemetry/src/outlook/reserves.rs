@@ -178,7 +178,7 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
             "Renew the certificate and replace the file. The member reads it again without a restart."),
         Kind::AutomaticCertificate => (OWN, Warning, "certificate-expires", "generated",
             "While it is not valid, those that verify it cannot connect; members with --peer-auto-tls do not verify it.",
-            "Remove cert.pem and key.pem in that folder, and restart the member: it generates new ones."),
+            "Move cert.pem and key.pem out of that folder, and restart the member: it generates new ones."),
         Kind::ClientCertificate => (FOREIGN, Warning, "client-certificate-expires", "has a client with",
             "After that, the client cannot connect again.",
             "Give the client a new certificate. This finding ends when it connects with that, or after an hour."),
