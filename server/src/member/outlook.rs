@@ -35,8 +35,8 @@ const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const COMMIT_STALL_MIN: Duration = Duration::from_secs(10);
 
-/// A member that starts may wait this long for the others without an incident.
-const FIRST_LEADER_TIME_MAX: Duration = Duration::from_secs(60);
+/// A member may wait this long without an incident for the others after its start, and for one that was added.
+const STARTING_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The name of the disk that holds the database.
 pub const DATA_DISK: &str = "--data-dir";
@@ -137,10 +137,13 @@ impl Observer {
     fn note_states(&mut self) {
         let (core, seen, now) = (&self.core, &mut self.seen, unix_now());
         seen.leaderless_since = (core.leader() == 0).then(|| seen.leaderless_since.unwrap_or_else(Instant::now));
-        // An ordinary election takes up to two timeouts.
+        let is_joining =
+            core.reader.members().members.values().any(|member| !member.is_learner && member.name.is_empty());
         let tolerated = match core.metrics.leader_changes_seen_total.value() {
-            0 if self.is_restart => FIRST_LEADER_TIME_MAX,
+            0 if self.is_restart => STARTING_TIME_MAX,
             0 => Duration::MAX,
+            _ if is_joining => STARTING_TIME_MAX,
+            // An ordinary election takes up to two timeouts.
             _ => 2 * core.config.election_timeout,
         };
         let leaderless = seen.leaderless_since.map(|since| since.elapsed()).filter(|time| *time > tolerated);

@@ -11,7 +11,7 @@ use kvorum_client::{Client, Config, Tls};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::client::put;
 use kvorum_testkit::ports::free_address;
-use kvorum_testkit::process::Member;
+use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::slow_disk::SlowDisk;
 use kvorum_testkit::wait::eventually;
 use kvorum_testkit::{Folder, run, tools};
@@ -242,5 +242,16 @@ fn a_stalled_disk_is_noted_while_it_lasts() {
         eventually(|| watched.incidents("disk-stall") >= 1.0).await;
         disk.resume();
         eventually(|| watched.metric("kvorum_recent_incidents_severity{kind=\"disk-stall\"}") >= Some(1.0)).await;
+    });
+}
+
+#[test]
+fn a_time_without_leader_is_noted() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 2], &[]).await;
+        let member = cluster.members.remove(0);
+        let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member };
+        cluster.members[0].kill();
+        eventually(|| watched.incidents("no-leader") >= 1.0).await;
     });
 }
