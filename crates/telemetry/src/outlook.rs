@@ -88,7 +88,7 @@ pub(crate) fn note_panic(message: &str) {
     PANIC.try_with(|panic| panic.replace(Some(message.replace('\n', " ")))).ok();
 }
 
-/// Where and why this thread panicked, if the process has [`crate::log::report_panics`].
+/// Where and why this thread panicked, if the process has called the log's `report_panics`.
 pub fn take_panic() -> Option<String> {
     PANIC.try_with(RefCell::take).ok().flatten()
 }

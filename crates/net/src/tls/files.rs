@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
+use tokio_rustls::rustls::sign::CertifiedKey;
+
+use crate::identity::{IdentityError, certified_key};
 
 /// Coarsest resolution of file times: some file systems store them in steps of two seconds.
 const TIME_GRANULARITY: Duration = Duration::from_secs(2);
@@ -111,6 +114,21 @@ impl<T> Cached<T> {
         *current = Some((reader.versions, Arc::clone(&value)));
         Ok(value)
     }
+}
+
+/// Loads a certificate chain and its private key, which must match.
+pub fn load_certified_key(
+    reader: &mut FileReader,
+    (certificate_file, key_file): (&Path, &Path),
+) -> Result<CertifiedKey, String> {
+    let mut read = |path| reader.read(path).map_err(|error| error.to_string());
+    certified_key(&read(certificate_file)?, &read(key_file)?).map_err(|error| match error {
+        IdentityError::Certificate(_) => format!("{}: {error}", certificate_file.display()),
+        IdentityError::Key(_) => format!("{}: {error}", key_file.display()),
+        IdentityError::Mismatch { .. } => {
+            format!("{} and {} cannot be used together: {error}", certificate_file.display(), key_file.display())
+        }
+    })
 }
 
 #[cfg(test)]

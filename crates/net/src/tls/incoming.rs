@@ -7,18 +7,17 @@ use std::sync::Arc;
 
 use crate::alerts::received;
 use crate::certificate::{Certificate, CertificateFields, Purpose};
-use crate::identity::{IdentityError, certified_key};
 use crate::listener::remote_address;
 use crate::stream::{ReadAhead, Stream};
 use crate::trust::explain;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
-use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError, InvalidMessage, ServerConfig};
 
 use super::HANDSHAKE_TIMEOUT;
-use super::files::{Cached, FileReader};
+use super::files::{Cached, FileReader, load_certified_key};
 use super::lifetimes::Lifetimes;
 use super::names::check_address;
 use super::options::TlsOptions;
@@ -233,19 +232,4 @@ impl fmt::Display for Rejection {
             self.error.fmt(formatter)
         }
     }
-}
-
-/// Loads a certificate chain and its private key, which must match.
-pub fn load_certified_key(
-    reader: &mut FileReader,
-    (certificate_file, key_file): (&std::path::Path, &std::path::Path),
-) -> Result<CertifiedKey, String> {
-    let mut read = |path| reader.read(path).map_err(|error| error.to_string());
-    certified_key(&read(certificate_file)?, &read(key_file)?).map_err(|error| match error {
-        IdentityError::Certificate(_) => format!("{}: {error}", certificate_file.display()),
-        IdentityError::Key(_) => format!("{}: {error}", key_file.display()),
-        IdentityError::Mismatch { .. } => {
-            format!("{} and {} cannot be used together: {error}", certificate_file.display(), key_file.display())
-        }
-    })
 }

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use super::files::{Cached, FileReader};
-use super::incoming::load_certified_key;
+use super::files::{Cached, FileReader, load_certified_key};
 use super::options::TlsOptions;
 use super::verify::{RevocationList, load_trusted};
 use crate::aws_lc::x509::revocation_list_validity;

@@ -15,8 +15,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error as TlsError, InvalidMessage, SignatureScheme};
 
 use super::HANDSHAKE_TIMEOUT;
-use super::files::{Cached, FileReader};
-use super::incoming::load_certified_key;
+use super::files::{Cached, FileReader, load_certified_key};
 use super::options::TlsOptions;
 use super::verify::{AllowedServerVerifier, load_trusted, name_not_allowed};
 
