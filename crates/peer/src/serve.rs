@@ -93,8 +93,8 @@ impl Shared {
 /// Accepts connections until the transport stops.
 pub(crate) async fn accept(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, listener: Acceptor) {
     let permits = Arc::new(Semaphore::new(shared.config.connections_max));
-    shared.permits.lock().push(Arc::clone(&permits));
     let (limit_logs, failure_logs) = (RepeatLimit::per_minute(1), RepeatLimit::per_minute(1));
+    shared.permits.lock().push(Arc::clone(&permits));
     loop {
         match listener.accept().await.and_then(TcpStream::from_std) {
             Ok(stream) => {
