@@ -9,6 +9,7 @@
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
 //! - [`diagnostics`]: what this member can tell about itself.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
+//! - [`outlook`]: watches what may run out, and notes incidents.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`].
 
 pub mod background;
@@ -28,6 +29,7 @@ pub mod mailbox;
 pub mod membership_changes;
 pub mod misplaced_data;
 pub mod outgoing;
+pub mod outlook;
 #[cfg(test)]
 pub mod panic_points;
 pub mod peer_bridge;

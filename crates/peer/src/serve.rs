@@ -94,6 +94,7 @@ impl Shared {
 pub(crate) async fn accept(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, listener: Acceptor) {
     let permits = Arc::new(Semaphore::new(shared.config.connections_max));
     let (limit_logs, failure_logs) = (RepeatLimit::per_minute(1), RepeatLimit::per_minute(1));
+    shared.permits.lock().push(Arc::clone(&permits));
     loop {
         match listener.accept().await.and_then(TcpStream::from_std) {
             Ok(stream) => {
