@@ -9,6 +9,7 @@ mod check;
 mod child;
 mod compaction;
 mod completion;
+mod console;
 mod defrag;
 mod del;
 mod descendants;
@@ -85,12 +86,13 @@ pub static PROGRAM: Program = Program {
             options::COMMAND,
             why::COMMAND,
             top::COMMAND,
+            console::COMMAND,
         ]),
         ..Command::EMPTY
     },
     // Sorted by how soon a new user needs them.
     groups: &[
-        ("When something is slow or wrong:", &["why", "top"]),
+        ("When something is slow or wrong:", &["why", "top", "console"]),
         ("Keys:", &["put", "get", "watch", "del", "txn", "lease"]),
         ("Cluster:", &["member", "endpoint", "move-leader", "alarm", "compaction", "defrag", "downgrade"]),
         ("Backups and copies:", &["snapshot", "make-mirror"]),
@@ -100,5 +102,5 @@ pub static PROGRAM: Program = Program {
     ],
     common_flags: global::COMMON_FLAGS,
     footer: "Use \"kvorumctl options\" for the flags that every command accepts, such as --endpoints and --user.",
-    own_commands: &["why", "top"],
+    own_commands: &["why", "top", "console"],
 };

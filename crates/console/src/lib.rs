@@ -1,9 +1,11 @@
 //! The console: a web page at `/console` that shows the cluster and its keys. It is a program of its own that runs in the
 //! browser and calls the JSON gateway as the user who logs in, so the server only hands out its files and gives the
-//! console no rights. The files are in the folder `page`; `main.js` is where to start reading.
+//! console no rights. `kvorumctl console` serves the same files, and makes the calls as its own user.
+//! The files are in the folder `page`; `main.js` is where to start reading.
 //! `npx prettier --print-width 130` formats them.
 
 use std::hash::{DefaultHasher, Hasher};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION};
@@ -35,6 +37,9 @@ macro_rules! files {
 }
 
 const PAGE: &File = &File { name: "", content_type: HTML, content: include_str!("page/index.html") };
+
+/// The attribute tells the page to ask for the link's secret instead of a password.
+static TOOL_PAGE: LazyLock<String> = LazyLock::new(|| PAGE.content.replacen("<html ", "<html data-tool ", 1));
 
 /// What the page loads, from the folder `/console/`.
 const FILES: &[File] = files![
@@ -94,9 +99,18 @@ pub fn has_page(path: &str) -> bool {
 
 /// Answers one request for a path of which [`has_page`] is true.
 pub fn respond(head: &Parts) -> Response<Bytes> {
+    respond_with(PAGE, head)
+}
+
+/// The same for `kvorumctl console`.
+pub fn respond_in_tool(head: &Parts) -> Response<Bytes> {
+    respond_with(&File { content: &TOOL_PAGE, ..*PAGE }, head)
+}
+
+fn respond_with(page: &File, head: &Parts) -> Response<Bytes> {
     let name = head.uri.path().strip_prefix(PATH).unwrap_or_default();
     let file = match name.strip_prefix('/') {
-        None => PAGE,
+        None => page,
         // The page's links are relative to the path without the slash.
         Some("") => return redirect(),
         Some(name) => match FILES.iter().find(|file| file.name == name) {

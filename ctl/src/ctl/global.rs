@@ -100,7 +100,7 @@ pub struct Settings {
     pub endpoints: Vec<String>,
     pub command_timeout: Duration,
     pub dial_timeout: Duration,
-    credentials: Credentials,
+    pub credentials: Credentials,
     pub tls: TlsFiles,
 }
 
@@ -264,6 +264,18 @@ impl Settings {
             config = config.tls(tls.load()?).map_err(to_failure)?;
         }
         Ok(config)
+    }
+
+    /// The variables, without their prefix, with which another command reaches the same cluster as the flags of this command line.
+    /// They contain no login.
+    pub fn connection_variables(&self, command_line: &Parsed) -> Vec<(String, String)> {
+        let value = |flag: &Flag| self.parsed.value(flag).to_owned();
+        let path = |flag: &Flag| std::path::absolute(value(flag)).unwrap_or_default().display().to_string();
+        let files = [&CACERT, &CERT, &KEY].map(|flag| (flag, path(flag)));
+        let others = [&ENDPOINTS, &DISCOVERY_SRV, &DISCOVERY_SRV_NAME, &INSECURE_DISCOVERY];
+        let others = others.into_iter().chain([&INSECURE_TRANSPORT, &INSECURE_SKIP_TLS_VERIFY]);
+        let all = others.map(|flag| (flag, value(flag))).chain(files);
+        all.filter(|(flag, _)| command_line.is_given(flag)).map(|(flag, value)| (variable_name(flag), value)).collect()
     }
 
     /// Whether the client logs in with a password.

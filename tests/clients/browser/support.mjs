@@ -1,5 +1,5 @@
 // What the tests of the console share: the browser, and calls as another client. Their first arguments are the server's URL
-// and a folder for pictures.
+// and a folder for pictures. With $LINK, the page comes from the `kvorumctl console` that printed it.
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
@@ -44,10 +44,11 @@ export async function open({ size = "wide", colorScheme = "light" } = {}) {
     if (line.type() === "error" && !line.text().includes("Failed to load resource")) page.problems.push(line.text());
   });
   page.on("dialog", (dialog) => page.problems.push(`a dialog: ${dialog.message()}`));
+  const first = process.env.LINK ?? `${server}/console`;
   page.on("request", (request) => {
-    if (!request.url().startsWith(server)) page.problems.push(`a request to ${request.url()}`);
+    if (!request.url().startsWith(new URL(first).origin)) page.problems.push(`a request to ${request.url()}`);
   });
-  await page.goto(`${server}/console`);
+  await page.goto(first);
   return page;
 }
 

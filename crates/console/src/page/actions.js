@@ -3,7 +3,7 @@
 
 import { printable, printableText } from "./bytes.js";
 import { alertBox, h, replace, verbatim } from "./dom.js";
-import { integer } from "./format.js";
+import { integer, kvorumctl } from "./format.js";
 
 export const NAMES_SHOWN = 1000;
 
@@ -53,7 +53,7 @@ export function openAction({ title, text, details, fields = [], confirm, command
   const values = () => Object.fromEntries(fields.map((field) => [field.name, valueOf(field)]));
   const refresh = () => {
     const words = command?.(values());
-    shownCommand.show(words ? `kvorumctl ${words}` : script?.(values()));
+    shownCommand.show(words ? `${kvorumctl()} ${words}` : script?.(values()));
     button.disabled = isRunning || (typed && typed.value !== printableText(confirm));
   };
   const submit = async (event) => {

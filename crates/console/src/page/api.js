@@ -1,6 +1,11 @@
-// Calls the JSON gateway of the member that served this page, as the user who logged in.
+// Calls the JSON gateway of the member that served this page, as the user who logged in. If `kvorumctl console` served it, the
+// calls go there, and have the rights of the tool's user.
 
 const gateway = new URL("../v3/", import.meta.url);
+
+export const isTool = "tool" in document.documentElement.dataset;
+
+export const UNREACHABLE = isTool ? "kvorumctl console cannot be reached. Has it ended?" : "The member cannot be reached.";
 
 /** gRPC's codes for errors that the console handles. */
 export const Code = {
@@ -29,6 +34,11 @@ export class CallError extends Error {
 // other tab or later visitor finds it.
 const storage = { user: "kvorum-user", token: "kvorum-token" };
 
+// All tabs share the tool's session. Unlike a cookie, local storage belongs to one port. It is read only once: a tool that starts
+// later on the same port may serve another cluster.
+const TOOL_STORAGE = "kvorumctl-session";
+let toolToken = isTool ? localStorage.getItem(TOOL_STORAGE) : null;
+
 export const session = {
   /** False if the cluster has no authentication: then every client may do everything. */
   required: false,
@@ -37,11 +47,15 @@ export const session = {
   roles: [],
   /** True if no leader answered when the session began. Then `roles` is not known. */
   isProvisional: false,
+  /** False for etcd. */
+  hasDiagnostics: true,
+  /** What `kvorumctl console` was started with. */
+  tool: { user: "", endpoints: [], variables: {} },
   get user() {
-    return sessionStorage.getItem(storage.user);
+    return isTool ? this.tool.user : sessionStorage.getItem(storage.user);
   },
   get token() {
-    return sessionStorage.getItem(storage.token);
+    return isTool ? toolToken : sessionStorage.getItem(storage.token);
   },
 };
 
@@ -54,12 +68,13 @@ export const onLostSession = (handler) => (lostSession = handler);
  * Makes one call, such as `call("kv/range", { key })`, and returns the response.
  * @param {string} path
  * @param {object} request
- * @param {{signal?: AbortSignal, seconds?: number, needsLeader?: boolean, bytesMax?: number}} options cancel the call;
- * `needsLeader` does so at once if the member has no leader, `bytesMax` if the reply is longer
+ * @param {{signal?: AbortSignal, seconds?: number, needsLeader?: boolean, bytesMax?: number, headers?: object}} options cancel
+ * the call; `needsLeader` does so at once if the member has no leader, `bytesMax` if the reply is longer
  */
-export async function call(path, request = {}, { signal, seconds = 10, needsLeader = false, bytesMax = Infinity } = {}) {
+export async function call(path, request = {}, options = {}) {
+  const { signal, seconds = 10, needsLeader = false, bytesMax = Infinity } = options;
   const { token } = session;
-  const headers = { "grpc-timeout": `${seconds}S` };
+  const headers = { "grpc-timeout": `${seconds}S`, ...options.headers };
   if (needsLeader) headers["grpc-metadata-hasleader"] = "true";
   // The server observes the timeout too. The browser's is for a server that does not answer.
   const signals = [AbortSignal.timeout((seconds + 2) * 1000), signal].filter(Boolean);
@@ -70,7 +85,7 @@ export async function call(path, request = {}, { signal, seconds = 10, needsLead
     text = await (bytesMax === Infinity ? response.text() : readAtMost(response, bytesMax));
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new CallError(error.name === "TimeoutError" ? "The member does not answer." : "The member cannot be reached.");
+    throw new CallError(error.name === "TimeoutError" ? "The member does not answer." : UNREACHABLE);
   }
   if (text === null) throw new CallError("The reply is too large.", Code.exhausted);
   const reply = parse(text);
@@ -85,7 +100,7 @@ export async function call(path, request = {}, { signal, seconds = 10, needsLead
 export function send(path, request, headers, signal) {
   return fetch(new URL(path, gateway), {
     method: "POST",
-    headers: { "content-type": "application/json", ...headers, ...(session.token && { authorization: session.token }) },
+    headers: { "content-type": "application/json", ...(session.token && { authorization: session.token }), ...headers },
     body: JSON.stringify(request),
     cache: "no-store",
     signal,
@@ -107,6 +122,8 @@ async function readAtMost(response, bytesMax) {
 /** Returns whether an error means that this token has expired. If it is still in use, the session ends. */
 export function checkLogin(token, error) {
   const { code, message } = error;
+  // The tool logs in again by itself.
+  if (isTool) return false;
   // A watch is refused without a code. A JWT is also outdated by any change of users or roles.
   if (!token || !(code === Code.unauthenticated || /invalid auth token|revision of auth store is old/.test(message)))
     return false;
@@ -137,6 +154,7 @@ const forget = () => Object.values(storage).forEach((name) => sessionStorage.rem
 
 /** Finds out what the server knows about this session. Returns whether somebody must log in first. */
 export async function beginSession() {
+  if (isTool) return beginInTool();
   try {
     const mustLogIn = await beginWithLeader();
     session.isProvisional = false;
@@ -146,6 +164,29 @@ export async function beginSession() {
     session.isProvisional = true;
     return beginWithoutLeader();
   }
+}
+
+/** The secret in the link that the tool printed. */
+export const linkSecret = () => isTool && /^#secret=([\w-]*)/.exec(location.hash)?.[1];
+
+async function beginInTool() {
+  const secret = linkSecret();
+  let refusal;
+  if (secret) {
+    history.replaceState(null, "", "#/now");
+    try {
+      ({ token: toolToken } = await call("console/open", {}, { headers: { authorization: secret } }));
+      localStorage.setItem(TOOL_STORAGE, toolToken);
+    } catch (error) {
+      // If this browser used the link before, it has the session.
+      refusal = error;
+    }
+  }
+  const described = await call("console/session", {}, { seconds: 30 }).catch((error) => {
+    throw (error.code === Code.unauthenticated && refusal) || error;
+  });
+  Object.assign(session, described);
+  return false;
 }
 
 async function beginWithLeader() {

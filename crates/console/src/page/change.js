@@ -3,6 +3,7 @@
 
 import { CallError, Code, call } from "./api.js";
 import { fromText, printableText, toBase64, toText } from "./bytes.js";
+import { kvorumctl } from "./format.js";
 
 /**
  * @typedef {object} Change
@@ -55,7 +56,7 @@ export function script({ key, revision, value }) {
   if (value && value.length > COMMAND_VALUE_BYTES_MAX) return null;
   const name = literal(key);
   const request = value ? `put ${revision === "0" ? "" : "--ignore-lease "}-- ${name} ${literal(value)}` : `del -- ${name}`;
-  return `printf '%s\\n' 'mod(${name}) = "${revision}"' '' '${request}' '' '' | kvorumctl txn`;
+  return `printf '%s\\n' 'mod(${name}) = "${revision}"' '' '${request}' '' '' | ${kvorumctl()} txn`;
 }
 
 /** @type {Record<string, string>} */

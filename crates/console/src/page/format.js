@@ -1,5 +1,6 @@
 // Numbers, times and names as people read them. The gateway writes 64-bit numbers as strings and leaves out zeros.
 
+import { session } from "./api.js";
 import { fromText, printable, toText } from "./bytes.js";
 
 export const number = (value) => Number(value ?? 0);
@@ -45,6 +46,12 @@ export const clock = (milliseconds) =>
 
 /** Identifiers of members, leases and clusters as `kvorumctl` prints them. */
 export const identifier = (decimal) => BigInt.asUintN(64, BigInt(decimal ?? 0)).toString(16);
+
+/** How a command begins that reaches the same cluster as this page. Flags would be refused where ETCDCTL_ variables are set. */
+export function kvorumctl(more = {}) {
+  const variables = Object.entries({ ...session.tool.variables, ...more });
+  return `${variables.map(([name, value]) => `KVORUMCTL_${name}=${quote(value)} `).join("")}kvorumctl`;
+}
 
 /** The last arguments of a command. After `--`, a name that begins with a dash is not taken for a flag. */
 export function operands(...values) {

@@ -1,6 +1,6 @@
 // The frame around all screens: who is logged in, the navigation, and which screen the page's address names.
 
-import { beginSession, logOut, onLostSession, session } from "./api.js";
+import { beginSession, isTool, linkSecret, logOut, onLostSession, session } from "./api.js";
 import { alertBox, h, replace, waiting } from "./dom.js";
 import { showKeys } from "./keys.js";
 import { showLeases } from "./leases.js";
@@ -54,10 +54,10 @@ function showFrame(name) {
   );
   replace(
     account,
-    session.required && [
-      h("span", { class: "quiet" }, session.user),
-      h("button", { class: "plain", onclick: logOut }, "Log out"),
-    ],
+    session.required && h("span", { class: "quiet" }, session.user),
+    isTool
+      ? h("span", { class: "quiet endpoints" }, session.tool.endpoints.join(" "))
+      : session.required && h("button", { class: "plain", onclick: logOut }, "Log out"),
   );
 }
 
@@ -106,6 +106,7 @@ function askToLogIn(expiredUser) {
 
 onLostSession(askToLogIn);
 addEventListener("hashchange", () => {
+  if (linkSecret()) return location.reload();
   if (draft) return;
   if (session.isProvisional) begin();
   else if (!session.required || session.user) show();

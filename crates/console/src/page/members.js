@@ -1,9 +1,9 @@
 // The members of the cluster, and maintenance.
 
 import { actionButton } from "./actions.js";
-import { alarmsOf, call, session } from "./api.js";
+import { alarmsOf, call, isTool, session } from "./api.js";
 import { h, panel, table } from "./dom.js";
-import { identifier, integer, number, operands, quote, size } from "./format.js";
+import { identifier, integer, kvorumctl, number, operands, quote, size } from "./format.js";
 import { refreshable, then } from "./screen.js";
 
 /** Rewriting a large database takes a while. */
@@ -70,7 +70,7 @@ export function showMembers(main, _rest, signal) {
           h(
             "p",
             {},
-            `This page comes from ${own?.name}. Its database takes ${size(status.dbSize)}, of which ${size(status.dbSizeInUse)} are in use. The revision is ${integer(status.header.revision)}.`,
+            `This page ${isTool ? "asks" : "comes from"} ${own?.name}. Its database takes ${size(status.dbSize)}, of which ${size(status.dbSizeInUse)} are in use. The revision is ${integer(status.header.revision)}.`,
           ),
           h(
             "div",
@@ -106,7 +106,7 @@ const promote = (member, refresh) => ({
 
 const makeLeader = (member, refresh) => ({
   title: "Make leader",
-  text: `Hands the leadership to ${label(member)}. Writes wait for a moment. Only the leader itself accepts this: open its console.`,
+  text: `Hands the leadership to ${label(member)}. Writes wait for a moment.${isTool ? "" : " Only the leader itself accepts this: open its console."}`,
   command: () => `move-leader ${identifier(member.ID)}`,
   run: then(() => call("maintenance/transfer-leadership", { targetID: member.ID }), refresh),
 });
@@ -155,10 +155,9 @@ const compact = (revision, refresh) => ({
   run: then((values) => call("kv/compaction", { revision: values.revision }), refresh),
 });
 
-const defragment = ({ name, clientURLs: [url] = [] }, refresh) => ({
+const defragment = ({ ID, name, clientURLs: [url] = [] }, refresh) => ({
   title: "Defragment",
-  text: `Returns unused space of ${name} to the disk. It continues to serve clients.`,
-  // The flag would be refused where ETCDCTL_ENDPOINTS is set.
-  script: () => (url ? `KVORUMCTL_ENDPOINTS=${quote(url)} kvorumctl defrag` : null),
-  run: then(() => call("maintenance/defragment", {}, { seconds: DEFRAGMENT_SECONDS_MAX }), refresh),
+  text: `Returns unused space of ${name} to the disk. ${session.hasDiagnostics ? "It continues to serve clients" : "etcd serves no clients meanwhile"}.`,
+  script: () => (url ? `${kvorumctl({ ENDPOINTS: url })} defrag` : null),
+  run: then(() => call("maintenance/defragment", {}, { seconds: DEFRAGMENT_SECONDS_MAX, headers: { "kvorum-member": ID } }), refresh),
 });

@@ -18,7 +18,7 @@ export function showNow(main, rest, signal) {
   const problem = h("div", {});
   const content = h("div", {}, waiting());
   replace(main, h("h1", { class: "unseen" }, "Now"), problem, content);
-  const show = session.isRoot ? showActivity : showOwnMember;
+  const show = session.isRoot && session.hasDiagnostics ? showActivity : showOwnMember;
   const update = show(content, rest === "hour" ? "HOUR" : "MINUTE", signal);
   poll(POLL_MILLISECONDS, signal, async () => {
     try {
@@ -94,7 +94,12 @@ const periods = (current) =>
     h("a", { href: "#/now/hour", "aria-current": current === "HOUR" && "true" }, "Last hour"),
   );
 
-/** For other users: what the members tell everybody who is logged in. */
+const ROOT_ONLY = "Load, slow requests and the diagnosis name keys and users, so only users with the role `root` see them.";
+const ETCD =
+  "This member runs etcd. Load, slow requests and the diagnosis need Kvorum; all other screens work. " +
+  "Only this member was asked: `kvorumctl endpoint status --cluster` shows whether the others answer.";
+
+/** For other users, and for etcd: what the members tell everybody who is logged in. */
 function showOwnMember(content, _period, signal) {
   return async () => {
     const [{ members = [] }, status] = await Promise.all([
@@ -117,13 +122,7 @@ function showOwnMember(content, _period, signal) {
     replaceTables(
       content,
       panel("Members", memberTable(known, alarmsOf(status))),
-      h(
-        "p",
-        { class: "message" },
-        "Load, slow requests and the diagnosis name keys and users, so only users with the role ",
-        h("code", {}, "root"),
-        ` see them. ${session.user} does not have it.`,
-      ),
+      h("p", { class: "message" }, withCode(session.hasDiagnostics ? `${ROOT_ONLY} ${session.user} does not have it.` : ETCD)),
     );
   };
 }

@@ -1,6 +1,6 @@
 // Follows the changes of keys while somebody looks at them.
 
-import { checkLogin, send, session } from "./api.js";
+import { UNREACHABLE, checkLogin, send, session } from "./api.js";
 import { pause, poll } from "./poll.js";
 
 /** @typedef {{type?: string, kv: {key: string, value?: string, mod_revision: string, version?: string}}} Event */
@@ -55,7 +55,7 @@ export function watch(range, signal, { changed, failed }) {
     } catch (error) {
       if (ending.signal.aborted || !(error instanceof Error)) return;
       isDenied = error.message.includes("permission denied");
-      if (!checkLogin(token, error)) failed(error instanceof TypeError ? "The member cannot be reached." : error.message);
+      if (!checkLogin(token, error)) failed(error instanceof TypeError ? UNREACHABLE : error.message);
     } finally {
       end();
     }

@@ -1,10 +1,18 @@
-//! The console in a real browser: `console.mjs` and `editing.mjs` in `tests/clients/browser` use it as people do.
+//! The console in a real browser: the scripts in `tests/clients/browser` use it as people do. The modules check
+//! `kvorumctl console` without a browser.
 
+mod access;
+mod etcd;
+mod tool;
+
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum_testkit::folder::Folder;
-use kvorum_testkit::process::{Cluster, Program};
-use kvorum_testkit::tools;
+use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::tools::{self, Browser};
+
+use tool::Tool;
 
 /// The pictures that the book and the README show.
 const PICTURES: &[&str] = &["console-now-wide-light", "console-keys-wide-light"];
@@ -16,15 +24,11 @@ const WRITE: &str = "KVORUM_WRITE_PICTURES";
 async fn people_use_the_console() {
     let Some(browser) = tools::or_skip(tools::browser()) else { return };
     let member = Program::new("infra", &tools::kvorum());
-    let kvorumctl = tools::kvorumctl();
     let folder = Folder::new();
     let pictures = folder.path().join("pictures");
     for (script, members) in [("console.mjs", &[&member; 3][..]), ("editing.mjs", &[&member][..])] {
         let cluster = Cluster::bootstrap(members, &[]).await;
-        let script = tools::workspace_root().join("tests/clients/browser").join(script);
-        let mut visit = Command::new(&browser.node);
-        visit.arg(script).arg(&cluster.urls()[0]).arg(&pictures);
-        visit.env("CHROMIUM", &browser.chromium).env("MODULES", &browser.modules).env("CTL", &kvorumctl);
+        let mut visit = visit(&browser, script, &cluster.urls()[0], &pictures);
         let visited = tokio::task::spawn_blocking(move || tools::run(&mut visit)).await.expect("no panic");
         visited.unwrap_or_else(|error| panic!("{error}"));
     }
@@ -35,4 +39,27 @@ async fn people_use_the_console() {
             std::fs::copy(pictures.join(file), target).expect("the picture can be copied");
         }
     }
+}
+
+#[test]
+fn people_use_the_console_of_the_tool_on_etcd() {
+    let Some(browser) = tools::or_skip(tools::browser()) else { return };
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let member = Member::start(&etcd, &[]).expect("etcd starts");
+    let tool = Tool::start(&mut tool::command(member.url()));
+    let mut visit = visit(&browser, "tool.mjs", member.url(), &member.folder().path().join("pictures"));
+    tools::run(visit.env("LINK", &tool.link)).unwrap_or_else(|error| panic!("{error}"));
+}
+
+fn visit(browser: &Browser, script: &str, server: &str, pictures: &Path) -> Command {
+    let mut visit = Command::new(&browser.node);
+    visit.arg(tools::workspace_root().join("tests/clients/browser").join(script)).arg(server).arg(pictures);
+    visit.env("CHROMIUM", &browser.chromium).env("MODULES", &browser.modules).env("CTL", tools::kvorumctl());
+    visit
+}
+
+/// etcd 3.4 to 3.7.
+fn all_etcd() -> Vec<PathBuf> {
+    let releases = [tools::etcd_34(), tools::etcd_35(), tools::previous_etcd(), tools::etcd()];
+    releases.into_iter().filter_map(tools::or_skip).collect()
 }
