@@ -34,16 +34,16 @@ async function listen(context, server) {
 }
 
 test("the link opens one browser, with all its tabs", async (context) => {
-  await see("This member runs etcd");
+  await see("answers runs etcd");
   await page.getByRole("region", { name: "Members" }).getByText("leader").waitFor();
   assert.equal(page.url(), `${link.origin}/console#/now`);
   await look("now");
   await page.reload();
-  await see("This member runs etcd");
+  await see("answers runs etcd");
   for (const url of [link.origin, link.href]) {
     const tab = await page.context().newPage();
     await tab.goto(url);
-    await see("This member runs etcd", tab);
+    await see("answers runs etcd", tab);
     await tab.close();
   }
 

@@ -70,7 +70,7 @@ export function showMembers(main, _rest, signal) {
           h(
             "p",
             {},
-            `This page ${isTool ? "asks" : "comes from"} ${own?.name}. Its database takes ${size(status.dbSize)}, of which ${size(status.dbSizeInUse)} are in use. The revision is ${integer(status.header.revision)}.`,
+            `${isTool ? "The member that answers is" : "This page comes from"} ${own?.name}. Its database takes ${size(status.dbSize)}, of which ${size(status.dbSizeInUse)} are in use. The revision is ${integer(status.header.revision)}.`,
           ),
           h(
             "div",

@@ -96,7 +96,7 @@ const periods = (current) =>
 
 const ROOT_ONLY = "Load, slow requests and the diagnosis name keys and users, so only users with the role `root` see them.";
 const ETCD =
-  "This member runs etcd. Load, slow requests and the diagnosis need Kvorum; all other screens work. " +
+  "The member that answers runs etcd. Load, slow requests and the diagnosis need Kvorum; all other screens work. " +
   "Only this member was asked: `kvorumctl endpoint status --cluster` shows whether the others answer.";
 
 /** For other users, and for etcd: what the members tell everybody who is logged in. */

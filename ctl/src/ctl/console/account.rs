@@ -19,8 +19,8 @@ use crate::ctl::global::{Credentials, Settings};
 /// How long the page waits for a leader that the member it shows does not know.
 const LEADER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// For the calls of one description. The page waits longer.
-const CALL_TIME: Duration = Duration::from_secs(10);
+/// A description may need a login, which takes long on a busy member.
+const CALL_TIME_MIN: Duration = Duration::from_secs(10);
 
 pub struct Account {
     /// Empty if it is not known.
@@ -42,11 +42,11 @@ impl Account {
 
     /// The fields of `session` in the page's `api.js`.
     pub async fn describe(&self, cluster: &Cluster) -> Result<Value> {
-        let cluster = cluster.with_timeout(CALL_TIME);
+        let cluster = cluster.with_timeout(cluster.timeout().max(CALL_TIME_MIN));
         let (home, status) = cluster.home().await?;
         let request = SlowRequestsRequest { limit: 1, only_this_member: true, ..SlowRequestsRequest::default() };
         let diagnostics = ask::<()>(&home, GrpcMethod::SlowRequests, &request).await;
-        let patience = if status.is_ok_and(|status| status.leader == 0) { LEADER_PATIENCE } else { CALL_TIME };
+        let patience = if status.is_ok_and(|status| status.leader == 0) { LEADER_PATIENCE } else { cluster.timeout() };
         let (roles, is_provisional) = match self.roles(&Auth::new(&cluster.led.with_timeout(patience))).await {
             Err(error) if error.is_transient() => (None, true),
             roles => (roles?, false),

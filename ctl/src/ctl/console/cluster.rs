@@ -60,9 +60,7 @@ impl Cluster {
         let path = method.path();
         match method {
             GrpcMethod::Status => Ok(self.home().await?.1?.encode_to_vec().into()),
-            GrpcMethod::Activity | GrpcMethod::SlowRequests | GrpcMethod::Diagnose => {
-                self.home().await?.0.forward(path, message).await
-            }
+            _ if path.starts_with("/kvorumpb.Diagnostics/") => self.home().await?.0.forward(path, message).await,
             GrpcMethod::MemberList => self.local.forward(path, message).await,
             GrpcMethod::Defragment => {
                 let (connection, status) = self.home().await?;

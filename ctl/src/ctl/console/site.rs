@@ -154,6 +154,9 @@ fn explain(error: Error) -> Status {
         ErrorKind::Unavailable | ErrorKind::DeadlineExceeded => {
             format!("kvorumctl console gets no answer from the cluster: {message}").into()
         }
+        ErrorKind::TooLarge => {
+            format!("{message}; the tool's own limits are --max-request-bytes and --max-recv-bytes").into()
+        }
         _ => message,
     };
     Status { code, message }

@@ -197,8 +197,8 @@ fn uses_certificate_and_user(program: &Path, is_kvorum: bool) {
     let flags = [("cert-file", "server.crt"), ("key-file", "server.key"), ("trusted-ca-file", "ca.crt")]
         .map(|(flag, file)| format!("--{flag}={}", folder.file(file)));
     let others = ["--client-cert-auth", "--enable-grpc-gateway=false", "--bcrypt-cost=4"];
-    let mut member = Member::prepare(program, &[&flags.each_ref().map(String::as_str)[..], &others].concat());
-    member.launch().expect("the member starts");
+    let flags = [&flags.each_ref().map(String::as_str)[..], &others].concat();
+    let member = Member::start(program, &flags).expect("the member starts");
     let with = |name: &str| {
         let mut command = command(member.url());
         command.current_dir(folder.path()).arg("--cacert=ca.crt");
@@ -206,8 +206,6 @@ fn uses_certificate_and_user(program: &Path, is_kvorum: bool) {
         command
     };
     let rights = |tool: &Tool| {
-        // The member may still be electing itself.
-        tool.must("kv/range", &json!({ "key": base64("own") }));
         let session = tool.must("console/session", &json!({}));
         assert_eq!(session["hasDiagnostics"], is_kvorum);
         json!([session["required"], session["isRoot"], session["roles"], session["tool"]["user"]])
