@@ -279,6 +279,21 @@ test("broken JSON gets a warning, and can be stored", async () => {
     await field("Value").fill(text);
     assert.equal(await warning.count(), warnings, text);
   }
+  for (const [text, warnings] of Object.entries({ '{{"a": 1}': 1, "['a']": 1, "{{ .Name }}": 0 })) {
+    await field("Value").fill(text);
+    assert.equal(await warning.count(), warnings, text);
+  }
+});
+
+test("YAML with CRLF looks like YAML, and a comparison names other ends of lines", async () => {
+  await put("syntax/crlf", "a:\n  b: 1\n");
+  await put("syntax/crlf", "a:\r\n  b: 2\r\n");
+  await go(address("syntax/crlf"));
+  assert.equal(await value.textContent(), "a:\n  b: 2\n");
+  assert.deepEqual(await value.locator(".token-name").allTextContents(), ["a", "b"]);
+  await see("YAML, CRLF");
+  await page.getByLabel("Compare with").selectOption({ index: 2 });
+  await see("Only the second value ends its lines with CRLF.");
 });
 
 test("JSON and YAML have colours, and the same text", async () => {
@@ -388,7 +403,32 @@ test("a revision is restored, unless the key has changed", async () => {
   assert.equal((await read("restored")).value, base64(binary));
 });
 
+test("a name that is copied confirms a deletion", async () => {
+  await put("no\u00a0break", "1");
+  await go(address("no\u00a0break"));
+  await press("Delete…");
+  await dialog.locator("label code").evaluate((code) => (document.activeElement.blur(), getSelection().selectAllChildren(code)));
+  await page.keyboard.press("Control+C");
+  await page.getByLabel("To confirm").press("Control+V");
+  assert.ok(await button("Delete key").isEnabled());
+});
+
 // Folders
+
+test("a search ignores the case of all letters", async () => {
+  await put("case/greek", "ΟΔΟΣΑ");
+  await openFolder("case/");
+  await page.getByLabel("Text in names or values").fill("ΟΔΟΣ");
+  await press("Find");
+  assert.match(await page.getByText("found in all").textContent(), /^1 found/);
+});
+
+test("an import warns before it empties values", async () => {
+  await put("names/a", "1");
+  await openFolder("names/");
+  await chooseFile(await shell("kvorumctl get --prefix names/ --keys-only -w json"));
+  assert.match(await dialog.textContent(), /This empties the value of 1 key/);
+});
 
 test("a folder is deleted as it was shown, or not at all", async () => {
   await putAll(["gone", "gone0", "gone/a", "gone/b/c"], "1");
@@ -512,11 +552,19 @@ test("a draft survives an expired login, but only for its author", async () => {
   for (const perm of [range("live/"), { key: base64("live/key") }, { key: base64("outside") }]) {
     await post("auth/role/grant", { name: "reader", perm });
   }
+  await put("draft/early", "");
+  await edit("draft/early");
+  await field("Value").fill("typed without a login");
+  // A call in the background may bring the form for the login first.
+  const saving = await button("Save").elementHandle();
   await post("auth/enable", {});
   token = await logInto("root");
-  await page.reload();
+  await saving.evaluate((element) => element.click());
   await logIn(page, "root");
-  await button("Log out").waitFor();
+  await save();
+  assert.equal(await stored("draft/early"), "typed without a login");
+  await put("draft/early", "followed", token);
+  await value.getByText("followed").waitFor();
   const expireAt = async (name) => {
     const refusal = { status: 401, json: { code: 16, message: "etcdserver: invalid auth token" } };
     await page.route("**/v3/kv/txn", (route) => route.fulfill(refusal), { times: 1 });

@@ -61,7 +61,10 @@ export const session = {
 
 let lostSession = () => {};
 
-/** Sets what happens when the server no longer accepts the token. It gets the name of the user, but not after a logout. */
+/**
+ * Sets what happens when the server no longer accepts the token. It gets the name of the user, `null` if there was none
+ * because authentication has just been enabled, and nothing after a logout.
+ */
 export const onLostSession = (handler) => (lostSession = handler);
 
 /**
@@ -124,6 +127,11 @@ export function checkLogin(token, error) {
   const { code, message } = error;
   // The tool logs in again by itself.
   if (isTool) return false;
+  if (!session.required && session.isRoot && message.includes("user name is empty")) {
+    session.required = true;
+    lostSession(null);
+    return true;
+  }
   // A watch is refused without a code. A JWT is also outdated by any change of users or roles.
   if (!token || !(code === Code.unauthenticated || /invalid auth token|revision of auth store is old/.test(message)))
     return false;

@@ -63,8 +63,9 @@ export function prefixEnd(prefix) {
   return everything;
 }
 
-// Characters that are invisible, break lines, or change the order of what follows them.
-const deceptive = /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g;
+// Characters that are invisible, break lines, or change the order of what follows them; and the no-break space, which browsers
+// copy as a space.
+const deceptive = /[\u0000-\u001f\u007f-\u00a0\u00ad\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g;
 
 const hex = (number, digits) => number.toString(16).padStart(digits, "0");
 

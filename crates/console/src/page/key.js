@@ -83,12 +83,13 @@ const refusal = (error) =>
   error.code === Code.permissionDenied ? "You may not read this key: none of your roles has the permission." : error.message;
 
 function facts({ version, create_revision, mod_revision, lease, value }) {
+  const { kind, isCrLf } = decode(value);
   const list = [
     ["Revision", integer(mod_revision)],
     ["Version", integer(version)],
     ["Created at", integer(create_revision)],
     ["Size", size(value.length)],
-    ["Kind", decode(value).kind],
+    ["Kind", isCrLf ? `${kind}, CRLF` : kind],
     number(lease) !== 0 && ["Lease", h("a", { href: `#/leases/${identifier(lease)}` }, identifier(lease))],
   ];
   return h(

@@ -80,7 +80,7 @@ function resume() {
   const kept = draft;
   draft = null;
   if (!kept) return show();
-  if (session.required && session.user !== kept.user) return (leave(), show());
+  if (session.required && kept.user && session.user !== kept.user) return (leave(), show());
   history.replaceState(null, "", kept.address);
   showFrame(shown.name);
   replace(main, kept.content);
@@ -93,7 +93,7 @@ function resume() {
 
 function askToLogIn(expiredUser) {
   const dialogs = [...document.querySelectorAll("dialog[open]")];
-  if (expiredUser && !draft && (dialogs.length > 0 || main.querySelector(".editor"))) {
+  if (expiredUser !== undefined && !draft && (dialogs.length > 0 || main.querySelector(".editor"))) {
     draft = { user: expiredUser, address: location.href, content: [...main.childNodes], dialogs };
   }
   for (const dialog of dialogs) dialog.remove();

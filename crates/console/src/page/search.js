@@ -25,8 +25,9 @@ export function searchResults(ranges, text, withValues, signal) {
   const list = h("ul", { class: "tree" });
   const status = h("p", { class: "quiet", role: "status" });
   const next = h("div", {});
-  const wanted = text.toLowerCase();
-  const contains = (/** @type {string | undefined} */ bytes) => decoder.decode(fromBase64(bytes)).toLowerCase().includes(wanted);
+  // The lower case of a letter may depend on its neighbours.
+  const wanted = text.toUpperCase();
+  const contains = (/** @type {string | undefined} */ bytes) => decoder.decode(fromBase64(bytes)).toUpperCase().includes(wanted);
   const found = new Set();
   let [searched, isComplete] = [0, ranges.length === 0];
   /** @type {import("./scan.js").KeyValue[]} */

@@ -15,7 +15,7 @@ const YAML_TOKEN =
   /(?<comment>(?<!\S)#.*)|(?<string>(?<![^\s[{,])(?:"(?:[^"\\]|\\.)*"?|'[^']*'?))|(?<literal>(?<=^|^: |[[,] ?)(?:-?\d[\d.]*|true|false|null|~)(?=$|[,\]]| #))/g;
 
 /** @param {string} text */
-export const looksLikeJson = (text) => /^\s*(?:\{(?!\{)|\[\s*(?:[[{"\d\]-]|true|false|null|$))/.test(text);
+export const looksLikeJson = (text) => /^\s*(?:\{(?!\{(?!"))|\[\s*(?:[[{"'\d\]-]|true|false|null|$))/.test(text);
 
 /**
  * Whether the first line that is no comment begins a document, a mapping or a list, and further lines follow.

@@ -85,7 +85,7 @@ export async function planImport(file, prefix, signal, report) {
   /** @type {Put[]} */
   const changes = [];
   const portion = portions(VALUES_PER_CALL);
-  let [compared, leased] = [0, 0];
+  let [compared, leased, emptied] = [0, 0, 0];
   while (compared < entries.length) {
     report(`Comparing: ${integer(compared)} of ${keyCount(entries.length)}…`);
     const { responses } = await portion((count, bytesMax) => {
@@ -96,6 +96,7 @@ export async function planImport(file, prefix, signal, report) {
       const [{ key, value, hasLease }, stored] = [entries[compared++], response_range.kvs?.[0]];
       if (!stored || !equal(fromBase64(stored.value), value)) changes.push({ key, value, revision: stored?.mod_revision ?? "0" });
       if (!stored && hasLease) leased++;
+      if (stored?.value && value.length === 0) emptied++;
     }
   }
   const unchanged = entries.length - changes.length;
@@ -110,6 +111,8 @@ export async function planImport(file, prefix, signal, report) {
     details: [
       nameList("To overwrite", overwritten),
       nameList("To create", created),
+      emptied > 0 &&
+        h("p", { class: "message warn" }, `This empties the value of ${keyCount(emptied)}. Was the file made with --keys-only?`),
       leased > 0 &&
         h("p", { class: "message warn" }, `Leases are not imported: ${keyCount(leased)} that had one will not expire.`),
     ],

@@ -20,8 +20,9 @@ const DIFFERENCE_LINES_MAX = 2000;
 const CONTEXT_LINES = 3;
 
 /**
- * Says what a value is: `{ kind, text, source, isPartial }`. `text` is what to show and compare, `source` the text to edit, or
- * null if the value is no text. `isPartial` means that `text` may leave something out.
+ * Says what a value is: `{ kind, text, source, isPartial, isCrLf }`. `text` is what to show and compare, `source` the text to edit, or
+ * null if the value is no text. `isPartial` means that `text` may leave something out, `isCrLf` that all lines end with
+ * CRLF, which `text` does not show.
  */
 export function decode(bytes) {
   if (bytes.length === 0) return { kind: "empty", text: "", source: "" };
@@ -32,9 +33,10 @@ export function decode(bytes) {
     return { kind: "binary", text: dump(bytes), source: null, isPartial: bytes.length > DUMPED_BYTES_MAX };
   }
   const json = indentJson(source);
-  return json === null
-    ? { kind: looksLikeYaml(source) ? "YAML" : "text", text: visible(source), source }
-    : { kind: "JSON", text: visible(json), source };
+  const isCrLf = source.includes("\r\n") && !/(?<!\r)\n/.test(source);
+  const lines = isCrLf ? source.replaceAll("\r\n", "\n") : source;
+  const kind = json !== null ? "JSON" : looksLikeYaml(lines) ? "YAML" : "text";
+  return { kind, text: visible(json ?? lines), source, isCrLf };
 }
 
 /** Characters that change the order of others would let a value look like a different one. */
@@ -112,6 +114,9 @@ export function differenceBlock(before, after, label) {
   if (equal(before, after)) return note("The values are the same.");
   const decoded = [before, after].map(decode);
   const [old, now] = decoded.map(({ text }) => text.slice(0, COMPARED_CHARACTERS_MAX));
+  const [wasCrLf, isCrLf] = decoded.map((value) => Boolean(value.isCrLf));
+  const ends = wasCrLf !== isCrLf && note(`Only the ${isCrLf ? "second" : "first"} value ends its lines with CRLF.`);
+  if (old === now && ends) return ends;
   if (old === now) return note("The values differ beyond what is shown: in a part that is left out, or in their formatting.");
   const lines = differences(old, now);
   const isNear = lines.map((_, index) =>
@@ -131,6 +136,7 @@ export function differenceBlock(before, after, label) {
     note(label),
     h("pre", { tabindex: 0, role: "region", "aria-label": label }, shown),
     relevant.length > shown.length && note(`The first ${integer(shown.length)} of ${integer(relevant.length)} lines.`),
+    ends,
     isShortened && note("The values may also differ in parts that are not shown."),
   ];
 }

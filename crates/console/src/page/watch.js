@@ -26,7 +26,9 @@ const REDRAW_MILLISECONDS = 500;
 export function watch(range, signal, { changed, failed }) {
   /** The last revision that was reported; 0 begins with the present. */
   let revision = 0n;
-  let [hasGap, isDenied] = [false, false];
+  let hasGap = false;
+  /** @type {string | null | undefined} the login that lacks the permission */
+  let deniedToken;
   const skip = () => ([revision, hasGap] = [0n, true]);
 
   const once = async (/** @type {AbortSignal} */ ended) => {
@@ -44,7 +46,7 @@ export function watch(range, signal, { changed, failed }) {
     throw new Error("The member ended the watch.");
   };
   poll(RETRY_MILLISECONDS, signal, async () => {
-    if (isDenied || document.hidden || (session.required && !session.user)) return;
+    if (deniedToken === session.token || document.hidden || (session.required && !session.user)) return;
     const ending = new AbortController();
     const end = () => ending.abort();
     signal.addEventListener("abort", end, { signal: ending.signal });
@@ -54,7 +56,7 @@ export function watch(range, signal, { changed, failed }) {
       await once(ending.signal);
     } catch (error) {
       if (ending.signal.aborted || !(error instanceof Error)) return;
-      isDenied = error.message.includes("permission denied");
+      if (error.message.includes("permission denied")) deniedToken = token;
       if (!checkLogin(token, error)) failed(error instanceof TypeError ? UNREACHABLE : error.message);
     } finally {
       end();
