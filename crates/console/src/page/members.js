@@ -159,5 +159,8 @@ const defragment = ({ ID, name, clientURLs: [url] = [] }, refresh) => ({
   title: "Defragment",
   text: `Returns unused space of ${name} to the disk. ${session.hasDiagnostics ? "It continues to serve clients" : "etcd serves no clients meanwhile"}.`,
   script: () => (url ? `${kvorumctl({ ENDPOINTS: url })} defrag` : null),
-  run: then(() => call("maintenance/defragment", {}, { seconds: DEFRAGMENT_SECONDS_MAX, headers: { "kvorum-member": ID } }), refresh),
+  run: then(
+    () => call("maintenance/defragment", {}, { seconds: DEFRAGMENT_SECONDS_MAX, headers: { "kvorum-member": ID } }),
+    refresh,
+  ),
 });

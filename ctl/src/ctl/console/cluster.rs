@@ -78,6 +78,12 @@ impl Cluster {
                 let LeaseKeepAliveRequest { id } = decode(message)?;
                 Ok(Lease::new(&self.led).keep_alive_once(id).await?.encode_to_vec().into())
             }
+            GrpcMethod::Txn => {
+                // It continues if the page leaves: early releases of etcd 3.5 crash when a reading transaction is canceled.
+                let led = self.led.clone();
+                let outcome = tokio::task::spawn_local(async move { led.forward(path, message).await }).await;
+                outcome.map_err(|error| Failure::new(Code::Internal, error.to_string(), Sent::Maybe))?
+            }
             // Each call tries Kvorum's way first, because members may be migrated while the console is open.
             _ => match self.led.forward(path, message.clone()).await {
                 Err(error) if error.kind() == ErrorKind::Unimplemented => {

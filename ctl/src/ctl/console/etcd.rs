@@ -162,7 +162,7 @@ fn read_at(key: &Bytes, revision: i64) -> RangeRequest {
     RangeRequest { key: key.clone(), revision, keys_only: true, ..RangeRequest::default() }
 }
 
-/// Looks for a key in past revisions. Counting one key only touches etcd's index in memory.
+/// Looks for a key in past revisions. Counting one key only touches etcd's index in memory, and is never interrupted.
 struct Search<'a> {
     etcd: &'a Connection,
     key: &'a Bytes,
