@@ -17,6 +17,8 @@ struct State<T> {
     is_closed: bool,
     /// The producer stopped because the queue was full, and waits until it is empty.
     is_parked: bool,
+    /// The number of [`Hold`]s.
+    holds: usize,
 }
 
 impl<T> Clone for Buffer<T> {
@@ -27,7 +29,8 @@ impl<T> Clone for Buffer<T> {
 
 impl<T> Buffer<T> {
     pub fn new() -> Self {
-        let state = State { items: VecDeque::new(), weight: 0, waker: None, is_closed: false, is_parked: false };
+        let state =
+            State { items: VecDeque::new(), weight: 0, waker: None, is_closed: false, is_parked: false, holds: 0 };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -36,7 +39,7 @@ impl<T> Buffer<T> {
     pub fn push_or_park(&self, item: T, weight: usize, limit: usize) -> Result<(), T> {
         let waker = {
             let mut state = self.0.lock();
-            if state.weight >= limit {
+            if state.weight >= limit || state.is_closed {
                 state.is_parked = true;
                 return Err(item);
             }
@@ -53,6 +56,9 @@ impl<T> Buffer<T> {
     pub fn push_newest(&self, item: T, limit: usize, replaces: impl FnOnce(&T) -> bool) {
         let waker = {
             let mut state = self.0.lock();
+            if state.is_closed {
+                return;
+            }
             if state.items.back().is_some_and(|(last, weight)| *weight == 0 && replaces(last)) {
                 state.items.pop_back();
             }
@@ -78,6 +84,22 @@ impl<T> Buffer<T> {
         wake(waker);
     }
 
+    /// Replaces all items with a last one.
+    pub fn abort(&self, item: T) {
+        let waker = {
+            let mut state = self.0.lock();
+            (state.items, state.weight, state.is_closed) = (VecDeque::from([(item, 0)]), 0, true);
+            state.waker.take()
+        };
+        wake(waker);
+    }
+
+    /// Keeps all items from the consumer until the result is dropped.
+    pub fn hold(&self) -> Hold<T> {
+        self.0.lock().holds += 1;
+        Hold(self.clone())
+    }
+
     /// Closes the queue without a further item.
     pub fn close(&self) {
         let waker = {
@@ -91,18 +113,33 @@ impl<T> Buffer<T> {
     /// Takes the oldest item.
     pub fn poll_take(&self, context: &mut Context<'_>) -> Poll<Option<Taken<T>>> {
         let mut state = self.0.lock();
-        match state.items.pop_front() {
+        let is_held = state.holds > 0;
+        match if is_held { None } else { state.items.pop_front() } {
             Some((item, weight)) => {
                 state.weight -= weight;
                 let was_parked = state.items.is_empty() && std::mem::take(&mut state.is_parked);
                 Poll::Ready(Some(Taken { item, was_parked }))
             }
-            None if state.is_closed => Poll::Ready(None),
+            None if state.is_closed && !is_held => Poll::Ready(None),
             None => {
                 state.waker = Some(context.waker().clone());
                 Poll::Pending
             }
         }
+    }
+}
+
+/// See [`Buffer::hold`].
+pub struct Hold<T>(Buffer<T>);
+
+impl<T> Drop for Hold<T> {
+    fn drop(&mut self) {
+        let waker = {
+            let mut state = self.0.0.lock();
+            state.holds -= 1;
+            state.waker.take()
+        };
+        wake(waker);
     }
 }
 

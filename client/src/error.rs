@@ -23,6 +23,9 @@ pub use kvorum_api::{Code, EtcdError};
 /// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// How the text of [`ErrorKind::HistoryChanged`] begins. Kvorum's gRPC proxy passes it on when it cancels a watch.
+const HISTORY_CHANGED: &str = "the cluster has another history, as after a restore from a snapshot";
+
 /// Why a call failed.
 ///
 /// ```
@@ -71,6 +74,8 @@ pub enum ErrorKind {
     Configuration,
     /// The lease behind a session, lock or election is lost.
     LeaseLost,
+    /// The cluster has another history than the one that a watch followed: see [`crate::WatchError::HistoryChanged`].
+    HistoryChanged,
     /// Any other gRPC status of the server: see [`Error::code`] and [`Error::text`].
     Status,
 }
@@ -138,6 +143,10 @@ impl Error {
         Self::new(ErrorKind::LeaseLost, Code::NotFound, text)
     }
 
+    pub(crate) fn history_changed(evidence: String) -> Self {
+        Self::from_text(&format!("{HISTORY_CHANGED}: {evidence}"))
+    }
+
     /// An answer that cannot be decoded. The server may have executed the request.
     pub(crate) fn protocol(text: impl Into<String>) -> Self {
         let mut error = Self::new(ErrorKind::Protocol, Code::Internal, text);
@@ -159,6 +168,9 @@ impl Error {
         let mut error = Self::from(Failure::new(Code::Unknown, text, Sent::Refused));
         if let ErrorKind::Etcd(known) = error.0.kind {
             error.0.code = known.code();
+        } else if text.starts_with(HISTORY_CHANGED) {
+            (error.0.kind, error.0.code) = (ErrorKind::HistoryChanged, Code::FailedPrecondition);
+            error.0.hint = Some("read the keys again, and watch from the revision after that read");
         }
         error
     }

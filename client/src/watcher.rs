@@ -19,7 +19,25 @@
 //! [`WatchError::Compacted`].
 //!
 //! Dropping a [`Watch`] cancels it and nothing else.
+//!
+//! # Another history
+//!
+//! A cluster that is restored from a snapshot uses revisions a second time, so a watch that simply resumed would miss
+//! events. It ends with [`WatchError::HistoryChanged`] instead, if
+//!
+//! - the cluster's id has changed,
+//! - the cluster's revision is lower than one that the watch has seen, or
+//! - the watch's last event is not in the cluster's history.
+//!
+//! For the last two, a resumed watch makes up to two linearizable reads of one key, and holds its answers back until
+//! they have succeeded or failed. A member that only lags is therefore never reported: the watch waits for it.
+//!
+//! A restore is **not noticed** if the cluster keeps its id and has passed the old revision when the watch resumes,
+//! unless the last event gives it away. It does not if there was none, or if it is in the snapshot, or compacted.
+//! Behind etcd's gRPC proxy a watch is not resumed, so it notices only the id, with the next event. A restore with
+//! `--bump-revision` and `--mark-compacted` ends every watch.
 
+pub(crate) mod history;
 mod task;
 
 use std::fmt;
@@ -83,6 +101,13 @@ impl Watcher {
         Self { namespace: Some([outer, &inner].concat().into()), ..self.clone() }
     }
 
+    /// The same API and namespace on a gRPC stream of its own, so that progress requests concern only its watches.
+    /// Must be called within a tokio runtime.
+    #[must_use]
+    pub fn with_own_stream(&self) -> Self {
+        Self { namespace: self.namespace.clone(), ..Self::new(&self.connection) }
+    }
+
     pub(crate) fn with_connection(&self, connection: Connection) -> Self {
         Self { connection, ..self.clone() }
     }
@@ -91,7 +116,7 @@ impl Watcher {
     /// `.await` waits until the server has created the watch.
     pub fn watch(&self, key: impl IntoBytes) -> WatchRequest {
         let request = WatchCreateRequest { key: key.into_bytes(), fragment: true, ..WatchCreateRequest::default() };
-        WatchRequest { watcher: self.clone(), request }
+        WatchRequest { watcher: self.clone(), request, resumes: true }
     }
 
     /// Requests a progress notification: once all watches of the stream have caught up, each of them gets a
@@ -108,6 +133,7 @@ impl Watcher {
 pub struct WatchRequest {
     watcher: Watcher,
     request: WatchCreateRequest,
+    resumes: bool,
 }
 
 impl WatchRequest {
@@ -142,6 +168,12 @@ impl WatchRequest {
         self.request.filters.push(FilterType::Nodelete.into());
         self
     }
+
+    /// Ends the watch with [`WatchError::Failed`] when its stream breaks, for a consumer that must know about that.
+    pub fn without_resuming(mut self) -> Self {
+        self.resumes = false;
+        self
+    }
 }
 
 impl IntoFuture for WatchRequest {
@@ -151,7 +183,7 @@ impl IntoFuture for WatchRequest {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             runtime::check().map_err(WatchError::Failed)?;
-            let WatchRequest { watcher, mut request } = self;
+            let WatchRequest { watcher, mut request, resumes } = self;
             if let Some(prefix) = &watcher.namespace {
                 namespace::enter(prefix, &mut request.key, &mut request.range_end);
             }
@@ -167,7 +199,7 @@ impl IntoFuture for WatchRequest {
                 created: ResponseHeader::default(),
             };
             let commands = &watch.handle.commands;
-            let sent = commands.send(Command::Create { number, request, buffer, created });
+            let sent = commands.send(Command::Create { number, request, resumes, buffer, created });
             sent.map_err(|_| WatchError::Failed(runtime::ended()))?;
             match tokio::time::timeout_at(deadline, creation).await {
                 Ok(Ok(outcome)) => watch.created = outcome?,
@@ -211,7 +243,10 @@ impl Stream for Watch {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Some(taken) = ready!(self.buffer.poll_take(context)) else { return Poll::Ready(None) };
-        if taken.was_parked {
+        if taken.item.is_err() {
+            // After a failed check of the history, the server still has the watch.
+            drop(self.handle.commands.send(Command::Cancel(self.number)));
+        } else if taken.was_parked {
             drop(self.handle.commands.send(Command::Resume(self.number)));
         }
         let mut item = taken.item;
@@ -264,6 +299,9 @@ pub enum WatchError {
     Cancelled(Error),
     /// The watch could not be created or re-created.
     Failed(Error),
+    /// The cluster has [another history](self#another-history), as after a restore from a snapshot. Earlier events may
+    /// be undone: read the keys again and watch from the revision after that read.
+    HistoryChanged(Error),
 }
 
 impl WatchError {
@@ -272,7 +310,7 @@ impl WatchError {
     pub fn error(&self) -> Option<&Error> {
         match self {
             Self::Compacted { .. } => None,
-            Self::Cancelled(error) | Self::Failed(error) => Some(error),
+            Self::Cancelled(error) | Self::Failed(error) | Self::HistoryChanged(error) => Some(error),
         }
     }
 }
@@ -285,6 +323,7 @@ impl fmt::Display for WatchError {
             }
             Self::Cancelled(error) => write!(formatter, "the watch was cancelled: {error}"),
             Self::Failed(error) => write!(formatter, "cannot watch: {error}"),
+            Self::HistoryChanged(error) => write!(formatter, "the watch cannot continue: {error}"),
         }
     }
 }
@@ -299,7 +338,7 @@ impl From<WatchError> for Error {
     fn from(error: WatchError) -> Self {
         match error {
             WatchError::Compacted { .. } => Error::from_text(crate::EtcdError::Compacted.text()),
-            WatchError::Cancelled(error) | WatchError::Failed(error) => error,
+            WatchError::Cancelled(error) | WatchError::Failed(error) | WatchError::HistoryChanged(error) => error,
         }
     }
 }

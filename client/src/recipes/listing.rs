@@ -1,6 +1,6 @@
 //! List, then watch: reads all keys with a prefix, then reports every change. Use it to keep a local copy of a part of
-//! the store. If the history that the watch needs is compacted, all keys are listed again and the consumer is notified.
-//! This module itself keeps no copy.
+//! the store. If the history that the watch needs is compacted, or the cluster was restored from a snapshot, all keys
+//! are listed again and the consumer is notified. This module itself keeps no copy.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -47,7 +47,7 @@ const PAGE_KEYS: i64 = 1_000;
 /// Lists all keys that begin with `prefix`, then watches them.
 ///
 /// # Errors
-/// The errors of reads and watches, except for compactions. The stream ends after an error.
+/// The errors of reads and watches, except for compactions and restores. The stream ends after an error.
 pub fn list_then_watch(client: &Client, prefix: impl IntoBytes) -> Updates {
     let state = State { client: client.clone(), prefix: prefix.into_bytes(), watch: None, has_failed: false };
     Updates(stream::unfold(state, State::next).boxed())
@@ -57,8 +57,8 @@ pub fn list_then_watch(client: &Client, prefix: impl IntoBytes) -> Updates {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Update {
-    /// All keys as of one revision: the first update, sent again after a compaction. Replace the local copy then; the
-    /// changes in between are not reported one by one.
+    /// All keys as of one revision: the first update, sent again after a compaction or a restore. Replace the local copy
+    /// then; the changes in between are not reported one by one.
     Listed {
         /// The keys in order.
         kvs: Vec<KeyValue>,
@@ -96,7 +96,7 @@ impl Stream for Updates {
 struct State {
     client: Client,
     prefix: Bytes,
-    /// None if all keys must be listed, at first and after a compaction.
+    /// None if all keys must be listed, at first and after a compaction or a restore.
     watch: Option<Watch>,
     has_failed: bool,
 }
@@ -126,7 +126,7 @@ impl State {
                     let revision = revision.mod_revision;
                     return Ok(Update::Changed { events: response.events, revision });
                 }
-                Some(Err(WatchError::Compacted { .. })) | None => self.watch = None,
+                Some(Err(WatchError::Compacted { .. } | WatchError::HistoryChanged(_))) | None => self.watch = None,
                 Some(Err(error)) => return Err(error.into()),
             }
         }

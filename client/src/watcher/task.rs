@@ -10,12 +10,13 @@ use kvorum_api::etcdserverpb::{
 };
 use tokio::sync::oneshot;
 
+use super::history::History;
 use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, WatchError, WatchResponse};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
-use crate::error::{Error, EtcdError};
+use crate::error::{Code, Error, ErrorKind, EtcdError};
 use crate::method::{self, Method};
-use crate::response::{Event, ResponseHeader};
+use crate::response::{Event, EventExt, ResponseHeader};
 use crate::streaming::Owner;
 
 /// The watch id in answers about all watches, or about a refused one.
@@ -28,6 +29,7 @@ pub enum Command {
     Create {
         number: u64,
         request: WatchCreateRequest,
+        resumes: bool,
         buffer: Buffer<Item>,
         created: oneshot::Sender<Result<ResponseHeader, WatchError>>,
     },
@@ -55,6 +57,11 @@ struct Entry {
     /// The events of an answer that has not arrived completely.
     fragments: Vec<Event>,
     state: State,
+    history: History,
+    /// Whether the watch continues after its stream was closed.
+    resumes: bool,
+    /// The stream was closed, and the watch has not been created again since.
+    is_interrupted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,12 +94,12 @@ impl Owner for Task {
     const METHOD: Method = method::WATCH;
 
     fn is_idle(&self) -> bool {
-        self.entries.values().all(|entry| entry.state == State::Parked)
+        self.entries.values().all(|entry| entry.state == State::Parked && entry.resumes)
     }
 
     fn handle_command(&mut self, command: Command) {
         match command {
-            Command::Create { number, request, buffer, created } => {
+            Command::Create { number, request, resumes, buffer, created } => {
                 let next_revision = request.start_revision;
                 let entry = Entry {
                     request,
@@ -101,6 +108,9 @@ impl Owner for Task {
                     next_revision,
                     fragments: Vec::new(),
                     state: State::Waiting,
+                    history: History::default(),
+                    resumes,
+                    is_interrupted: false,
                 };
                 self.entries.insert(number, entry);
                 self.create(number);
@@ -137,9 +147,18 @@ impl Owner for Task {
         self.creating.clear();
         self.outgoing.clear();
         self.last_id = 0;
-        for entry in self.entries.values_mut().filter(|entry| entry.state != State::Parked) {
-            entry.state = State::Waiting;
-        }
+        self.entries.retain(|_, entry| {
+            if entry.state != State::Parked {
+                entry.state = State::Waiting;
+            }
+            entry.is_interrupted = entry.created.is_none();
+            let ends = entry.is_interrupted && !entry.resumes;
+            if ends {
+                let error = Error::new(ErrorKind::Unavailable, Code::Unavailable, "the stream of the watch broke");
+                entry.buffer.finish(Err(WatchError::Failed(error)));
+            }
+            !ends
+        });
     }
 
     fn has_request(&self) -> bool {
@@ -250,6 +269,13 @@ impl Task {
         entry.state = State::Live(message.watch_id);
         self.ids.insert(message.watch_id, number);
         let header = message.header.unwrap_or_default();
+        if let Err(error) = entry.history.record_header(header) {
+            self.leave_history(number, error);
+            return Ok(());
+        }
+        if std::mem::take(&mut entry.is_interrupted) {
+            entry.history.check(header, &entry.request.key, connection, &entry.buffer);
+        }
         if entry.next_revision == 0 {
             // Fixes the revision that the watch starts from, in case the stream fails before the first event.
             entry.next_revision = header.revision + 1;
@@ -269,6 +295,8 @@ impl Task {
         let Some(entry) = self.entries.remove(&number) else { return Ok(()) };
         let error = if message.compact_revision > 0 || error.is(EtcdError::Compacted) {
             WatchError::Compacted { revision: message.compact_revision, header: message.header.unwrap_or_default() }
+        } else if error.kind() == ErrorKind::HistoryChanged {
+            WatchError::HistoryChanged(error)
         } else {
             let text = "the server gave no reason";
             let error =
@@ -279,11 +307,22 @@ impl Task {
         Ok(())
     }
 
+    /// Ends a watch that got an answer from another cluster.
+    fn leave_history(&mut self, number: u64, error: Error) {
+        self.stop(number);
+        if let Some(entry) = self.entries.remove(&number) {
+            finish(entry, WatchError::HistoryChanged(error));
+        }
+    }
+
     fn deliver_progress(&mut self, number: u64, message: &Message) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         let header = message.header.unwrap_or_default();
         if header.revision <= 0 || !entry.fragments.is_empty() {
             return;
+        }
+        if let Err(error) = entry.history.record_header(header) {
+            return self.leave_history(number, error);
         }
         entry.next_revision = entry.next_revision.max(header.revision + 1);
         let response = WatchResponse { header, events: Vec::new() };
@@ -292,6 +331,10 @@ impl Task {
 
     fn deliver_events(&mut self, number: u64, message: Message) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
+        let header = message.header.unwrap_or_default();
+        if let Err(error) = entry.history.record_header(header) {
+            return self.leave_history(number, error);
+        }
         entry.fragments.extend(message.events);
         if message.fragment {
             return;
@@ -299,10 +342,11 @@ impl Task {
         let mut events = std::mem::take(&mut entry.fragments);
         // A server may resume too early; the consumer must not see an event twice.
         events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= entry.next_revision));
-        let Some(last) = events.last().and_then(|event| event.kv.as_ref()) else { return };
-        let next_revision = last.mod_revision + 1;
+        let Some(last) = events.last() else { return };
+        let next_revision = last.revision() + 1;
+        entry.history.record_event(last);
         let weight = weight(&events);
-        let response = WatchResponse { header: message.header.unwrap_or_default(), events };
+        let response = WatchResponse { header, events };
         match entry.buffer.push_or_park(Ok(response), weight, BUFFERED_EVENTS_MAX) {
             Ok(()) => entry.next_revision = next_revision,
             // The rejected events are requested again when the consumer has caught up.

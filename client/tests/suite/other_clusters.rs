@@ -1,6 +1,6 @@
 //! Endpoints of two clusters in one list: the client uses one cluster, or reports that it cannot choose.
 
-use kvorum_client::{Client, Code, Config, Connection, EventExt, KeyValueExt};
+use kvorum_client::{Client, Code, Config, Connection, KeyValueExt, WatchError};
 use kvorum_testkit::embed::Member;
 
 use crate::world::{Proxy, soon};
@@ -127,8 +127,8 @@ async fn a_client_follows_its_endpoints_to_a_new_cluster() {
         proxies[1].set_target(after.address());
         while name(&client).await != "after" {}
         client.put("news", "1").await.unwrap();
-        let event = watch.next().await.unwrap().unwrap();
-        assert_eq!(event.events[0].value(), "1");
+        let ended = watch.next().await;
+        assert!(matches!(ended, Some(Err(WatchError::HistoryChanged(_)))), "{ended:?}");
     })
     .await;
 }

@@ -1,0 +1,145 @@
+//! Notices that a watch has reached another history than the one it followed, as after a restore from a snapshot. A
+//! member that lags must never be mistaken for that, so a lower revision counts only in a linearizable read.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::AbortHandle;
+
+use super::WatchError;
+use super::task::Item;
+use crate::buffer::{Buffer, Hold};
+use crate::connection::Connection;
+use crate::error::{Error, EtcdError, Result};
+use crate::kv::Kv;
+use crate::response::{Event, EventExt, Header, KeyValue, ResponseHeader};
+
+/// Pause between the reads for a watch whose member is behind, while the cluster answers none of them.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// What a watch knows about the history that it follows.
+#[derive(Default)]
+pub struct History {
+    /// The cluster, and the highest revision that a member has reported.
+    seen: ResponseHeader,
+    last_event: Option<Witness>,
+    /// The latest check, and the event that it looks for.
+    check: Option<(AbortHandle, Option<Witness>)>,
+}
+
+impl History {
+    /// Records the header of an answer. Fails if it comes from another cluster.
+    pub fn record_header(&mut self, header: ResponseHeader) -> Result<()> {
+        // etcd's gRPC proxy makes up headers without a cluster, and with a revision that may not exist yet.
+        if header.cluster_id != 0 {
+            same_cluster(self.seen, header)?;
+            self.seen = ResponseHeader { revision: self.seen.revision.max(header.revision), ..header };
+        }
+        Ok(())
+    }
+
+    pub fn record_event(&mut self, event: &Event) {
+        // A slice of the key would keep the whole answer in memory.
+        let key = Bytes::copy_from_slice(event.key());
+        let digest = event.kv.as_ref().filter(|_| !event.is_delete()).map(digest);
+        self.last_event = Some(Witness { key, revision: event.revision(), digest });
+    }
+
+    /// Checks in the background that the history continues where a watch of `key` was resumed with this header. The
+    /// consumer gets nothing until the cluster has answered or a read has failed.
+    pub fn check(&mut self, header: ResponseHeader, key: &Bytes, connection: &Connection, buffer: &Buffer<Item>) {
+        let is_behind = header.cluster_id == 0 || header.revision < self.seen.revision;
+        let unfinished = self.check.take().filter(|(task, _)| !task.is_finished());
+        // Events that arrived during an unfinished check prove nothing.
+        let witness = unfinished.as_ref().map_or(&self.last_event, |(_, witness)| witness).clone();
+        if is_behind || witness.is_some() {
+            let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() };
+            let check = Check { kv: Kv::new(connection), key, seen: self.seen, witness: witness.clone(), is_behind };
+            self.check = Some((tokio::spawn(check.run(buffer.clone(), buffer.hold())).abort_handle(), witness));
+        }
+        if let Some((task, _)) = unfinished {
+            task.abort();
+        }
+    }
+}
+
+impl Drop for History {
+    fn drop(&mut self) {
+        if let Some((task, _)) = &self.check {
+            task.abort();
+        }
+    }
+}
+
+/// Fails unless `current`, the header of a linearizable read, can follow `seen` in one history.
+pub fn continues(seen: ResponseHeader, current: ResponseHeader) -> Result<()> {
+    same_cluster(seen, current)?;
+    if (1..seen.revision).contains(&current.revision) {
+        let (current, seen) = (current.revision, seen.revision);
+        return Err(Error::history_changed(format!("it is at revision {current}, after revision {seen} was seen")));
+    }
+    Ok(())
+}
+
+fn same_cluster(seen: ResponseHeader, current: ResponseHeader) -> Result<()> {
+    let (seen, current) = (seen.cluster_id, current.cluster_id);
+    if seen != 0 && current != 0 && seen != current {
+        return Err(Error::history_changed(format!("its id is {current:x} instead of {seen:x}")));
+    }
+    Ok(())
+}
+
+/// An event, reduced to what a read at its revision must find.
+#[derive(Clone)]
+struct Witness {
+    key: Bytes,
+    revision: i64,
+    /// None for a deletion.
+    digest: Option<u64>,
+}
+
+fn digest(kv: &KeyValue) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (kv.create_revision, kv.mod_revision, kv.version, &kv.value).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The reads for one resumed watch. Its keys have the prefix of their namespace.
+struct Check {
+    kv: Kv,
+    /// A key that the watch's user may read.
+    key: Bytes,
+    seen: ResponseHeader,
+    witness: Option<Witness>,
+    is_behind: bool,
+}
+
+impl Check {
+    async fn run(self, buffer: Buffer<Item>, hold: Hold<Item>) {
+        let mut hold = Some(hold);
+        while let Err(error) = self.read().await {
+            if error.kind() == crate::ErrorKind::HistoryChanged {
+                return buffer.abort(Err(WatchError::HistoryChanged(error)));
+            }
+            if !(self.is_behind && error.is_transient()) {
+                return;
+            }
+            // A member without a quorum may still have events to deliver.
+            drop(hold.take());
+            tokio::time::sleep(CHECK_PAUSE).await;
+        }
+    }
+
+    async fn read(&self) -> Result<()> {
+        if self.is_behind {
+            continues(self.seen, self.kv.get(&self.key).count_only().await?.header())?;
+        }
+        let Some(Witness { key, revision, digest: expected }) = &self.witness else { return Ok(()) };
+        match self.kv.get(key).at_revision(*revision).await {
+            Ok(found) if found.kvs.first().map(digest) == *expected => Ok(()),
+            Err(error) if !error.is(EtcdError::FutureRev) => Err(error),
+            _ => Err(Error::history_changed(format!("it lacks the event that was seen at revision {revision}"))),
+        }
+    }
+}
