@@ -89,6 +89,7 @@
 // In reading order.
 mod addresses;
 pub mod auth;
+pub mod cache;
 mod client;
 pub mod cluster;
 pub mod config;

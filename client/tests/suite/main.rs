@@ -5,6 +5,8 @@
 
 mod auth;
 mod basics;
+mod cache;
+mod cache_faults;
 mod clusters;
 mod deadlines;
 mod diagnostics;

@@ -5,7 +5,7 @@
 //! How to read it. Each program keeps the same number of requests in flight and counts the answered ones; server and
 //! program share the machine. CPU is the program's own, user and system, per request or event. In the failover cases a
 //! program sends one request after the other to all three members, each with a deadline of 5 s, and the figure is the
-//! longest time without a success.
+//! longest time without a success. The cache cases run only with `--only`; their memory is that of the whole program.
 
 mod cases;
 mod program;
@@ -71,7 +71,9 @@ fn run_case(server: &Program, case: &Case, options: &Options) -> Vec<Vec<Result<
 }
 
 fn parse(arguments: &[String]) -> Result<Options, String> {
-    let (mut servers, mut clients, mut cases) = (Vec::new(), Vec::new(), cases::ALL.iter().collect());
+    let (mut servers, mut clients) = (Vec::new(), Vec::new());
+    // Not every client has a cache.
+    let mut cases = cases::ALL.iter().filter(|case| !case.is_cache()).collect();
     let (mut runs, mut markdown) = (RUNS_DEFAULT, false);
     let mut settings = Settings { seconds: SECONDS_DEFAULT, folder: PathBuf::from("target/bench") };
     let mut rest = arguments.iter();

@@ -11,12 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use kvorum_client::cache::Cache;
 use kvorum_client::{Client, Config};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 const KEYS: usize = 10_000;
 const KEY_STEP: usize = 7_919;
+const CACHE_KEY_STEP: usize = 618_041;
+const CACHE_TIMEOUT: Duration = Duration::from_secs(60);
 const VALUE_BYTES: usize = 256;
 const WATCHED_KEY: &str = "load/watched";
 /// The deadline of every request, the same in all compared programs.
@@ -35,6 +38,7 @@ async fn main() -> Outcome {
         "put" => closed_loop(&client, put, time, concurrency).await?,
         "get" => closed_loop(&client, get, time, concurrency).await?,
         "watch" => watch(&client, time, concurrency).await?,
+        "cache" => cache(&client, time, concurrency).await?,
         "failover-put" => failover(&client, put, time).await?,
         "failover-get" => failover(&client, get, time).await?,
         _ => return Err(format!("no case {case}").into()),
@@ -124,6 +128,40 @@ async fn watch(client: &Client, time: Duration, watches: usize) -> Outcome {
     tokio::time::sleep(time).await;
     let (count, elapsed) = (events.load(Ordering::Relaxed) - before, began.elapsed());
     println!("end count={count} seconds={}", elapsed.as_secs_f64());
+    Ok(())
+}
+
+/// Caches the keys of 43 bytes that are `cache/` and a number from 0 on, then reads them in a scattered order on several
+/// threads. Every get asks the cache anew, and must find its key.
+async fn cache(client: &Client, time: Duration, threads: usize) -> Outcome {
+    let cache = Cache::of(&client.with_timeout(CACHE_TIMEOUT), "cache/").await?;
+    let keys = cache.view()?.len();
+    let read_for = |time: Duration, mut number: usize| {
+        let (began, mut count) = (Instant::now(), 0_u64);
+        let mut key = format!("cache/{:037}", 0).into_bytes();
+        while count % 1_000 != 0 || began.elapsed() < time {
+            number = (number + CACHE_KEY_STEP) % keys;
+            let mut rest = number;
+            for digit in key.iter_mut().rev().take(7) {
+                (*digit, rest) = (b'0' + (rest % 10) as u8, rest / 10);
+            }
+            std::hint::black_box(cache.view()?.get(&key)?.ok_or("a key is missing")?.value[0]);
+            count += 1;
+        }
+        Outcome::Ok(count)
+    };
+    println!("ready");
+    read_for(warm_up(time), 0)?;
+    println!("begin");
+    let began = Instant::now();
+    let count: Outcome<u64> = std::thread::scope(|scope| {
+        let readers: Vec<_> =
+            (0..threads).map(|thread| scope.spawn(move || read_for(time, thread * keys / threads))).collect();
+        readers.into_iter().map(|reader| reader.join().map_err(|_| "a reader panicked")?).sum()
+    });
+    println!("end count={} seconds={}", count?, began.elapsed().as_secs_f64());
+    // The cache must still exist when the memory is read.
+    std::io::stdin().read_to_end(&mut Vec::new())?;
     Ok(())
 }
 

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 use kvorum_testkit::process::Signal;
 
 use super::program::{Client, Counted, Running};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::load::{Load, Source};
-use crate::requests::{self, PUT, VALUE_BYTES};
+use crate::requests::{self, PUT, TXN, VALUE_BYTES};
 use crate::server::{Program, Server};
-use crate::trial::Trial;
+use crate::trial::{self, Trial};
+use crate::wire;
 
 /// The settings that all clients share.
 pub struct Settings {
@@ -35,8 +37,10 @@ pub struct Case {
     pub about: &'static str,
     /// The programs' name for the case.
     call: &'static str,
-    /// Requests in flight, or watches.
+    /// Requests in flight, watches, or threads that read a cache.
     concurrency: usize,
+    /// How many keys there are to cache, and the size of their values.
+    cached: Option<(u64, usize)>,
     disruption: Option<Disruption>,
 }
 
@@ -49,11 +53,15 @@ enum Disruption {
 }
 
 const fn load(name: &'static str, about: &'static str, call: &'static str, concurrency: usize) -> Case {
-    Case { name, about, call, concurrency, disruption: None }
+    Case { name, about, call, concurrency, cached: None, disruption: None }
 }
 
 const fn failover(name: &'static str, about: &'static str, call: &'static str, disruption: Disruption) -> Case {
-    Case { name, about, call, concurrency: 1, disruption: Some(disruption) }
+    Case { name, about, call, concurrency: 1, cached: None, disruption: Some(disruption) }
+}
+
+const fn cache(name: &'static str, about: &'static str, keys: u64, value_bytes: usize, threads: usize) -> Case {
+    Case { cached: Some((keys, value_bytes)), ..load(name, about, "cache", threads) }
 }
 
 pub const ALL: &[Case] = &[
@@ -67,6 +75,11 @@ pub const ALL: &[Case] = &[
     failover("leader-put", "puts, the leader is killed", "failover-put", Disruption::KillLeader),
     failover("silent-get", "gets, a follower falls silent", "failover-get", Disruption::StopFollower),
     failover("silent-put", "puts, a follower falls silent", "failover-put", Disruption::StopFollower),
+    cache("cache-100k", "local gets, 100,000 keys of 256 B", 100_000, VALUE_BYTES, 1),
+    cache("cache-1m", "local gets, 1,000,000 keys of 256 B", 1_000_000, VALUE_BYTES, 1),
+    cache("cache-100k-small", "local gets, 100,000 keys of 32 B", 100_000, 32, 1),
+    cache("cache-1m-small", "local gets, 1,000,000 keys of 32 B", 1_000_000, 32, 1),
+    cache("cache-100k-2", "local gets on 2 threads, 100,000 keys of 256 B", 100_000, VALUE_BYTES, 2),
 ];
 
 /// The servers of one run.
@@ -80,10 +93,18 @@ impl Case {
         self.disruption.is_some()
     }
 
+    pub fn is_cache(&self) -> bool {
+        self.cached.is_some()
+    }
+
     /// Starts the servers that the case needs.
     pub fn prepare(&self, server: &Program, settings: &Settings) -> Result<Servers, String> {
         if self.disruption.is_none() {
-            return Server::start(server, &settings.folder).map(Servers::One);
+            let server = Server::start(server, &settings.folder)?;
+            if let Some((keys, value_bytes)) = self.cached {
+                fill_for_cache(&server, keys, value_bytes)?;
+            }
+            return Ok(Servers::One(server));
         }
         let trial = Trial {
             start_line: None,
@@ -111,6 +132,20 @@ impl Servers {
             (Servers::Three(_), None) => Err("a cluster without disruption".to_owned()),
         }
     }
+}
+
+fn fill_for_cache(server: &Server, keys: u64, value_bytes: usize) -> Result<(), String> {
+    const KEYS_PER_TXN: u64 = 100;
+    let put = move |number: u64| {
+        let (key, value) = (requests::key("cache/", number), requests::value(value_bytes, number));
+        RequestOp { request: Some(request_op::Request::RequestPut(PutRequest { key, value, ..Default::default() })) }
+    };
+    let txns = requests::each(TXN, keys / KEYS_PER_TXN, move |txn| {
+        let success = (txn * KEYS_PER_TXN..(txn + 1) * KEYS_PER_TXN).map(put).collect();
+        wire::frame(&TxnRequest { success, ..Default::default() })
+    });
+    let control = Arc::new(Control::default());
+    trial::finish(Load { connections: 1, streams: 4, ..txns }.spawn(server.address(), &control), &control)
 }
 
 /// Puts in flight in the watch case: more than one, so that the server is never idle, but few, so that etcd's watchers

@@ -27,7 +27,8 @@ pub struct Counted {
     pub count: f64,
     pub seconds: f64,
     pub cpu_seconds: f64,
-    /// The program's other results by name: `p50_us`, `p99_us`, `failed`, `longest_us`.
+    /// The program's other results by name: `p50_us`, `p99_us`, `failed`, `longest_us`; and its resident memory,
+    /// `ready_bytes` and `end_bytes`.
     pub others: BTreeMap<String, f64>,
 }
 
@@ -45,6 +46,7 @@ pub struct Running {
     child: Child,
     lines: Receiver<(String, Instant)>,
     cpu_at_begin: Duration,
+    bytes_when_ready: u64,
 }
 
 impl Running {
@@ -72,8 +74,9 @@ impl Running {
                 }
             }
         });
-        let mut running = Running { child, lines, cpu_at_begin: Duration::ZERO };
+        let mut running = Running { child, lines, cpu_at_begin: Duration::ZERO, bytes_when_ready: 0 };
         running.wait_for("ready")?;
+        running.bytes_when_ready = usage::memory(running.child.id())?.resident_bytes;
         Ok(running)
     }
 
@@ -89,6 +92,8 @@ impl Running {
         let text = self.wait_for("end ")?;
         let cpu_seconds = (usage::cpu_time(self.child.id())?.saturating_sub(self.cpu_at_begin)).as_secs_f64();
         let mut others = numbers(&text)?;
+        others.insert("ready_bytes".to_owned(), self.bytes_when_ready as f64);
+        others.insert("end_bytes".to_owned(), usage::memory(self.child.id())?.resident_bytes as f64);
         let mut take = |name: &str| others.remove(name).ok_or_else(|| format!("no {name} in {text:?}"));
         let (count, seconds) = (take("count")?, take("seconds")?);
         Ok(Counted { count, seconds, cpu_seconds, others })

@@ -44,6 +44,10 @@ impl Table {
         }
         row(label("per second"), 0, true, &|counted| counted.count / counted.seconds);
         row(label("client CPU µs each"), 2, false, &|counted| counted.cpu_seconds * 1e6 / counted.count.max(1.0));
+        if case.is_cache() {
+            row(label("resident MB after loading"), 1, false, &|counted| other("ready_bytes")(counted) / 1e6);
+            row(label("resident MB after the gets"), 1, false, &|counted| other("end_bytes")(counted) / 1e6);
+        }
         if runs.iter().flatten().flatten().any(|counted| counted.others.contains_key("p50_us")) {
             row(label("p50 µs"), 0, false, &other("p50_us"));
             row(label("p99 µs"), 0, false, &other("p99_us"));

@@ -1,0 +1,130 @@
+//! The calls that a cache makes. It reads nothing outside of its prefix, since its user may have no other permission.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use super::tree::{Builder, Size};
+use super::view::View;
+use crate::client::Client;
+use crate::error::{Code, Error, ErrorKind, Result};
+use crate::keys::prefix_end;
+use crate::response::{Header, KeyValue, ResponseHeader};
+use crate::watcher::{Watch, Watcher};
+
+/// How many keys, or bytes of values, one read of a comparison covers: etcd loads them all.
+const COMPARED_KEYS_MAX: i64 = 10_000;
+const COMPARED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// A prefix in a cluster.
+pub struct Source {
+    pub client: Client,
+    pub prefix: Bytes,
+    pub memory_bytes_max: usize,
+}
+
+impl Source {
+    /// The cluster and its revision, from a linearizable read.
+    pub async fn header(&self) -> Result<ResponseHeader> {
+        Ok(self.client.get(self.first_key()).count_only().await?.header())
+    }
+
+    /// Watches from a revision that the cache already has: after a compaction at the first revision of a watch, older
+    /// versions of etcd leave out its deletions. The stream is not shared, because they also let the answer to anybody's
+    /// progress request overtake events.
+    pub async fn watch(&self, revision: i64) -> Result<(Watcher, Watch)> {
+        let watcher = self.client.watcher().with_own_stream();
+        let watch = watcher.watch(&self.prefix).prefix().from_revision(revision).without_resuming().await?;
+        Ok((watcher, watch))
+    }
+
+    /// Reads all keys.
+    pub async fn load(&self, revision: i64) -> Result<View> {
+        let mut chunks = self.client.get(&self.prefix).prefix().at_revision(revision).stream();
+        let mut builder = Builder::default();
+        while let Some(chunk) = chunks.next().await {
+            self.check_size(builder.extend(&chunk?.kvs))?;
+        }
+        Ok(View { prefix: self.prefix.clone(), tree: Arc::new(builder.finish()), revision })
+    }
+
+    pub fn check_size(&self, size: Size) -> Result<()> {
+        if size.bytes <= self.memory_bytes_max {
+            return Ok(());
+        }
+        let (prefix, max) = (self.prefix.escape_ascii(), self.memory_bytes_max);
+        let text = format!("the cache of \"{prefix}\" needs more than its limit of {max} bytes");
+        let error = Error::new(ErrorKind::TooLarge, Code::ResourceExhausted, text);
+        Err(error.with_hint("raise `memory_bytes_max`, or cache fewer keys"))
+    }
+
+    /// Whether the cluster has the keys of the view at a revision. Each part of the range must have as many keys as in
+    /// the view, and the same newest ones, so the server reads all keys but sends few.
+    pub async fn matches(&self, view: &View, revision: i64) -> Result<bool> {
+        let mut keys = view.iter().peekable();
+        let mut first = self.first_key();
+        loop {
+            let (mut count, mut bytes, mut newest_revision) = (0, 0, 0);
+            let mut newest: Vec<KeyValue> = Vec::new();
+            while let Some(kv) = keys.next_if(|_| count < COMPARED_KEYS_MAX && bytes < COMPARED_BYTES_MAX) {
+                (count, bytes) = (count + 1, bytes + kv.value.len());
+                if kv.mod_revision > newest_revision {
+                    newest_revision = kv.mod_revision;
+                    newest.clear();
+                }
+                if kv.mod_revision == newest_revision {
+                    newest.push(kv);
+                }
+            }
+            let next = keys.peek().map(|kv| kv.key.clone());
+            let read = self.client.get(first).to(next.clone().unwrap_or_else(|| prefix_end(&self.prefix)));
+            let limit = i64::try_from(newest.len() + 1).unwrap_or(i64::MAX);
+            let found = read.at_revision(revision).min_mod_revision(newest_revision).limit(limit).await?;
+            if found.count != count || found.kvs != newest {
+                return Ok(false);
+            }
+            let Some(next) = next else { return Ok(true) };
+            first = next;
+        }
+    }
+
+    /// Whether this member answers a progress request only after all earlier events. If no endpoint is that member, as
+    /// behind a proxy, those that answer stand for it.
+    pub async fn orders_progress(&self, member_id: u64) -> bool {
+        let status = |endpoint: String| async move { self.client.maintenance().at(&endpoint).status().await };
+        let mut answers: FuturesUnordered<_> = self.client.endpoints().into_iter().map(status).collect();
+        let mut others = None;
+        while let Some(answer) = answers.next().await {
+            let Ok(status) = answer else { continue };
+            let is_ordered = version_orders_progress(&status.version);
+            if status.header().member_id == member_id {
+                return is_ordered;
+            }
+            others = Some(others.unwrap_or(true) && is_ordered);
+        }
+        others == Some(true)
+    }
+
+    fn first_key(&self) -> Bytes {
+        if self.prefix.is_empty() { Bytes::from_static(&[0]) } else { self.prefix.clone() }
+    }
+}
+
+fn version_orders_progress(version: &str) -> bool {
+    let numbers: Vec<u64> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    let corrected: &[u64] = if numbers.starts_with(&[3, 4]) { &[3, 4, 31] } else { &[3, 5, 13] };
+    numbers.as_slice() >= corrected
+}
+
+#[cfg(test)]
+mod tests {
+    use super::version_orders_progress;
+
+    #[test]
+    fn progress_is_trusted_from_the_corrected_versions_on() {
+        assert!(["3.4.31", "3.5.13", "3.6.0-rc.1", "3.10.0", "4.0.0"].into_iter().all(version_orders_progress));
+        assert!(!["3.3.40", "3.4.30", "3.5.12", "3.5", ""].into_iter().any(version_orders_progress));
+    }
+}

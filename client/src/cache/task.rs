@@ -1,0 +1,304 @@
+//! The background task of a cache. It follows one watch at a time, confirms that the keys are current, and after any
+//! interruption compares them with the cluster or loads them again. It must never publish keys with a revision at which
+//! the cluster had others.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::source::Source;
+use super::state::{Backlog, ResetReason, Shared, State};
+use super::view::View;
+use crate::backoff::Backoff;
+use crate::error::{Error, ErrorKind, EtcdError, Result, Sent};
+use crate::response::{Event, EventExt, ResponseHeader};
+use crate::runtime;
+use crate::watcher::{Watch, Watcher, history};
+
+/// How long a watch may stay at one revision while the cluster is ahead. Then it is replaced.
+const STALL_MAX: Duration = Duration::from_secs(10);
+
+/// Pauses between progress requests, since a member ignores one while the watch catches up. The first is also how long
+/// events may take before a comparison starts.
+const PROGRESS_PAUSE_MIN: Duration = Duration::from_millis(10);
+const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// How many progress requests a stream gets before its first answer. etcd's gRPC proxy logs an error for each.
+const UNANSWERED_REQUESTS_MAX: u64 = 100;
+
+/// A periodic check that may need a comparison is followed by a pause at least this many times as long.
+const COMPARISON_PAUSE_FACTOR: u32 = 20;
+
+/// How often the first load starts over because its revision was compacted.
+const FIRST_LOADS_MAX: usize = 5;
+
+pub struct Task {
+    source: Source,
+    check_interval: Duration,
+    pub shared: Arc<Shared>,
+    /// The cluster that the keys come from.
+    cluster_id: u64,
+    /// All events up to this revision have arrived. After a comparison, the view's revision may be higher.
+    watched_revision: AtomicI64,
+}
+
+/// A watch, and the stream that it has to itself.
+type Stream = (Watcher, Watch);
+
+/// What is known about progress requests on one stream.
+#[derive(Default)]
+struct Progress {
+    is_ordered: AtomicBool,
+    was_answered: AtomicBool,
+    requests: AtomicU64,
+}
+
+impl Progress {
+    async fn keep_requesting(&self, watcher: &Watcher) -> Infallible {
+        let mut backoff = Backoff::new(PROGRESS_PAUSE_MIN, PROGRESS_PAUSE_MAX);
+        loop {
+            if self.is_ordered.load(Ordering::Relaxed)
+                && (self.was_answered.load(Ordering::Relaxed)
+                    || self.requests.fetch_add(1, Ordering::Relaxed) < UNANSWERED_REQUESTS_MAX)
+            {
+                watcher.request_progress();
+            }
+            sleep(backoff.pause()).await;
+        }
+    }
+}
+
+impl Task {
+    /// Loads the keys for the first time.
+    pub async fn start(source: Source, check_interval: Duration) -> Result<(Self, Stream)> {
+        let confirmed_at = Instant::now();
+        let mut loads = 1;
+        let (header, stream, view) = loop {
+            match load(&source).await {
+                Err(error) if error.is(EtcdError::Compacted) && loads < FIRST_LOADS_MAX => loads += 1,
+                loaded => break loaded?,
+            }
+        };
+        let state =
+            State { view: Ok(view), confirmed_at, confirmed_requests: 0, error: None, backlog: Backlog::default() };
+        let shared = Shared { state: watch::Sender::new(state), requests: AtomicU64::new(0), requested: Notify::new() };
+        let (shared, watched_revision) = (Arc::new(shared), AtomicI64::new(header.revision));
+        Ok((Self { source, check_interval, shared, cluster_id: header.cluster_id, watched_revision }, stream))
+    }
+
+    /// Runs until an error that no retry can cure.
+    pub async fn run(mut self, stream: Stream) {
+        let mut backoff = self.source.client.connection().backoff();
+        let (mut opened, mut reload) = (Ok(stream), None);
+        loop {
+            let began = Instant::now();
+            let Err(error) = match opened {
+                Ok(stream) => self.follow(stream).await,
+                Err(error) => Err(error),
+            };
+            if is_final(&error) {
+                return self.end(error);
+            }
+            if error.kind() == ErrorKind::HistoryChanged || error.is(EtcdError::FutureRev) {
+                reload = Some(ResetReason::HistoryChanged);
+            } else if error.is(EtcdError::Compacted) {
+                reload.get_or_insert(ResetReason::Compacted);
+            }
+            if self.shared.state.borrow().confirmed_at >= began {
+                backoff.reset();
+            }
+            self.report(error);
+            sleep(backoff.pause()).await;
+            opened = match reload {
+                Some(reason) => self.reload(reason).await.inspect(|_| reload = None),
+                None => self.resume().await,
+            };
+        }
+    }
+
+    async fn reload(&mut self, reason: ResetReason) -> Result<Stream> {
+        let (header, stream, view) = load(&self.source).await?;
+        let reason =
+            if history::continues(self.seen()?, header).is_ok() { reason } else { ResetReason::HistoryChanged };
+        (self.cluster_id, self.watched_revision) = (header.cluster_id, AtomicI64::new(header.revision));
+        self.publish(view, |backlog| backlog.reset(reason));
+        Ok(stream)
+    }
+
+    /// Continues with a new watch. The comparison finds a restored cluster that has passed the cache's revision.
+    async fn resume(&self) -> Result<Stream> {
+        let stream = self.source.watch(self.watched_revision.load(Ordering::Relaxed)).await?;
+        self.current_revision().await?;
+        let view = self.view()?;
+        if !self.source.matches(&view, view.revision).await? {
+            return Err(Error::history_changed(format!("it has other keys at revision {}", view.revision)));
+        }
+        Ok(stream)
+    }
+
+    async fn follow(&self, (watcher, mut watch): Stream) -> Result<Infallible> {
+        let progress = Progress::default();
+        let member_id = watch.created().member_id;
+        let learn_version = async {
+            progress.is_ordered.store(self.source.orders_progress(member_id).await, Ordering::Relaxed);
+            pending().await
+        };
+        let apply_all = async {
+            loop {
+                let response = watch.next().await.ok_or_else(runtime::ended)??;
+                if !response.is_progress() {
+                    self.apply(response.events)?;
+                } else if progress.is_ordered.load(Ordering::Relaxed) {
+                    progress.was_answered.store(true, Ordering::Relaxed);
+                    self.watched_revision.fetch_max(response.header.revision, Ordering::Relaxed);
+                    self.advance(View { revision: response.header.revision, ..self.view()? });
+                }
+                // Answers may be waiting, and subscribers on this thread need their turn.
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = apply_all => ended,
+            ended = self.keep_confirming(&watcher, &progress) => ended,
+            never = learn_version => never,
+        }
+    }
+
+    fn apply(&self, mut events: Vec<Event>) -> Result<()> {
+        let watched = self.watched_revision.load(Ordering::Relaxed);
+        events.retain(|event| event.revision() > watched);
+        let Some(revision) = events.last().map(EventExt::revision) else { return Ok(()) };
+        let mut view = self.view()?;
+        let tree = Arc::make_mut(&mut view.tree);
+        for event in events.iter().filter(|event| event.revision() > view.revision) {
+            tree.set(event.key(), event.kv.as_ref().filter(|_| !event.is_delete()));
+        }
+        self.source.check_size(tree.size())?;
+        view.revision = view.revision.max(revision);
+        self.watched_revision.store(revision, Ordering::Relaxed);
+        self.publish(view, |backlog| backlog.push(events));
+        Ok(())
+    }
+
+    /// Brings the view to the cluster's revision: at once, on request, and periodically.
+    async fn keep_confirming(&self, watcher: &Watcher, progress: &Progress) -> Result<Infallible> {
+        let mut backoff = self.source.client.connection().backoff();
+        loop {
+            let (began, requests) = (Instant::now(), self.shared.requests.load(Ordering::SeqCst));
+            match self.confirm(watcher, progress).await {
+                Ok(true) => backoff.reset(),
+                Ok(false) => return Err(Error::deadline("the watch does not catch up with the cluster", Sent::Never)),
+                // The watch may still work.
+                Err(error) if error.is_transient() || error.is(EtcdError::Compacted) => {
+                    self.report(error);
+                    sleep(backoff.pause()).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
+            self.shared.state.send_modify(|state| {
+                (state.confirmed_at, state.confirmed_requests, state.error) = (began, requests, None);
+            });
+            let factor = if progress.was_answered.load(Ordering::Relaxed) { 0 } else { COMPARISON_PAUSE_FACTOR };
+            timeout(self.check_interval.max(began.elapsed() * factor), self.shared.requested.notified()).await.ok();
+        }
+    }
+
+    /// Waits until the view has the cluster's current revision. False if the watch stalls before.
+    async fn confirm(&self, watcher: &Watcher, progress: &Progress) -> Result<bool> {
+        let revision = self.current_revision().await?;
+        let (mut states, mut changes) = (self.shared.state.subscribe(), self.shared.state.subscribe());
+        let reached = states.wait_for(|state| state.view.as_ref().is_ok_and(|view| view.revision >= revision));
+        let compare_or_stall = async {
+            loop {
+                sleep(PROGRESS_PAUSE_MIN).await;
+                let view = changes.borrow_and_update().view.clone()?;
+                // Without progress notifications, only a comparison shows that the writes concerned other keys.
+                if !progress.was_answered.load(Ordering::Relaxed) && self.source.matches(&view, revision).await? {
+                    self.advance(View { revision, ..view });
+                    return Ok(true);
+                }
+                if timeout(STALL_MAX, changes.changed()).await.is_err() {
+                    return Ok(false);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = reached => Ok(true),
+            never = progress.keep_requesting(watcher) => match never {},
+            confirmed = compare_or_stall => confirmed,
+        }
+    }
+
+    /// The cluster's revision. Fails if the view cannot be from its history.
+    async fn current_revision(&self) -> Result<i64> {
+        let seen = self.seen()?;
+        let current = self.source.header().await?;
+        history::continues(seen, current)?;
+        Ok(current.revision)
+    }
+
+    fn seen(&self) -> Result<ResponseHeader> {
+        Ok(ResponseHeader { cluster_id: self.cluster_id, revision: self.view()?.revision, ..ResponseHeader::default() })
+    }
+
+    fn view(&self) -> Result<View> {
+        self.shared.state.borrow().view.clone()
+    }
+
+    /// Publishes a view that has no new events, unless a later one is published.
+    fn advance(&self, view: View) {
+        if self.view().is_ok_and(|published| published.revision < view.revision) {
+            self.publish(view, |_| {});
+        }
+    }
+
+    fn publish(&self, view: View, record: impl FnOnce(&mut Backlog)) {
+        // The old keys are freed after readers can continue.
+        let mut view = Ok(view);
+        self.shared.state.send_modify(|state| {
+            std::mem::swap(&mut state.view, &mut view);
+            record(&mut state.backlog);
+        });
+    }
+
+    fn report(&self, error: Error) {
+        tracing::debug!(%error, "a cache is not up to date; trying again");
+        self.shared.state.send_modify(|state| state.error = Some(error));
+    }
+
+    fn end(&self, error: Error) {
+        self.shared.state.send_modify(|state| {
+            if state.view.is_ok() {
+                (state.view, state.error) = (Err(error.clone()), Some(error));
+                state.backlog.clear();
+            }
+        });
+    }
+}
+
+impl Drop for Task {
+    /// Readers must not get old keys forever after the runtime has ended.
+    fn drop(&mut self) {
+        self.end(runtime::ended());
+    }
+}
+
+/// Reads the current keys. The watch comes first, so that a restore during the read breaks it.
+async fn load(source: &Source) -> Result<(ResponseHeader, Stream, View)> {
+    let header = source.header().await?;
+    let stream = source.watch(header.revision).await?;
+    Ok((header, stream, source.load(header.revision).await?))
+}
+
+fn is_final(error: &Error) -> bool {
+    use EtcdError::{AuthFailed, PermissionDenied, UserEmpty};
+    matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::Etcd(AuthFailed | PermissionDenied | UserEmpty))
+}
