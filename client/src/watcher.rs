@@ -61,7 +61,9 @@ use crate::response::{Event, ResponseHeader};
 use crate::transport::{BoxFuture, Sent};
 use crate::{runtime, streaming};
 
-use task::{Command, Item, Task};
+use task::{Command, Task};
+
+type Item = Result<WatchResponse, WatchError>;
 
 /// How many events may wait for one consumer before its watch is paused. The answer that exceeds the limit is still accepted.
 pub const BUFFERED_EVENTS_MAX: usize = 1_024;

@@ -35,7 +35,7 @@ commands:
                    the same on slow disks and networks; by default with a steady load at each of three members
   compare (--before PATH | --with audit,traces,console) [the same options]
                    measure what a change or a feature costs, with margins of error; use many short runs
-  compare-clients --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--markdown]
+  compare-clients --etcd PATH [--kvorum PATH] [--client NAME=PATH] [--only CASE,...] [--seconds N] [--runs N] [--markdown]
                    compare the speed of our client with Go's clientv3 and the crate etcd-client, on etcd and Kvorum
   dist [--arm64] [--profile NAME | --programs FOLDER]
                    make the packages of a release; the first build takes many minutes. See docs/packages.md

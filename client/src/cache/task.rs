@@ -31,7 +31,7 @@ const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How many progress requests a stream gets before its first answer. etcd's gRPC proxy logs an error for each.
 const UNANSWERED_REQUESTS_MAX: u64 = 100;
 
-/// A periodic check that may need a comparison is followed by a pause at least this many times as long.
+/// After a comparison, the next periodic check waits at least this many times as long as it took.
 const COMPARISON_PAUSE_FACTOR: u32 = 20;
 
 /// How often the first load starts over because its revision was compacted.
@@ -191,9 +191,9 @@ impl Task {
         let mut backoff = self.source.client.connection().backoff();
         loop {
             let (began, requests) = (Instant::now(), self.shared.requests.load(Ordering::SeqCst));
-            match self.confirm(watcher, progress).await {
-                Ok(true) => backoff.reset(),
-                Ok(false) => return Err(Error::deadline("the watch does not catch up with the cluster", Sent::Never)),
+            let comparison_time = match self.confirm(watcher, progress).await {
+                Ok(Some(comparison_time)) => comparison_time,
+                Ok(None) => return Err(Error::deadline("the watch does not catch up with the cluster", Sent::Never)),
                 // The watch may still work.
                 Err(error) if error.is_transient() || error.is(EtcdError::Compacted) => {
                     self.report(error);
@@ -201,37 +201,39 @@ impl Task {
                     continue;
                 }
                 Err(error) => return Err(error),
-            }
+            };
+            backoff.reset();
             self.shared.state.send_modify(|state| {
                 (state.confirmed_at, state.confirmed_requests, state.error) = (began, requests, None);
             });
-            let factor = if progress.was_answered.load(Ordering::Relaxed) { 0 } else { COMPARISON_PAUSE_FACTOR };
-            timeout(self.check_interval.max(began.elapsed() * factor), self.shared.requested.notified()).await.ok();
+            let pause = self.check_interval.max(comparison_time * COMPARISON_PAUSE_FACTOR);
+            timeout(pause, self.shared.requested.notified()).await.ok();
         }
     }
 
-    /// Waits until the view has the cluster's current revision. False if the watch stalls before.
-    async fn confirm(&self, watcher: &Watcher, progress: &Progress) -> Result<bool> {
+    /// Waits until the view has the cluster's current revision. Returns the time of the comparison that showed it, or
+    /// zero; None if the watch stalls before.
+    async fn confirm(&self, watcher: &Watcher, progress: &Progress) -> Result<Option<Duration>> {
         let revision = self.current_revision().await?;
         let (mut states, mut changes) = (self.shared.state.subscribe(), self.shared.state.subscribe());
         let reached = states.wait_for(|state| state.view.as_ref().is_ok_and(|view| view.revision >= revision));
         let compare_or_stall = async {
             loop {
                 sleep(PROGRESS_PAUSE_MIN).await;
-                let view = changes.borrow_and_update().view.clone()?;
+                let (view, began) = (changes.borrow_and_update().view.clone()?, Instant::now());
                 // Without progress notifications, only a comparison shows that the writes concerned other keys.
                 if !progress.was_answered.load(Ordering::Relaxed) && self.source.matches(&view, revision).await? {
                     self.advance(View { revision, ..view });
-                    return Ok(true);
+                    return Ok(Some(began.elapsed()));
                 }
                 if timeout(STALL_MAX, changes.changed()).await.is_err() {
-                    return Ok(false);
+                    return Ok(None);
                 }
             }
         };
         tokio::select! {
             biased;
-            _ = reached => Ok(true),
+            _ = reached => Ok(Some(Duration::ZERO)),
             never = progress.keep_requesting(watcher) => match never {},
             confirmed = compare_or_stall => confirmed,
         }

@@ -7,8 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::AbortHandle;
 
-use super::WatchError;
-use super::task::Item;
+use super::{Item, WatchError};
 use crate::buffer::{Buffer, Hold};
 use crate::connection::Connection;
 use crate::error::{Error, EtcdError, Result};

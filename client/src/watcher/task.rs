@@ -11,7 +11,7 @@ use kvorum_api::etcdserverpb::{
 use tokio::sync::oneshot;
 
 use super::history::History;
-use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, WatchError, WatchResponse};
+use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
 use crate::error::{Code, Error, ErrorKind, EtcdError};
@@ -21,8 +21,6 @@ use crate::streaming::Owner;
 
 /// The watch id in answers about all watches, or about a refused one.
 const NO_ID: i64 = -1;
-
-pub type Item = Result<WatchResponse, WatchError>;
 
 /// Commands from watchers and watches to the task.
 pub enum Command {

@@ -226,7 +226,9 @@ async fn behind_a_grpc_proxy(mut server: Restorable) {
     let (_proxy, client) = server.grpc_proxy().await;
     server.put("app/a", "saved").await;
     server.save().await;
-    let caches = [Cache::of(&client, "app/").await.unwrap(), Cache::of(&client, "app/").await.unwrap()];
+    // Behind etcd's proxy, only a check notices the restore.
+    let cache = || Cache::of(&client, "app/").check_interval(Duration::from_millis(50));
+    let caches = [cache().await.unwrap(), cache().await.unwrap()];
     for key in ["app/a", "other", "app/b", "other"] {
         server.put(key, "lost").await;
         for cache in &caches {

@@ -163,6 +163,8 @@ async fn a_member_that_lags_is_not_reported(binary: PathBuf) {
     };
 
     network.set_boundary(&[lagging], Flow::Cut, Flow::Cut);
+    let isolated = Client::connect_with(config(&urls[lagging])).await.unwrap();
+    while isolated.get("a").serializable().await.unwrap().revision() >= put().await - 1 {}
     read_until(put().await).await;
     proxy.set_target(address(&urls[lagging]));
     // The watch's reads go to a member without a quorum, then to a learner, then to a member that can answer.
