@@ -153,7 +153,13 @@ impl Copier {
         let outcome = self.copy_updates(&mut mirror, &mut copied).await;
         outcome.map_err(|error| {
             let (text, next) = (error_text(&error), copied + 1);
-            Failure::new(EXIT_ERROR, format!("{text}\nTo continue from here: --rev={next}"))
+            let remedy = if error.kind() == kvorum_client::ErrorKind::HistoryChanged {
+                "The copy may have changes that the source has lost: delete it, and start again without --rev"
+                    .to_owned()
+            } else {
+                format!("To continue from here: --rev={next}")
+            };
+            Failure::new(EXIT_ERROR, format!("{text}\n{remedy}"))
         })
     }
 

@@ -135,7 +135,8 @@ impl Servers {
 }
 
 fn fill_for_cache(server: &Server, keys: u64, value_bytes: usize) -> Result<(), String> {
-    const KEYS_PER_TXN: u64 = 100;
+    // A request must fit into one frame.
+    const KEYS_PER_TXN: u64 = 50;
     let put = move |number: u64| {
         let (key, value) = (requests::key("cache/", number), requests::value(value_bytes, number));
         RequestOp { request: Some(request_op::Request::RequestPut(PutRequest { key, value, ..Default::default() })) }
