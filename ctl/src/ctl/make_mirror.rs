@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use kvorum_client::recipes::mirror::Mirror;
-use kvorum_client::{Client, Delete, Error, Event, EventType, Op, Put};
+use kvorum_client::{Client, Delete, Error, ErrorKind, Event, EventType, Op, Put};
 use tokio::sync::watch;
 
 use super::global::{self, Settings, TlsFiles};
@@ -153,7 +153,7 @@ impl Copier {
         let outcome = self.copy_updates(&mut mirror, &mut copied).await;
         outcome.map_err(|error| {
             let (text, next) = (error_text(&error), copied + 1);
-            let remedy = if error.kind() == kvorum_client::ErrorKind::HistoryChanged {
+            let remedy = if error.kind() == ErrorKind::HistoryChanged {
                 "The copy may have changes that the source has lost: delete it, and start again without --rev"
                     .to_owned()
             } else {
