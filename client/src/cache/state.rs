@@ -156,3 +156,26 @@ fn detached(event: Event) -> Event {
 fn bytes(events: &[Event]) -> usize {
     events.iter().map(|event| size_of::<Event>() + event.key().len() + event.value().len()).sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(revision: i64) -> Event {
+        Event { kv: Some(KeyValue { mod_revision: revision, ..KeyValue::default() }), ..Event::default() }
+    }
+
+    #[test]
+    fn a_subscriber_gets_no_event_that_its_view_is_ahead_of() {
+        let view = View { prefix: Bytes::new(), tree: Arc::default(), revision: 5 };
+        let (mut backlog, mut cursor) = (Backlog::default(), None);
+        backlog.push(vec![event(2)]);
+        assert_eq!(backlog.bytes, 0, "nothing is kept without subscribers");
+        assert!(matches!(backlog.next(&mut cursor, &view), Some(Update::Reset { .. })));
+        backlog.push(vec![event(3)]);
+        backlog.push(vec![event(5), event(6)]);
+        let next = backlog.next(&mut cursor, &view);
+        assert!(matches!(&next, Some(Update::Changed { events, revision: 6 }) if events.len() == 1), "{next:?}");
+        assert!(backlog.next(&mut cursor, &view).is_none());
+    }
+}

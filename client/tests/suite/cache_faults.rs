@@ -3,19 +3,21 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_client::cache::{Cache, ResetReason, Update};
 use kvorum_client::{Client, Delete, EventExt, Header, KeyValue, Put};
+use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::eventually;
+use kvorum_testkit::wait::{self, eventually};
 use parking_lot::Mutex;
 
 use crate::cache::assert_current;
-use crate::restorable::{OTHER_ID, Restorable, tests_with_restores};
-use crate::world::{Kind, Mode};
+use crate::restorable::{OTHER_ID, Restorable, config, tests_with_restores};
+use crate::world::{Kind, Mode, retry_transient};
 
 tests_with_restores!(the_cache_equals_the_server);
 
@@ -35,6 +37,8 @@ enum Fault {
     RestoreAndOvertake,
     /// The same, but the cache has seen no change of its keys since the snapshot.
     RestoreIdleAndOvertake,
+    /// The same, and the only difference is that an old key is deleted.
+    RestoreIdleAndDelete,
     RestoreWithOtherId,
     RestoreWithBump,
 }
@@ -139,8 +143,16 @@ async fn the_cache_equals_the_server(mut server: Restorable) {
     let sampler = tokio::spawn(sample(cache.clone(), Arc::clone(&observed)));
     eventually(|| observed.lock().resets == [ResetReason::Subscribed]).await;
 
-    let restores = [Restore, RestoreAndOvertake, RestoreIdleAndOvertake, RestoreWithBump, RestoreWithOtherId];
-    let faults = [[Kill, Stall, Compact(Mode::Swallow), Compact(Mode::Pass), Compact(Mode::Cut)], restores].concat();
+    let restores = [
+        Restore,
+        RestoreAndOvertake,
+        RestoreIdleAndOvertake,
+        RestoreIdleAndDelete,
+        RestoreWithBump,
+        RestoreWithOtherId,
+    ];
+    let faults =
+        [&[Kill, Stall, Compact(Mode::Swallow), Compact(Mode::Pass), Compact(Mode::Cut)][..], &restores].concat();
     for fault in faults.repeat(tools::number("KVORUM_CACHE_ROUNDS").unwrap_or(1) as usize) {
         println!("{fault:?} at revision {}", writer.revision);
         observed.lock().resets.clear();
@@ -185,11 +197,25 @@ async fn cause(fault: Fault, server: &mut Restorable, writer: &mut Writer, cache
             }
             if mode == Mode::Cut { vec![compacted] } else { vec![None, compacted] }
         }
-        Restore | RestoreAndOvertake | RestoreIdleAndOvertake | RestoreWithOtherId | RestoreWithBump => {
+        Restore
+        | RestoreAndOvertake
+        | RestoreIdleAndOvertake
+        | RestoreIdleAndDelete
+        | RestoreWithOtherId
+        | RestoreWithBump => {
+            writer.put(&server.direct, "app/old").await;
+            writer.put(&server.direct, "app/last").await;
             server.save().await;
             for _ in 0..5 {
                 writer
-                    .put(&server.direct, if matches!(fault, RestoreIdleAndOvertake) { "other" } else { "app/lost" })
+                    .put(
+                        &server.direct,
+                        if matches!(fault, RestoreIdleAndOvertake | RestoreIdleAndDelete) {
+                            "other"
+                        } else {
+                            "app/lost"
+                        },
+                    )
                     .await;
             }
             let seen = assert_current(cache, &server.direct, PREFIX).await.revision();
@@ -203,10 +229,49 @@ async fn cause(fault: Fault, server: &mut Restorable, writer: &mut Writer, cache
             };
             server.restore(flags).await;
             writer.record(&server.direct).await;
+            if matches!(fault, RestoreIdleAndDelete) {
+                server.direct.delete("app/old").await.unwrap();
+            }
             while !matches!(fault, Restore) && writer.revision <= seen {
-                writer.put(&server.direct, &format!("app/0/{}", writer.revision % 6)).await;
+                writer
+                    .put(&server.direct, if matches!(fault, RestoreIdleAndDelete) { "other" } else { "app/new" })
+                    .await;
             }
             if is_bumped { vec![compacted, changed] } else { vec![changed] }
         }
+    }
+}
+
+#[test]
+fn in_a_kvorum_cluster() {
+    wait::run(members_are_killed(&tools::kvorum()));
+}
+
+#[test]
+fn in_an_etcd_cluster() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    wait::run(members_are_killed(&etcd));
+}
+
+/// Each member is down in turn, so the leader and the member of the watch are among them.
+async fn members_are_killed(binary: &Path) {
+    let flags = ["--heartbeat-interval=50", "--election-timeout=500"];
+    let mut cluster = Cluster::bootstrap(&[&Program::new("m", binary); 3], &flags).await;
+    let client = Client::connect_with(config(&cluster.urls().join(","))).await.unwrap();
+    let cache = Cache::of(&client, PREFIX).await.unwrap();
+    // A write that is forwarded to a dead leader waits for its deadline.
+    let impatient = client.with_timeout(Duration::from_secs(1));
+    for victim in 0..3 {
+        cluster.members[victim].kill();
+        for key in ["app/a", "other", "app/b", "other"] {
+            let written = retry_transient(|| impatient.put(key, "").into_future()).await.revision();
+            let views = [cache.view().unwrap(), cache.consistent_view().await.unwrap()];
+            assert!(views[1].revision() >= written);
+            for view in views {
+                let expected = client.get(PREFIX).prefix().at_revision(view.revision()).await.unwrap();
+                assert_eq!(view.iter().collect::<Vec<_>>(), expected.kvs);
+            }
+        }
+        cluster.members[victim].restart().unwrap();
     }
 }

@@ -130,8 +130,8 @@ fn programs(kind: Kind) -> Result<(PathBuf, PathBuf), String> {
 }
 
 /// With short pauses between retries, and time for calls on a busy machine.
-pub fn config(endpoint: &str) -> Config {
-    let config = Config::new([endpoint]).backoff(Duration::from_millis(10), Duration::from_millis(100));
+pub fn config(endpoints: &str) -> Config {
+    let config = Config::new(endpoints).backoff(Duration::from_millis(10), Duration::from_millis(100));
     config.dial_timeout(LONG).request_timeout(LONG)
 }
 
