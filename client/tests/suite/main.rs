@@ -5,6 +5,8 @@
 
 mod auth;
 mod basics;
+mod cache;
+mod cache_faults;
 mod clusters;
 mod deadlines;
 mod diagnostics;
@@ -13,12 +15,14 @@ mod faults;
 mod faulty;
 mod first_steps;
 mod helpers;
+mod histories;
 mod lease;
 mod maintenance;
 mod naming;
 mod ordering;
 mod other_clusters;
 mod recipes;
+mod restorable;
 mod tls;
 mod tracing;
 mod transports;
