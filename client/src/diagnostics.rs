@@ -9,10 +9,18 @@
 //! # Ok(()) }
 //! ```
 
+mod survey;
+
 pub use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, Finding, Interval, LaggingWatcher,
-    MemberActivity, Period, Severity, SlowRequest, SlowRequestsRequest, SlowRequestsResponse, Stage, StageTime, Usage,
+    ActivityRequest, ActivityResponse, Contact, DiagnoseRequest, DiagnoseResponse, ExamineResponse, Finding, Interval,
+    LaggingWatcher, MemberActivity, MemberView, Period, Severity, SlowRequest, SlowRequestsRequest,
+    SlowRequestsResponse, Stage, StageTime, Usage,
 };
+
+#[doc(hidden)]
+pub use survey::{Survey, Unanswered};
+
+use kvorum_api::kvorumpb::ExamineRequest;
 
 use crate::connection::Connection;
 use crate::error::Result;
@@ -60,5 +68,14 @@ impl Diagnostics {
     /// The errors common to all calls.
     pub async fn diagnose(&self) -> Result<DiagnoseResponse> {
         self.connection.call(method::DIAGNOSE, &DiagnoseRequest::default()).await
+    }
+
+    /// Like [`Self::diagnose`], and also who reaches and follows whom, and what was checked. A member that reaches no
+    /// majority cannot know what the others do, and says so: ask another one with [`Self::at`].
+    ///
+    /// # Errors
+    /// The errors common to all calls.
+    pub async fn examine(&self) -> Result<ExamineResponse> {
+        self.connection.call(method::EXAMINE, &ExamineRequest::default()).await
     }
 }

@@ -80,6 +80,8 @@ pub const DOWNGRADE: Method = write("/etcdserverpb.Maintenance/Downgrade");
 pub const ACTIVITY: Method = local("/kvorumpb.Diagnostics/Activity");
 pub const SLOW_REQUESTS: Method = local("/kvorumpb.Diagnostics/SlowRequests");
 pub const DIAGNOSE: Method = local("/kvorumpb.Diagnostics/Diagnose");
+pub const EXAMINE: Method = local("/kvorumpb.Diagnostics/Examine");
+pub const REPORT: Method = local("/kvorumpb.Diagnostics/Report");
 
 pub const AUTH_ENABLE: Method = write("/etcdserverpb.Auth/AuthEnable");
 pub const AUTH_DISABLE: Method = write("/etcdserverpb.Auth/AuthDisable");
@@ -120,6 +122,11 @@ const ALL: &[Method] = &[
     MEMBER_PROMOTE,
     ALARM_GET,
     STATUS,
+    ACTIVITY,
+    SLOW_REQUESTS,
+    DIAGNOSE,
+    EXAMINE,
+    REPORT,
     DEFRAGMENT,
     HASH,
     HASH_KV,

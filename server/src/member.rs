@@ -7,7 +7,7 @@
 //!   only the leader does.
 //! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
-//! - [`diagnostics`]: what this member can tell about itself.
+//! - [`diagnostics`]: what this member can tell about itself; [`reports`]: that of all members, for a diagnosis.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`].
 
@@ -33,6 +33,7 @@ pub mod panic_points;
 pub mod peer_bridge;
 pub mod quota_alarm;
 pub mod quota_recovery;
+pub mod reports;
 pub mod shared_job;
 pub mod snapshot_transfer;
 pub mod task_waits;

@@ -25,6 +25,7 @@ use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use kvorum_disk::wal::Wal;
 use kvorum_disk::{LmdbBackend, RealFileSystem, SnapDirectory};
+use kvorum_replica::auto_compaction::AutoCompaction;
 use kvorum_store::Backend;
 use parking_lot::Mutex;
 
@@ -248,6 +249,7 @@ fn core_config(config: &Config, member_id: u64, cluster_id: u64) -> CoreConfig {
         quota_bytes: config.store.quota_backend_bytes,
         reported_quota: config.store.reported_quota(),
         backend_batch_limit: clamp(config.store.backend_batch_limit).max(1),
+        has_auto_compaction: config.store.auto_compaction != AutoCompaction::Off,
         feature_gates: config.feature_gates.listed().collect(),
         stop_grpc_service_on_defrag: config.feature_gates.stop_grpc_service_on_defrag,
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),

@@ -112,4 +112,6 @@ methods! {
     Activity = "kvorumpb.Diagnostics" / "Activity" "unary";
     SlowRequests = "kvorumpb.Diagnostics" / "SlowRequests" "unary";
     Diagnose = "kvorumpb.Diagnostics" / "Diagnose" "unary";
+    Examine = "kvorumpb.Diagnostics" / "Examine" "unary";
+    Report = "kvorumpb.Diagnostics" / "Report" "unary";
 }

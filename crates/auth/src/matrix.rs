@@ -83,7 +83,9 @@ pub fn row(method: GrpcMethod) -> (RequiredIdentity, DeferredCheck) {
         M::MemberAdd | M::MemberPromote | M::MemberRemove | M::MemberUpdate => {
             (RequiredIdentity::Admin, DeferredCheck::Nothing)
         }
-        M::Activity | M::SlowRequests | M::Diagnose => (RequiredIdentity::Admin, DeferredCheck::Nothing),
+        M::Activity | M::SlowRequests | M::Diagnose | M::Examine | M::Report => {
+            (RequiredIdentity::Admin, DeferredCheck::Nothing)
+        }
     }
 }
 

@@ -60,6 +60,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("diagnostics/activity", "/kvorumpb.Diagnostics/Activity"),
     ("diagnostics/slow-requests", "/kvorumpb.Diagnostics/SlowRequests"),
     ("diagnostics/diagnose", "/kvorumpb.Diagnostics/Diagnose"),
+    ("diagnostics/examine", "/kvorumpb.Diagnostics/Examine"),
+    ("diagnostics/report", "/kvorumpb.Diagnostics/Report"),
 ];
 
 /// All paths of the gateway start with this.

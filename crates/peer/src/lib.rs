@@ -371,6 +371,11 @@ impl PeerTransport {
         self.shared.members.read().peers.values().filter(|peer| peer.status.active_since().is_some()).count()
     }
 
+    /// Connects to members as this transport does.
+    pub fn dialer(&self) -> &Dialer {
+        &self.shared.config.dialer
+    }
+
     /// Traffic metrics of each member.
     pub fn metrics(&self) -> Vec<Arc<PeerMetrics>> {
         self.shared.members.read().peers.values().map(|peer| Arc::clone(&peer.status.metrics)).collect()

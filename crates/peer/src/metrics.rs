@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_base::instruments::{Counter, Gauge, Histogram, Page, labels};
 use parking_lot::Mutex;
+
+use crate::framing::StreamKind;
 
 /// `0.1ms * 2^n`, 16 buckets: etcd's for round-trip times.
 const ROUND_TRIP_BUCKETS: &[f64] = &[
@@ -39,6 +41,63 @@ pub struct PeerMetrics {
     pub snapshot_receive_seconds: Histogram,
     pub round_trip_seconds: Histogram,
     pub probes: Probes,
+    pub streams: StreamHealth,
+}
+
+/// How the connections that this member opens are doing, for the diagnosis of the cluster. Unlike
+/// [`PeerMetrics::active`], it is about one direction.
+#[derive(Default)]
+pub struct StreamHealth {
+    /// For each kind of stream that does not work, and last for the probes: since when, and the last error.
+    failures: Mutex<[Option<(Instant, String)>; PROBE + 1]>,
+    /// When the stream of heartbeats ended.
+    pub ends: RecentEvents,
+}
+
+const PROBE: usize = StreamKind::ALL.len();
+
+impl StreamHealth {
+    /// `None`: the stream was established.
+    pub(crate) fn note(&self, kind: StreamKind, error: Option<String>) {
+        if error.is_none() {
+            self.note_probe(None);
+        }
+        self.set(kind as usize, error);
+    }
+
+    /// Streams outlive a change of the peer URL, a new firewall rule or the end of a certificate. Probes do not.
+    pub(crate) fn note_probe(&self, error: Option<String>) {
+        self.set(PROBE, error);
+    }
+
+    fn set(&self, index: usize, error: Option<String>) {
+        let failure = &mut self.failures.lock()[index];
+        let since = failure.as_ref().map_or_else(Instant::now, |(since, _)| *since);
+        *failure = error.map(|error| (since, error));
+    }
+
+    /// For how long connections have been failing, and why.
+    pub fn failure(&self) -> Option<(Duration, String)> {
+        self.failures.lock().iter().flatten().min().map(|(since, error)| (since.elapsed(), error.clone()))
+    }
+}
+
+/// When something happened, the last [`EVENTS_REMEMBERED`] times.
+#[derive(Default)]
+pub struct RecentEvents(Mutex<VecDeque<Instant>>);
+
+const EVENTS_REMEMBERED: usize = 100;
+
+impl RecentEvents {
+    pub fn note(&self) {
+        let mut events = self.0.lock();
+        events.truncate(EVENTS_REMEMBERED - 1);
+        events.push_front(Instant::now());
+    }
+
+    pub fn count_within(&self, age: Duration) -> u32 {
+        self.0.lock().iter().map(|at| u32::from(at.elapsed() <= age)).sum()
+    }
 }
 
 /// The results of the last probes, for the diagnosis of the cluster. They are not on the page of metrics.
@@ -47,14 +106,37 @@ pub struct Probes {
     round_trips: Mutex<VecDeque<Duration>>,
     /// How far the member's clock is behind this one's; negative if it is ahead.
     pub clock_behind_milliseconds: Gauge,
+    /// Those that succeeded, and those of them that took much longer than usual.
+    pub answered: RecentEvents,
+    pub delayed: RecentEvents,
 }
 
-/// A busy machine delays one probe now and then, but hardly as many as this in a row.
+/// A busy machine, or a member that starts, delays one probe now and then, but hardly as many as this in a row.
 const PROBES_REMEMBERED: usize = 3;
 
+/// A clock is compared only by probes that are faster: it may have been read at any time during the probe.
+const CLOCK_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// TCP sends a lost packet again after this time, at the earliest.
+const RETRANSMISSION_TIME: Duration = Duration::from_millis(200);
+
+/// The handshakes of TCP and TLS, and the request.
+const ROUND_TRIPS_PER_PROBE: u32 = 4;
+
 impl Probes {
+    /// Counts a probe that took this long, with connecting.
+    pub fn note_total(&self, total: Duration) {
+        let Some(round_trip) = self.round_trip() else { return };
+        self.answered.note();
+        if total >= RETRANSMISSION_TIME + ROUND_TRIPS_PER_PROBE * round_trip {
+            self.delayed.note();
+        }
+    }
+
     pub fn note(&self, round_trip: Duration, clock_behind_milliseconds: i64) {
-        self.clock_behind_milliseconds.set(clock_behind_milliseconds);
+        if round_trip < CLOCK_ROUND_TRIP_MAX {
+            self.clock_behind_milliseconds.set(clock_behind_milliseconds);
+        }
         let mut round_trips = self.round_trips.lock();
         if round_trips.len() == PROBES_REMEMBERED {
             round_trips.pop_front();
@@ -62,9 +144,10 @@ impl Probes {
         round_trips.push_back(round_trip);
     }
 
-    /// The shortest round trip of the last probes, or `None` before the first one.
+    /// The shortest round trip of the last probes, or `None` until there were enough.
     pub fn round_trip(&self) -> Option<Duration> {
-        self.round_trips.lock().iter().min().copied()
+        let round_trips = self.round_trips.lock();
+        round_trips.iter().min().copied().filter(|_| round_trips.len() == PROBES_REMEMBERED)
     }
 }
 
@@ -89,6 +172,7 @@ impl PeerMetrics {
             snapshot_receive_seconds: Histogram::new(SNAPSHOT_BUCKETS),
             round_trip_seconds: Histogram::new(ROUND_TRIP_BUCKETS),
             probes: Probes::default(),
+            streams: StreamHealth::default(),
         }
     }
 
@@ -174,11 +258,14 @@ mod tests {
     #[test]
     fn one_slow_probe_does_not_count() {
         let probes = Probes::default();
-        assert_eq!(probes.round_trip(), None);
+        probes.note(Duration::from_secs(4), 2_000);
+        assert_eq!((probes.round_trip(), probes.clock_behind_milliseconds.value()), (None, 0));
         for milliseconds in [100, 2, 90, 80, 70] {
             probes.note(Duration::from_millis(milliseconds), 0);
         }
         assert_eq!(probes.round_trip(), Some(Duration::from_millis(70)));
+        [300, 500, 1_300].map(Duration::from_millis).into_iter().for_each(|total| probes.note_total(total));
+        assert_eq!([&probes.answered, &probes.delayed].map(|events| events.count_within(Duration::MAX)), [3, 2]);
     }
 
     #[test]

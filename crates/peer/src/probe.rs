@@ -1,5 +1,5 @@
-//! Probes one other member every few seconds for its round-trip time and its clock, for the metrics and two log
-//! messages. Nothing else depends on the results.
+//! Probes one other member every few seconds for its round-trip time and its clock, for the metrics, the diagnosis and
+//! two log messages. Nothing else depends on the results.
 
 use std::io;
 use std::sync::Arc;
@@ -22,6 +22,9 @@ use kvorum_base::urls::Url;
 /// etcd's probe interval, which is below the read timeout to keep its connections alive.
 const INTERVAL: Duration = Duration::from_secs(4);
 
+/// The interval after the first successful probes, until the round-trip time is known.
+const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A clock that is further behind than this is logged as a warning, as in etcd.
 const CLOCK_DRIFT_MAX: Duration = Duration::from_secs(1);
 
@@ -33,12 +36,16 @@ pub(crate) async fn run(remote: Arc<Remote>) {
     let mut failures = Failures::default();
     let drifts = RepeatLimit::per_minute(1);
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        let url = remote.pick_url();
+        let is_measuring =
+            !smoothed.is_zero() && failures.count == 0 && remote.status.metrics.probes.round_trip().is_none();
+        tokio::time::sleep(if is_measuring { FIRST_INTERVAL } else { INTERVAL }).await;
+        let (url, began) = (remote.pick_url(), Instant::now());
         let probed = tokio::time::timeout(remote.shared.config.read_timeout, probe(&remote, &url)).await;
         match probed.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "probe: i/o timeout"))) {
             Ok((round_trip, their_time)) => {
                 failures = Failures::default();
+                remote.status.metrics.streams.note_probe(None);
+                remote.status.metrics.probes.note_total(began.elapsed());
                 remote.status.metrics.round_trip_seconds.observe_duration(round_trip);
                 smoothed = smoothed - smoothed / SMOOTHING + round_trip / SMOOTHING;
                 // A clock that is ahead is not logged here: that member's own probe reports the difference.
@@ -52,6 +59,10 @@ pub(crate) async fn run(remote: Arc<Remote>) {
             }
             Err(error) => {
                 remote.url_failed(&url);
+                // One failure may be chance, or one of several URLs.
+                if failures.count > 0 {
+                    remote.status.metrics.streams.note_probe(Some(error.to_string()));
+                }
                 if let Some(failing_for) = failures.next_to_log() {
                     let member = remote.status.describe();
                     // It may have been active between two probes.
@@ -123,8 +134,9 @@ struct Health {
 
 /// The round-trip time, and the member's clock.
 async fn probe(remote: &Remote, url: &Url) -> io::Result<(Duration, SystemTime)> {
-    let started = Instant::now();
     let mut connection = remote.shared.dial(url, remote.shared.config.write_timeout).await?;
+    // The lookup of the name and the handshakes take further round trips.
+    let started = Instant::now();
     let request = request(Method::GET, url, "/raft/probing", Empty::<Bytes>::new())?;
     let mut response = connection.send(request).await?;
     let body = collect(response.body_mut(), PEER_REQUEST_BYTES_MAX, remote.shared.config.read_timeout).await;

@@ -224,12 +224,14 @@ impl Remote {
                 Ok(dialed) => dialed,
                 Err(error) => {
                     self.url_failed(&url);
+                    self.status.metrics.streams.note(kind, Some(error.to_string()));
                     self.status.deactivate(kind.name(), "dial", &error.to_string());
                     self.check_process_ended(&error);
                     continue;
                 }
             };
             self.refused_dials.store(0, Ordering::Relaxed);
+            self.status.metrics.streams.note(kind, None);
             self.status.activate();
             tracing::info!(
                 stream_reader_type = kind.name(),
@@ -242,6 +244,10 @@ impl Remote {
             let error = self.decode_stream(kind, body).await.err();
             self.streams_read.fetch_sub(1, Ordering::Relaxed);
             let reason = error.as_ref().map_or_else(|| "EOF".to_owned(), io::Error::to_string);
+            self.status.metrics.streams.note(kind, Some(reason.clone()));
+            if kind == StreamKind::Message {
+                self.status.metrics.streams.ends.note();
+            }
             tracing::warn!(
                 stream_reader_type = kind.name(),
                 local_member_id = local.as_str(),

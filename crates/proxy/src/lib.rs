@@ -6,9 +6,9 @@
 //! - [`command`] parses a command line and starts one of the two.
 //! - [`gateway`] passes on TCP connections.
 //! - [`start`] starts the gRPC proxy, with its [`flags`]. Its clients arrive at a [`connection`] (over a [`socket`]), and
-//!   [`services`] decides who answers a call: [`kv`] with its [`cache`] and [`ownership`], [`watch`], [`lease`], [`cluster`], or the members,
-//!   through [`upstream`]. [`grpc`] has what all calls have in common; [`unread`] and [`admission`] limit the memory for
-//!   a client that does not read.
+//!   [`services`] decides who answers a call: [`kv`] with its [`cache`] and [`ownership`], [`watch`], [`lease`],
+//!   [`cluster`], [`diagnostics`], or the members, through [`upstream`]. [`grpc`] has what all calls have in common;
+//!   [`unread`] and [`admission`] limit the memory for a client that does not read.
 //! - [`pages`] shows health and [`metrics`].
 //! - [`discovery`] finds the members, [`ports`] opens ports, [`limits`] has every limit.
 //!
@@ -20,6 +20,7 @@ pub mod cache;
 pub mod cluster;
 pub mod command;
 pub mod connection;
+pub mod diagnostics;
 pub mod discovery;
 pub mod flags;
 pub mod gateway;

@@ -10,6 +10,7 @@ use kvorum_client::Connection;
 
 use crate::admission;
 use crate::cluster::Proxies;
+use crate::diagnostics;
 use crate::grpc::{Reply, Requests, Status};
 use crate::kv::{Kv, encode};
 use crate::lease::{self, KeepAlives};
@@ -17,7 +18,7 @@ use crate::limits::SLOW_CALL_GROUPS;
 use crate::upstream::{Caller, Upstream};
 use crate::watch::{self, Feeds};
 
-/// The services that etcd's proxy has; a member has more.
+/// The services that etcd's proxy has, and the diagnostics; a member has more.
 const SERVICES: &[&str] = &[
     "/etcdserverpb.Auth/",
     "/etcdserverpb.Cluster/",
@@ -27,12 +28,14 @@ const SERVICES: &[&str] = &[
     "/etcdserverpb.Watch/",
     "/v3electionpb.Election/",
     "/v3lockpb.Lock/",
+    diagnostics::SERVICE,
 ];
 
 /// Services whose calls may wait for long, or have answers that a client may read slowly. They use connections of their
 /// own: otherwise one client could take all streams, or the whole flow-control window, of the connections that reads and
 /// writes of all clients share.
-const SLOW_SERVICES: &[&str] = &["/etcdserverpb.Maintenance/", "/v3electionpb.Election/", "/v3lockpb.Lock/"];
+const SLOW_SERVICES: &[&str] =
+    &["/etcdserverpb.Maintenance/", "/v3electionpb.Election/", "/v3lockpb.Lock/", diagnostics::SERVICE];
 
 /// One call of a client.
 pub struct Call {
@@ -144,6 +147,9 @@ impl Services {
     ) -> Result<Bytes, Status> {
         if path.starts_with("/etcdserverpb.KV/") {
             return self.kv.call(path, connection, caller.token.as_ref(), message).await;
+        }
+        if path.starts_with(diagnostics::SERVICE) {
+            return Box::pin(diagnostics::call(path, connection, message)).await;
         }
         if path == "/etcdserverpb.Cluster/MemberList"
             && let Some(list) = self.proxies.list()

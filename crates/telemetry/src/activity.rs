@@ -4,6 +4,7 @@
 //! second and before each answer ([`Activity::gather`]), so that a call costs neither a lock nor a cache line that threads
 //! share. The memory is fixed, whatever the clients do. Nothing here reads a clock.
 
+pub mod failures;
 mod history;
 mod key_prefix;
 mod slowest;
@@ -97,6 +98,7 @@ pub struct Activity {
     minute: Mutex<History>,
     hour: Mutex<History>,
     pub slowest: Mutex<SlowestRequests>,
+    pub failures: Mutex<failures::Failures>,
     /// Watchers that lag behind, by connection thread.
     lagging: Mutex<Vec<Vec<LaggingWatcher>>>,
     /// Open client connections.
@@ -112,6 +114,7 @@ impl Activity {
             minute: Mutex::new(History::of(Period::Minute)),
             hour: Mutex::new(History::of(Period::Hour)),
             slowest: Mutex::default(),
+            failures: Mutex::default(),
             lagging: Mutex::new(vec![Vec::new(); threads]),
             connections: AtomicU64::new(0),
             wanted: watch::Sender::new(0),

@@ -1,22 +1,33 @@
 //! Finds what is wrong in a cluster, from what its members tell about themselves, and says it in sentences for an operator. It
 //! asks nobody: the same answers always give the same diagnosis.
 //!
-//! [`states`] has the rules about what the cluster is in, such as having no leader, and [`causes`] those about what makes requests
-//! slow. A rule may suspect something that is only a consequence of what another rule found. Then only the other one is reported:
-//! see [`Suspicion::explains`].
+//! [`contacts`] has the rules about who reaches and follows whom, [`strangers`] about members that do not belong here, [`states`]
+//! about alarms, stalls and differences, [`failures`] about errors, and [`causes`] about what makes requests slow. A rule may
+//! suspect something that is only a consequence of what another rule found. Then only the other one is reported: see
+//! [`Suspicion::explains`]. [`checks`] lists what was looked at.
+//!
+//! Advice that destroys something is given only if the reports establish that it is needed and safe.
 
 mod causes;
+mod checks;
 mod cluster;
+mod contacts;
+mod failures;
 mod states;
+mod strangers;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use kvorum_api::kvorumpb::{Finding, MemberActivity, Severity, SlowRequest};
+use kvorum_api::kvorumpb::{
+    Contact, ExamineRequest, ExamineResponse, Finding, MemberActivity, MemberReport, MemberView, Severity,
+    SilentEndpoint, SlowRequest,
+};
 use kvorum_base::units;
 
+use crate::limits::EXAMINED_MEMBERS_MAX;
 use cluster::Cluster;
 
 /// The diagnosis considers requests that ended in this time, in seconds, and at most so many.
@@ -42,13 +53,59 @@ struct Suspicion {
     explains: &'static [&'static str],
 }
 
-/// What is wrong, most important first. `slow_requests` are those of the last minutes.
-pub fn findings(members: &[MemberActivity], slow_requests: &[SlowRequest]) -> Vec<Finding> {
-    let cluster = Cluster { members, slow_requests };
-    let mut suspicions = states::suspicions(&cluster);
+/// Refuses a request whose lists would make the diagnosis slow.
+pub fn check(request: &ExamineRequest) -> Result<(), String> {
+    let lists = request.reports.iter().flat_map(|report| {
+        let (links, alarms) = report.activity.as_ref().map_or((0, 0), |own| (own.links.len(), own.alarms.len() / 2));
+        [
+            links,
+            alarms,
+            report.members.len(),
+            report.contacts.len(),
+            report.settings.len(),
+            report.failed_calls.len() / 2,
+        ]
+    });
+    match lists.chain([request.reports.len(), request.silent_endpoints.len()]).max() {
+        Some(length) if length > EXAMINED_MEMBERS_MAX => {
+            Err(format!("a diagnosis takes at most {EXAMINED_MEMBERS_MAX} members or endpoints, not {length}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Diagnoses the cluster with this id. The order of the reports does not matter. The answer has no header.
+pub fn examine(id: u64, reports: Vec<MemberReport>, silent_endpoints: &[SilentEndpoint]) -> ExamineResponse {
+    let (reports, strangers) = cluster::sort_out(id, reports);
+    let members: Vec<MemberActivity> = reports.iter().filter_map(|report| report.activity.clone()).collect();
+    let mut slow_requests: Vec<SlowRequest> =
+        reports.iter().flat_map(|report| &report.slow_requests).cloned().collect();
+    slow_requests.sort_by_key(|request| Reverse(request.microseconds));
+    slow_requests.truncate(SLOW_REQUESTS_MAX as usize);
+    let (members, slow_requests, reports, strangers) = (&*members, &*slow_requests, &*reports, &*strangers);
+    let cluster = Cluster { id, members, slow_requests, reports, strangers, silent_endpoints };
+    let shown = slow_requests.iter().filter(|request| request.microseconds >= SHOWN_MICROSECONDS_MIN).take(SHOWN_MAX);
+    ExamineResponse {
+        header: None,
+        findings: findings(cluster),
+        summary: summary(&cluster),
+        slow_requests: shown.cloned().collect(),
+        checked: checks::checked(&cluster),
+        not_checked: checks::not_checked(&cluster),
+        members: members.iter().zip(reports).map(|(member, report)| view(&cluster, member, report)).collect(),
+    }
+}
+
+/// What is wrong, most important first.
+fn findings(cluster: Cluster) -> Vec<Finding> {
+    let mut suspicions = strangers::suspicions(&cluster);
+    suspicions.extend(contacts::suspicions(&cluster));
+    suspicions.extend(states::suspicions(&cluster));
+    suspicions.extend(failures::others(&cluster));
     suspicions.extend(causes::suspicions(&cluster));
     let explained: Vec<&str> = suspicions.iter().flat_map(|suspicion| suspicion.explains).copied().collect();
     suspicions.retain(|suspicion| !explained.contains(&suspicion.cause));
+    suspicions.extend(failures::refusals(&cluster));
     suspicions.sort_by_key(|suspicion| Reverse((suspicion.severity, suspicion.cost)));
     suspicions.into_iter().map(Suspicion::into_finding).collect()
 }
@@ -60,23 +117,38 @@ impl Suspicion {
     }
 }
 
-/// The requests that an operator should see beside the findings.
-pub fn slowest(mut slow_requests: Vec<SlowRequest>) -> Vec<SlowRequest> {
-    slow_requests.retain(|request| request.microseconds >= SHOWN_MICROSECONDS_MIN);
-    slow_requests.truncate(SHOWN_MAX);
-    slow_requests
+fn view(cluster: &Cluster, member: &MemberActivity, report: &MemberReport) -> MemberView {
+    let lasting = |contact: &Contact| match contacts::is_broken(cluster, contact) {
+        true => contact.clone(),
+        false => Contact { failure: String::new(), failing_milliseconds: 0, ..*contact },
+    };
+    let contact_with = |other: &MemberActivity| report.contacts.iter().find(|own| own.member_id == other.member_id);
+    MemberView {
+        member_id: member.member_id,
+        name: if member.member_name.is_empty() { cluster.name(member.member_id) } else { member.member_name.clone() },
+        is_learner: member.is_learner,
+        client_urls: cluster.client_urls(member.member_id).to_vec(),
+        unavailable: member.unavailable.clone(),
+        has_no_diagnostics: member.has_no_diagnostics,
+        leader: member.leader,
+        term: report.term,
+        contacts: cluster.members.iter().filter_map(contact_with).map(lasting).collect(),
+    }
 }
 
 /// How the cluster is doing, in one sentence.
-pub fn summary(members: &[MemberActivity]) -> String {
-    let cluster = Cluster { members, slow_requests: &[] };
-    let answering = cluster.answering().count();
-    let answers = match (answering, members.len()) {
+fn summary(cluster: &Cluster) -> String {
+    let answering = cluster.members.iter().filter(|member| !cluster::is_down(member)).count();
+    let answers = match (answering, cluster.members.len()) {
         (1, 1) => "The only member answers".to_owned(),
         (some, all) if some == all => format!("All {all} members answer"),
         (some, all) => format!("{some} of {all} members answer"),
     };
-    let leader = cluster.leader().map_or("there is no leader".to_owned(), |id| format!("{} leads", cluster.name(id)));
+    let leader = match cluster.leader() {
+        Some(id) => format!("{} leads", cluster.name(id)),
+        None if cluster.may_have_unseen_majority() => "no leader is known".to_owned(),
+        None => "there is no leader".to_owned(),
+    };
     let calls = cluster.sum(|interval| interval.calls);
     let requests = match calls {
         0 => "there were no requests in the last minute".to_owned(),

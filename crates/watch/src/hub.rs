@@ -86,6 +86,11 @@ impl WatchHub {
         outbox(Rc::clone(&self.inner.outbox), client)
     }
 
+    /// How many watchers were canceled since the last call, because the revision that they needed was compacted.
+    pub fn take_compacted(&self) -> u64 {
+        std::mem::take(&mut self.inner.state.borrow_mut().compacted)
+    }
+
     /// The revision up to which this thread has seen all events.
     pub fn revision(&self) -> i64 {
         self.inner.state.borrow_mut().current_revision()

@@ -102,6 +102,8 @@ pub(super) struct HubState {
     pub(super) by_position: BTreeMap<i64, usize>,
     pub(super) synced: usize,
     pub(super) delivered: i64,
+    /// Watchers that compactions have canceled, since this was last taken.
+    pub(super) compacted: u64,
     active: bool,
     backlog: VecDeque<Arc<[EventBatch]>>,
     /// How many batches of the backlog's first entry have been delivered.
@@ -139,6 +141,7 @@ impl HubState {
             active: false,
             backlog: VecDeque::new(),
             backlog_offset: 0,
+            compacted: 0,
             deliveries: Deliveries::default(),
             jitter: Random::new(seed()),
         }
@@ -520,6 +523,7 @@ impl HubState {
             let watcher = self.watchers.remove(watch.watcher as usize);
             let stream = &mut self.streams[watcher.stream];
             stream.watches.insert(watcher.watch_id, WatchEntry::Compacted);
+            self.compacted += 1;
             // etcd omits the revision in this header (mvcc sends the cancellation without one).
             let response = WatchResponse {
                 header: Some(header(&*self.header, 0)),

@@ -1,14 +1,17 @@
 //! `why`: says in sentences what is wrong in the cluster, and what to do.
 
+mod asking;
+
 use std::time::Duration;
 
 use kvorum_base::golang::printable;
 use kvorum_base::units;
-use kvorum_client::diagnostics::{DiagnoseResponse, Finding, Severity, SlowRequest};
+use kvorum_client::diagnostics::{ExamineResponse, Finding, MemberView, Severity, SlowRequest};
 use kvorum_client::{Error, ErrorKind};
 use kvorum_gateway::json_of;
 use prost::Message as _;
 
+use super::global::Settings;
 use super::output::{Answer, Style, Text};
 use super::{session, terminal};
 use crate::command::{Action, Command, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, Parsed};
@@ -24,8 +27,8 @@ pub const COMMAND: Command = Command {
     name: "why",
     about: "Say what is wrong in the cluster, why it is slow, and what to do",
     long: "Say what is wrong in the cluster, why it is slow, and what to do, most important first, followed by the slowest\n\
-           requests of the last minutes. One member is asked, which asks the others. With authentication, this needs the\n\
-           role root.\n\n\
+           requests of the last minutes. All endpoints are asked, and the members ask each other; a member that the others\n\
+           do not reach is asked at its advertised client URL. With authentication, this needs the role root.\n\n\
            The exit code is 0 if nothing is wrong (there may be notices), 10 after a warning, 11 if something critical is\n\
            wrong, such as no leader, and 1 or 2 if no member could be asked.",
     examples: &[
@@ -37,9 +40,10 @@ pub const COMMAND: Command = Command {
 };
 
 fn run(parsed: &Parsed) -> Result<(), Failure> {
-    session::run(parsed, async |session| {
-        let answer = session.client.diagnostics().diagnose().await.map_err(|error| failure(&error))?;
-        session.printer.print(&answer)?;
+    let settings = Settings::read(parsed)?;
+    session::block_on(async {
+        let answer = asking::examine(&settings).await?;
+        settings.printer.print(&answer)?;
         match answer.findings.iter().map(Finding::severity).max() {
             Some(Severity::Critical) => Err(Failure::silent(EXIT_CRITICAL)),
             Some(Severity::Warning) => Err(Failure::silent(EXIT_WARNING)),
@@ -55,12 +59,13 @@ pub fn failure(error: &Error) -> Failure {
     }
     let message = "this member runs etcd, or an older version of Kvorum, and cannot diagnose itself";
     Failure::new(EXIT_BAD_FEATURE, message).with_detail(
-        "ask a member that runs Kvorum. With etcd, use `endpoint status --cluster -w table`, `endpoint health --cluster`, and the \
-         lines \"apply request took too long\" in the members' logs",
+        "ask a member that runs Kvorum, directly if this is a proxy of etcd or of an older version. With etcd, use `endpoint status \
+         --cluster -w table`, `endpoint health --cluster`, and the lines \"apply request took too long\" in the \
+         members' logs",
     )
 }
 
-impl Answer for DiagnoseResponse {
+impl Answer for ExamineResponse {
     fn simple(&self, _style: Style, text: &mut Text) {
         let layout = Layout::of_terminal();
         if self.findings.is_empty() {
@@ -71,6 +76,21 @@ impl Answer for DiagnoseResponse {
         }
         if !self.findings.is_empty() {
             layout.paragraph(text, &self.summary, "", "");
+        }
+        if self.members.len() > 1 {
+            text.line("\nMembers:");
+            self.members
+                .iter()
+                .for_each(|member| layout.paragraph(text, &place(member, &self.members), "  ", "      "));
+        }
+        let is_well = self.findings.iter().all(|finding| finding.severity() == Severity::Notice);
+        for (title, list) in
+            [("Checked", if is_well { &self.checked[..] } else { &[] }), ("Not checked", &self.not_checked)]
+        {
+            if !list.is_empty() {
+                text.line("");
+                layout.paragraph(text, &format!("{title}: {}.", list.join("; ")), "", "  ");
+            }
         }
         if !self.slow_requests.is_empty() {
             text.line("\nSlowest requests of the last minutes:");
@@ -87,6 +107,28 @@ impl Answer for DiagnoseResponse {
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(self.encode_to_vec())
     }
+}
+
+/// `m2 follows m1 in term 4; reaches m1; cannot reach m3`
+fn place(member: &MemberView, all: &[MemberView]) -> String {
+    let name_of =
+        |id: u64| all.iter().find(|other| other.member_id == id).map_or("an unknown member", |other| &other.name);
+    let role = match member.leader {
+        _ if member.has_no_diagnostics => "answers, but has no diagnostics".to_owned(),
+        _ if !member.unavailable.is_empty() => "does not answer".to_owned(),
+        0 => format!("has no leader in term {}", member.term),
+        leader if leader == member.member_id => format!("leads in term {}", member.term),
+        leader => format!("follows {} in term {}", name_of(leader), member.term),
+    };
+    let mut line = format!("{}{} {role}", member.name, if member.is_learner { " (learner)" } else { "" });
+    for (words, works) in [("reaches", true), ("cannot reach", false)] {
+        let contacts = member.contacts.iter().filter(|contact| contact.failure.is_empty() == works);
+        let names: Vec<&str> = contacts.map(|contact| name_of(contact.member_id)).collect();
+        if !names.is_empty() {
+            line += &format!("; {words} {}", names.join(", "));
+        }
+    }
+    line
 }
 
 /// How text is shown. Files and pipes get each paragraph on one line, without colours.
@@ -179,7 +221,8 @@ mod tests {
             ..SlowRequest::default()
         };
         let summary = "All 3 members answer.".to_owned();
-        let mut answer = DiagnoseResponse { findings: vec![finding], slow_requests: vec![slow], summary, header: None };
+        let mut answer =
+            ExamineResponse { findings: vec![finding], slow_requests: vec![slow], summary, ..Default::default() };
         let mut text = Text::default();
         answer.simple(Style::default(), &mut text);
         let expected = "\
@@ -195,8 +238,13 @@ Slowest requests of the last minutes:
         assert_eq!(String::from_utf8_lossy(&text.0), expected);
         answer.findings.clear();
         answer.slow_requests.clear();
+        answer.checked = vec!["the leader".to_owned(), "disks".to_owned()];
+        answer.not_checked = vec!["the clients".to_owned()];
         let mut text = Text::default();
         answer.simple(Style::default(), &mut text);
-        assert_eq!(String::from_utf8_lossy(&text.0), "Nothing is wrong. All 3 members answer.\n");
+        assert_eq!(
+            String::from_utf8_lossy(&text.0),
+            "Nothing is wrong. All 3 members answer.\n\nChecked: the leader; disks.\n\nNot checked: the clients.\n"
+        );
     }
 }

@@ -188,6 +188,8 @@ impl Dispatcher {
             M::Activity => diagnostics.activity(message).await,
             M::SlowRequests => diagnostics.slow_requests(message).await,
             M::Diagnose => diagnostics.diagnose(message).await,
+            M::Examine => diagnostics.examine(message).await,
+            M::Report => diagnostics.report().await,
             M::Authenticate => auth::authenticate(core, message).await,
             M::AuthStatus => auth::status(core, message).await,
             M::UserAdd | M::UserChangePassword => auth::propose_with_password(core, call, message).await,
@@ -283,5 +285,15 @@ fn lacks_leader(core: &Core, call: &Call) -> bool {
 
 /// Whether a unary call only asks how the member is doing.
 fn tells_state(method: GrpcMethod) -> bool {
-    matches!(method, M::Status | M::HealthCheck | M::HealthList | M::Activity | M::SlowRequests | M::Diagnose)
+    matches!(
+        method,
+        M::Status
+            | M::HealthCheck
+            | M::HealthList
+            | M::Activity
+            | M::SlowRequests
+            | M::Diagnose
+            | M::Examine
+            | M::Report
+    )
 }

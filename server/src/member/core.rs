@@ -99,6 +99,7 @@ pub struct CoreConfig {
     /// Negative if there is no quota.
     pub reported_quota: i64,
     pub backend_batch_limit: usize,
+    pub has_auto_compaction: bool,
     /// Name, stage and state of each feature gate.
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,
     /// Whether the gRPC health service reports NOT_SERVING during a defragmentation.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, Condition, Link, MemberActivity, SlowRequest, SlowRequestsRequest,
     SlowRequestsResponse,
@@ -22,8 +22,8 @@ use crate::member::core::Core;
 use kvorum_base::KVORUM_VERSION;
 use kvorum_telemetry::condition::{READING_INTERVAL, Reading};
 
-/// How long another member may take to answer, at each of its URLs.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long another member may take to answer.
+pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long an answer waits for the latest counts of a connection thread that is busy.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(500);
@@ -136,6 +136,20 @@ pub enum NoAnswer {
     NoDiagnostics,
 }
 
+impl NoAnswer {
+    /// What takes the place of the member's answer.
+    pub fn activity_of(&self, member: &Member) -> MemberActivity {
+        MemberActivity {
+            member_id: member.id,
+            member_name: member.name.clone(),
+            is_learner: member.is_learner,
+            unavailable: self.to_string(),
+            has_no_diagnostics: matches!(self, Self::NoDiagnostics),
+            ..MemberActivity::default()
+        }
+    }
+}
+
 impl Display for NoAnswer {
     fn fmt(&self, formatter: &mut Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -165,17 +179,27 @@ pub async fn ask_others<A: Message + Default>(
 ) -> Vec<(Member, Result<A, NoAnswer>)> {
     let members = core.reader.members();
     let others = members.members.values().filter(|member| member.id != core.config.member_id);
-    join_all(others.map(async |member| {
-        let mut last = NoAnswer::Unreachable("it has no peer URL".to_owned());
-        for url in member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
-            let question = (method, request);
-            match questions::diagnostics(dialer, &url, core.config.cluster_id, question, ANSWER_TIME_MAX).await {
-                Ok(Some(answer)) => return (member.clone(), Ok(answer)),
-                Ok(None) => last = NoAnswer::NoDiagnostics,
-                Err(unanswered) => last = NoAnswer::Unreachable(describe(&url, method, &unanswered)),
-            }
-        }
-        (member.clone(), Err(last))
-    }))
-    .await
+    join_all(others.map(async |member| (member.clone(), ask(core, dialer, member, method, request).await))).await
+}
+
+/// Asks a member at all of its peer URLs at once.
+pub async fn ask<A: Message + Default>(
+    core: &Core,
+    dialer: &Dialer,
+    member: &Member,
+    method: &str,
+    request: &impl Message,
+) -> Result<A, NoAnswer> {
+    let ask_at = async |url: Url| {
+        let answer = questions::diagnostics(dialer, &url, core.config.cluster_id, (method, request), ANSWER_TIME_MAX);
+        answer.await.map_err(|unanswered| NoAnswer::Unreachable(describe(&url, method, &unanswered)))
+    };
+    let mut questions = Vec::new();
+    for url in &member.peer_urls {
+        questions.extend(Url::parse(url).ok().map(|url| Box::pin(ask_at(url))));
+    }
+    if questions.is_empty() {
+        return Err(NoAnswer::Unreachable("it has no peer URL".to_owned()));
+    }
+    select_ok(questions).await?.0.ok_or(NoAnswer::NoDiagnostics)
 }

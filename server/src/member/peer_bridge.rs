@@ -22,7 +22,7 @@ use crate::member::core::Core;
 use crate::member::hashes::HashTurns;
 use crate::member::outgoing::Peers;
 use crate::member::snapshot_transfer::Snapshots;
-use crate::member::{data_loss, diagnostics, leases, membership_changes};
+use crate::member::{data_loss, leases, membership_changes, reports};
 use kvorum_api::GrpcMethod;
 use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
 use kvorum_auth::matrix;
@@ -416,7 +416,8 @@ impl PeerAnswers for PeerBridge {
 
     fn diagnostics(&self, method: &str, request: Bytes) -> Answer<Option<Vec<u8>>> {
         let (core, method) = (self.core.upgrade(), method.to_owned());
-        Box::pin(async move { diagnostics::answer(&*core?, &method, request).await })
+        let dialer = self.transport().map(|transport| transport.dialer().clone());
+        Box::pin(async move { reports::answer(&*core?, dialer.as_ref(), &method, request).await })
     }
 }
 

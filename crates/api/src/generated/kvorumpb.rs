@@ -142,7 +142,7 @@ pub struct Link {
     pub member_id: u64,
     #[prost(bool, tag = "2")]
     pub is_connected: bool,
-    /// The shortest round trip of the last probes; 0 before the first one.
+    /// The shortest round trip of the last probes; 0 until there were three.
     #[prost(uint64, tag = "3")]
     pub round_trip_microseconds: u64,
     /// How far the other member's clock is behind this one's; negative if it is ahead.
@@ -299,6 +299,167 @@ pub struct Finding {
     #[prost(uint64, tag = "5")]
     pub member_id: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExamineRequest {
+    /// As in DiagnoseRequest.
+    #[prost(bool, tag = "1")]
+    pub accept_recent: bool,
+    /// These members are not asked again.
+    #[prost(message, repeated, tag = "2")]
+    pub reports: ::prost::alloc::vec::Vec<MemberReport>,
+    /// Where the caller got no report.
+    #[prost(message, repeated, tag = "3")]
+    pub silent_endpoints: ::prost::alloc::vec::Vec<SilentEndpoint>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SilentEndpoint {
+    #[prost(string, tag = "1")]
+    pub endpoint: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// The caller has it from the member list.
+    #[prost(bool, tag = "3")]
+    pub is_advertised: bool,
+    /// A connection was established, but the call failed or took too long.
+    #[prost(bool, tag = "4")]
+    pub is_connected: bool,
+}
+/// The first four fields are those of DiagnoseResponse.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExamineResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+    #[prost(string, tag = "3")]
+    pub summary: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub slow_requests: ::prost::alloc::vec::Vec<SlowRequest>,
+    /// What the diagnosis looked at, and what it could not look at, with the reason.
+    #[prost(string, repeated, tag = "5")]
+    pub checked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub not_checked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "7")]
+    pub members: ::prost::alloc::vec::Vec<MemberView>,
+}
+/// One member's place in the cluster.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberView {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// Its id in hexadecimal, if it has no name yet.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_learner: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// As in MemberActivity; then the following fields are empty.
+    #[prost(string, tag = "5")]
+    pub unavailable: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub has_no_diagnostics: bool,
+    /// Whom it follows, and in which term. A leader follows itself; 0 means nobody.
+    #[prost(uint64, tag = "7")]
+    pub leader: u64,
+    #[prost(uint64, tag = "8")]
+    pub term: u64,
+    /// Empty if the member's version does not tell.
+    #[prost(message, repeated, tag = "9")]
+    pub contacts: ::prost::alloc::vec::Vec<Contact>,
+}
+/// The connections that one member opens to the peer port of another one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Contact {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// Why they fail, and since when; empty if they work.
+    #[prost(string, tag = "2")]
+    pub failure: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub failing_milliseconds: u64,
+    /// How often they ended in the last five minutes.
+    #[prost(uint32, tag = "4")]
+    pub disconnections: u32,
+    /// The probes of the last minute that were answered, and how many of them as late as after a lost packet.
+    #[prost(uint32, tag = "5")]
+    pub probes: u32,
+    #[prost(uint32, tag = "6")]
+    pub delayed_probes: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub reports: ::prost::alloc::vec::Vec<MemberReport>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberReport {
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    /// The last minute.
+    #[prost(message, optional, tag = "2")]
+    pub activity: ::core::option::Option<MemberActivity>,
+    /// Those of the last five minutes.
+    #[prost(message, repeated, tag = "3")]
+    pub slow_requests: ::prost::alloc::vec::Vec<SlowRequest>,
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    /// The member runs a version without this method, so the following fields are empty.
+    #[prost(bool, tag = "5")]
+    pub is_partial: bool,
+    /// The member list, as far as this member has applied it.
+    #[prost(message, repeated, tag = "6")]
+    pub members: ::prost::alloc::vec::Vec<super::etcdserverpb::Member>,
+    #[prost(message, repeated, tag = "7")]
+    pub contacts: ::prost::alloc::vec::Vec<Contact>,
+    /// How long it has been without a leader; 0 if it has one.
+    #[prost(uint64, tag = "8")]
+    pub leaderless_milliseconds: u64,
+    /// How many of the leader changes in its Condition were handovers, as by move-leader or at a stop.
+    #[prost(uint64, tag = "9")]
+    pub leader_transfers: u64,
+    #[prost(enumeration = "Stall", tag = "10")]
+    pub stall: i32,
+    /// Of the last minute, most frequent first.
+    #[prost(message, repeated, tag = "11")]
+    pub failed_calls: ::prost::alloc::vec::Vec<FailedCalls>,
+    /// Flags that should be equal on all members, such as `--election-timeout=1000`.
+    #[prost(string, repeated, tag = "12")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "13")]
+    pub keys: u64,
+    /// 0 if the history was never compacted.
+    #[prost(int64, tag = "14")]
+    pub compact_revision: i64,
+    #[prost(bool, tag = "15")]
+    pub has_auto_compaction: bool,
+    /// Where the caller of Examine got this report.
+    #[prost(string, tag = "16")]
+    pub endpoint: ::prost::alloc::string::String,
+    /// The moving average of about the last 16 syncs of the log.
+    #[prost(uint64, tag = "17")]
+    pub recent_sync_microseconds: u64,
+}
+/// Calls with the same error.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailedCalls {
+    #[prost(string, tag = "1")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub calls: u64,
+    /// The address from which most of them came, if that is known.
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    /// How long ago the last one failed.
+    #[prost(uint64, tag = "4")]
+    pub age_milliseconds: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Period {
@@ -406,6 +567,46 @@ impl Severity {
             "NOTICE" => Some(Self::Notice),
             "WARNING" => Some(Self::Warning),
             "CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
+/// What has made no progress on a member for several seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Stall {
+    NotStalled = 0,
+    /// A write to the write-ahead log.
+    LogStalled = 1,
+    /// New entries, which no majority stores.
+    ReplicationStalled = 2,
+    /// Applying committed entries.
+    ApplyStalled = 3,
+    /// A commit of the database.
+    DatabaseStalled = 4,
+}
+impl Stall {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NotStalled => "NOT_STALLED",
+            Self::LogStalled => "LOG_STALLED",
+            Self::ReplicationStalled => "REPLICATION_STALLED",
+            Self::ApplyStalled => "APPLY_STALLED",
+            Self::DatabaseStalled => "DATABASE_STALLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NOT_STALLED" => Some(Self::NotStalled),
+            "LOG_STALLED" => Some(Self::LogStalled),
+            "REPLICATION_STALLED" => Some(Self::ReplicationStalled),
+            "APPLY_STALLED" => Some(Self::ApplyStalled),
+            "DATABASE_STALLED" => Some(Self::DatabaseStalled),
             _ => None,
         }
     }
@@ -577,6 +778,54 @@ pub mod diagnostics_client {
                 .insert(GrpcMethod::new("kvorumpb.Diagnostics", "Diagnose"));
             self.inner.unary(req, path, codec).await
         }
+        /// Like Diagnose, and also: who reaches and follows whom, and what was checked. It takes reports of members that the one
+        /// which is asked may not reach.
+        pub async fn examine(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExamineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExamineResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvorumpb.Diagnostics/Examine",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvorumpb.Diagnostics", "Examine"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// What the member knows by itself, for Examine. It asks no other member. A gRPC proxy returns the reports of all its endpoints.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvorumpb.Diagnostics/Report",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvorumpb.Diagnostics", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -617,6 +866,17 @@ pub mod diagnostics_server {
             tonic::Response<super::DiagnoseResponse>,
             tonic::Status,
         >;
+        /// Like Diagnose, and also: who reaches and follows whom, and what was checked. It takes reports of members that the one
+        /// which is asked may not reach.
+        async fn examine(
+            &self,
+            request: tonic::Request<super::ExamineRequest>,
+        ) -> std::result::Result<tonic::Response<super::ExamineResponse>, tonic::Status>;
+        /// What the member knows by itself, for Examine. It asks no other member. A gRPC proxy returns the reports of all its endpoints.
+        async fn report(
+            &self,
+            request: tonic::Request<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct DiagnosticsServer<T> {
@@ -814,6 +1074,96 @@ pub mod diagnostics_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DiagnoseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Diagnostics/Examine" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExamineSvc<T: Diagnostics>(pub Arc<T>);
+                    impl<
+                        T: Diagnostics,
+                    > tonic::server::UnaryService<super::ExamineRequest>
+                    for ExamineSvc<T> {
+                        type Response = super::ExamineResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExamineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Diagnostics>::examine(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExamineSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Diagnostics/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: Diagnostics>(pub Arc<T>);
+                    impl<
+                        T: Diagnostics,
+                    > tonic::server::UnaryService<super::ReportRequest>
+                    for ReportSvc<T> {
+                        type Response = super::ReportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Diagnostics>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -2,20 +2,31 @@
 
 use std::time::Duration;
 
-use kvorum_api::kvorumpb::{Condition, LaggingWatcher, MemberActivity, Severity, SlowRequest, Stage, Usage};
+use kvorum_api::kvorumpb::{
+    Condition, LaggingWatcher, MemberActivity, MemberReport, Severity, SlowRequest, Stage, Usage,
+};
 use kvorum_base::golang::quote;
 use kvorum_base::units::{count, size, time};
 
 use super::Suspicion;
 use super::cluster::{Cluster, ip_of, plain, stage_time_of, who};
 
-/// A sync of the log should take less than 10 ms; an average above this is felt by clients. Few syncs say little.
+/// A sync of the log should take less than 10 ms; an average above this is felt by clients. Few syncs say little, unless
+/// they took long together: those of a start create files.
 const SLOW_SYNC_MICROSECONDS: u64 = 25_000;
-const SYNCS_MIN: u64 = 3;
+const SLOW_RECENT_SYNC_MICROSECONDS: u64 = 75_000;
+const SYNCS_MIN: u64 = 15;
+const FEW_SYNCS_MICROSECONDS_MIN: u64 = 1_000_000;
 
 /// A member's network is slow if its fastest connection is this slow, and this many times slower than others in the cluster.
 const SLOW_ROUND_TRIP_MICROSECONDS: u64 = 25_000;
 const SLOWER_THAN_OTHERS: u64 = 4;
+/// The same for the connection between two members whose other connections are fast.
+const SLOW_PAIR_MICROSECONDS: u64 = 100_000;
+
+/// A network loses packets if so many probes from and to a member are delayed, and this share of them.
+const DELAYED_PROBES_MIN: u64 = 5;
+const DELAYED_PROBES_PERCENT: u64 = 20;
 
 /// A reply of this size, or a delete of so many keys, is huge.
 const HUGE_REPLY_BYTES: u64 = 1_000_000;
@@ -30,12 +41,16 @@ const BEHIND_REVISIONS_MIN: u64 = 50;
 /// Each lease costs memory, renewals and an expiry.
 const LEASES_MAX: u64 = 100_000;
 const LEASES_PER_SECOND_MAX: u64 = 100;
+/// In the first seconds after a start, a few grants are a high rate.
+const GRANTED_LEASES_MIN: u64 = 1_000;
 
 /// Steps of a compaction normally hold the store for less than a millisecond.
 const SLOW_COMPACTION_STEP_MICROSECONDS: u64 = 20_000;
 
 /// The share of one processor that checks of passwords may use.
 const LOGINS_PERCENT: u64 = 20;
+/// Setting up a few users right after a start takes more than that share.
+const LOGINS_MIN: u64 = 15;
 
 /// Threads that wait longer for a processor than this share of the time during which they want to run, and at least so much
 /// of the last minute, slow down requests.
@@ -55,7 +70,7 @@ const OWN_PERCENT: u64 = 15;
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     let mut found = Vec::new();
     found.extend(slow_disks(cluster));
-    found.extend(slow_network(cluster));
+    found.extend(slow_network(cluster).or_else(|| lossy_network(cluster)));
     found.extend(huge_ranges(cluster));
     found.extend(huge_deletes(cluster));
     found.extend(slow_watchers(cluster));
@@ -81,22 +96,35 @@ fn measured(condition: &Condition) -> u64 {
     u64::from(condition.milliseconds.max(1)) * 1000
 }
 
+/// How long the syncs of a member take, if that is too long. On a busy member, the average of the minute follows late.
+fn slow_syncs((member, report): (&MemberActivity, &MemberReport)) -> Option<String> {
+    let condition = member.condition?;
+    let (syncs, total) = (condition.log_syncs, condition.log_sync_microseconds);
+    let (average, is_long) = (total.checked_div(syncs)?, total >= FEW_SYNCS_MICROSECONDS_MIN);
+    if average >= SLOW_SYNC_MICROSECONDS && (syncs >= SYNCS_MIN || is_long) {
+        return Some(format!(
+            "a sync of its log took {} on average in the last minute ({} syncs)",
+            took(average),
+            count(syncs)
+        ));
+    }
+    let recent = report.recent_sync_microseconds;
+    (is_long && recent >= SLOW_RECENT_SYNC_MICROSECONDS)
+        .then(|| format!("the last syncs of its log took {} on average", took(recent)))
+}
+
 fn slow_disks(cluster: &Cluster) -> Vec<Suspicion> {
     let leader = cluster.leader();
-    let voters = cluster.voters().count();
-    let suspicion = |(member, condition): (&MemberActivity, &Condition)| {
-        if condition.log_syncs < SYNCS_MIN
-            || condition.log_sync_microseconds / condition.log_syncs < SLOW_SYNC_MICROSECONDS
-        {
-            return None;
-        }
+    let is_successor =
+        |own: &(&MemberActivity, &MemberReport)| !own.0.is_learner && own.0.leader != 0 && slow_syncs(*own).is_none();
+    // Otherwise writes would wait for a slow disk whoever leads.
+    let has_fast_majority = cluster.reporting().filter(is_successor).count() >= cluster.majority();
+    let suspicion = |(member, report): (&MemberActivity, &MemberReport)| {
+        let (syncs, condition) = (slow_syncs((member, report))?, member.condition?);
         let name = cluster.name(member.member_id);
         let cost = stage_time_of(member, &[Stage::Disk]);
-        let average = took(condition.log_sync_microseconds / condition.log_syncs);
         let summary = format!(
-            "The disk of {name} is slow: a sync of its log took {average} on average in the last minute ({} syncs); less than \
-             10 ms is normal. Requests waited {} for it.",
-            count(condition.log_syncs),
+            "The disk of {name} is slow: {syncs}; less than 10 ms is normal. Requests waited {} for it.",
             took(cost)
         );
         let mut advice =
@@ -105,20 +133,20 @@ fn slow_disks(cluster: &Cluster) -> Vec<Suspicion> {
                 .to_owned();
         if condition.is_defragmenting {
             advice = format!("A defragmentation is running on {name}; wait until it ends. {advice}");
-        } else if leader == Some(member.member_id) && voters > 2 {
+        } else if leader == Some(member.member_id) && has_fast_majority {
             advice += " For now, `kvorumctl move-leader` transfers leadership to a member with a faster disk.";
         }
         let explains = &["leader-changes", "failing-requests", "lagging-member"];
         Some(Suspicion { member_id: member.member_id, explains, ..cause("slow-disk", cost, summary, advice) })
     };
-    cluster.conditions().filter_map(suspicion).collect()
+    cluster.reporting().filter_map(suspicion).collect()
 }
 
 /// Probes go over both directions of a connection, so a slow member is slow from and to all others.
 fn slow_network(cluster: &Cluster) -> Option<Suspicion> {
     let links = || {
         let links = cluster.answering().flat_map(|member| member.links.iter().map(|link| (member.member_id, link)));
-        links.filter(|(_, link)| link.round_trip_microseconds > 0)
+        links.filter(|(_, link)| link.is_connected && link.round_trip_microseconds > 0)
     };
     // A delay in one direction appears in the probes of both members, or only in those of one if a proxy causes it.
     let between = |one: u64, other: u64| {
@@ -136,11 +164,20 @@ fn slow_network(cluster: &Cluster) -> Option<Suspicion> {
         .iter()
         .filter_map(|member| Some((member, fastest_of(member)?)))
         .max_by_key(|(_, time)| *time)?;
-    if round_trip < SLOW_ROUND_TRIP_MICROSECONDS {
-        return None;
-    }
     let cost = cluster.stage_time(&[Stage::Replication, Stage::Confirmation]);
     let explains = &["lagging-member", "leader-changes", "failing-requests"];
+    if round_trip < SLOW_ROUND_TRIP_MICROSECONDS {
+        let (from, link) = links().max_by_key(|(_, link)| link.round_trip_microseconds)?;
+        let summary = format!(
+            "The network between {} is slow: a round trip takes {}, and {} between other members.",
+            cluster.names([from, link.member_id].into_iter()),
+            took(link.round_trip_microseconds),
+            took(fastest)
+        );
+        let advice = "Check the route between these two: `ping` and `mtr` from one to the other.";
+        let is_slow = link.round_trip_microseconds >= SLOW_PAIR_MICROSECONDS;
+        return is_slow.then(|| Suspicion { explains, ..cause("slow-network", cost, summary, advice) });
+    }
     if round_trip < fastest * SLOWER_THAN_OTHERS {
         let summary =
             format!("The network between the members is slow: a round trip takes at least {}.", took(fastest));
@@ -156,7 +193,7 @@ fn slow_network(cluster: &Cluster) -> Option<Suspicion> {
         took(fastest),
         took(cost)
     );
-    let advice = if cluster.leader() == Some(slowest.member_id) {
+    let advice = if cluster.leader() == Some(slowest.member_id) && cluster.voters().count() > 2 {
         format!(
             "{name} leads, so every write waits for its network: `kvorumctl move-leader` transfers leadership to another \
              member. Then check the network of {name}: `ping` and `mtr` from another member."
@@ -168,6 +205,33 @@ fn slow_network(cluster: &Cluster) -> Option<Suspicion> {
         )
     };
     Some(Suspicion { member_id: slowest.member_id, explains, ..cause("slow-network", cost, summary, advice) })
+}
+
+fn lossy_network(cluster: &Cluster) -> Option<Suspicion> {
+    // A member that waits for a processor delays probes too.
+    let is_calm = |id: u64| cluster.member(id).and_then(|member| member.condition).is_none_or(|own| !is_busy(&own));
+    let probes_of = |id: u64| {
+        let contacts = cluster.contacts().filter(|(from, to)| [*from, to.member_id].contains(&id));
+        let contacts = contacts.filter(|(from, to)| is_calm(*from) && is_calm(to.member_id));
+        contacts.fold((0, 0), |(delayed, all), (_, to)| {
+            (delayed + u64::from(to.delayed_probes), all + u64::from(to.probes))
+        })
+    };
+    let ((delayed, all), id) =
+        cluster.members.iter().map(|member| (probes_of(member.member_id), member.member_id)).max()?;
+    if delayed < DELAYED_PROBES_MIN || delayed * 100 < all * DELAYED_PROBES_PERCENT {
+        return None;
+    }
+    let name = cluster.name(id);
+    let summary = format!(
+        "The network of {name} loses packets, or pauses: {delayed} of {all} probes from and to it in the last minute took at \
+         least 200 ms longer than usual."
+    );
+    let advice =
+        format!("Check `mtr` to {name} from another member, and `ip -s link`, the name service and swapping on it.");
+    let cost = cluster.stage_time(&[Stage::Replication, Stage::Confirmation]);
+    let explains = &["lagging-member", "leader-changes", "failing-requests"];
+    Some(Suspicion { member_id: id, explains, ..cause("slow-network", cost, summary, advice) })
 }
 
 fn huge_ranges(cluster: &Cluster) -> Option<Suspicion> {
@@ -262,7 +326,8 @@ fn keys(key: &[u8], range_end: &[u8]) -> String {
 fn too_many_leases(cluster: &Cluster) -> Option<Suspicion> {
     let leases = cluster.answering().map(|member| member.leases).max()?;
     let rate = |(_, condition): (_, &Condition)| condition.leases_granted * 1_000_000 / measured(condition);
-    let per_second = cluster.conditions().map(rate).max().unwrap_or(0);
+    let granting = cluster.conditions().filter(|(_, condition)| condition.leases_granted >= GRANTED_LEASES_MIN);
+    let per_second = granting.map(rate).max().unwrap_or(0);
     if leases < LEASES_MAX && per_second < LEASES_PER_SECOND_MAX {
         return None;
     }
@@ -308,7 +373,7 @@ fn slow_compactions(cluster: &Cluster) -> Vec<Suspicion> {
 fn expensive_logins(cluster: &Cluster) -> Option<Suspicion> {
     let share = |condition: &Condition| condition.login_microseconds * 100 / measured(condition);
     let (member, condition) = cluster.conditions().max_by_key(|(_, condition)| share(condition))?;
-    if share(condition) < LOGINS_PERCENT {
+    if share(condition) < LOGINS_PERCENT || condition.logins < LOGINS_MIN {
         return None;
     }
     let name = cluster.name(member.member_id);

@@ -1,13 +1,13 @@
-//! What state the cluster is in: members that do not answer, no leader, alarms, space, versions, learners, clocks.
+//! What state the cluster is in: stalls, alarms, space, history, versions, settings, learners, clocks.
 
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::AlarmType;
-use kvorum_api::kvorumpb::{MemberActivity, Severity};
+use kvorum_api::kvorumpb::{MemberActivity, MemberReport, Severity, Stall};
 use kvorum_base::units::{count, size, time};
 
 use super::Suspicion;
-use super::cluster::{Cluster, percent_of_quota};
+use super::cluster::{Cluster, is_down, listed, percent_of_quota, plain};
 
 /// The share of the quota from which on an operator should act.
 const FULL_PERCENT: i64 = 80;
@@ -25,17 +25,19 @@ const READY_PERCENT: u64 = 90;
 /// etcd logs a warning from this difference on.
 const CLOCK_DIFFERENCE_MILLISECONDS_MIN: u64 = 1_000;
 
-/// Leaders are also elected when members start.
+/// Leaders are also elected when members start. Handovers count only if there are that many more than members: a rolling
+/// restart may cause one for each.
 const LEADER_CHANGES_MIN: u64 = 3;
 
-/// Failures are reported from this share of all requests on, and only if there are several.
-const FAILURES_PERCENT: u64 = 5;
-const FAILURES_MIN: u64 = 10;
+/// A member may need this long after its start to catch up.
+const CATCH_UP_SECONDS: u64 = 30;
+
+/// A history that is never compacted is reported from this length on, if it is that many times longer than the list of keys.
+const HISTORY_REVISIONS_MIN: i64 = 100_000;
+const HISTORY_PER_KEY: u64 = 10;
 
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
-    let mut found = Vec::new();
-    found.extend(no_leader(cluster));
-    found.extend(unreachable_members(cluster));
+    let mut found = stalls(cluster);
     found.extend(corrupt(cluster));
     found.extend(no_space(cluster));
     found.extend(cluster.answering().filter_map(|member| failing_audit(cluster, member)));
@@ -43,53 +45,59 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     found.extend(free_space(cluster));
     found.extend(lagging_members(cluster));
     found.extend(leader_changes(cluster));
-    found.extend(failing_requests(cluster));
+    found.extend(endless_history(cluster));
     found.extend(promotable_learners(cluster));
     found.extend(versions(cluster));
+    found.extend(settings(cluster));
+    found.extend(local_client_urls(cluster));
     found.extend(clocks(cluster));
     found
 }
 
-fn state(severity: Severity, cause: &'static str, summary: String, advice: impl Into<String>) -> Suspicion {
+pub fn state(severity: Severity, cause: &'static str, summary: String, advice: impl Into<String>) -> Suspicion {
     Suspicion { severity, cause, summary, advice: advice.into(), member_id: 0, cost: 0, explains: &[] }
 }
 
-/// Members that neither answer nor run a program without diagnostics.
-fn is_down(member: &MemberActivity) -> bool {
-    !member.unavailable.is_empty() && !member.has_no_diagnostics
-}
-
-fn no_leader(cluster: &Cluster) -> Option<Suspicion> {
-    if cluster.leader().is_some() {
-        return None;
-    }
-    let voters = cluster.voters().count();
-    let down: Vec<&MemberActivity> = cluster.voters().filter(|member| is_down(member)).collect();
-    let needed = voters / 2 + 1;
-    let (summary, advice) = if voters - down.len() < needed {
-        let mut reasons: Vec<String> =
-            down.iter().map(|member| format!("{}: {}", cluster.name(member.member_id), member.unavailable)).collect();
-        // By name, not in the order of ids.
-        reasons.sort();
-        let answering = voters - down.len();
-        (
-            format!(
-                "There is no leader, so nothing can be written: {answering} of {voters} voting members answer, and \
-                 {needed} are needed ({}).",
-                reasons.join("; ")
-            ),
-            "Start the members that do not answer; their logs say why they stopped. If their data are lost, restore a \
-             majority with --force-new-cluster or from a backup.",
-        )
-    } else {
-        (
-            format!("There is no leader, although {} of {voters} voting members answer.", voters - down.len()),
-            "Wait a few seconds for an election. If there is still no leader, the members cannot reach each other: check \
-             their peer URLs, the firewall and the certificates between them; their logs name the connections that fail.",
-        )
+fn stalls(cluster: &Cluster) -> Vec<Suspicion> {
+    let stores = |(member, report): &(&MemberActivity, &MemberReport)| {
+        !is_down(member) && !member.is_learner && report.stall() != Stall::LogStalled
     };
-    let explains = &["unreachable-member", "failing-requests", "lagging-member", "leader-changes", "slow-network"];
-    Some(Suspicion { explains, ..state(Severity::Critical, "no-leader", summary, advice) })
+    let can_write = cluster.members.iter().zip(cluster.reports).filter(stores).count() >= cluster.majority();
+    let suspicion = |(member, report): (&MemberActivity, &MemberReport)| {
+        let name = cluster.name(member.member_id);
+        let (severity, what) = match report.stall() {
+            Stall::LogStalled if !can_write && cluster.has_majority() => {
+                (Severity::Critical, "a write to its log does not end. Too few disks work, so nothing can be written")
+            }
+            Stall::LogStalled => (Severity::Warning, "a write to its log does not end. Its clients wait"),
+            Stall::DatabaseStalled => {
+                (Severity::Warning, "a commit of its database does not end. Changes pile up in memory")
+            }
+            Stall::ApplyStalled => {
+                let summary = format!("{name} has applied no committed entry for several seconds. Its clients wait.");
+                let advice = "Look for a huge delete or transaction in its log, and check the disk of its database.";
+                let explains = &["lagging-member", "failing-requests"];
+                let suspicion = state(Severity::Warning, "stalled-member", summary, advice);
+                return Some(Suspicion { member_id: member.member_id, explains, ..suspicion });
+            }
+            Stall::ReplicationStalled if can_write && cluster.leader() == Some(member.member_id) => {
+                let summary = format!("{name} leads, but no majority has stored its new entries for several seconds.");
+                let advice =
+                    "Writes wait. Check the disks of the other members, and whether large packets reach them (MTU).";
+                let explains = &["lagging-member", "failing-requests"];
+                return Some(Suspicion { explains, ..state(Severity::Critical, "stalled-writes", summary, advice) });
+            }
+            Stall::ReplicationStalled | Stall::NotStalled => return None,
+        };
+        let summary = format!("The disk of {name} has been stalled for several seconds: {what}.");
+        let advice = format!(
+            "Look at the disk of {name}: `dmesg`, `iostat -x 1`, a frozen file system, or a volume that has lost its \
+             connection. The member continues by itself when the disk answers."
+        );
+        let explains = &["lagging-member", "failing-requests", "leader-changes"];
+        Some(Suspicion { member_id: member.member_id, explains, ..state(severity, "stalled-disk", summary, advice) })
+    };
+    cluster.reporting().filter_map(suspicion).collect()
 }
 
 fn failing_audit(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion> {
@@ -103,27 +111,6 @@ fn failing_audit(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion
     Some(Suspicion { member_id: member.member_id, explains, ..state(severity, "audit-failing", summary, advice) })
 }
 
-fn unreachable_members(cluster: &Cluster) -> Vec<Suspicion> {
-    let voters = cluster.voters().count();
-    let running = cluster.voters().filter(|member| !is_down(member)).count();
-    let outlook = match running.saturating_sub(voters / 2 + 1) {
-        0 => "if one more voting member fails, nothing can be written any more".to_owned(),
-        spare => format!("the cluster survives the loss of {spare} more"),
-    };
-    let suspicion = |member: &MemberActivity| {
-        let name = cluster.name(member.member_id);
-        let summary = format!("{name} does not answer ({}); {outlook}.", member.unavailable);
-        let advice = format!(
-            "Start {name} again, or repair its network. If its machine is lost, remove it with `kvorumctl member remove` and \
-             add a new member."
-        );
-        let explains = &["leader-changes", "failing-requests", "slow-network"];
-        let state = state(Severity::Warning, "unreachable-member", summary, advice);
-        Suspicion { member_id: member.member_id, explains, ..state }
-    };
-    cluster.members.iter().filter(|member| is_down(member)).map(suspicion).collect()
-}
-
 /// Names of the members with this alarm, as any member knows them.
 fn alarmed(cluster: &Cluster, kind: AlarmType) -> Vec<u64> {
     let alarms = cluster.answering().flat_map(|member| &member.alarms);
@@ -134,6 +121,7 @@ fn alarmed(cluster: &Cluster, kind: AlarmType) -> Vec<u64> {
 }
 
 fn corrupt(cluster: &Cluster) -> Vec<Suspicion> {
+    let suspects = alarmed(cluster, AlarmType::Corrupt);
     let suspicion = |id: u64| {
         // Without a majority that agrees, no single member is blamed.
         let which = match id {
@@ -141,12 +129,26 @@ fn corrupt(cluster: &Cluster) -> Vec<Suspicion> {
             id => format!("{} differ from those of the other members", cluster.name(id)),
         };
         let summary = format!("The alarm CORRUPT is raised: the data of {which}.");
-        let advice = "Stop the member whose data differ, remove it from the cluster, and add it again with an empty data \
-                      directory. `kvorumctl endpoint hashkv --cluster` compares the members.";
+        let others = cluster.voters().filter(|member| member.member_id != id && !is_down(member));
+        let is_dispensable = cluster.leader().is_some() && others.count() >= cluster.majority().max(2);
+        let compare = "`kvorumctl endpoint hashkv --cluster --rev N` compares the members at a revision that all have.";
+        let advice = match cluster.member(id) {
+            Some(_) if is_dispensable && suspects.len() == 1 => format!(
+                "{compare} If it confirms that only {} differs, remove it from the cluster, move its data directory away, and \
+                 add it again. Then run `kvorumctl alarm disarm`.",
+                cluster.name(id)
+            ),
+            None if id != 0 => {
+                format!("That member has left the cluster. {compare} If they agree, run `kvorumctl alarm disarm`.")
+            }
+            _ => format!(
+                "It is not known which data are right: save a snapshot of each member, and keep all of them. {compare}"
+            ),
+        };
         let state = state(Severity::Critical, "corrupt", summary, advice);
         Suspicion { member_id: id, explains: &["failing-requests"], ..state }
     };
-    alarmed(cluster, AlarmType::Corrupt).into_iter().map(suspicion).collect()
+    suspects.iter().copied().map(suspicion).collect()
 }
 
 fn no_space(cluster: &Cluster) -> Vec<Suspicion> {
@@ -212,31 +214,47 @@ fn lagging_members(cluster: &Cluster) -> Vec<Suspicion> {
             "Reads from `{name}` are delayed or stale until it has caught up. If the number does not shrink, its disk, \
              processor or network is too slow for this load."
         );
-        Suspicion { member_id: member.member_id, ..state(Severity::Warning, "lagging-member", summary, advice) }
+        let severity = if member.uptime_seconds < CATCH_UP_SECONDS { Severity::Notice } else { Severity::Warning };
+        Suspicion { member_id: member.member_id, ..state(severity, "lagging-member", summary, advice) }
     };
-    let lags = |member: &&MemberActivity| !member.is_learner && committed > member.applied_index + tolerated;
+    let lags = |member: &&MemberActivity| {
+        let is_new_learner = member.is_learner && member.uptime_seconds < CATCH_UP_SECONDS;
+        !is_new_learner && committed > member.applied_index + tolerated
+    };
     cluster.answering().filter(lags).map(suspicion).collect()
 }
 
 fn leader_changes(cluster: &Cluster) -> Option<Suspicion> {
-    let changes = cluster.conditions().map(|(_, condition)| condition.leader_changes).max().unwrap_or(0);
+    let too_many = |(member, report): (&MemberActivity, &MemberReport)| {
+        let changes = member.condition?.leader_changes;
+        // A learner does not vote, so it sees no handover.
+        let planned = if member.is_learner { changes } else { report.leader_transfers };
+        (changes >= LEADER_CHANGES_MIN + planned.min(cluster.members.len() as u64)).then_some(changes)
+    };
+    let changes = cluster.reporting().filter_map(too_many).max()?;
     let summary =
         format!("The leader changed {changes} times in the last minute; each time, writes wait for an election.");
     let advice = "Usually a disk, a processor or the network is too slow for the election timeout: raise --heartbeat-interval and \
                   --election-timeout on all members, and look for `no leader` in their logs.";
-    (changes >= LEADER_CHANGES_MIN).then(|| state(Severity::Warning, "leader-changes", summary, advice))
+    Some(state(Severity::Warning, "leader-changes", summary, advice))
 }
 
-fn failing_requests(cluster: &Cluster) -> Option<Suspicion> {
-    let (calls, failures) = (cluster.sum(|interval| interval.calls), cluster.sum(|interval| interval.failures));
-    if failures < FAILURES_MIN || failures * 100 < calls * FAILURES_PERCENT {
+fn endless_history(cluster: &Cluster) -> Option<Suspicion> {
+    let (member, report) =
+        cluster.reporting().filter(|(_, report)| !report.is_partial).max_by_key(|(m, _)| m.revision)?;
+    let is_compacted = cluster.reporting().any(|(_, report)| report.has_auto_compaction || report.compact_revision > 0);
+    let revisions = member.revision.unsigned_abs();
+    if is_compacted || member.revision < HISTORY_REVISIONS_MIN || revisions / HISTORY_PER_KEY < report.keys {
         return None;
     }
-    let error = cluster.slow_requests.iter().map(|request| &*request.error).find(|error| !error.is_empty());
-    let example = error.map_or(String::new(), |error| format!(", for example with {}", super::cluster::plain(error)));
-    let summary = format!("{} of {} requests of the last minute failed{example}.", count(failures), count(calls));
-    let advice = "The clients' logs have the errors; `kvorumctl top` shows which clients and methods are affected.";
-    Some(state(Severity::Warning, "failing-requests", summary, advice))
+    let summary = format!(
+        "The history was never compacted: {} revisions are kept for {} keys, in {}. It grows until the quota is reached.",
+        count(revisions),
+        count(report.keys),
+        bytes(member.db_size_in_use)
+    );
+    let advice = "Decide how much history the clients need, and set that on all members, such as --auto-compaction-retention=1h.";
+    Some(state(Severity::Notice, "history-not-compacted", summary, advice))
 }
 
 fn promotable_learners(cluster: &Cluster) -> Vec<Suspicion> {
@@ -247,8 +265,9 @@ fn promotable_learners(cluster: &Cluster) -> Vec<Suspicion> {
         let advice = format!("Promote it: `kvorumctl member promote {}`.", kvorum_base::ids::to_hex(member.member_id));
         Suspicion { member_id: member.member_id, ..state(Severity::Notice, "promotable-learner", summary, advice) }
     };
-    let is_ready =
-        |member: &&MemberActivity| member.is_learner && member.applied_index >= committed / 100 * READY_PERCENT;
+    let is_ready = |member: &&MemberActivity| {
+        member.is_learner && member.leader != 0 && member.applied_index * 100 >= committed * READY_PERCENT
+    };
     cluster.answering().filter(is_ready).map(suspicion).collect()
 }
 
@@ -266,6 +285,32 @@ fn versions(cluster: &Cluster) -> Option<Suspicion> {
     let advice =
         "This is expected during an upgrade. Finish it: new features stay off until all members have the new version.";
     differ.then(|| state(Severity::Notice, "different-versions", summary, advice))
+}
+
+fn settings(cluster: &Cluster) -> Option<Suspicion> {
+    let telling = || cluster.reporting().filter(|(_, report)| !report.is_partial);
+    let is_common = |setting: &String| telling().all(|(_, report)| report.settings.contains(setting));
+    let described = |(member, report): (&MemberActivity, &MemberReport)| {
+        let own: Vec<String> = report.settings.iter().filter(|own| !is_common(own)).map(|own| plain(own)).collect();
+        (!own.is_empty()).then(|| format!("{} has {}", cluster.name(member.member_id), own.join(" ")))
+    };
+    let differences: Vec<String> = telling().filter_map(described).collect();
+    let summary = format!("The members have different settings: {}.", differences.join(", "));
+    let advice =
+        "Give all members the same values: otherwise elections, and which requests succeed, depend on the member.";
+    (differences.len() > 1).then(|| state(Severity::Notice, "different-settings", summary, advice))
+}
+
+/// Members on different machines that all advertise the default.
+fn local_client_urls(cluster: &Cluster) -> Option<Suspicion> {
+    let is_local = |url: &&String| ["//localhost:", "//127.0.0.1:", "//0.0.0.0:"].iter().any(|host| url.contains(host));
+    let urls = |member: &MemberActivity| cluster.client_urls(member.member_id);
+    let is_shared = |url: &String| cluster.members.iter().filter(|member| urls(member).contains(url)).count() > 1;
+    let has_one = |member: &&MemberActivity| urls(member).first().filter(is_local).is_some_and(is_shared);
+    let names: Vec<String> = cluster.members.iter().filter(has_one).map(|m| cluster.name(m.member_id)).collect();
+    let summary = format!("{} advertise the same client URL, which only works on their own machines.", listed(&names));
+    let advice = "Clients that take their endpoints from the member list cannot connect: set --advertise-client-urls.";
+    (names.len() > 1).then(|| state(Severity::Notice, "local-client-urls", summary, advice))
 }
 
 /// A member whose clock differs from those of most others is the one to correct.

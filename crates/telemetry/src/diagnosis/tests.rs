@@ -1,7 +1,10 @@
-//! One test for each rule, with messages written by hand.
+//! One test for each rule, with made-up reports. Those about who reaches whom are in [`partitions`].
 
-use kvorum_api::etcdserverpb::{AlarmMember, AlarmType};
-use kvorum_api::kvorumpb::{Condition, Interval, LaggingWatcher, Link, Stage, StageTime, Usage};
+mod partitions;
+
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, Member};
+use kvorum_api::kvorumpb::{Condition, FailedCalls, Interval, LaggingWatcher, Link, Stage, StageTime, Stall, Usage};
 
 use super::*;
 
@@ -15,6 +18,7 @@ fn healthy() -> Vec<MemberActivity> {
         member_name: name.to_owned(),
         version: "Kvorum 0.1.0".to_owned(),
         leader: 1,
+        uptime_seconds: 600,
         commit_index: 70_000,
         applied_index: 70_000,
         db_size: 300_000_000,
@@ -29,6 +33,51 @@ fn healthy() -> Vec<MemberActivity> {
         ..MemberActivity::default()
     };
     (1..).zip(MEMBERS).map(member).collect()
+}
+
+/// The reports of members that reach each other.
+fn reports(members: &[MemberActivity]) -> Vec<MemberReport> {
+    let listed = |member: &MemberActivity| Member {
+        id: member.member_id,
+        name: member.member_name.clone(),
+        client_urls: vec![format!("http://{}:2379", member.member_name)],
+        is_learner: member.is_learner,
+        ..Member::default()
+    };
+    let report = |member: &MemberActivity| {
+        let others = members.iter().filter(|other| other.member_id != member.member_id);
+        MemberReport {
+            activity: Some(member.clone()),
+            term: 4,
+            members: members.iter().map(listed).collect(),
+            contacts: others.map(|other| Contact { member_id: other.member_id, ..Contact::default() }).collect(),
+            leaderless_milliseconds: if member.leader == 0 { 9_000 } else { 0 },
+            settings: vec!["--election-timeout=1000".to_owned()],
+            ..MemberReport::default()
+        }
+    };
+    members.iter().map(report).collect()
+}
+
+fn findings(members: &[MemberActivity], slow: &[SlowRequest]) -> Vec<Finding> {
+    let mut reports = reports(members);
+    reports[0].slow_requests = slow.to_vec();
+    examine(0, reports, &[]).findings
+}
+
+fn summary(members: &[MemberActivity]) -> String {
+    examine(0, reports(members), &[]).summary
+}
+
+/// Changes the reports of a healthy cluster.
+fn findings_after(change: impl FnOnce(&mut Vec<MemberReport>)) -> Vec<Finding> {
+    let mut reports = reports(&healthy());
+    change(&mut reports);
+    examine(0, reports, &[]).findings
+}
+
+fn activity(report: &mut MemberReport) -> &mut MemberActivity {
+    report.activity.as_mut().expect("an activity")
 }
 
 fn link(member_id: u64, round_trip_microseconds: u64) -> Link {
@@ -87,12 +136,17 @@ fn check(cause: &str, words: &[&str], change: impl FnOnce(&mut Vec<MemberActivit
 fn check_with(slow: &[SlowRequest], cause: &str, words: &[&str], change: impl FnOnce(&mut Vec<MemberActivity>)) {
     let mut members = healthy();
     change(&mut members);
-    let found = findings(&members, slow);
-    let [finding] = &found[..] else { panic!("not one finding of {cause}: {found:#?}") };
+    expect(&findings(&members, slow), cause, words);
+}
+
+/// Returns the summary and the advice of the only finding.
+fn expect(found: &[Finding], cause: &str, words: &[&str]) -> String {
+    let [finding] = found else { panic!("not one finding of {cause}: {found:#?}") };
     assert_eq!(finding.cause, cause);
     let text = format!("{} {}", finding.summary, finding.advice);
     words.iter().for_each(|word| assert!(text.contains(word), "{word:?} is not in {text}"));
     assert!(finding.summary.ends_with('.') && finding.advice.ends_with('.'), "{finding:?}");
+    text
 }
 
 fn of(member: &mut MemberActivity) -> &mut Condition {
@@ -111,35 +165,6 @@ fn a_healthy_cluster_has_no_findings_and_says_why() {
 }
 
 #[test]
-fn no_leader() {
-    let lose = |members: &mut Vec<MemberActivity>| {
-        members[0].leader = 0;
-        for member in &mut members[1..] {
-            *member = MemberActivity {
-                member_id: member.member_id,
-                member_name: member.member_name.clone(),
-                unavailable: "connection refused".to_owned(),
-                ..MemberActivity::default()
-            };
-        }
-    };
-    check("no-leader", &["1 of 3 voting members answer", "m2: connection refused"], lose);
-    let elect = |members: &mut Vec<MemberActivity>| members.iter_mut().for_each(|member| member.leader = 0);
-    check("no-leader", &["although 3 of 3 voting members answer", "firewall"], elect);
-}
-
-#[test]
-fn unreachable_members() {
-    let stop = |member: &mut MemberActivity| {
-        let (member_id, member_name) = (member.member_id, member.member_name.clone());
-        let unavailable = "connection refused".to_owned();
-        *member = MemberActivity { member_id, member_name, unavailable, ..MemberActivity::default() };
-    };
-    let words = ["m3 does not answer (connection refused)", "if one more voting member fails", "member remove"];
-    check("unreachable-member", &words, |members| stop(&mut members[2]));
-}
-
-#[test]
 fn alarms() {
     let raise = |members: &mut Vec<MemberActivity>, alarm: AlarmType| {
         let alarm = AlarmMember { member_id: 2, alarm: alarm.into() };
@@ -150,6 +175,81 @@ fn alarms() {
         members.iter_mut().for_each(|member| member.db_size_in_use = 1_999_000_000);
         raise(members, AlarmType::Nospace);
     });
+}
+
+#[test]
+fn a_corrupt_member_is_replaced_only_if_the_others_suffice() {
+    let advice = |suspects: &[u64], down: &[usize]| {
+        let found = findings_after(|reports| {
+            let alarm = |id: &u64| AlarmMember { member_id: *id, alarm: AlarmType::Corrupt.into() };
+            activity(&mut reports[0]).alarms = suspects.iter().map(alarm).collect();
+            down.iter().for_each(|index| activity(&mut reports[*index]).unavailable = "refused".to_owned());
+        });
+        found.into_iter().find(|finding| finding.cause == "corrupt").expect("a finding").advice
+    };
+    assert!(advice(&[2], &[]).contains("If it confirms that only m2 differs, remove it"));
+    for advice in [advice(&[0], &[]), advice(&[2], &[2]), advice(&[2, 3], &[])] {
+        assert!(advice.contains("keep all of them") && !advice.contains("remove"), "{advice}");
+    }
+    assert!(advice(&[9], &[]).starts_with("That member has left the cluster."));
+}
+
+#[test]
+fn stalls() {
+    let stalled = |stalls: [Stall; 3]| {
+        findings_after(|reports| reports.iter_mut().zip(stalls).for_each(|(report, stall)| report.set_stall(stall)))
+    };
+    let (none, log, waits) = (Stall::NotStalled, Stall::LogStalled, Stall::ReplicationStalled);
+    expect(&stalled([none, log, none]), "stalled-disk", &["disk of m2", "its log"]);
+    expect(&stalled([none, none, Stall::DatabaseStalled]), "stalled-disk", &["disk of m3", "its database"]);
+    expect(&stalled([Stall::ApplyStalled, none, none]), "stalled-member", &["m1 has applied no"]);
+    expect(&stalled([waits, waits, none]), "stalled-writes", &["m1 leads"]);
+    let found = stalled([waits, log, log]);
+    assert!(found.len() == 2 && found.iter().all(|f| f.cause == "stalled-disk" && f.severity() == Severity::Critical));
+}
+
+#[test]
+fn settings_and_history() {
+    let words = ["m2 has --election-timeout=1000, m3 has --election-timeout=5000"];
+    let found = findings_after(|reports| reports[2].settings = vec!["--election-timeout=5000".to_owned()]);
+    expect(&found, "different-settings", &words);
+    let found = findings_after(|reports| {
+        let listed = reports.iter_mut().flat_map(|report| &mut report.members);
+        listed.for_each(|member| member.client_urls = vec!["http://localhost:2379".to_owned()]);
+    });
+    expect(&found, "local-client-urls", &["m1, m2 and m3"]);
+    let history = |keys: u64, has_auto_compaction: bool| {
+        findings_after(|reports| {
+            activity(&mut reports[0]).revision = 500_000;
+            (reports[0].keys, reports[1].has_auto_compaction) = (keys, has_auto_compaction);
+        })
+    };
+    expect(&history(30, false), "history-not-compacted", &["500,000 revisions are kept for 30 keys"]);
+    assert_eq!([history(30, true), history(400_000, false)], [[], []]);
+}
+
+#[test]
+fn starts_and_handovers_are_no_alarm() {
+    let changes = |leader_changes: u64, leader_transfers: u64| {
+        findings_after(|reports| {
+            of(activity(&mut reports[1])).leader_changes = leader_changes;
+            reports[1].leader_transfers = leader_transfers;
+        })
+    };
+    assert_eq!(changes(4, 3), []);
+    expect(&changes(8, 8), "leader-changes", &["8 times"]);
+    let found = findings_after(|reports| {
+        let started =
+            Condition { milliseconds: 400, log_syncs: 4, log_sync_microseconds: 300_000, ..Default::default() };
+        *of(activity(&mut reports[0])) =
+            Condition { logins: 2, login_microseconds: 200_000, leases_granted: 50, ..started };
+        // A learner that has nothing yet cannot be promoted.
+        reports
+            .iter_mut()
+            .for_each(|report| (activity(report).commit_index, report.members[2].is_learner) = (60, true));
+        (activity(&mut reports[2]).applied_index, activity(&mut reports[2]).uptime_seconds) = (0, 1);
+    });
+    assert_eq!(found, []);
 }
 
 #[test]
@@ -176,11 +276,21 @@ fn members_that_lag_differ_or_learn() {
 
 #[test]
 fn failing_requests() {
-    let failed = SlowRequest { error: "etcdserver: request timed out".to_owned(), ..slow("Put", 7_000_000) };
-    let words = ["18,000 of 180,000 requests", "request timed out"];
-    check_with(&[failed], "failing-requests", &words, |members| {
-        members.iter_mut().flat_map(|member| &mut member.intervals).for_each(|interval| interval.failures = 600);
-    });
+    let failing = |error: EtcdError, calls: u64, age_milliseconds: u64| {
+        let failed = FailedCalls { error: error.text().to_owned(), calls, client: "10.0.0.9".into(), age_milliseconds };
+        findings_after(|reports| reports[1].failed_calls = vec![failed])
+    };
+    expect(
+        &failing(EtcdError::Timeout, 18_000, 0),
+        "failing-requests",
+        &["18,000 of 180,000 requests", "request timed out"],
+    );
+    assert_eq!(failing(EtcdError::Timeout, 18_000, 40_000)[0].severity(), Severity::Notice);
+    assert_eq!([failing(EtcdError::LeaseNotFound, 50_000, 0), failing(EtcdError::InvalidAuthToken, 500, 0)], [[], []]);
+    let words = ["Logins fail: 9,000 times in the last minute, on m2", "mostly from 10.0.0.9", "password"];
+    expect(&failing(EtcdError::AuthFailed, 9_000, 0), "failing-requests", &words);
+    let severities = [9_000, 20].map(|calls| failing(EtcdError::RequestTooLarge, calls, 0)[0].severity());
+    assert_eq!(severities, [Severity::Warning, Severity::Notice]);
 }
 
 #[test]
@@ -190,6 +300,14 @@ fn a_slow_disk() {
         (of(&mut members[0]).log_syncs, of(&mut members[0]).log_sync_microseconds) = (180, 54_000_000);
         of(&mut members[0]).leader_changes = 4;
     });
+    let found =
+        findings_after(|reports| reports.iter_mut().for_each(|report| report.recent_sync_microseconds = 200_000));
+    assert_eq!(found.len(), 3);
+    assert!(
+        found
+            .iter()
+            .all(|f| f.summary.contains("last syncs of its log took 200 ms") && !f.advice.contains("move-leader"))
+    );
 }
 
 #[test]
@@ -199,6 +317,9 @@ fn a_slow_network() {
         // A proxy in front of m3: it reaches the others quickly.
         members[0].links[1].round_trip_microseconds = 80_000;
         members[1].links[1].round_trip_microseconds = 81_000;
+    });
+    check("slow-network", &["network between m1 and m3 is slow"], |members| {
+        members[0].links[1].round_trip_microseconds = 300_000;
     });
     check("slow-network", &["network between the members is slow: a round trip takes at least 90 ms"], |members| {
         members.iter_mut().flat_map(|member| &mut member.links).for_each(|link| link.round_trip_microseconds = 90_000);

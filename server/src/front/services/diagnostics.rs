@@ -1,19 +1,18 @@
 //! The Diagnostics service: what all members tell about themselves.
 
 use bytes::Bytes;
-use futures_util::future::join;
-use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, MemberActivity, SlowRequest,
-    SlowRequestsRequest, SlowRequestsResponse,
+    ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, ExamineRequest, ExamineResponse,
+    MemberActivity, ReportResponse, SlowRequest, SlowRequestsRequest, SlowRequestsResponse,
 };
+use kvorum_api::{Code, GrpcMethod};
 use kvorum_peer::Dialer;
 use kvorum_telemetry::diagnosis;
 
 use super::shared_answers::SharedAnswers;
 use crate::front::transport::{Status, decode, frame_of};
 use crate::member::core::Core;
-use crate::member::diagnostics::{self, NoAnswer};
+use crate::member::{diagnostics, reports};
 
 pub struct Diagnostics<'a> {
     pub core: &'a Core,
@@ -44,26 +43,31 @@ impl Diagnostics<'_> {
 
     pub async fn diagnose(&self, message: Bytes) -> Result<Bytes, Status> {
         let request: DiagnoseRequest = decode(&message)?;
+        let make = async {
+            let ExamineResponse { header, findings, summary, slow_requests, .. } =
+                self.examination(ExamineRequest::default()).await;
+            Ok(frame_of(&DiagnoseResponse { header, findings, summary, slow_requests }))
+        };
         let question = request.accept_recent.then_some((GrpcMethod::Diagnose, &message));
-        self.answers.get(question, self.make_diagnosis()).await
+        self.answers.get(question, make).await
     }
 
-    async fn make_diagnosis(&self) -> Result<Bytes, Status> {
-        let slow_request = SlowRequestsRequest {
-            limit: diagnosis::SLOW_REQUESTS_MAX,
-            age_seconds_max: diagnosis::SLOW_REQUESTS_AGE_SECONDS_MAX,
-            ..SlowRequestsRequest::default()
-        };
-        // A member that does not answer is waited for only once.
-        let activity = ActivityRequest::default();
-        let (members, slow_requests) =
-            join(self.activity_of_members(&activity), self.slow_requests_of_members(&slow_request)).await;
-        Ok(frame_of(&DiagnoseResponse {
-            header: self.core.current_header(),
-            findings: diagnosis::findings(&members, &slow_requests),
-            summary: diagnosis::summary(&members),
-            slow_requests: diagnosis::slowest(slow_requests),
-        }))
+    pub async fn examine(&self, message: Bytes) -> Result<Bytes, Status> {
+        let request: ExamineRequest = decode(&message)?;
+        diagnosis::check(&request).map_err(|reason| Status::new(Code::InvalidArgument, reason))?;
+        let question = request.accept_recent.then_some((GrpcMethod::Examine, &message));
+        self.answers.get(question, async { Ok(frame_of(&self.examination(request).await)) }).await
+    }
+
+    pub async fn report(&self) -> Result<Bytes, Status> {
+        let reports = vec![reports::own(self.core).await];
+        Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports }))
+    }
+
+    async fn examination(&self, mut request: ExamineRequest) -> ExamineResponse {
+        Box::pin(reports::complete(self.core, self.dialer, &mut request.reports)).await;
+        let examined = diagnosis::examine(self.core.config.cluster_id, request.reports, &request.silent_endpoints);
+        ExamineResponse { header: self.core.current_header(), ..examined }
     }
 
     async fn activity_of_members(&self, request: &ActivityRequest) -> Vec<MemberActivity> {
@@ -74,14 +78,7 @@ impl Diagnostics<'_> {
         for (member, answer) in diagnostics::ask_others(self.core, self.dialer, "Activity", request).await {
             match answer {
                 Ok(ActivityResponse { members: answered, .. }) => members.extend(answered),
-                Err(reason) => members.push(MemberActivity {
-                    member_id: member.id,
-                    member_name: member.name,
-                    is_learner: member.is_learner,
-                    unavailable: reason.to_string(),
-                    has_no_diagnostics: matches!(reason, NoAnswer::NoDiagnostics),
-                    ..MemberActivity::default()
-                }),
+                Err(reason) => members.push(reason.activity_of(&member)),
             }
         }
         members

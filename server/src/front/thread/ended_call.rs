@@ -11,7 +11,7 @@ use kvorum_base::calendar::utc_text;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
-use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
+use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures};
 use kvorum_telemetry::limits::SLOW_REQUEST_LINES_PER_SECOND_MAX;
 use kvorum_telemetry::metrics::{RequestDurations, RequestType, is_proposal_failure};
 use kvorum_telemetry::slow_requests::{SlowReason, shortened, warn_of_slow_apply};
@@ -116,6 +116,10 @@ impl<'a> EndedCall<'a> {
             microseconds: microseconds(took),
         };
         let weight = thread.borrow_mut().count(&load, self.result.is_err());
+        if let Err(status) = self.result {
+            let (error, client) = (failures::error_of(status), self.record.remote().map(|remote| remote.ip()));
+            self.core.records.activity.failures.lock().add(self.core.now(), error, client, 1);
+        }
         if weight > 0 {
             // Callers without an account must not choose what administrators see.
             let is_stranger = self.record.user.is_none() && self.core.reader.auth_generation() != 0;
@@ -230,7 +234,7 @@ impl<'a> EndedCall<'a> {
 /// this member.
 fn waits_for_others(method: GrpcMethod) -> bool {
     use GrpcMethod as M;
-    matches!(method, M::Lock | M::Campaign | M::Activity | M::SlowRequests | M::Diagnose)
+    matches!(method, M::Lock | M::Campaign | M::Activity | M::SlowRequests | M::Diagnose | M::Examine | M::Report)
 }
 
 fn microseconds(duration: Duration) -> u64 {

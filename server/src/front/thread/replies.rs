@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvorum_api::kvorumpb::LaggingWatcher;
 use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
-use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity};
+use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures};
 use kvorum_telemetry::audit::{Audit, Requester};
 use kvorum_telemetry::metrics::{GrpcCode, RequestDurations};
 use kvorum_watch::WatchHub;
@@ -125,6 +125,9 @@ impl Replies {
 
     /// Adds what this thread has counted, and the watchers that lag, to the member's records.
     pub fn collect_activity(&self, hub: &WatchHub) {
+        if let watchers @ 1.. = hub.take_compacted() {
+            self.core.records.activity.failures.lock().add(self.core.now(), failures::COMPACTED_WATCH, None, watchers);
+        }
         let lagging = hub.lagging(LAGGING_WATCHERS_MAX).into_iter().map(|watcher| LaggingWatcher {
             client: watcher.client.map(|client| client.to_string()).unwrap_or_default(),
             user: watcher.user.as_deref().unwrap_or_default().to_owned(),

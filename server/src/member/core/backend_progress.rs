@@ -2,9 +2,10 @@
 //! them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_api::EtcdError;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Signal;
@@ -21,6 +22,7 @@ pub struct BackendProgress {
     /// high.
     backlog_operations: AtomicUsize,
     is_committing: AtomicBool,
+    commit_began: Mutex<Option<Instant>>,
     commits: AtomicU64,
     /// Notifies tasks that wait for a commit.
     committed: Notify,
@@ -76,6 +78,12 @@ impl BackendProgress {
     pub fn begin_commit(&self) {
         self.note_backlog(0);
         self.is_committing.store(true, Ordering::Relaxed);
+        *self.commit_began.lock() = Some(Instant::now());
+    }
+
+    /// How long the commit that has begun and not ended has been running.
+    pub fn commit_time(&self) -> Option<Duration> {
+        self.commit_began.lock().map(|began| began.elapsed())
     }
 
     /// The number of the commit that has begun and not ended.
@@ -85,6 +93,7 @@ impl BackendProgress {
 
     pub fn note_commit(&self) {
         self.is_committing.store(false, Ordering::Relaxed);
+        *self.commit_began.lock() = None;
         self.commits.fetch_add(1, Ordering::AcqRel);
         self.committed.notify_waiters();
     }

@@ -50,6 +50,7 @@ impl Core {
         // Applying writes the audit file, for which no heartbeat may wait.
         self.drive(self.audit.is_none().then_some(ApplyAmount::Along), |raft, _, output| {
             for message in messages {
+                self.status.note_message(&message);
                 raft.handle_message(message, output);
             }
             loss = output.data_loss.take();

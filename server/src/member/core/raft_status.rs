@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_node::Consensus;
+use kvorum_peer::metrics::RecentEvents;
 use tokio::sync::watch;
 
 pub struct RaftStatus {
@@ -18,6 +20,10 @@ pub struct RaftStatus {
     leader_seen: watch::Sender<u64>,
     /// When the current leader was first seen.
     leader_elected_milliseconds: AtomicU64,
+    /// When the last leader was lost; `u64::MAX` while there is one.
+    leader_lost_milliseconds: AtomicU64,
+    /// Elections that a leader asked for.
+    pub transfers: RecentEvents,
 }
 
 impl Default for RaftStatus {
@@ -30,6 +36,8 @@ impl Default for RaftStatus {
             is_learner: AtomicBool::new(false),
             leader_seen: watch::Sender::new(0),
             leader_elected_milliseconds: AtomicU64::new(0),
+            leader_lost_milliseconds: AtomicU64::new(0),
+            transfers: RecentEvents::default(),
         }
     }
 }
@@ -74,7 +82,28 @@ impl RaftStatus {
         if leader != 0 {
             self.leader_elected_milliseconds.store(now, Ordering::Relaxed);
         }
+        self.leader_lost_milliseconds.store(if leader == 0 { now } else { u64::MAX }, Ordering::Relaxed);
         self.leader_seen.send_replace(leader)
+    }
+
+    /// The leader and 0, or else 0 and for how many milliseconds there has been none.
+    pub fn leader_or_time_without(&self, now: u64) -> (u64, u64) {
+        match self.leader() {
+            0 => (0, now.saturating_sub(self.leader_lost_milliseconds.load(Ordering::Relaxed)).max(1)),
+            leader => (leader, 0),
+        }
+    }
+
+    /// Counts a handover: its successor gets the order to campaign, and the other voters its request for their vote.
+    pub fn note_message(&self, message: &Message) {
+        let is_transfer = match message.r#type() {
+            MessageType::MsgTimeoutNow => true,
+            MessageType::MsgVote => message.context() == b"CampaignTransfer",
+            _ => false,
+        };
+        if is_transfer {
+            self.transfers.note();
+        }
     }
 
     pub fn watch_leader(&self) -> watch::Receiver<u64> {

@@ -265,6 +265,8 @@ fn matrix() -> Vec<(GrpcMethod, Vec<u8>, &'static str)> {
         (M::ListRevisions, kvorumpb::ListRevisionsRequest { key: key(), ..Default::default() }.encode_to_vec(), READS),
         (M::Activity, Vec::new(), ADMIN),
         (M::SlowRequests, Vec::new(), ADMIN),
+        (M::Examine, Vec::new(), ADMIN),
+        (M::Report, Vec::new(), ADMIN),
         (M::Diagnose, Vec::new(), ADMIN),
         // Must be last, because root is authorized.
         (M::AuthDisable, Vec::new(), ADMIN),

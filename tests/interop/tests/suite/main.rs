@@ -36,5 +36,6 @@ mod walks;
 // What operators do, and what happens to them.
 mod book;
 mod causes;
+mod diagnosis;
 mod durability;
 mod stalls;

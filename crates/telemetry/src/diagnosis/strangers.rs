@@ -1,0 +1,61 @@
+//! Reports that do not belong to the cluster: the caller's endpoints lead to another cluster, to a member that was removed,
+//! or to two halves that have each become a cluster.
+
+use kvorum_api::kvorumpb::{MemberActivity, MemberReport, Severity};
+use kvorum_base::ids::to_hex;
+
+use super::Suspicion;
+use super::cluster::{Cluster, listed, plain};
+use super::states::state;
+
+pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
+    let strangers = cluster.strangers.iter().filter(|report| !report.endpoint.is_empty());
+    let (removed, foreign): (Vec<&MemberReport>, Vec<&MemberReport>) =
+        strangers.partition(|report| report.cluster_id == cluster.id);
+    let mut found = Vec::from_iter(split(cluster));
+    if !foreign.is_empty() {
+        let described =
+            |report: &&MemberReport| format!("{} to {}", plain(&report.endpoint), to_hex(report.cluster_id));
+        let summary = format!(
+            "The endpoints belong to different clusters: {}, and the others to {}, which this diagnosis is about. Clients with \
+             these endpoints may get the data of either.",
+            listed(&foreign.iter().map(described).collect::<Vec<_>>()),
+            to_hex(cluster.id)
+        );
+        let advice = "Correct the endpoints. If they are right, that member was started with another data directory or \
+                      --initial-cluster; `kvorumctl endpoint status` shows all of them.";
+        found.push(state(Severity::Warning, "other-cluster", summary, advice));
+    }
+    for report in removed {
+        let summary =
+            format!("The member at {} was removed from the cluster, but still runs.", plain(&report.endpoint));
+        let advice = "Its data are no longer updated: take it out of the clients' endpoints.";
+        found.push(state(Severity::Warning, "removed-member", summary, advice));
+    }
+    found
+}
+
+/// `--force-new-cluster` keeps the id of the cluster.
+fn split(cluster: &Cluster) -> Option<Suspicion> {
+    let following = || {
+        let reports = cluster.reports.iter().chain(cluster.strangers).filter(|report| report.cluster_id == cluster.id);
+        let members = reports.filter_map(|report| Some((report.activity.as_ref()?, report)));
+        members.filter(|(member, report)| member.leader != 0 && !report.members.is_empty())
+    };
+    let excludes = |(one, report): (&MemberActivity, &MemberReport), other: &MemberActivity| {
+        one.leader != other.leader
+            && report.members.iter().all(|listed| ![other.member_id, other.leader].contains(&listed.id))
+    };
+    let (one, other) =
+        following().find_map(|one| Some((one.0, following().find(|other| excludes(one, other.0))?.0)))?;
+    let summary = format!(
+        "The cluster is split: {} and {} have different leaders and different member lists. Both take writes that the other \
+         never gets.",
+        plain(&one.member_name),
+        plain(&other.member_name)
+    );
+    let advice = "One side was started as a new cluster while the other still had a majority. Send all clients to one side, and \
+                  save a snapshot of each before you change anything else.";
+    let explains = &["removed-member", "unreachable-member", "member-without-leader", "broken-link", "lagging-member"];
+    Some(Suspicion { explains, ..state(Severity::Critical, "split-cluster", summary, advice) })
+}

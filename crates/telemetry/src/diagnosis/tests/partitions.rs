@@ -1,0 +1,231 @@
+//! Members that are down, cut off, or do not belong to the cluster.
+
+use super::*;
+
+const TIMEOUT: &str = "dial: i/o timeout";
+const REFUSED: &str = "Connection refused (os error 111)";
+
+/// Members with the ids 1, 2, … that follow these leaders. Each pair in `cuts` is a member that does not reach another.
+fn cluster(leaders: &[u64], cuts: &[(u64, u64)]) -> Vec<MemberReport> {
+    let member = |(id, leader): (u64, &u64)| MemberActivity {
+        member_id: id,
+        member_name: format!("m{id}"),
+        leader: *leader,
+        links: Vec::new(),
+        ..healthy().remove(0)
+    };
+    let mut reports = reports(&(1..).zip(leaders).map(member).collect::<Vec<_>>());
+    for (from, to) in cuts {
+        let contact = contact(&mut reports, *from, *to);
+        (contact.failure, contact.failing_milliseconds) = (TIMEOUT.to_owned(), 8_000);
+    }
+    reports
+}
+
+fn contact(reports: &mut [MemberReport], from: u64, to: u64) -> &mut Contact {
+    reports[from as usize - 1].contacts.iter_mut().find(|contact| contact.member_id == to).expect("a contact")
+}
+
+fn silence(reports: &mut [MemberReport], ids: &[u64], reason: &str) {
+    for id in ids {
+        let activity = MemberActivity { member_id: *id, unavailable: reason.to_owned(), ..MemberActivity::default() };
+        reports[*id as usize - 1] = MemberReport { activity: Some(activity), is_partial: true, ..Default::default() };
+    }
+}
+
+/// The same in each order of the reports.
+fn found(mut reports: Vec<MemberReport>) -> Vec<Finding> {
+    let first = examine(0, reports.clone(), &[]);
+    for _ in 0..reports.len() {
+        reports.rotate_left(1);
+        assert_eq!(examine(0, reports.clone(), &[]), first);
+    }
+    first.findings
+}
+
+fn is_harmless(text: &str) -> bool {
+    ["force-new-cluster", "remove", "restore", "empty"].iter().all(|word| !text.contains(word))
+}
+
+const ISOLATED: [(u64, u64); 4] = [(3, 1), (3, 2), (1, 3), (2, 3)];
+
+#[test]
+fn an_isolated_member_and_an_isolated_old_leader() {
+    let words =
+        ["m3 has had no leader for 9.0 s", "m1 leads the others", "m3 cannot reach m1 and m2 (dial: i/o timeout)"];
+    expect(&found(cluster(&[1, 1, 0], &ISOLATED)), "member-without-leader", &words);
+    let mut reports = cluster(&[1, 1, 3], &ISOLATED);
+    reports[2].term = 3;
+    expect(&found(reports), "member-without-leader", &["m3 still takes m3 for the leader", "m1 leads"]);
+}
+
+#[test]
+fn an_isolated_learner() {
+    let mut reports = cluster(&[1, 1, 1], &ISOLATED);
+    reports.iter_mut().for_each(|report| report.members[2].is_learner = true);
+    expect(&found(reports), "member-without-leader", &["m3 is a learner that is cut off"]);
+}
+
+#[test]
+fn a_minority_says_what_it_cannot_know() {
+    // Its leader may not have stepped down yet.
+    for (leader, reason) in [(0, TIMEOUT), (3, TIMEOUT), (1, TIMEOUT), (0, REFUSED)] {
+        let mut reports = cluster(&[1, 1, leader], &ISOLATED);
+        silence(&mut reports, &[1, 2], reason);
+        let words = ["1 of 3 voting members answer", "m3 cannot know what m1 and m2 do"];
+        let text = expect(&found(reports.clone()), "no-leader", &words);
+        assert!(is_harmless(&text) && !text.contains("nothing can be written"), "{text}");
+        let answer = examine(0, reports, &[]);
+        assert!(answer.summary.contains("no leader is known") && answer.not_checked[0] == "m1, which does not answer");
+    }
+}
+
+#[test]
+fn members_that_refuse_on_both_ports_are_down() {
+    let mut reports = cluster(&[0, 0, 0], &[]);
+    silence(&mut reports, &[2, 3], REFUSED);
+    let silent =
+        |endpoint: &str| SilentEndpoint { endpoint: endpoint.into(), reason: REFUSED.into(), ..Default::default() };
+    let found = examine(0, reports, &[silent("m2:2379"), silent("http://m3:2379")]).findings;
+    let words = ["nothing can be written: 1 of 3 voting members answer", "m2: Connection refused", "Start the member"];
+    assert!(is_harmless(&expect(&found, "no-leader", &words)));
+}
+
+#[test]
+fn two_against_three() {
+    let cuts: Vec<(u64, u64)> = [4, 5].into_iter().flat_map(|a| (1..=3).flat_map(move |b| [(a, b), (b, a)])).collect();
+    let mut reports = cluster(&[1, 1, 1, 0, 0], &cuts);
+    let all = found(reports.clone());
+    let causes: Vec<(&str, u64)> = all.iter().map(|finding| (&*finding.cause, finding.member_id)).collect();
+    assert_eq!(causes, [("member-without-leader", 4), ("member-without-leader", 5)]);
+    assert!(all[0].summary.contains("if one more voting member fails"), "{all:?}");
+    silence(&mut reports, &[1, 2, 3], TIMEOUT);
+    expect(&found(reports), "no-leader", &["m4 and m5 cannot know what m1, m2 and m3 do"]);
+}
+
+#[test]
+fn cuts_that_leave_everybody_a_leader() {
+    expect(
+        &found(cluster(&[1, 1, 1], &[(3, 1)])),
+        "broken-link",
+        &["m3 cannot reach m1 (dial: i/o timeout). There is"],
+    );
+    expect(
+        &found(cluster(&[1, 1, 1], &[(3, 2), (2, 3)])),
+        "broken-link",
+        &["m2 cannot reach m3", "m3 cannot reach m2"],
+    );
+    let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
+    contact(&mut reports, 1, 3).failure = "invalid peer certificate: UnknownIssuer".to_owned();
+    let found = found(reports);
+    expect(&found, "broken-link", &["UnknownIssuer", "--peer-trusted-ca-file"]);
+    assert_eq!(found[0].member_id, 3);
+}
+
+#[test]
+fn connections_of_a_member_that_has_just_started_are_no_alarm() {
+    let mut reports = cluster(&[1, 1, 0], &[(1, 3), (2, 3)]);
+    activity(&mut reports[2]).uptime_seconds = 0;
+    assert_eq!(found(reports.clone()), []);
+    assert!(examine(0, reports, &[]).members[0].contacts.iter().all(|contact| contact.failure.is_empty()));
+}
+
+#[test]
+fn elections() {
+    expect(&found(cluster(&[0, 0, 0], &[])), "no-leader", &["although 3 of 3 voting members answer", "firewall"]);
+    expect(&found(cluster(&[0, 0, 0], &ISOLATED)), "no-leader", &["m1 cannot reach m3"]);
+    // The leader has stepped down, and m2 does not know it yet.
+    let mut reports = cluster(&[0, 1, 0], &[]);
+    reports.iter_mut().for_each(|report| report.leaderless_milliseconds = 5);
+    assert_eq!(found(reports).iter().map(Finding::severity).collect::<Vec<_>>(), [Severity::Notice]);
+}
+
+#[test]
+fn only_a_member_that_never_started_may_be_removed() {
+    let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
+    silence(&mut reports, &[3], REFUSED);
+    let words = ["m3 does not answer (Connection refused", "if one more voting member fails"];
+    assert!(is_harmless(&expect(&found(reports.clone()), "unreachable-member", &words)));
+    for (is_learner, severity) in [(false, Severity::Warning), (true, Severity::Notice)] {
+        reports[..2]
+            .iter_mut()
+            .for_each(|report| report.members[2] = Member { id: 3, is_learner, ..Member::default() });
+        let found = found(reports.clone());
+        expect(&found, "unreachable-member", &["3 was added, but has not started yet", "member remove 3"]);
+        assert_eq!(found[0].severity(), severity);
+    }
+}
+
+#[test]
+fn members_of_etcd_count_as_running_and_as_not_checked() {
+    let mut reports = cluster(&[1, 1, 1], &[]);
+    silence(&mut reports, &[1, 2], "it runs etcd");
+    reports[..2].iter_mut().for_each(|report| activity(report).has_no_diagnostics = true);
+    let answer = examine(0, reports, &[]);
+    expect(&answer.findings, "different-versions", &["m1 runs etcd"]);
+    assert!(answer.summary.starts_with("All 3 members answer, m1 leads"), "{answer:?}");
+    assert_eq!(answer.not_checked[1], "m2, except that it answers: it runs etcd");
+}
+
+#[test]
+fn a_flapping_member() {
+    let ended = |times: u32| {
+        let mut reports = cluster(&[1, 1, 1], &[]);
+        ISOLATED.iter().for_each(|(from, to)| contact(&mut reports, *from, *to).disconnections = times);
+        found(reports)
+    };
+    expect(&ended(4), "flapping-member", &["with m3 come and go", "4 times"]);
+    assert_eq!(ended(2), []);
+}
+
+#[test]
+fn lost_packets() {
+    let delayed = |delayed_probes: u32, processor_wait_microseconds: u64| {
+        let mut reports = cluster(&[1, 1, 1], &[]);
+        for (from, to) in ISOLATED {
+            *contact(&mut reports, from, to) =
+                Contact { member_id: to, probes: 15, delayed_probes, ..Default::default() };
+        }
+        of(activity(&mut reports[2])).processor_wait_microseconds = processor_wait_microseconds;
+        found(reports)
+    };
+    expect(&delayed(6, 0), "slow-network", &["m3 loses packets", "24 of 60 probes"]);
+    assert_eq!([delayed(1, 0), delayed(6, 30_000_000)], [[], []]);
+}
+
+#[test]
+fn a_member_that_answers_need_not_be_started() {
+    let mut reports = cluster(&[1, 1, 1], &[(1, 3)]);
+    contact(&mut reports, 1, 3).failure = REFUSED.to_owned();
+    assert!(!expect(&found(reports), "broken-link", &["--listen-peer-urls"]).contains("Start"));
+}
+
+#[test]
+fn strangers_among_the_endpoints() {
+    let stranger = |cluster_id: u64, leader: u64| {
+        let mut reports = cluster(&[1, 1, 1], &[]);
+        let mut stranger = MemberReport { cluster_id, endpoint: "there:2379".to_owned(), ..reports[0].clone() };
+        let own = activity(&mut stranger);
+        (own.member_id, own.member_name, own.leader, own.applied_index) = (9, "m9".to_owned(), leader, 5);
+        reports.push(stranger);
+        found(reports)
+    };
+    expect(&stranger(0xbad, 9), "other-cluster", &["there:2379 to bad"]);
+    expect(&stranger(0, 0), "removed-member", &["there:2379"]);
+    assert!(is_harmless(&expect(&stranger(0, 9), "split-cluster", &["m1 and m9"])));
+    let silent = SilentEndpoint { endpoint: "m2:2379".into(), reason: REFUSED.into(), ..Default::default() };
+    expect(
+        &examine(0, cluster(&[1, 1, 1], &[]), &[silent]).findings,
+        "unreachable-endpoint",
+        &["m2:2379 (Connection refused"],
+    );
+}
+
+#[test]
+fn empty_and_overlong_requests() {
+    let empty = MemberReport { activity: Some(MemberActivity::default()), ..MemberReport::default() };
+    assert_eq!(examine(0, vec![MemberReport::default(), empty.clone()], &[]).members.len(), 1);
+    let of_length = |length| ExamineRequest { reports: vec![empty.clone(); length], ..ExamineRequest::default() };
+    assert!(super::super::check(&of_length(EXAMINED_MEMBERS_MAX)).is_ok());
+    assert!(super::super::check(&of_length(EXAMINED_MEMBERS_MAX + 1)).is_err());
+}

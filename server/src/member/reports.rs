@@ -1,0 +1,209 @@
+//! The reports from which the cluster is diagnosed: this member's own, and those of the others. A member that this one
+//! does not reach is asked through the others, so that the diagnosis does not depend on who makes it.
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all, select_ok};
+use kvorum_api::etcdserverpb;
+use kvorum_api::kvorumpb::{
+    ActivityRequest, ActivityResponse, Contact, MemberReport, ReportRequest, ReportResponse, SlowRequestsRequest,
+    SlowRequestsResponse, Stall,
+};
+use kvorum_base::ids::to_hex;
+use kvorum_peer::Dialer;
+use kvorum_peer::metrics::PeerMetrics;
+use kvorum_replica::stalls::Stuck;
+use kvorum_store::Member;
+use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, SLOW_REQUESTS_MAX};
+use prost::Message as _;
+
+use crate::member::core::Core;
+use crate::member::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
+
+/// When the other members are asked to pass on a question that is still unanswered.
+const RELAY_DELAY: Duration = Duration::from_millis(300);
+
+/// A connection that ended, and a probe, count for this long.
+const DISCONNECTIONS_AGE_MAX: Duration = Duration::from_secs(300);
+const PROBES_AGE_MAX: Duration = Duration::from_secs(60);
+
+const SLOW_REQUESTS: SlowRequestsRequest = SlowRequestsRequest {
+    limit: SLOW_REQUESTS_MAX,
+    only_this_member: true,
+    age_seconds_max: SLOW_REQUESTS_AGE_SECONDS_MAX,
+    accept_recent: false,
+};
+
+/// The request of the peer method `Relay`: the report of this member is wanted. The answer is a [`ReportResponse`].
+#[derive(prost::Message)]
+struct RelayRequest {
+    #[prost(uint64, tag = "1")]
+    member_id: u64,
+}
+
+/// What this member knows by itself.
+pub async fn own(core: &Core) -> MemberReport {
+    let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
+    let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
+    activity.leader = leader;
+    let listed = |member: &Member| etcdserverpb::Member {
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
+    };
+    let period = Duration::from_millis(activity.condition.map_or(0, |condition| condition.milliseconds.into()));
+    MemberReport {
+        cluster_id: core.config.cluster_id,
+        activity: Some(activity),
+        slow_requests: diagnostics::slow_requests(core, &SLOW_REQUESTS),
+        term: core.term(),
+        members: core.reader.members().members.values().map(listed).collect(),
+        contacts: core.peer_metrics().iter().map(|peer| contact(peer)).collect(),
+        leaderless_milliseconds,
+        leader_transfers: core.status.transfers.count_within(period).into(),
+        stall: stall(core).into(),
+        failed_calls: core.records.activity.failures.lock().of_last_minute(core.now()),
+        settings: vec![
+            format!("--heartbeat-interval={}", core.config.heartbeat_interval.as_millis()),
+            format!("--election-timeout={}", core.config.election_timeout.as_millis()),
+            format!("--quota-backend-bytes={}", core.config.reported_quota),
+            format!("--max-request-bytes={}", core.config.max_request_bytes),
+            format!("--max-txn-ops={}", core.config.max_txn_ops),
+        ],
+        keys: core.reader.statistics().keys,
+        compact_revision: core.reader.compact_revision().max(0),
+        has_auto_compaction: core.config.has_auto_compaction,
+        recent_sync_microseconds: u64::try_from(core.sync_time().as_micros()).unwrap_or(u64::MAX),
+        ..MemberReport::default()
+    }
+}
+
+fn contact(peer: &PeerMetrics) -> Contact {
+    let (failing_for, failure) = peer.streams.failure().unwrap_or_default();
+    Contact {
+        member_id: peer.member_id,
+        failure,
+        failing_milliseconds: u64::try_from(failing_for.as_millis()).unwrap_or(u64::MAX),
+        disconnections: peer.streams.ends.count_within(DISCONNECTIONS_AGE_MAX),
+        probes: peer.probes.answered.count_within(PROBES_AGE_MAX),
+        delayed_probes: peer.probes.delayed.count_within(PROBES_AGE_MAX),
+    }
+}
+
+fn stall(core: &Core) -> Stall {
+    let stuck = core.raft().stuck();
+    match stuck {
+        Some(Stuck::Log) => Stall::LogStalled,
+        _ if core.backend.commit_time().is_some_and(|time| time >= core.config.request_timeout / 2) => {
+            Stall::DatabaseStalled
+        }
+        Some(Stuck::Apply) => Stall::ApplyStalled,
+        Some(Stuck::Commit) => Stall::ReplicationStalled,
+        Some(Stuck::Proposals | Stuck::Database) | None => Stall::NotStalled,
+    }
+}
+
+/// Adds a report for each member that has none yet. That of a member which does not answer has only the reason.
+pub async fn complete(core: &Core, dialer: &Dialer, reports: &mut Vec<MemberReport>) {
+    let is_missing = |id: u64| {
+        let ours = reports.iter().filter(|report| report.cluster_id == core.config.cluster_id);
+        ours.filter_map(|report| report.activity.as_ref()).all(|activity| activity.member_id != id)
+    };
+    let membership = core.reader.members();
+    let others: Vec<&Member> = membership.members.values().filter(|other| other.id != core.config.member_id).collect();
+    let missing = others.iter().filter(|member| is_missing(member.id));
+    let mut added = join_all(missing.map(|member| ask_any_way(core, dialer, member, &others))).await;
+    // Last, since the others may take seconds.
+    if is_missing(core.config.member_id) {
+        added.push(own(core).await);
+    }
+    reports.extend(added);
+}
+
+async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&Member]) -> MemberReport {
+    let request = RelayRequest { member_id: member.id };
+    let through = async |other: &Member| {
+        let answer: ReportResponse = diagnostics::ask(core, dialer, other, "Relay", &request).await.map_err(drop)?;
+        answer.reports.into_iter().next().ok_or(())
+    };
+    let relayed = async {
+        tokio::time::sleep(RELAY_DELAY).await;
+        let relays = others.iter().filter(|other| other.id != member.id);
+        let relays: Vec<_> = relays.map(|other| Box::pin(through(other))).collect();
+        if relays.is_empty() { None } else { select_ok(relays).await.ok().map(|(report, _)| report) }
+    };
+    let mut relayed = std::pin::pin!(tokio::time::timeout(ANSWER_TIME_MAX, relayed));
+    let mut is_relay_over = false;
+    let mut direct = std::pin::pin!(ask(core, dialer, member));
+    let direct = loop {
+        tokio::select! {
+            direct = &mut direct => break direct,
+            answer = &mut relayed, if !is_relay_over => match answer {
+                Ok(Some(report)) => return report,
+                _ => is_relay_over = true,
+            },
+        }
+    };
+    match direct {
+        Ok(report) => report,
+        Err(reason) if is_relay_over => without_answer(core, member, &reason),
+        Err(reason) => relayed.await.ok().flatten().unwrap_or_else(|| without_answer(core, member, &reason)),
+    }
+}
+
+/// Fails only if the member cannot be reached.
+async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
+    let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest {}).await {
+        Ok(ReportResponse { mut reports, .. }) => reports.pop().unwrap_or_default(),
+        Err(NoAnswer::NoDiagnostics) => ask_older(core, dialer, member).await?,
+        Err(reason) => return Err(reason),
+    };
+    let answered = report.activity.as_ref().map_or(0, |activity| activity.member_id);
+    if answered != member.id {
+        let who = core.reader.members().members.get(&answered).map_or_else(|| to_hex(answered), |own| own.name.clone());
+        return Err(NoAnswer::Unreachable(format!("another member answers at its peer URL: {who}")));
+    }
+    Ok(report)
+}
+
+/// Makes a report from what a member without the method `Report` tells.
+async fn ask_older(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
+    let (activity, slow) = join(
+        diagnostics::ask(core, dialer, member, "Activity", &ActivityRequest::default()),
+        diagnostics::ask(core, dialer, member, "SlowRequests", &SLOW_REQUESTS),
+    )
+    .await;
+    match activity {
+        Ok(ActivityResponse { header, mut members }) => Ok(MemberReport {
+            cluster_id: core.config.cluster_id,
+            activity: members.pop(),
+            slow_requests: slow.map_or_else(|_| Vec::new(), |slow: SlowRequestsResponse| slow.requests),
+            term: header.map_or(0, |header| header.raft_term),
+            is_partial: true,
+            ..MemberReport::default()
+        }),
+        Err(reason @ NoAnswer::NoDiagnostics) => Ok(without_answer(core, member, &reason)),
+        Err(reason) => Err(reason),
+    }
+}
+
+fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberReport {
+    let activity = Some(reason.activity_of(member));
+    MemberReport { cluster_id: core.config.cluster_id, activity, is_partial: true, ..Default::default() }
+}
+
+/// Answers another member; there is no dialer while this one starts or stops. `None` for a method or request that is not known.
+pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request: bytes::Bytes) -> Option<Vec<u8>> {
+    let reports = match method {
+        "Report" => vec![own(core).await],
+        "Relay" => {
+            let wanted = RelayRequest::decode(request).ok()?.member_id;
+            let member = core.reader.members().members.get(&wanted).cloned()?;
+            ask(core, dialer?, &member).await.into_iter().collect()
+        }
+        _ => return diagnostics::answer(core, method, request).await,
+    };
+    Some(ReportResponse { header: core.current_header(), reports }.encode_to_vec())
+}
