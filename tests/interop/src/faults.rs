@@ -7,7 +7,7 @@
 //!
 //! In reading order: [`process`] is one member, [`cluster`] all of them with their network; [`schedule`] injects faults;
 //! meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests and record what they see; [`verdict`] checks
-//! everything except the history; [`plant`] plants bugs to show that all this can fail.
+//! everything except the history, and [`why`] the diagnosis; [`plant`] plants bugs to show that all this can fail.
 
 pub mod clients;
 pub mod cluster;
@@ -17,6 +17,7 @@ pub mod schedule;
 pub mod steady;
 pub mod verdict;
 pub mod watchers;
+pub mod why;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -96,6 +97,8 @@ pub struct Round {
     pub short_logs: bool,
     pub profile: Profile,
     pub load: Load,
+    /// How often faults last until the diagnosis can be compared with them.
+    pub why_percent: usize,
 }
 
 impl Round {
@@ -110,6 +113,7 @@ impl Round {
             short_logs: seed % 4 < 2,
             profile,
             load: if profile == Profile::LOCAL { Load::HEAVY } else { Load::STEADY },
+            why_percent: 0,
         }
     }
 }
@@ -118,6 +122,7 @@ impl Round {
 #[derive(Clone, Debug)]
 pub struct Programs {
     pub server: PathBuf,
+    pub kvorumctl: PathBuf,
     /// The library of the forgetful disk.
     pub library: PathBuf,
 }
@@ -160,6 +165,7 @@ impl Report {
         for (fault, count) in &other.tally.faults {
             *self.tally.faults.entry(*fault).or_default() += count;
         }
+        self.tally.why.add(&other.tally.why);
         self.tally.databases += other.tally.databases;
         self.tally.leaderless.extend(&other.tally.leaderless);
     }
@@ -183,7 +189,7 @@ impl fmt::Display for Report {
             let count = times.len();
             write!(formatter, "; without a leader after {count} kills: median {median:.0?}, longest {longest:.0?}")?;
         }
-        Ok(())
+        write!(formatter, "; {}", self.tally.why)
     }
 }
 
@@ -243,9 +249,15 @@ async fn run_cluster(
     cluster.wait_until_all_serve().await?;
     let leases = Arc::new(AtomicUsize::new(0));
     let workload = start_clients(&cluster, round, recorder, &leases, &mut random);
+    let (urls, mut harmless) = (cluster.urls(), 0);
     let mut schedule = Schedule::new(&mut cluster, Random::new(random.bits()), Arc::clone(recorder), &round.faults);
-    let ended = schedule.run(round.length).await;
+    schedule.why = Some((programs.kvorumctl.clone(), round.why_percent));
+    let ended = tokio::select! {
+        ended = schedule.run(round.length) => ended,
+        harm = why::ask_repeatedly(programs.kvorumctl.clone(), urls, &mut harmless) => Err(harm),
+    };
     let mut tally = std::mem::take(&mut schedule.tally);
+    tally.why.harmless = harmless;
     ended?;
     cluster.wait_until_all_serve().await?;
     let revision = finish_clients(workload, &mut cluster).await?;
@@ -326,10 +338,11 @@ async fn judge_members(cluster: &mut Cluster, revision: i64) -> Result<usize, St
 /// The command that repeats a round.
 pub fn repeat(round: &Round) -> String {
     format!(
-        "cargo xtask faults --profile {} --seed {} --members {} --round-seconds {} --rounds 1",
+        "cargo xtask faults --profile {} --seed {} --members {} --round-seconds {} --why-percent {} --rounds 1",
         round.profile.name,
         round.seed,
         round.members,
-        round.length.as_secs()
+        round.length.as_secs(),
+        round.why_percent
     )
 }

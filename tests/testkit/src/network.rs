@@ -146,6 +146,13 @@ impl Network {
         }
     }
 
+    /// What happens to each kind of traffic from one member to another, beginning with [`Traffic::Other`].
+    pub fn flows(&self, from: usize, to: usize) -> [Flow; 4] {
+        let pipe = |traffic| Pipe { from: Some(from), to: Some(to), traffic, is_marked: false, opened: Instant::now() };
+        let all = [Traffic::Other, Traffic::AppendStream, Traffic::MessageStream, Traffic::Posts];
+        all.map(|traffic| lock(&self.shared.rules).flow(&pipe(traffic)))
+    }
+
     /// Marks the next connection on which a request contains this text.
     pub fn mark(&self, text: &'static str) {
         lock(&self.shared.rules).marker = Some(text);

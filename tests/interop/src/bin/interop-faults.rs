@@ -10,10 +10,13 @@ use kvorum_testkit::profile::Profile;
 use kvorum_testkit::tools;
 
 const USAGE: &str = "usage: cargo xtask faults [--profile local|cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] \
-                     [--members 3|5] [--round-seconds N] [--rounds N]";
+                     [--members 3|5] [--round-seconds N] [--rounds N] [--why-percent N]";
 
 /// Leases in each cluster of the local profile.
 const LEASES: usize = 100_000;
+
+/// How often faults last until the answer of `kvorumctl why` can be compared with them. That takes about ten seconds.
+const WHY_PERCENT: usize = 20;
 
 fn main() -> ExitCode {
     match run_all(std::env::args().skip(1)) {
@@ -27,7 +30,7 @@ fn main() -> ExitCode {
 
 fn run_all(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
     let (mut minutes, mut seed, mut members, mut round_seconds, mut rounds) = (5, 1, None, 30, u64::MAX);
-    let (mut profile, mut server) = (Profile::LOCAL, None);
+    let (mut profile, mut server, mut why_percent) = (Profile::LOCAL, None, WHY_PERCENT);
     while let Some(flag) = arguments.next() {
         let value = arguments.next().ok_or(USAGE)?;
         match (flag.as_str(), value.parse::<u64>().ok()) {
@@ -38,22 +41,27 @@ fn run_all(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
             ("--members", Some(number @ (3 | 5))) => members = Some(number),
             ("--round-seconds", Some(number)) => round_seconds = number,
             ("--rounds", Some(number)) => rounds = number,
+            ("--why-percent", Some(number @ ..=100)) => why_percent = number as usize,
             _ => return Err(USAGE.to_owned()),
         }
     }
-    let programs = Programs { server: server.map_or_else(tools::server_under_test, Ok)?, library: forgetful_disk()? };
+    let server = server.map_or_else(tools::server_under_test, Ok)?;
+    let programs = Programs { server, kvorumctl: tools::kvorumctl(), library: forgetful_disk()? };
     let began = Instant::now();
     let mut sum = Report::default();
     for number in 0..rounds {
         // Alternate between both cluster sizes.
         let size = members.unwrap_or(if number.is_multiple_of(2) { 3 } else { 5 });
         let mut round = Round::new(seed + number, size as usize, Duration::from_secs(round_seconds), profile);
+        round.why_percent = why_percent;
         if profile == Profile::LOCAL {
             round.load.leases = LEASES;
         }
         let report =
             run_round(&programs, &round).map_err(|failure| format!("{failure}\nrepeat: {}", repeat(&round)))?;
         println!("seed {}, {size} members: {report}", round.seed);
+        report.tally.why.missed.iter().for_each(|text| println!("  why missed that {text}"));
+        report.tally.why.wrong.iter().for_each(|text| println!("  why was wrong about {text}"));
         sum.add(&report);
         if rounds == u64::MAX && began.elapsed() >= Duration::from_secs(60 * minutes) {
             break;

@@ -104,6 +104,7 @@ impl Cluster {
         self.check_alive()?;
         let process = &mut self.members[member];
         process.syncs.set_sync_time(self.setup.profile.sync_time);
+        process.slow_sync = None;
         process.syncs.resume();
         process.full_disk(false)?;
         match process.condition {
@@ -176,6 +177,17 @@ impl Cluster {
 
     pub async fn member_id(&self, member: usize) -> Option<u64> {
         Some(self.status(member).await?.header?.member_id)
+    }
+
+    /// Whether some member gets an entry committed quickly. The entry changes nothing: it revokes a lease that does not exist.
+    pub async fn is_writable(&self) -> bool {
+        let commits = async |channel: &Channel| {
+            let mut client = pb::lease_client::LeaseClient::new(channel.clone());
+            let revoked =
+                tokio::time::timeout(4 * STATUS, client.lease_revoke(pb::LeaseRevokeRequest { id: -1 })).await;
+            matches!(revoked, Ok(Err(status)) if status.code() == tonic::Code::NotFound)
+        };
+        futures_util::future::join_all(self.channels.iter().map(commits)).await.contains(&true)
     }
 
     /// Waits until every member answers a linearizable read.

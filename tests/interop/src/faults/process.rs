@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use kvorum_testkit::Folder;
 use kvorum_testkit::process::{Member, Signal};
@@ -31,6 +32,8 @@ pub struct MemberProcess {
     /// of the addition yet; then it is restarted.
     pub is_joining: bool,
     pub syncs: SlowDisk,
+    /// How long each sync takes because of a fault.
+    pub slow_sync: Option<Duration>,
     pub(super) member: Member,
     incarnation: usize,
     disk: Option<ForgetfulDisk>,
@@ -46,6 +49,7 @@ impl MemberProcess {
             is_joining: false,
             member: Member::prepare_in(folder, binary, &[]),
             syncs: SlowDisk::new()?,
+            slow_sync: None,
             incarnation: 0,
             disk: None,
         };

@@ -2,6 +2,7 @@
 //! into the next. The seed determines their order, but not their exact timing.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 
 use super::cluster::{Cluster, RECOVERY};
 use super::process::Condition;
+use super::why::{self, Grades};
 use crate::random::Random;
 use crate::workload::recorder::Recorder;
 
@@ -111,6 +113,7 @@ pub struct Tally {
     pub leaderless: Vec<Duration>,
     /// How often a member was so far behind that it received a database snapshot.
     pub databases: usize,
+    pub why: Grades,
 }
 
 /// Chooses and injects faults.
@@ -120,6 +123,8 @@ pub struct Schedule<'c> {
     pub recorder: Arc<Recorder>,
     pub faults: &'c [(Fault, usize)],
     pub tally: Tally,
+    /// `kvorumctl`, and how often faults last until its diagnosis can be compared with them, in percent.
+    pub why: Option<(PathBuf, usize)>,
     /// Whether any fault is active.
     has_faults: bool,
 }
@@ -131,7 +136,7 @@ impl<'c> Schedule<'c> {
         recorder: Arc<Recorder>,
         faults: &'c [(Fault, usize)],
     ) -> Schedule<'c> {
-        Schedule { cluster, random, recorder, faults, tally: Tally::default(), has_faults: false }
+        Schedule { cluster, random, recorder, faults, tally: Tally::default(), why: None, has_faults: false }
     }
 
     /// Injects faults for `length`, then ends them all. Returns an error if a member did something that no fault
@@ -147,6 +152,12 @@ impl<'c> Schedule<'c> {
                 *self.tally.faults.entry(fault).or_default() += 1;
             }
             self.pause(HOLD_MILLISECONDS).await;
+            if let Some((kvorumctl, percent @ 1..)) = &self.why
+                && self.random.chance(*percent)
+            {
+                let first = self.random.below(self.cluster.size());
+                why::compare(kvorumctl, self.cluster, first, &mut self.tally.why).await?;
+            }
             self.repair(STAYS_PERCENT)?;
             self.pause(CALM_MILLISECONDS).await;
         }
@@ -279,11 +290,13 @@ impl<'c> Schedule<'c> {
     async fn disturb_disk(&mut self, fault: Fault) {
         let is_leader = matches!(fault, Fault::SlowLeaderDisk | Fault::StallLeaderDisk);
         let member = if is_leader { self.leader_or_any_member().await } else { self.any_member() };
-        let syncs = &self.cluster.members[member].syncs;
+        let process = &mut self.cluster.members[member];
         if matches!(fault, Fault::SlowDisk | Fault::SlowLeaderDisk) {
-            syncs.set_sync_time(SyncTime::Fixed(Duration::from_millis(self.random.between(5, 800).unsigned_abs())));
+            let time = Duration::from_millis(self.random.between(5, 800).unsigned_abs());
+            process.syncs.set_sync_time(SyncTime::Fixed(time));
+            process.slow_sync = Some(time);
         } else {
-            syncs.stall(self.random.pick(&[ALL_FILES, LOG_FILES, BACKEND_FILES]));
+            process.syncs.stall(self.random.pick(&[ALL_FILES, LOG_FILES, BACKEND_FILES]));
         }
         if fault == Fault::StallLeaderDisk {
             self.pause(OUTAGE_MILLISECONDS).await;

@@ -25,7 +25,7 @@ const PLANTED_ROUND: Duration = Duration::from_secs(6);
 fn programs() -> Option<Programs> {
     let server = tools::or_skip(tools::server_under_test())?;
     tools::or_skip(SlowDisk::new())?;
-    Some(Programs { server, library: tools::or_skip(forgetful_disk())? })
+    Some(Programs { server, kvorumctl: tools::kvorumctl(), library: tools::or_skip(forgetful_disk())? })
 }
 
 #[test]
