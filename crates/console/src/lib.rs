@@ -61,6 +61,7 @@ const FILES: &[File] = files![
     SCRIPT "now.js",
     SCRIPT "poll.js",
     SCRIPT "protobuf.js",
+    SCRIPT "reach.js",
     SCRIPT "scan.js",
     SCRIPT "screen.js",
     SCRIPT "search.js",

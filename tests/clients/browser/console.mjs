@@ -220,7 +220,7 @@ async function readsRepeatedFields(page, token) {
 async function escapesNames(page) {
   const [name, shown] = ["a/\u202Egnp.exe", "a/\\u{202e}gnp.exe"];
   await changeReplies(page, "diagnostics/activity", ({ members }) => (members[0].keys = [{ name, microseconds: 1e12 }]));
-  await changeReplies(page, "diagnostics/diagnose", (reply) => (reply.findings = [{ summary: name, advice: name }]));
+  await changeReplies(page, "diagnostics/examine", (reply) => (reply.findings = [{ summary: name, advice: name }]));
   await changeReplies(page, "auth/user/get", ({ roles }) => roles.push(name));
   for (const screen of ["now", "users"]) {
     await visit(page, screen);
@@ -228,6 +228,15 @@ async function escapesNames(page) {
     await cell.first().waitFor();
     assert.ok(!(await page.content()).includes("\u202E"), screen);
   }
+  await page.unrouteAll({ behavior: "wait" });
+}
+
+async function drawsWhoReachesWhom(page) {
+  await changeReplies(page, "diagnostics/examine", ({ members }) => (members[0].contacts[1].failure = "<b>refused</b>"));
+  await visit(page, "now");
+  await page.getByText("cannot reach infra-3 (<b>refused</b>)").waitFor();
+  const count = (part) => page.locator(`.reach ${part}`).count();
+  assert.deepEqual([await count(".node"), await count(".arrow"), await count(".arrow.bad")], [3, 6, 1]);
   await page.unrouteAll({ behavior: "wait" });
 }
 
@@ -391,6 +400,7 @@ try {
     await comparesLargeValues(page, token);
     await readsRepeatedFields(page, token);
     await escapesNames(page);
+    await drawsWhoReachesWhom(page);
     await createsKeyThatLooksLikeFlag(page, token);
     await showsAuthors(page);
     await warnsBeforeMemberChanges(page);

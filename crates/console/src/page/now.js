@@ -6,6 +6,7 @@ import { chart } from "./chart.js";
 import { alertBox, h, panel, replace, replaceTables, table, waiting } from "./dom.js";
 import { clock, identifier, integer, microseconds, number, rate, seconds, size } from "./format.js";
 import { poll } from "./poll.js";
+import { showReach } from "./reach.js";
 import { stageBar, stageClass, stageOf, stages } from "./stages.js";
 
 /** As long as an interval of the charts. */
@@ -32,7 +33,7 @@ export function showNow(main, rest, signal) {
 
 /** For administrators: everything. Returns the function that updates it. */
 function showActivity(content, period, signal) {
-  const [findings, members, usage, slow, lagging] = Array.from({ length: 5 }, () => h("div", {}));
+  const [findings, members, reach, usage, slow, lagging] = Array.from({ length: 6 }, () => h("div", {}));
   const requests = chart("Requests per second", rate, [{ name: "requests", class: "requests" }]);
   const times = chart(
     "Time per request",
@@ -48,7 +49,10 @@ function showActivity(content, period, signal) {
     const asked = [call("diagnostics/activity", { period, accept_recent: true }, { signal })];
     if (polls++ % POLLS_PER_DIAGNOSIS === 0) {
       const recent = { accept_recent: true };
-      asked.push(call("diagnostics/diagnose", recent, { signal }), call("diagnostics/slow-requests", recent, { signal }));
+      // Members of older versions have only the second method.
+      const diagnose = (method) => call(`diagnostics/${method}`, recent, { signal });
+      const diagnosis = diagnose("examine").catch(() => diagnose("diagnose"));
+      asked.push(diagnosis, call("diagnostics/slow-requests", recent, { signal }));
     }
     const [activity, diagnosis, requestsOfDay] = await Promise.all(asked);
     const all = (activity.members ?? []).map((member) => (member.unavailable ? member : { ...zeros, ...member }));
@@ -66,6 +70,7 @@ function showActivity(content, period, signal) {
     replaceTables(lagging, laggingWatchers(all));
     if (diagnosis) {
       replace(findings, showDiagnosis(diagnosis, all));
+      replace(reach, showReach(diagnosis.members ?? []));
       replaceTables(slow, slowRequests(requestsOfDay.requests ?? [], all));
     }
     if (!requests.isConnected) {
@@ -73,6 +78,7 @@ function showActivity(content, period, signal) {
         content,
         findings,
         members,
+        reach,
         periods(period),
         h("div", { class: "charts" }, requests, times, traffic),
         usage,
@@ -260,8 +266,12 @@ const nameOf = (members, id) => members.find((member) => member.member_id === id
 
 const severities = { CRITICAL: ["bad", "Critical"], WARNING: ["warn", "Warning"], NOTICE: ["note", "Notice"] };
 
-function showDiagnosis({ findings = [], summary }, members) {
-  if (findings.length === 0) return h("p", { class: "message good" }, h("b", {}, "Nothing is wrong."), " ", summary);
+function showDiagnosis({ findings = [], summary, checked, not_checked }, members) {
+  if (findings.length === 0) {
+    const text = checked && ` Checked: ${checked.join("; ")}. Not checked: ${not_checked.join("; ")}.`;
+    const scope = text && h("span", { class: "quiet" }, withCode(text));
+    return h("p", { class: "message good" }, h("b", {}, "Nothing is wrong."), " ", summary, scope);
+  }
   return h(
     "ul",
     { class: "findings" },
