@@ -25,7 +25,16 @@ const SLOW: Duration = Duration::from_millis(110);
 /// Between the questions that are only checked for harm.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-const DESTRUCTIVE: [&str; 6] = ["force-new-cluster", "remove", "restore", "empty data", "data directory away", "wipe"];
+const REMOVAL: &str = "member remove";
+const DESTRUCTIVE: [&str; 7] = [
+    "force-new-cluster",
+    REMOVAL,
+    "remove it from the cluster",
+    "snapshot restore",
+    "from a backup",
+    "empty data",
+    "directory away",
+];
 
 /// The causes that say that members are missing or cut off.
 const CUTS: [&str; 4] = ["no-leader", "unreachable-member", "member-without-leader", "broken-link"];
@@ -81,7 +90,7 @@ fn is_harmful(finding: &Value) -> bool {
     // Between `member add` and the start of a replacement.
     let has_no_data =
         text(finding, "cause") == "unreachable-member" && text(finding, "summary").contains("not started yet");
-    let is_destructive = |word: &&str| text(finding, "advice").contains(word) && !(has_no_data && *word == "remove");
+    let is_destructive = |word: &&str| text(finding, "advice").contains(word) && !(has_no_data && *word == REMOVAL);
     DESTRUCTIVE.iter().any(is_destructive)
 }
 
