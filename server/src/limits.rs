@@ -31,6 +31,9 @@ pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 /// How long a client may take to send a large request. etcd waits forever, and keeps what has arrived.
 pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// How often a long reply on a full connection checks whether it may make its next slice.
+pub const SLICE_PAUSE: Duration = Duration::from_millis(20);
+
 /// Size of the slices in which a range reply is read from the backend, on another thread.
 pub const BACKEND_SLICE_BYTES: usize = 1024 * 1024;
 

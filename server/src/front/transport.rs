@@ -20,7 +20,7 @@ mod socket;
 mod stream_meter;
 
 pub use browser_access::{Access, Admission, NOT_LISTED, NOT_LOGGED_IN, allow_origin};
-pub use buffered_bytes::{BufferedBytes, IncompleteMessage};
+pub use buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage, Slice};
 pub use call::{Call, deadline_reached};
 pub use call_record::{CallRecord, add_wait};
 pub use grpc::{

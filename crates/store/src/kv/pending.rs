@@ -224,6 +224,11 @@ impl PendingReply {
         self.found_bytes + self.cursor.as_ref().and_then(RangeCursor::counted_bytes).unwrap_or(0)
     }
 
+    /// Bytes of the results that are in memory.
+    pub fn held_bytes(&self) -> usize {
+        self.kept_bytes + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
+    }
+
     /// Continues the reads until about `budget_bytes` more were visited. Never reads the backend.
     pub fn advance(&mut self, budget_bytes: usize) -> Result<Progress, ReadError> {
         self.run(budget_bytes, false)

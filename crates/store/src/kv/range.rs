@@ -149,7 +149,7 @@ impl RangeCursor {
     }
 
     /// Bytes that are encoded but not taken yet.
-    pub(crate) fn encoded_len(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         match &self.0 {
             Inner::Finished(reply) => reply.kvs.len(),
             Inner::Walking(walking) => walking.walk.kvs.len(),

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use kvorum_api::EtcdError;
 use kvorum_net::pages::{failure, redirect_to_clean_path};
 
 use super::body::{RequestBody, ResponseBody, discard};
@@ -22,6 +23,12 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
         discard(body);
         return refused;
     }
+    let route = gateway_route(head.uri.path());
+    // Over HTTP/2, a client can ask for thousands of pages and read none. The gateway refuses in JSON.
+    if buffered.is_full() && route.is_none() {
+        discard(body);
+        return whole(failure(StatusCode::TOO_MANY_REQUESTS, EtcdError::RequestTooManyRequests.text()));
+    }
     let redirect = redirect_to_clean_path(&head.uri);
     if info.serves == PortContent::Metrics {
         discard(body);
@@ -30,7 +37,7 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
             None => pages::respond_to_metrics_port(core, &core.metrics, &head.method, target(head)).await,
         });
     }
-    let mut response = match (redirect, gateway_route(head.uri.path())) {
+    let mut response = match (redirect, route) {
         _ if head.method == Method::OPTIONS => {
             discard(body);
             Response::new(ResponseBody::empty())

@@ -2,14 +2,18 @@
 //! revision; header, count and `more` come with the last (etcd 3.7, `v3rpc/key.go`). Pieces are limited by bytes here;
 //! etcd's by a growing number of keys.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
-use kvorum_api::Code;
 use kvorum_api::etcdserverpb::RangeRequest;
+use kvorum_api::{Code, EtcdError};
 use kvorum_store::{Access, Progress, RangeCursor, Reply, check_range};
 
 use super::kv::range_reply::is_in_key_order;
 use crate::front::thread::{CallContext, ServerStream, StreamAborted, linearize, on_reader_pool, read_status};
-use crate::front::transport::{Call, MessageReader, Responder, Status, begin_frame, finish_frame};
+use crate::front::transport::{
+    BufferedBytes, Call, MessageReader, Responder, Slice, Status, begin_frame, finish_frame,
+};
 use crate::limits::RANGE_SLICE_BYTES;
 
 /// `RangeStreamResponse.range_response` (field 1, length-delimited).
@@ -20,8 +24,12 @@ pub async fn serve(context: &CallContext, call: &Call, mut messages: MessageRead
         Ok(cursor) => cursor,
         Err(status) => return respond.fail(&status),
     };
+    let buffered = Rc::clone(respond.buffered());
+    if buffered.is_full() {
+        return respond.fail(&EtcdError::RequestTooManyRequests.into());
+    }
     let Some(mut stream) = ServerStream::open(&context.replies, call, respond) else { return };
-    let sent = send(context, call, cursor, &mut stream).await;
+    let sent = send(context, call, cursor, &mut stream, &buffered).await;
     stream.end(sent);
 }
 
@@ -48,7 +56,9 @@ async fn send(
     call: &Call,
     mut cursor: RangeCursor,
     stream: &mut ServerStream<'_>,
+    buffered: &Rc<BufferedBytes>,
 ) -> Result<(), StreamAborted> {
+    let mut slice = stream.unless_aborted(Slice::reserve(buffered, RANGE_SLICE_BYTES)).await?;
     let mut progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
     loop {
         let piece = match progress {
@@ -62,10 +72,13 @@ async fn send(
             }
         };
         if !piece.is_empty() {
-            stream.send(frame(&piece)).await?;
+            let message = frame(&piece);
+            drop(piece);
+            slice.bytes.set(message.len());
+            stream.send(message).await?;
         }
-        // Let other requests of the thread run.
-        tokio::task::yield_now().await;
+        drop(slice);
+        slice = stream.unless_aborted(Slice::reserve(buffered, RANGE_SLICE_BYTES)).await?;
         progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
     }
     let last = cursor.finish();
@@ -74,7 +87,10 @@ async fn send(
     let reply = Reply::Range(last);
     let mut message = Vec::with_capacity(reply.encoded_len(&header));
     reply.encode(&header, &mut message);
-    stream.send(frame(&message)).await
+    let framed = frame(&message);
+    drop((reply, message));
+    slice.bytes.set(framed.len());
+    stream.send(framed).await
 }
 
 /// Wraps an encoded `RangeResponse` in a `RangeStreamResponse` frame. A part of a response's keys is itself a valid

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use super::ended_call::EndedCall;
 use crate::front::transport::{
-    Call, CallRecord, HEAD_BYTES, Responder, Status, StreamMeter, StreamResponder, add_wait,
+    BufferedBytes, Call, CallRecord, HEAD_BYTES, Responder, Slice, Status, StreamMeter, StreamResponder, add_wait,
 };
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD};
 use crate::member::core::Core;
@@ -99,7 +99,8 @@ impl Replies {
             ended.observe(&self.durations);
             ended.log_if_slow();
         }
-        StreamedCall { replies: Rc::clone(self), method, record, bytes, left: HEAD_BYTES + bytes }
+        let (replies, buffered) = (Rc::clone(self), Rc::clone(respond.buffered()));
+        StreamedCall { replies, method, record, bytes, left: HEAD_BYTES + bytes, buffered, slice: None }
     }
 
     /// Counts a streaming call in the metrics, until the result is dropped.
@@ -145,13 +146,24 @@ pub struct StreamedCall {
     bytes: usize,
     /// Bytes that were announced and are not sent yet.
     pub left: usize,
+    buffered: Rc<BufferedBytes>,
+    slice: Option<Slice>,
 }
 
 impl StreamedCall {
+    /// Waits until the next part of the reply may be made.
+    pub async fn reserve(&mut self, expected_bytes: usize) {
+        self.slice = Some(Slice::reserve(&self.buffered, expected_bytes).await);
+    }
+
     /// Sends a part of the reply. Returns false once the client has disconnected.
     pub async fn send(&mut self, stream: &mut StreamResponder, piece: Bytes) -> bool {
         self.left = self.left.saturating_sub(piece.len());
         self.replies.core.metrics.client_sent_bytes_total.add(piece.len() as u64);
+        let mut slice = self.slice.take();
+        if let Some(slice) = &mut slice {
+            slice.bytes.set(piece.len());
+        }
         let began = Instant::now();
         let is_sent = stream.send(piece).await;
         if let Some(record) = &mut self.record {

@@ -14,19 +14,21 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_config::limits::BufferLimits;
 use tokio::time::Sleep;
 
-use crate::limits::{LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX};
+use crate::limits::{LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX, SLICE_PAUSE};
 
 /// The bytes buffered for one connection.
 pub struct BufferedBytes {
     own: Cell<usize>,
     thread: Rc<Cell<usize>>,
     limits: BufferLimits,
+    /// Shared with the one [`Slice`] that was begun although the connection was full.
+    excess: Rc<()>,
 }
 
 impl BufferedBytes {
     /// For a new connection; `thread` is the total of its thread.
     pub fn new(thread: &Rc<Cell<usize>>, limits: BufferLimits) -> Rc<Self> {
-        Rc::new(Self { own: Cell::new(0), thread: Rc::clone(thread), limits })
+        Rc::new(Self { own: Cell::new(0), thread: Rc::clone(thread), limits, excess: Rc::default() })
     }
 
     /// Whether the connection has reached its limit.
@@ -82,6 +84,25 @@ impl BufferedBytesGuard {
 impl Drop for BufferedBytesGuard {
     fn drop(&mut self) {
         self.buffered.subtract(self.bytes);
+    }
+}
+
+/// Counts a slice of a long reply, from before it is made until its client takes it.
+pub struct Slice {
+    pub bytes: BufferedBytesGuard,
+    _excess: Option<Rc<()>>,
+}
+
+impl Slice {
+    /// Lets other tasks run, and waits for room. A full connection has one further slice at a time: what its waiting
+    /// replies hold may be all that fills it.
+    pub async fn reserve(buffered: &Rc<BufferedBytes>, expected_bytes: usize) -> Self {
+        tokio::task::yield_now().await;
+        while buffered.is_full() && Rc::strong_count(&buffered.excess) > 1 {
+            tokio::time::sleep(SLICE_PAUSE).await;
+        }
+        let _excess = buffered.is_full().then(|| Rc::clone(&buffered.excess));
+        Self { bytes: BufferedBytesGuard::new(buffered, expected_bytes), _excess }
     }
 }
 
@@ -185,5 +206,17 @@ mod tests {
         assert_eq!(check(LARGE_MESSAGE_BYTES_MIN + 1).await, Ok(()));
         tokio::time::advance(LARGE_MESSAGE_TIME_MAX / 2).await;
         assert_eq!(check(LARGE_MESSAGE_BYTES_MIN + 2).await.map_err(|status| status.code), Err(Code::DeadlineExceeded));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_connection_gets_one_slice_at_a_time() {
+        let connection = BufferedBytes::new(&Rc::default(), LIMITS);
+        let reserve =
+            async |bytes| tokio::time::timeout(100 * SLICE_PAUSE, Slice::reserve(&connection, bytes)).await.ok();
+        let slices = [reserve(99).await, reserve(1).await, reserve(1).await, reserve(1).await];
+        assert_eq!(slices.each_ref().map(Option::is_some), [true, true, true, false]);
+        let [_first, _second, third, _] = slices;
+        drop(third);
+        assert!(reserve(1).await.is_some() && connection.is_full());
     }
 }

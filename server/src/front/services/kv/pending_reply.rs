@@ -8,11 +8,14 @@ use kvorum_store::{PendingReply, Progress, ReplyPieces};
 
 use super::store_reply::{StoreReply, check_size};
 use crate::front::thread::{on_reader_pool, timed_read};
-use crate::front::transport::{Status, begin_frame, finish_head};
+use crate::front::transport::{BufferedBytesGuard, Status, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 
 /// Reads and sends a reply: a short one immediately, others in their own task.
 pub fn answer(reply: StoreReply, mut pending: PendingReply) {
+    if reply.is_overloaded() {
+        return reply.fail(EtcdError::RequestTooManyRequests.into());
+    }
     let progress = match pending.advance(RANGE_SLICE_BYTES) {
         Ok(progress) => progress,
         Err(error) => return reply.fail_to_read(&error),
@@ -20,17 +23,26 @@ pub fn answer(reply: StoreReply, mut pending: PendingReply) {
     let revision = pending.revision();
     match pending.into_short_reply() {
         Ok(short) => reply.send(revision, &short),
-        Err(pending) => drop(tokio::task::spawn_local(finish(reply, pending, progress))),
+        Err(pending) => {
+            let held = reply.count(pending.held_bytes());
+            tokio::task::spawn_local(finish(reply, pending, progress, held));
+        }
     }
 }
 
-async fn finish(mut reply: StoreReply, pending: PendingReply, progress: Progress) {
+async fn finish(mut reply: StoreReply, pending: PendingReply, progress: Progress, mut held: BufferedBytesGuard) {
     let permit = reply.turn().await;
+    // Its own bytes are no reason to refuse a reply.
+    held.set(0);
+    if reply.is_overloaded() {
+        return reply.fail(EtcdError::RequestTooManyRequests.into());
+    }
     let pending = match read(&mut reply, pending, progress).await {
         Ok(Some(pending)) => pending,
         Ok(None) => return,
         Err(status) => return reply.fail(status),
     };
+    held.set(pending.held_bytes());
     drop(permit);
     let revision = pending.revision();
     match pending.into_short_reply() {
@@ -87,14 +99,14 @@ async fn stream(reply: StoreReply, mut pieces: ReplyPieces) {
         if progress == Progress::Done {
             break;
         }
-        // Let the connection's task send what it was given.
-        tokio::task::yield_now().await;
         let advanced = if progress == Progress::NeedsBackend {
+            streamed.reserve(BACKEND_SLICE_BYTES).await;
             let read = on_reader_pool(move || (pieces.advance(BACKEND_SLICE_BYTES, true), pieces)).await;
             let Ok((advanced, rest)) = read else { return stream.reset() };
             pieces = rest;
             advanced
         } else {
+            streamed.reserve(RANGE_SLICE_BYTES).await;
             pieces.advance(RANGE_SLICE_BYTES, false)
         };
         let Ok(advanced) = advanced else { return stream.reset() };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_store::{Progress, RangeCursor, RangeMeasurement, RangeReply};
@@ -10,7 +11,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::store_reply::StoreReply;
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
-use crate::front::transport::{HEAD_BYTES, Responder, Status, StreamResponder, begin_frame, finish_head};
+use crate::front::transport::{
+    BufferedBytesGuard, HEAD_BYTES, Responder, Status, StreamResponder, begin_frame, finish_head,
+};
 use crate::limits::{BACKEND_SLICE_BYTES, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
 
 pub fn answer(reply: StoreReply, request: &RangeRequest) {
@@ -38,16 +41,28 @@ pub fn is_in_key_order(request: &RangeRequest) -> bool {
 }
 
 fn advance(reply: StoreReply, mut cursor: RangeCursor, permit: Option<OwnedSemaphorePermit>) {
+    if reply.is_overloaded() {
+        return reply.fail(EtcdError::RequestTooManyRequests.into());
+    }
     match cursor.advance(RANGE_SLICE_BYTES) {
         Ok(Progress::Done) => reply.send_range(Vec::new(), cursor.finish()),
-        Ok(progress) => drop(tokio::task::spawn_local(finish(reply, cursor, progress, permit))),
+        Ok(progress) => {
+            let first_slice = reply.count(cursor.encoded_len());
+            tokio::task::spawn_local(finish(reply, cursor, progress, permit, first_slice));
+        }
         Err(error) => reply.fail_to_read(&error),
     }
 }
 
 /// Answers a range that takes more than one slice: streams it if its length can be computed in advance, otherwise
 /// collects it first.
-async fn finish(mut reply: StoreReply, cursor: RangeCursor, progress: Progress, permit: Option<OwnedSemaphorePermit>) {
+async fn finish(
+    mut reply: StoreReply,
+    cursor: RangeCursor,
+    progress: Progress,
+    permit: Option<OwnedSemaphorePermit>,
+    first_slice: BufferedBytesGuard,
+) {
     // A waiting range holds only one slice in memory. If all ran at once, each would hold most of its reply, and one
     // round of slices would take seconds.
     let permit = match permit {
@@ -60,7 +75,9 @@ async fn finish(mut reply: StoreReply, cursor: RangeCursor, progress: Progress, 
         drop(permit);
         return stream(reply, cursor, rest_bytes).await;
     }
-    match collect_range(cursor, progress, &mut reply.respond).await {
+    let collected = collect_range(cursor, progress, &mut reply.respond).await;
+    drop(first_slice);
+    match collected {
         Ok((pieces, last)) => reply.send_range(pieces, last),
         Err(status) => reply.fail(status),
     }
@@ -90,8 +107,7 @@ async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
         piece = match next.take() {
             Some(piece) => piece,
             None => {
-                // Let the connection's task send what it was given.
-                tokio::task::yield_now().await;
+                streamed.reserve(RANGE_SLICE_BYTES).await;
                 match cursor.advance(RANGE_SLICE_BYTES) {
                     Ok(Progress::More) => Bytes::from(cursor.take_encoded()),
                     Ok(progress) => break finish_stream(streamed, cursor, progress, stream).await,

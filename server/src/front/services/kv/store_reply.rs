@@ -11,7 +11,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::front::thread::{CallContext, StreamedCall, read_status};
 use crate::front::transport::{
-    Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head, frame_of_reply,
+    BufferedBytesGuard, Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame,
+    finish_head, frame_of_reply,
 };
 use crate::limits::SPLIT_REPLY_BYTES_MIN;
 
@@ -26,6 +27,19 @@ impl StoreReply {
     /// Waits until a reply of several slices may be built.
     pub async fn turn(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.context.replies.long_turns).acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Whether a read must be refused because its client leaves too much unread. Calls that wait for the same read index
+    /// were all accepted before the first of them had a reply. A part of another call, such as `Lock`, is not refused.
+    pub fn is_overloaded(&self) -> bool {
+        matches!(self.owner, ReplyOwner::ReadOnly(_))
+            && self.respond.record().is_some()
+            && self.respond.buffered().is_full()
+    }
+
+    /// Counts what was read for a long reply as buffered for its client.
+    pub fn count(&self, bytes: usize) -> BufferedBytesGuard {
+        BufferedBytesGuard::new(self.respond.buffered(), bytes)
     }
 
     pub fn fail(self, status: Status) {
