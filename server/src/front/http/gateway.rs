@@ -131,8 +131,10 @@ async fn begin(
         message => {
             let messages: Messages = match message {
                 Some(message) => Box::pin(futures_util::stream::iter([Ok(message)])),
-                // As in etcd, invalid JSON ends the requests of a stream, and not the stream.
-                None => Box::pin(messages.take_while(|message| std::future::ready(message.is_ok()))),
+                // As in etcd, invalid JSON ends the requests of a stream, and not the stream. A limit ends both.
+                None => Box::pin(messages.take_while(|message| {
+                    std::future::ready(!message.as_ref().is_err_and(|status| status.code == Code::InvalidArgument))
+                })),
             };
             dispatcher.begin_stream(call, MessageReader::from_member(messages), respond, &watches);
         }
@@ -302,6 +304,8 @@ struct RequestMessages {
     /// Data that are not read yet.
     chunk: Bytes,
     message_bytes_max: usize,
+    /// The size of the last value in JSON.
+    value_bytes: usize,
     incomplete: IncompleteMessage,
     /// Converts a message that is complete.
     encoder: Option<Encoder>,
@@ -314,17 +318,31 @@ impl RequestMessages {
             reader: BodyReader::new(fields),
             chunk: Bytes::new(),
             message_bytes_max,
+            value_bytes: 0,
             incomplete: IncompleteMessage::new(buffered),
             encoder: None,
         }
     }
 
-    /// Reads the whole body, of which only the first message counts. Without one, the message is empty.
+    /// Reads the whole body, of which only the first message is used. Without one, the message is empty. The limits of
+    /// size and time apply to the whole, because the message is in memory meanwhile.
     async fn only(&mut self) -> Result<Bytes, Status> {
-        let message = self.next().await.unwrap_or_else(|| Ok(Bytes::new()))?;
-        while let Some(data) = self.body.next().await {
-            data.map_err(|Interrupted| unexpected_end())?;
-        }
+        let message = poll_fn(|context| self.poll_message(context)).await.unwrap_or_else(|| Ok(Bytes::new()))?;
+        let mut bytes = self.value_bytes + self.chunk.len();
+        poll_fn(|context| {
+            loop {
+                self.check_json_size(bytes)?;
+                match self.body.as_mut().poll_next(context) {
+                    Poll::Ready(Some(data)) => bytes += data.map_err(|Interrupted| unexpected_end())?.len(),
+                    Poll::Ready(None) => return Poll::Ready(Ok::<_, Status>(())),
+                    Poll::Pending => {
+                        self.incomplete.check(bytes, context)?;
+                        return Poll::Pending;
+                    }
+                }
+            }
+        })
+        .await?;
         Ok(message)
     }
 
@@ -334,7 +352,8 @@ impl RequestMessages {
             let available = self.reader.incomplete_bytes() + self.chunk.len();
             let value = self.reader.read(&mut self.chunk).transpose().map_err(invalid)?;
             let bytes = available - self.chunk.len();
-            self.check_size(bytes, self.message_bytes_max.saturating_mul(JSON_BYTES_PER_BYTE_MAX))?;
+            self.value_bytes = bytes;
+            self.check_json_size(bytes)?;
             if let Some(value) = value {
                 return Poll::Ready(Some(Ok(value)));
             }
@@ -347,23 +366,22 @@ impl RequestMessages {
         }
     }
 
+    fn check_json_size(&self, bytes: usize) -> Result<(), Status> {
+        self.check_size(bytes, self.message_bytes_max.saturating_mul(JSON_BYTES_PER_BYTE_MAX))
+    }
+
     fn check_size(&self, message_bytes: usize, bytes_max: usize) -> Result<(), Status> {
         if message_bytes > bytes_max {
             return Err(Status::received_too_large(message_bytes, self.message_bytes_max));
         }
         Ok(())
     }
-}
 
-impl Stream for RequestMessages {
-    type Item = Result<Bytes, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = &mut *self;
-        let encoder = match &mut this.encoder {
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        let encoder = match &mut self.encoder {
             Some(encoder) => encoder,
-            None => match ready!(this.poll_value(context)) {
-                Some(Ok(encoder)) => this.encoder.insert(encoder),
+            None => match ready!(self.poll_value(context)) {
+                Some(Ok(encoder)) => self.encoder.insert(encoder),
                 Some(Err(status)) => return Poll::Ready(Some(Err(status))),
                 None => return Poll::Ready(None),
             },
@@ -373,11 +391,20 @@ impl Stream for RequestMessages {
             context.waker().wake_by_ref();
             return Poll::Pending;
         };
-        this.encoder = None;
-        this.incomplete.clear();
+        self.encoder = None;
         Poll::Ready(Some(match message {
-            Ok(message) => this.check_size(message.len(), this.message_bytes_max).map(|()| message.into()),
+            Ok(message) => self.check_size(message.len(), self.message_bytes_max).map(|()| message.into()),
             Err(error) => Err(invalid(error)),
         }))
+    }
+}
+
+impl Stream for RequestMessages {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let message = ready!(self.poll_message(context));
+        self.incomplete.clear();
+        Poll::Ready(message)
     }
 }

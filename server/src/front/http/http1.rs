@@ -28,21 +28,24 @@ pub async fn serve(context: HttpContext, stream: Stream) {
     let context = Rc::new(HttpContext { client: Some(stream.clone()), ..context });
     let upgraded = Rc::new(RefCell::new(None));
     let service = service_fn(|request: Request<Incoming>| {
-        let (context, upgraded, stream) = (Rc::clone(&context), Rc::clone(&upgraded), stream.clone());
-        stream.begin_request();
+        let (context, upgraded) = (Rc::clone(&context), Rc::clone(&upgraded));
+        let open = stream.begin_request();
         async move {
             let (head, body) = request.into_parts();
             if websocket::is_requested(&context, &head) {
                 let response = websocket::accept(&context, &head);
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    *upgraded.borrow_mut() = Some(head);
+                    *upgraded.borrow_mut() = Some((head, open));
                 }
                 return Ok::<_, Infallible>(response);
             }
-            let body = BodyDataStream::new(body).map(|data| data.map_err(|_| Interrupted));
-            let response = answer(&context, &head, Box::pin(body)).await;
-            stream.end_request();
-            Ok(response)
+            // The body may continue after the response has begun, as for the requests of a watch.
+            let _until_response = Rc::clone(&open);
+            let body = BodyDataStream::new(body).map(move |data| {
+                let _until_end = &open;
+                data.map_err(|_| Interrupted)
+            });
+            Ok(answer(&context, &head, Box::pin(body)).await)
         }
     });
     let connection = hyper::server::conn::http1::Builder::new()
@@ -62,7 +65,7 @@ pub async fn serve(context: HttpContext, stream: Stream) {
     let stream = ended.io.into_inner();
     let upgraded = upgraded.take();
     match upgraded {
-        Some(head) => websocket::serve(&context, stream, ended.read_buf, head).await,
+        Some((head, _open)) => websocket::serve(&context, stream, ended.read_buf, head).await,
         None => close(stream).await,
     }
 }

@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -28,29 +28,28 @@ pub struct SharedStream {
 
 /// What the client is sending.
 enum Reading {
-    /// Nothing yet: it may take its time.
-    Idle,
     /// The head of a request, until the time is over.
     Head(Pin<Box<Sleep>>),
-    /// The rest of a request, which has limits of its own.
-    Body,
+    /// The rest of a request, which has limits of its own, as long as an [`OpenRequest`] exists. Then nothing: it may take
+    /// its time.
+    Rest(Weak<()>),
 }
+
+/// When the last clone is dropped, the next bytes begin another request.
+pub type OpenRequest = Rc<()>;
 
 impl SharedStream {
     /// `head_time` limits the time from the first byte of a request until its head is complete.
     pub fn new(stream: Stream, head_time: Duration) -> Self {
-        let reading = Rc::new(RefCell::new(Reading::Idle));
+        let reading = Rc::new(RefCell::new(Reading::Rest(Weak::new())));
         Self { stream: Rc::new(RefCell::new(stream)), next_look: Rc::default(), reading, head_time }
     }
 
     /// The head of a request is complete.
-    pub fn begin_request(&self) {
-        *self.reading.borrow_mut() = Reading::Body;
-    }
-
-    /// The next bytes begin another request.
-    pub fn end_request(&self) {
-        *self.reading.borrow_mut() = Reading::Idle;
+    pub fn begin_request(&self) -> OpenRequest {
+        let request = OpenRequest::default();
+        *self.reading.borrow_mut() = Reading::Rest(Rc::downgrade(&request));
+        request
     }
 
     /// Completes some time after the client has closed the connection, or its sending side; `promptly` at once, which
@@ -84,7 +83,8 @@ impl AsyncRead for SharedStream {
         let filled = buffer.filled().len();
         let polled = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, buffer);
         let mut reading = self.reading.borrow_mut();
-        if matches!(*reading, Reading::Idle) && buffer.filled().len() > filled {
+        let is_idle = matches!(&*reading, Reading::Rest(request) if request.strong_count() == 0);
+        if is_idle && buffer.filled().len() > filled {
             *reading = Reading::Head(Box::pin(tokio::time::sleep(self.head_time)));
         }
         if let Reading::Head(timeout) = &mut *reading
