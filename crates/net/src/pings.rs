@@ -86,12 +86,6 @@ impl FrameScanner {
         Self { skip: 0, head: [0; HEAD_LENGTH], head_length: 0 }
     }
 
-    /// Whether `bytes` reaches beyond what is to be skipped.
-    #[inline]
-    fn is_in_frames(&self, bytes: &[u8]) -> bool {
-        bytes.len() > self.skip
-    }
-
     #[inline]
     fn scan(&mut self, mut bytes: &[u8], mut see: impl FnMut(Head)) {
         loop {
@@ -131,7 +125,8 @@ pub struct PingLimiter {
     last_read: Instant,
     strikes: u32,
     last_stream: u32,
-    has_frames: bool,
+    /// Frames whose head has arrived.
+    frames: u64,
 }
 
 impl PingLimiter {
@@ -146,7 +141,7 @@ impl PingLimiter {
             last_read: now,
             strikes: 0,
             last_stream: 0,
-            has_frames: false,
+            frames: 0,
         }
     }
 
@@ -154,20 +149,22 @@ impl PingLimiter {
     #[inline]
     pub fn read(&mut self, bytes: &[u8], now: Instant) -> usize {
         let mut burst_frames = 0;
-        let Self { incoming, clears_strikes, unchecked_pings, last_ping, strikes, last_stream, has_frames, .. } = self;
-        *has_frames |= incoming.is_in_frames(bytes);
-        incoming.scan(bytes, |head| match head.kind {
-            KIND_PING if head.flags & FLAG_ACK == 0 => {
-                if std::mem::take(clears_strikes) {
-                    (*unchecked_pings, *strikes, *last_ping) = (0, 0, Some(now));
-                } else {
-                    *unchecked_pings += 1;
+        let Self { incoming, clears_strikes, unchecked_pings, last_ping, strikes, last_stream, frames, .. } = self;
+        incoming.scan(bytes, |head| {
+            *frames += 1;
+            match head.kind {
+                KIND_PING if head.flags & FLAG_ACK == 0 => {
+                    if std::mem::take(clears_strikes) {
+                        (*unchecked_pings, *strikes, *last_ping) = (0, 0, Some(now));
+                    } else {
+                        *unchecked_pings += 1;
+                    }
                 }
+                KIND_HEADERS => *last_stream = head.stream.max(*last_stream),
+                KIND_DATA if head.flags & FLAG_END_STREAM == 0 => burst_frames += 1,
+                KIND_RESET => burst_frames += 1,
+                _ => {}
             }
-            KIND_HEADERS => *last_stream = head.stream.max(*last_stream),
-            KIND_DATA if head.flags & FLAG_END_STREAM == 0 => burst_frames += 1,
-            KIND_RESET => burst_frames += 1,
-            _ => {}
         });
         self.last_read = now;
         burst_frames
@@ -185,9 +182,9 @@ impl PingLimiter {
         self.last_read
     }
 
-    /// Whether the client has sent any frame after the preface.
+    /// Whether the client has sent a whole frame after the preface.
     pub fn has_frames(&self) -> bool {
-        self.has_frames
+        self.frames > u64::from(self.incoming.skip > 0)
     }
 
     /// Whether there are pings to check.

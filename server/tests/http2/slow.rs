@@ -1,6 +1,6 @@
 //! Slow and idle connections: the member closes them, and they delay no other client.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -69,6 +69,8 @@ fn cve_2007_6750_slow_clients_are_let_go() {
         (&client, b"P"),
         (&client, b"PRI * HTTP/2"),
         (&client, preface),
+        (&client, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0"),
+        (&client, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0"),
         (&client, b"G"),
         (&client, b"GET /health HTTP/1.1\r\nHost: a\r\nX: "),
         (&peer, b""),
@@ -112,6 +114,22 @@ fn cve_2007_6750_slow_clients_are_let_go() {
     // As in etcd, an idle connection stays open: its client may be sending the next request.
     expect_version(&mut idle);
     expect_served(&member);
+}
+
+/// The requests of a watch continue after its response has begun.
+#[test]
+fn the_time_for_headers_does_not_apply_to_a_body() {
+    let member = Member::start_with(with_short_head_timeouts);
+    let mut watch = connect(&member.client_url());
+    let mut lines = BufReader::new(watch.try_clone().expect("a second handle")).lines();
+    watch
+        .write_all(b"POST /v3/watch HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
+        .expect("the member reads");
+    for _ in 0..3 {
+        watch.write_all(b"15\r\n{\"create_request\":{}}\r\n").expect("the member reads");
+        assert!(lines.by_ref().any(|line| line.expect("a response").contains("created")));
+        assert!(read_until_closed(&mut connect(&member.client_url())).1, "the time for headers passes");
+    }
 }
 
 /// The log's files and connections of other members need file descriptors too, so client connections are limited;
