@@ -203,12 +203,13 @@ impl PeerTransport {
             stop: tokio::sync::watch::Sender::new(false),
             thread: Mutex::new(None),
         });
+        let permits = Arc::new(tokio::sync::Semaphore::new(shared.config.connections_max));
         for (tls, listener) in listeners {
             let listener = {
                 let _inside = runtime.enter();
                 listener.into_acceptor()?
             };
-            runtime.spawn(serve::accept(Arc::clone(&shared), tls, listener));
+            runtime.spawn(serve::accept(Arc::clone(&shared), tls, listener, Arc::clone(&permits)));
         }
         runtime.spawn(deliver_reports(Arc::clone(&shared)));
         runtime.spawn(wake_streams(Arc::clone(&shared)));

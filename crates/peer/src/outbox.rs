@@ -379,4 +379,14 @@ mod tests {
         let longest = queue.messages.iter().map(|(_, message)| message.encoded_len()).max();
         assert!(longest.is_some_and(|bytes| bytes <= JOINED_BYTES_MAX));
     }
+
+    #[test]
+    fn a_queue_is_limited_in_messages_and_in_bytes() {
+        let context = |bytes| Message { context: Some(vec![0; bytes].into()), ..Message::default() };
+        // The field's number and length take four bytes.
+        for (message, count) in [(context(1), 4096), (context((1 << 20) - 4), 64), (context((1 << 20) - 3), 63)] {
+            let mut queue = Queue::new(PEER_QUEUE_MESSAGES_MAX);
+            assert_eq!((0..5000).position(|_| !queue.push(message.clone())), Some(count));
+        }
+    }
 }

@@ -90,9 +90,13 @@ impl Shared {
     }
 }
 
-/// Accepts connections until the transport stops.
-pub(crate) async fn accept(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, listener: Acceptor) {
-    let permits = Arc::new(Semaphore::new(shared.config.connections_max));
+/// Accepts connections until the transport stops. All ports share the `permits`.
+pub(crate) async fn accept(
+    shared: Arc<Shared>,
+    tls: Option<Arc<IncomingTls>>,
+    listener: Acceptor,
+    permits: Arc<Semaphore>,
+) {
     let (limit_logs, failure_logs) = (RepeatLimit::per_minute(1), RepeatLimit::per_minute(1));
     loop {
         match listener.accept().await.and_then(TcpStream::from_std) {

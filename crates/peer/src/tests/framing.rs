@@ -118,6 +118,10 @@ fn malformed_streams_are_errors() {
     let (app, message) = (StreamKind::Append, StreamKind::Message);
     assert_eq!(decode(app, &[3]), Err(FramingError::UnknownFrame(3)));
     assert_eq!(decode(message, &[0xff; 8]), Err(FramingError::TooLong));
+    assert_eq!(decode(message, &(512_u64 << 20).to_be_bytes()), Ok(vec![]), "the longest message may follow");
+    let envelope =
+        |bytes: u64| EnvelopeDecoder::new(crate::limits::PEER_SNAPSHOT_MESSAGE_BYTES_MAX).push(&bytes.to_be_bytes());
+    assert_eq!([envelope(64 << 20), envelope((64 << 20) + 1)], [Ok(None), Err(FramingError::TooLong)]);
     let mut long = vec![2];
     long.put_u64(512 * 1024 * 1024 + 1);
     assert_eq!(decode(app, &long), Err(FramingError::TooLong));

@@ -138,3 +138,20 @@ fn other_paths_and_methods_are_answered_as_by_etcd() {
         assert_eq!(answer.header("Allow"), allow, "{method} {path}");
     }
 }
+
+#[test]
+fn all_ports_share_the_limit_of_connections() {
+    use std::io::{Read, Write};
+    let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let addresses = listeners.each_ref().map(|listener| listener.local_addr().expect("an address"));
+    let _node = Node::start_on_all(CLUSTER, 1, listeners.into(), |config| {
+        (config.connections_max, config.head_time) = (3, std::time::Duration::from_secs(3600));
+    });
+    let open = [0, 1, 0, 1, 0].map(|port| {
+        let mut socket = std::net::TcpStream::connect(addresses[port]).expect("connected");
+        let answered =
+            socket.write_all(b"GET /raft/probing HTTP/1.1\r\n\r\n").and_then(|()| socket.read_exact(&mut [0]));
+        answered.is_ok().then_some(socket)
+    });
+    assert_eq!(open.each_ref().map(Option::is_some), [true, true, true, false, false]);
+}

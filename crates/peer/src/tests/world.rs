@@ -230,10 +230,19 @@ impl Node {
     }
 
     pub fn start_with(cluster_id: u64, id: u64, listener: TcpListener, read_timeout: Duration) -> Node {
-        let address = listener.local_addr().expect("a bound socket has an address");
+        Node::start_on_all(cluster_id, id, vec![listener], |config| config.read_timeout = read_timeout)
+    }
+
+    pub fn start_on_all(
+        cluster_id: u64,
+        id: u64,
+        listeners: Vec<TcpListener>,
+        change: impl Fn(&mut PeerConfig),
+    ) -> Node {
+        let address = listeners[0].local_addr().expect("a bound socket has an address");
         let folder = tempfile::tempdir().expect("a folder");
         let recorder = Arc::new(Recorder::default());
-        let config = PeerConfig {
+        let mut config = PeerConfig {
             member_id: id,
             cluster_id,
             urls: vec![Url::parse(&format!("http://{address}")).expect("a URL")],
@@ -241,15 +250,16 @@ impl Node {
             data_dir: folder.path().to_owned(),
             file_system: Arc::new(RealFileSystem),
             dial_timeout: Duration::from_secs(2),
-            read_timeout,
+            read_timeout: READ_TIMEOUT_MIN,
             write_timeout: WRITE_TIMEOUT_MIN,
             dialer: Dialer::default(),
             connections_max: PEER_CONNECTIONS_MAX,
             head_time: Duration::from_secs(5),
         };
         let events: Arc<Recorder> = Arc::clone(&recorder);
-        let transport =
-            PeerTransport::start(config, vec![(None, listener.into())], events, Arc::new(Answers)).expect("started");
+        change(&mut config);
+        let listeners = listeners.into_iter().map(|listener| (None, listener.into())).collect();
+        let transport = PeerTransport::start(config, listeners, events, Arc::new(Answers)).expect("started");
         Node { id, transport, recorder, address, folder }
     }
 
