@@ -101,6 +101,10 @@ pub struct WatchLimits {
     /// many requests". etcd has no such limit.
     pub stream_watches: usize,
     pub thread_watchers: usize,
+    /// Bytes of the keys and range ends of a thread's watches. A watch that does not fit is canceled likewise, unless it
+    /// has at most `key_bytes_floor`.
+    pub thread_key_bytes: usize,
+    pub key_bytes_floor: usize,
     /// Frames are gathered into chunks for the connection; a chunk is closed at this size.
     pub chunk_bytes: usize,
     /// Batches queued for a thread. Beyond this, they are dropped, and the thread's watchers read history instead.
@@ -127,6 +131,8 @@ impl Default for WatchLimits {
             outbox_bytes_floor: 16 * 1024,
             stream_watches: 1_000_000,
             thread_watchers: 4_000_000,
+            thread_key_bytes: 256 * 1024 * 1024,
+            key_bytes_floor: 256,
             chunk_bytes: 32 * 1024,
             queue_batches: 16_384,
             queue_bytes: 16 * 1024 * 1024,

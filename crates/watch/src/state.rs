@@ -96,6 +96,8 @@ pub(super) struct HubState {
     pub(super) queue: Arc<ThreadQueue>,
     catch_up: Rc<CatchUpSignal>,
     pub(super) watchers: Slab<Watcher>,
+    /// The size of their keys and range ends.
+    pub(super) key_bytes: usize,
     pub(super) streams: Slab<StreamState>,
     pub(super) groups: Slab<Group>,
     /// The unsynced groups that wait for their turn to read history, by revision.
@@ -131,6 +133,7 @@ impl HubState {
             queue,
             catch_up,
             watchers: Slab::new(),
+            key_bytes: 0,
             streams: Slab::new(),
             groups,
             by_position: BTreeMap::new(),
@@ -422,7 +425,7 @@ impl HubState {
         watch.watcher = u32::try_from(entry.key()).expect("a thread has fewer than 2^32 watchers");
         watch.minimum_revision = if start_revision == 0 { next } else { start_revision };
         self.streams[stream].watches.insert(watch_id, WatchEntry::Live(watch.watcher));
-        entry.insert(Watcher {
+        let added = entry.insert(Watcher {
             stream,
             watch_id,
             start_revision,
@@ -434,6 +437,7 @@ impl HubState {
             end: watch.end.clone(),
             location: WatcherLocation::Parked,
         });
+        self.key_bytes += added.key_bytes();
         let watcher = watch.watcher;
         if waits {
             self.streams[stream].parked.insert(watcher, (watch.minimum_revision, watch));
@@ -480,7 +484,7 @@ impl HubState {
 
     fn remove_watcher(&mut self, watcher: u32) {
         self.take(watcher);
-        self.watchers.remove(watcher as usize);
+        self.key_bytes -= self.watchers.remove(watcher as usize).key_bytes();
     }
 
     /// Cancels watchers whose user may no longer read the watched keys, if permissions changed. etcd lets such watchers
@@ -518,6 +522,7 @@ impl HubState {
                 continue;
             }
             let watcher = self.watchers.remove(watch.watcher as usize);
+            self.key_bytes -= watcher.key_bytes();
             let stream = &mut self.streams[watcher.stream];
             stream.watches.insert(watcher.watch_id, WatchEntry::Compacted);
             // etcd omits the revision in this header (mvcc sends the cancellation without one).
@@ -645,6 +650,10 @@ impl HubState {
 }
 
 impl Watcher {
+    fn key_bytes(&self) -> usize {
+        self.key.len() + self.range_end().len()
+    }
+
     /// The end of the watched range as in requests.
     pub(super) fn range_end(&self) -> &[u8] {
         match &self.end {

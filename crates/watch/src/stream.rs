@@ -170,8 +170,10 @@ impl OpenStream<'_> {
     }
 
     fn create(&self, state: &mut HubState, request: WatchCreateRequest) {
-        let is_full = state.watchers.len() >= state.config.limits.thread_watchers
-            || state.streams[self.index].watches.len() >= state.config.limits.stream_watches;
+        let (limits, key_bytes) = (&state.config.limits, request.key.len() + request.range_end.len());
+        let is_full = state.watchers.len() >= limits.thread_watchers
+            || state.streams[self.index].watches.len() >= limits.stream_watches
+            || (key_bytes > limits.key_bytes_floor && state.key_bytes + key_bytes > limits.thread_key_bytes);
         let checked = match is_full {
             true => Err(EtcdError::RequestTooManyRequests.text().to_owned()),
             false => self.check(&mut state.streams[self.index], &request),

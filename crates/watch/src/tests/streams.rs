@@ -447,6 +447,26 @@ fn watches_of_a_stream_and_of_a_thread_are_bounded() {
     });
 }
 
+#[test]
+fn long_keys_of_a_thread_are_bounded() {
+    run(|| async {
+        let limits = WatchLimits { thread_key_bytes: 1_000, ..WatchLimits::default() };
+        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        for _ in 0..2 {
+            let mut client = world.client();
+            for (bytes, is_refused) in [(600, false), (401, true), (400, false), (257, true), (256, false)] {
+                let (key, range_end) = (vec![1; bytes - 100].into(), vec![2; 100].into());
+                client.watch(WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() });
+                assert_eq!(client.next().await.canceled, is_refused, "{bytes} bytes");
+            }
+            for id in 0..3 {
+                client.cancel(id);
+                assert!(client.next().await.canceled);
+            }
+        }
+    });
+}
+
 /// Thousands of created and canceled watches leave no state behind.
 #[test]
 fn canceled_watches_leave_no_state_behind() {
