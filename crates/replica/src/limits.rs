@@ -28,7 +28,7 @@ pub const DEEP_TXN_STACK_BYTES: usize = 64 * 1024 * 1024;
 /// Entries that wait for the disk, by default; when there are more, requests are refused with "too many requests".
 pub const UNSYNCED_ENTRIES_MAX: usize = 100_000;
 
-/// The same in bytes. Beyond it entries from peers are dropped too, as if they were lost.
+/// The same in bytes, with the requests that wait for a leader. Beyond it entries from peers are dropped too, as if they were lost.
 pub const UNSYNCED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Leases that a caller renews in one step of raft, for which heartbeats wait. It splits longer lists.

@@ -42,10 +42,11 @@ impl<W> Raft<W> {
     pub fn propose(&mut self, proposals: impl Iterator<Item = Proposal<W>>, output: &mut RaftOutput<W>) {
         let consensus = &self.consensus;
         let gap = consensus.commit_index() - consensus.applied_index();
+        let deferred_bytes: usize = self.admission.deferred.iter().map(|proposal| proposal.data.len()).sum();
         let is_full = self.is_machine_full
             || self.admission.deferred.len() >= PROPOSALS_DEFERRED_MAX
             || consensus.last_index() - consensus.persisted_index() > self.config.unsynced_entries_max as u64
-            || consensus.unpersisted_bytes() > self.config.unsynced_bytes_max;
+            || consensus.unpersisted_bytes() + deferred_bytes > self.config.unsynced_bytes_max;
         let takes_revocations = self.config.prioritizes_revocations && gap <= COMMIT_APPLY_GAP_PRIORITY_MAX;
         for proposal in proposals {
             let has_room =

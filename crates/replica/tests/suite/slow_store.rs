@@ -115,3 +115,27 @@ fn a_follower_drops_appends_while_its_backlog_is_full() {
     assert_eq!(apply(&mut member), ENTRIES);
     assert_eq!(append(&mut member, last + 1), Some(last + 1));
 }
+
+/// The limits are checked before each batch, so the one that passes a limit is the last.
+#[test]
+fn proposals_that_wait_for_a_leader_or_for_the_disk_are_limited() {
+    let (small, large) = (Bytes::from_static(b"x"), Bytes::from(vec![0; 1 << 20]));
+    for (voters, data, accepted) in [(3, &small, 5_000), (3, &large, 257), (1, &small, 100_001), (1, &large, 257)] {
+        let conf_state = raftpb::ConfState { voters: (1..=voters).collect(), ..raftpb::ConfState::default() };
+        let hard_state = HardState { term: 2, vote: 0, commit: 0 };
+        let mut member =
+            Member::new(Start::Restart { hard_state, conf_state, snapshot: (0, 0), entries: Vec::new(), applied: 0 });
+        member.step(|raft, _| raft.campaign_if_alone());
+        // Nothing is written from here on.
+        let refused = [accepted - 1, 1, 1].map(|count| {
+            let proposals = (0..count).map(|waiter| Proposal { id: 0, data: data.clone(), deadline: 7_000, waiter });
+            let mut output = kvorum_replica::RaftOutput::default();
+            member
+                .raft
+                .step(0, &member.shared, &mut output, |raft, output| raft.propose(proposals, output))
+                .expect("raft continues");
+            output.not_executed.len()
+        });
+        assert_eq!(refused, [0, 0, 1], "{voters} voters, {} bytes", data.len());
+    }
+}
