@@ -77,8 +77,10 @@ impl Question {
 /// after the caller arrived.
 pub struct Cached {
     pub reply: Bytes,
-    /// When the last such request was sent; locked while one is in progress.
-    pub admitted: tokio::sync::Mutex<Instant>,
+    /// After this time the reply is too old.
+    pub expires: Instant,
+    /// When the last such request was sent, without and with the need for a leader; locked while one is in progress.
+    pub admitted: [tokio::sync::Mutex<Instant>; 2],
 }
 
 /// When a request was sent: by the clock, and in the order of writes.
@@ -90,7 +92,6 @@ pub struct Asked {
 
 struct Entry {
     cached: Arc<Cached>,
-    asked: Instant,
     keys: Keys,
     /// When it was last used: its place in `by_use`.
     used: u64,
@@ -130,7 +131,7 @@ impl Cache {
     pub fn find(&mut self, question: &Question, revision: i64, time: Instant) -> Option<Arc<Cached>> {
         let (question, entry) = self.entries.get_key_value(question)?;
         let question = Arc::clone(question);
-        if (revision > 0 && revision < self.compacted_revision) || time > entry.asked + CACHE_AGE_MAX {
+        if (revision > 0 && revision < self.compacted_revision) || time > entry.cached.expires {
             self.remove(&question);
             return None;
         }
@@ -157,7 +158,11 @@ impl Cache {
         }
         self.remove(&question);
         // A piece of a larger buffer would keep all of it in memory.
-        let cached = Arc::new(Cached { reply: Bytes::copy_from_slice(reply), admitted: time.into() });
+        let cached = Arc::new(Cached {
+            reply: Bytes::copy_from_slice(reply),
+            expires: time + CACHE_AGE_MAX,
+            admitted: [time.into(), time.into()],
+        });
         let question = Arc::new(question);
         if is_current && keys.is_single() {
             self.singles.entry(keys.key.clone()).or_default().push(Arc::clone(&question));
@@ -166,7 +171,7 @@ impl Cache {
         }
         self.now += 1;
         self.by_use.insert(self.now, Arc::clone(&question));
-        self.entries.insert(question, Entry { cached, asked: time, keys, used: self.now });
+        self.entries.insert(question, Entry { cached, keys, used: self.now });
         self.bytes += size;
         while self.entries.len() > CACHE_ENTRIES_MAX || self.bytes > CACHE_BYTES_MAX {
             let Some((_, oldest)) = self.by_use.first_key_value() else { return };
@@ -339,5 +344,19 @@ mod tests {
         assert!(is_cached(&mut cache, &old), "a past revision does not change");
         cache.compact(6);
         assert!(!is_cached(&mut cache, &old));
+    }
+
+    #[test]
+    fn replies_are_limited_in_size() {
+        let mut cache = Cache::default();
+        for (number, bytes) in (1..=17).map(|number| (number, 4 << 20)).chain([(18, (4 << 20) + 1)]) {
+            let read = RangeRequest { key: vec![number].into(), ..RangeRequest::default() };
+            let question = Question::new(None, &read);
+            cache.add(question.clone(), &read, &vec![0; bytes - question.size()], cache.asked(Instant::now()));
+            assert_eq!(
+                (cache.count(), cache.entries.contains_key(&question)),
+                (usize::from(number.min(16)), number < 18)
+            );
+        }
     }
 }

@@ -9,14 +9,15 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
 use http::{HeaderValue, StatusCode};
-use kvorum_api::EtcdError;
 use kvorum_api::framing::head;
 pub use kvorum_api::status::Status;
+use kvorum_api::{Code, EtcdError};
 use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
 
-use crate::limits::{COPIED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{COPIED_MESSAGE_BYTES_MAX, LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX, REQUEST_BYTES_MAX};
 use crate::unread::{Unread, UnreadGuard};
 
 /// The messages of a request.
@@ -25,13 +26,15 @@ pub struct Requests {
     frames: MessageFrames,
     /// Counts what `frames` holds, and the last message.
     unfinished: UnreadGuard,
+    /// When the large message in `frames` must be complete.
+    due: Option<Instant>,
     unread: Arc<Unread>,
 }
 
 impl Requests {
     pub fn new(body: Body, encoding: Option<&HeaderValue>, unread: &Arc<Unread>) -> Self {
         let frames = MessageFrames::new(REQUEST_BYTES_MAX, encoding, false);
-        Self { body, frames, unfinished: unread.hold(0), unread: Arc::clone(unread) }
+        Self { body, frames, unfinished: unread.hold(0), due: None, unread: Arc::clone(unread) }
     }
 
     /// The count of the connection.
@@ -46,17 +49,31 @@ impl Requests {
             let bytes = self.frames.waiting_bytes() + message.as_ref().map_or(0, Bytes::len);
             self.unfinished = self.unread.hold(bytes);
             if message.is_some() {
+                self.due = None;
                 return Ok(message);
             }
             if self.frames.waiting_bytes() > 0 && self.unread.is_full() {
                 return Err(EtcdError::RequestTooManyRequests.into());
             }
-            match poll_fn(|context| self.body.poll_data(context)).await {
+            match self.next_piece().await? {
                 Some(Ok(piece)) => self.frames.push(piece),
                 Some(Err(_)) => return Err(EtcdError::Canceled.into()),
                 None => return self.frames.end().transpose(),
             }
         }
+    }
+
+    async fn next_piece(&mut self) -> Result<Option<Result<Bytes, h2::Error>>, Status> {
+        let piece = poll_fn(|context| self.body.poll_data(context));
+        if self.frames.waiting_bytes() < LARGE_MESSAGE_BYTES_MIN {
+            return Ok(piece.await);
+        }
+        let due = *self.due.get_or_insert_with(|| Instant::now() + LARGE_MESSAGE_TIME_MAX);
+        // Boxed, or every call would have the size of a timer.
+        Box::pin(tokio::time::timeout_at(due, piece)).await.map_err(|_| {
+            let text = format!("the request did not arrive within {} s", LARGE_MESSAGE_TIME_MAX.as_secs());
+            Status::new(Code::DeadlineExceeded, text)
+        })
     }
 
     async fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
@@ -198,21 +215,40 @@ mod tests {
     use super::*;
     use crate::limits::CONNECTION_UNREAD_BYTES_MAX;
 
-    #[tokio::test]
-    async fn an_unfinished_request_counts_towards_the_limit() {
+    /// A request of which these bytes arrive, and the client's end of it.
+    async fn body_with(bytes: Vec<u8>) -> (Body, SendStream<Bytes>) {
         let (near, far) = tokio::io::duplex(4096);
         let (mut sender, client) = h2::client::handshake(near).await.expect("a handshake");
         tokio::spawn(client);
         let request = http::Request::post("http://proxy/").body(()).expect("a request");
         let (_response, mut stream) = sender.send_request(request, false).expect("a request");
-        stream.send_data([&head(1_000)[..], &[0; 100]].concat().into(), true).expect("the stream is open");
+        stream.send_data(bytes.into(), false).expect("the stream is open");
         let mut server = h2::server::handshake(far).await.expect("a handshake");
         let (request, _respond) = server.accept().await.expect("a request").expect("a valid request");
         tokio::spawn(poll_fn(move |context| server.poll_closed(context)));
+        (Body::read_without_pause(request.into_body()), stream)
+    }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_large_request_must_arrive_within_a_minute() {
+        for (bytes, code, seconds) in [(64 * 1024 - 1, None, 600), (64 * 1024, Some(Code::DeadlineExceeded), 60)] {
+            let (body, _client) = body_with([&head(100_000)[..], &vec![0; bytes - 5]].concat()).await;
+            let (mut requests, began) = (Requests::new(body, None, &Unread::new(&Arc::default())), Instant::now());
+            let ended = tokio::time::timeout(Duration::from_secs(600), requests.next()).await.ok();
+            assert_eq!(
+                (ended.map(|ended| ended.expect_err("no message").code), began.elapsed().as_secs()),
+                (code, seconds)
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_request_counts_towards_the_limit() {
+        let (body, mut client) = body_with([&head(1_000)[..], &[0; 100]].concat()).await;
+        client.send_data(Bytes::new(), true).expect("the stream is open");
         let unread = Unread::new(&Arc::default());
         let _others = unread.hold(CONNECTION_UNREAD_BYTES_MAX - 50);
-        let message = Requests::new(Body::read_without_pause(request.into_body()), None, &unread).next().await;
+        let message = Requests::new(body, None, &unread).next().await;
         assert_eq!(message, Err(EtcdError::RequestTooManyRequests.into()));
         assert!(!unread.is_full(), "a request that has ended no longer counts");
     }

@@ -19,15 +19,14 @@ use prost::Message;
 use crate::cache::{Cache, Cached, Keys, Question};
 use crate::grpc::Status;
 use crate::limits::{
-    CACHE_CHECK_WAIT_MAX, CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, TXN_PARTS_MAX,
+    CACHE_CHECK_WAIT_MAX, CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, REWRITTEN_TXN_LEVELS_MAX,
+    TXN_LEVELS_MAX, TXN_PARTS_MAX,
 };
 use crate::metrics::Metrics;
 use crate::ownership::{self, Guarded, Ownership};
+use crate::upstream::Caller;
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
-
-/// Nested transactions deeper than this are refused, as prost refuses to decode them.
-const NESTING_MAX: usize = 64;
 
 /// How often a read that must not return old data asks each member, as in clientv3's `ordering`.
 const READS_PER_ENDPOINT_MAX: usize = 5;
@@ -56,14 +55,16 @@ impl Kv {
         &self,
         path: &'static str,
         connection: &Connection,
-        token: Option<&Arc<str>>,
+        caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        if path == TXN && count_parts(&message, NESTING_MAX).ok_or_else(malformed)? > TXN_PARTS_MAX {
+        let is_rewritten = !self.namespace.is_empty() || self.ownership.is_some();
+        let levels_max = if is_rewritten { REWRITTEN_TXN_LEVELS_MAX } else { TXN_LEVELS_MAX };
+        if path == TXN && count_parts(&message, levels_max).ok_or_else(malformed)? > TXN_PARTS_MAX {
             return Err(EtcdError::TooManyOps.into());
         }
         let outcome = match path {
-            "/etcdserverpb.KV/Range" => self.range(path, connection, token, message).await,
+            "/etcdserverpb.KV/Range" => self.range(path, connection, caller, message).await,
             "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/DeleteRange" | TXN if self.ownership.is_some() => {
                 self.write_unowned(path, connection, message).await
             }
@@ -73,7 +74,7 @@ impl Kv {
             _ => self.compact(path, connection, message).await,
         };
         if outcome.as_ref().is_err_and(denies_access) {
-            self.cache.lock().forget_token(token);
+            self.cache.lock().forget_token(caller.token.as_ref());
         }
         self.metrics.cached_replies.set(i64::try_from(self.cache.lock().count()).unwrap_or(i64::MAX));
         outcome
@@ -83,20 +84,24 @@ impl Kv {
         &self,
         path: &'static str,
         connection: &Connection,
-        token: Option<&Arc<str>>,
+        caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
         let mut request: RangeRequest = decode(message.clone())?;
-        let question = Question::new(token, &request);
+        let question = Question::new(caller.token.as_ref(), &request);
         // With ordering, a cached reply would be older than others.
         if request.serializable && self.highest_revision.is_none() {
             let arrived = Instant::now();
             let cached = self.cache.lock().find(&question, request.revision, arrived);
-            if let Some(cached) = cached
-                && self.may_read(&cached, &request, connection, arrived).await
-            {
-                self.metrics.cache_hits.add(1);
-                return Ok(cached.reply.clone());
+            if let Some(cached) = cached {
+                let check = self.may_read(&cached, &request, connection, caller.require_leader, arrived);
+                // The reply ages while a stalled member does not answer.
+                if tokio::time::timeout_at(cached.expires.into(), check).await == Ok(true)
+                    && Instant::now() <= cached.expires
+                {
+                    self.metrics.cache_hits.add(1);
+                    return Ok(cached.reply.clone());
+                }
             }
             self.metrics.cache_misses.add(1);
         }
@@ -117,8 +122,16 @@ impl Kv {
 
     /// Whether the cluster admits a caller who arrived at this time to a cached reply. Permissions and tokens change without
     /// notice to the proxy, so it asks every time; callers who arrive during one check share the next.
-    async fn may_read(&self, cached: &Cached, range: &RangeRequest, connection: &Connection, arrived: Instant) -> bool {
-        let admitted = tokio::time::timeout(CACHE_CHECK_WAIT_MAX, cached.admitted.lock()).await.ok();
+    async fn may_read(
+        &self,
+        cached: &Cached,
+        range: &RangeRequest,
+        connection: &Connection,
+        requires_leader: bool,
+        arrived: Instant,
+    ) -> bool {
+        let admitted = cached.admitted[usize::from(requires_leader)].lock();
+        let admitted = tokio::time::timeout(CACHE_CHECK_WAIT_MAX, admitted).await.ok();
         if admitted.as_deref().is_some_and(|admitted| *admitted > arrived) {
             return true;
         }
@@ -183,7 +196,7 @@ impl Kv {
     async fn txn(&self, path: &'static str, connection: &Connection, message: Bytes) -> Result<Bytes, Status> {
         let request: TxnRequest = decode(message.clone())?;
         let mut written = Vec::new();
-        collect_writes(&request, true, &mut written, NESTING_MAX)?;
+        collect_writes(&request, true, &mut written, TXN_LEVELS_MAX)?;
         if self.namespace.is_empty() {
             drop(request);
             return self.write(&written, connection.forward(path, message)).await;
@@ -214,7 +227,7 @@ impl Kv {
         };
         let whole = TxnRequest { success: vec![RequestOp { request: Some(write.clone()) }], ..TxnRequest::default() };
         let mut written = Vec::new();
-        collect_writes(&whole, false, &mut written, NESTING_MAX)?;
+        collect_writes(&whole, false, &mut written, TXN_LEVELS_MAX)?;
         let Some(ownership) = self.ownership.as_ref().filter(|_| !written.is_empty()) else {
             // A transaction that only reads.
             return self.txn(path, connection, message).await;
@@ -315,11 +328,12 @@ fn collect_writes(
     Ok(())
 }
 
-/// The comparisons and operations of an encoded transaction, at all depths; `None` if it is malformed.
+/// The comparisons and operations of an encoded transaction, at all depths; `None` if it is malformed. Too many levels
+/// count as too many parts.
 fn count_parts(txn: &[u8], nesting_left: usize) -> Option<usize> {
     const BRANCHES: [u64; 2] = [2, 3];
     const NESTED_TXN: u64 = 4;
-    let nesting_left = nesting_left.checked_sub(1)?;
+    let Some(nesting_left) = nesting_left.checked_sub(1) else { return Some(TXN_PARTS_MAX + 1) };
     let nested = |field, txn: &[u8]| if field == NESTED_TXN { count_parts(txn, nesting_left) } else { Some(0) };
     sum_over_fields(txn, &|field, part| {
         Some(1 + if BRANCHES.contains(&field) { sum_over_fields(part, &nested)? } else { 0 })
@@ -390,10 +404,10 @@ mod tests {
         let txn =
             TxnRequest { success: vec![put("a"), nested(inner)], failure: vec![put("b")], ..TxnRequest::default() };
         let mut written = Vec::new();
-        assert_eq!(collect_writes(&txn, true, &mut written, NESTING_MAX), Ok(()));
+        assert_eq!(collect_writes(&txn, true, &mut written, TXN_LEVELS_MAX), Ok(()));
         assert_eq!(written.iter().map(|keys| keys.key.clone()).collect::<Vec<_>>(), ["a", "c", "b"]);
-        assert_eq!(count_parts(&encode(&txn), NESTING_MAX), Some(4));
-        assert_eq!(count_parts(&encode(&txn), 1), None);
+        assert_eq!(count_parts(&encode(&txn), TXN_LEVELS_MAX), Some(4));
+        assert!(count_parts(&encode(&txn), 1) > Some(TXN_PARTS_MAX));
     }
 
     #[test]
@@ -401,5 +415,16 @@ mod tests {
         let inner = |key| TxnRequest { success: vec![put(key)], ..TxnRequest::default() };
         let outer = |key| TxnRequest { failure: vec![nested(inner(key))], ..TxnRequest::default() };
         assert!(has_keys(&outer("a")) && !has_keys(&outer("")));
+    }
+
+    #[test]
+    fn a_write_of_many_keys_empties_the_cache() {
+        for (keys, left) in [(128, 1), (129, 0)] {
+            let (mut cache, read) = (Cache::default(), RangeRequest { key: "a".into(), ..RangeRequest::default() });
+            cache.add(Question::new(None, &read), &read, b"reply", cache.asked(Instant::now()));
+            let cache = Mutex::new(cache);
+            drop(Invalidation { cache: &cache, written: &vec![Keys::new(b"b", b""); keys] });
+            assert_eq!(cache.lock().count(), left);
+        }
     }
 }

@@ -27,6 +27,10 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Largest request, as in etcd's proxy.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// A request of which at least this much has arrived must be complete within this time, as at a member.
+pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * 1024;
+pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// Bytes of unread replies and events and of unfinished requests of one connection, and of all. Above the first
 /// limit, further calls of that connection are refused with "too many requests"; above the second, those of every
 /// connection that has more than [`CONNECTION_UNREAD_BYTES_FLOOR`] unread. The first limit leaves room for what the
@@ -51,6 +55,9 @@ pub const READ_CALL_BYTES: usize = 4 * 1024;
 
 /// A call also counts this many copies of its token.
 pub const TOKEN_COPIES: usize = 5;
+
+/// A watch counts this many copies of its key and range end. One that does not fit is canceled with "too many requests".
+pub const WATCH_KEY_COPIES: usize = 2;
 
 /// A reply up to this size is never refused for lack of room.
 pub const SMALL_REPLY_BYTES_MAX: usize = 1024;
@@ -85,6 +92,12 @@ pub const CACHE_INVALIDATED_KEYS_MAX: usize = 128;
 /// Comparisons and operations of a transaction, at all depths. One with more is refused before it is decoded, which
 /// takes a hundred times the memory of the shortest operation.
 pub const TXN_PARTS_MAX: usize = 32_768;
+
+/// Levels of a transaction, its own included: prost decodes no more. One with more is refused.
+pub const TXN_LEVELS_MAX: usize = 50;
+
+/// The same with a namespace or leasing, for which the reply is decoded too and a level may be added.
+pub const REWRITTEN_TXN_LEVELS_MAX: usize = TXN_LEVELS_MAX - 2;
 
 /// Watches of one stream; a further one is canceled when it is created, with "too many requests".
 pub const STREAM_WATCHES_MAX: usize = 100_000;

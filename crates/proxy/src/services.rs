@@ -143,7 +143,7 @@ impl Services {
         message: Bytes,
     ) -> Result<Bytes, Status> {
         if path.starts_with("/etcdserverpb.KV/") {
-            return self.kv.call(path, connection, caller.token.as_ref(), message).await;
+            return self.kv.call(path, connection, caller, message).await;
         }
         if path == "/etcdserverpb.Cluster/MemberList"
             && let Some(list) = self.proxies.list()

@@ -52,12 +52,15 @@ impl Unread {
         own <= CONNECTION_UNREAD_BYTES_FLOOR || (own + calls + bytes <= bytes_max && all + bytes <= UNREAD_BYTES_MAX)
     }
 
-    /// Counts a new call, if the connection has room for it. Only the connection's own task calls this.
+    /// Counts a new call, if the connection has room for it.
     pub fn open_call(self: &Arc<Self>, bytes: usize) -> Option<CallGuard> {
-        if self.is_full() || self.calls.load(Ordering::Relaxed) + bytes > CONNECTION_UNREAD_BYTES_MAX {
-            return None;
-        }
-        self.calls.fetch_add(bytes, Ordering::Relaxed);
+        if self.is_full() { None } else { self.add_to_calls(bytes) }
+    }
+
+    /// Counts what a call keeps however much its client reads, if that fits beside the other calls.
+    pub fn add_to_calls(self: &Arc<Self>, bytes: usize) -> Option<CallGuard> {
+        let add = |calls| Some(calls + bytes).filter(|sum| *sum <= CONNECTION_UNREAD_BYTES_MAX);
+        self.calls.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(CallGuard { unread: Arc::clone(self), bytes })
     }
 

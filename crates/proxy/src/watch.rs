@@ -22,7 +22,8 @@ use kvorum_client::{Connection, namespace};
 
 use crate::grpc::{Reply, ReplyStream, Requests, Status};
 use crate::kv::{decode, encode};
-use crate::limits::{PROGRESS_TIME_MAX, STREAM_WATCHES_MAX};
+use crate::limits::{PROGRESS_TIME_MAX, STREAM_WATCHES_MAX, WATCH_KEY_COPIES};
+use crate::unread::{CallGuard, Unread};
 use crate::upstream::{Caller, Upstream};
 
 pub use feeds::Feeds;
@@ -42,7 +43,9 @@ pub async fn serve(feeds: &Arc<Feeds>, upstream: &Upstream, caller: &Caller, mut
         connection: upstream.connection(caller),
         token: caller.token.clone(),
         outbox: Arc::clone(&outbox),
+        unread: Arc::clone(requests.unread()),
         watches: HashMap::new(),
+        keys: HashMap::new(),
         next_id: 0,
         progress: None,
         wants_progress: false,
@@ -91,6 +94,9 @@ struct Stream<'a> {
     outbox: Arc<Outbox>,
     /// Leaving a feed is what dropping a membership does.
     watches: HashMap<i64, Membership>,
+    unread: Arc<Unread>,
+    /// Counts the keys of each watch towards the memory of the connection.
+    keys: HashMap<i64, CallGuard>,
     next_id: i64,
     progress: Option<ProgressRequest>,
     /// There was a progress request after the one in `progress`. One answer serves all of them.
@@ -114,6 +120,7 @@ impl Stream<'_> {
                 }
             }
             Some(RequestUnion::CancelRequest(request)) => {
+                self.keys.remove(&request.watch_id);
                 if self.watches.remove(&request.watch_id).is_some() {
                     let header = Some(ResponseHeader::default());
                     let watch_id = request.watch_id;
@@ -155,10 +162,12 @@ impl Stream<'_> {
         if request.start_revision < 0 {
             return refuse(EtcdError::Compacted.text());
         }
-        if self.watches.len() >= STREAM_WATCHES_MAX {
+        let counted = self.unread.add_to_calls(WATCH_KEY_COPIES * (request.key.len() + request.range_end.len()));
+        let Some(counted) = counted.filter(|_| self.watches.len() < STREAM_WATCHES_MAX) else {
             return refuse(EtcdError::RequestTooManyRequests.text());
-        }
-        let (mut key, end) = (request.key, request.range_end);
+        };
+        // A piece of the request would keep all of it in memory.
+        let (mut key, end) = (Bytes::copy_from_slice(&request.key), Bytes::copy_from_slice(&request.range_end));
         if key.is_empty() {
             key = ZERO;
         }
@@ -191,6 +200,7 @@ impl Stream<'_> {
         };
         let range = Range { key, end, token: self.token.clone(), with_previous: request.prev_kv };
         self.watches.insert(watch_id, self.feeds.join(range, receiver, header.revision));
+        self.keys.insert(watch_id, counted);
         Ok(())
     }
 

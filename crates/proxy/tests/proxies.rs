@@ -7,7 +7,7 @@ use kvorum_api::v3lockpb::{LockRequest, UnlockRequest};
 use kvorum_testkit::client::{key_range, put, watch_all};
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Cluster, Member, Program, Proxy};
-use kvorum_testkit::tools::{etcd, kvorum, or_skip, program};
+use kvorum_testkit::tools::{etcd, kvorum, or_skip, program, server_under_test};
 use kvorum_testkit::wait::{run, until};
 use kvorum_testkit::{Client, Folder, certificates};
 use pb::request_op::Request;
@@ -577,7 +577,7 @@ fn tokens_of_clients_are_passed_on_and_nothing_is_shared_between_them() {
 /// The changes are made at the member, so the proxy sees none of them.
 #[test]
 fn the_cache_answers_no_caller_whom_the_cluster_refuses() {
-    let server = kvorum_testkit::tools::server_under_test().unwrap();
+    let server = server_under_test().unwrap();
     for program in [Some(kvorum()), or_skip(etcd())].into_iter().flatten() {
         run(async {
             let member = Member::start(&program, &["--bcrypt-cost=4"]).unwrap();
@@ -786,7 +786,11 @@ async fn proxy_to_mock<F: Future<Output = ()> + Send + 'static>(
             });
         }
     });
-    tokio::task::spawn_blocking(move || grpc_proxy(&[&url], &[])).await.unwrap()
+    tokio::task::spawn_blocking(move || {
+        Proxy::start(&server_under_test().unwrap(), "grpc-proxy", &[&url], &[]).unwrap()
+    })
+    .await
+    .unwrap()
 }
 
 /// However slow a round trip is, our client and the proxy need only one: the member answers when it has all requests.
@@ -833,21 +837,29 @@ fn a_write_that_is_canceled_behind_the_proxy_stays_in_doubt() {
     });
 }
 
+type MockCall = (h2::RecvStream, h2::server::SendResponse<bytes::Bytes>);
+
+/// A proxy, and the calls that it makes.
+async fn proxy_to_calls() -> (Proxy, tokio::sync::mpsc::UnboundedReceiver<MockCall>) {
+    let (sender, calls) = tokio::sync::mpsc::unbounded_channel();
+    let proxy = proxy_to_mock("", move |body, respond| {
+        drop(sender.send((body, respond)));
+        std::future::ready(())
+    });
+    (proxy.await, calls)
+}
+
+fn answer((_, mut respond): MockCall, status: Option<&kvorum_api::status::Status>) {
+    let mut stream = respond.send_response(http::Response::new(()), false).unwrap();
+    stream.send_data(kvorum_api::framing::frame_of(&()), false).unwrap();
+    stream.send_trailers(kvorum_net::grpc::trailers(status)).unwrap();
+}
+
 /// The member admits the first caller to a cached reply, and refuses everybody from then on.
 #[test]
 fn a_caller_does_not_share_a_check_that_began_before_it_arrived() {
     run(async {
-        let (sender, mut calls) = tokio::sync::mpsc::unbounded_channel();
-        let proxy = proxy_to_mock("", move |body, respond| {
-            drop(sender.send((body, respond)));
-            std::future::ready(())
-        })
-        .await;
-        let answer = |(_, mut respond): (h2::RecvStream, h2::server::SendResponse<_>), status: Option<&_>| {
-            let mut stream = respond.send_response(http::Response::new(()), false).unwrap();
-            stream.send_data(kvorum_api::framing::frame_of(&()), false).unwrap();
-            stream.send_trailers(kvorum_net::grpc::trailers(status)).unwrap();
-        };
+        let (proxy, mut calls) = proxy_to_calls().await;
         let client = proxy.client();
         let read = || {
             let (mut kv, request) = (client.kv(), pb::RangeRequest { serializable: true, ..key_range("a") });
@@ -868,5 +880,65 @@ fn a_caller_does_not_share_a_check_that_began_before_it_arrived() {
             }
         });
         assert_eq!(second.await.unwrap(), Err(Code::PermissionDenied));
+    });
+}
+
+#[test]
+fn a_cached_reply_that_expires_during_its_check_is_read_again() {
+    run(async {
+        let (proxy, mut calls) = proxy_to_calls().await;
+        let (mut kv, request) = (proxy.client().kv(), pb::RangeRequest { serializable: true, ..key_range("a") });
+        let reads = tokio::spawn(async move { kv.range(request.clone()).await.and(kv.range(request).await).map(drop) });
+        answer(calls.recv().await.unwrap(), None);
+        let _unanswered_check = calls.recv().await.unwrap();
+        answer(calls.recv().await.unwrap(), None);
+        reads.await.unwrap().unwrap();
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total ").await, 0.0);
+    });
+}
+
+#[test]
+fn a_caller_that_requires_a_leader_shares_no_check_with_others() {
+    run(async {
+        let member = member();
+        let proxy = Proxy::start(&server_under_test().unwrap(), "grpc-proxy", &[member.url()], &[]).unwrap();
+        let add = pb::MemberAddRequest { peer_urls: vec![format!("http://{}", free_address())], is_learner: false };
+        member.client().cluster().member_add(add).await.unwrap();
+        while member.client().status().await.leader != 0 {
+            tokio::time::sleep(kvorum_testkit::wait::POLL_INTERVAL).await;
+        }
+        let client = proxy.client();
+        let read = |requires_leader: bool| {
+            let mut request = tonic::Request::new(pb::RangeRequest { serializable: true, ..key_range("a") });
+            if requires_leader {
+                request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+                request.set_timeout(std::time::Duration::from_millis(300));
+            }
+            let mut kv = client.kv();
+            tokio::spawn(async move { kv.range(request).await.is_ok() != requires_leader })
+        };
+        for _ in 0..3 {
+            for read in [false, false, false, true, false, false, true].map(read) {
+                assert!(read.await.unwrap());
+            }
+        }
+    });
+}
+
+#[test]
+fn a_connection_has_128_reads_at_a_time() {
+    run(async {
+        let (proxy, mut calls) = proxy_to_calls().await;
+        let client = proxy.client();
+        for mut kv in std::iter::repeat_n(client.kv(), 129) {
+            tokio::spawn(async move { kv.range(key_range("a")).await.map(drop) });
+        }
+        let mut waiting = Vec::new();
+        while waiting.len() < 128 {
+            waiting.push(calls.recv().await.unwrap());
+        }
+        assert!(tokio::time::timeout(std::time::Duration::from_millis(200), calls.recv()).await.is_err());
+        answer(waiting.remove(0), None);
+        drop(calls.recv().await.unwrap());
     });
 }

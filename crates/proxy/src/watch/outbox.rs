@@ -195,4 +195,18 @@ mod tests {
             |revision| outbox.push_progress_of_all(ResponseHeader { revision, ..ResponseHeader::default() });
         assert_eq!([7, 8, 9, 8].map(is_pushed), [false, true, true, false]);
     }
+
+    #[test]
+    fn an_outbox_is_limited_in_responses_and_in_bytes() {
+        for (bytes, count) in [(1, 1024), (1 << 20, 4), ((1 << 20) - 1, 5)] {
+            let (outbox, body) = (outbox(&Arc::default()), Bytes::from(vec![0; bytes]));
+            assert_eq!(
+                (1..2000).find(|_| {
+                    outbox.push(0, body.clone(), 0);
+                    outbox.is_full()
+                }),
+                Some(count)
+            );
+        }
+    }
 }
