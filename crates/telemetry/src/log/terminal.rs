@@ -111,6 +111,8 @@ impl Style {
 fn line<N: AsRef<str>>(style: Style, level: Level, time: &str, message: &str, fields: &[(N, Value)]) -> String {
     let mut text = readable(message);
     let field = |name: &str| fields.iter().find(|(found, _)| found.as_ref() == name).map(|(_, value)| shown(value));
+    // Only our own explanations have several lines. In other fields, a further line would look like a hint.
+    let one_line = |value| shown(value).replace(INDENT, "\\n");
     if let Some(error) = field("error") {
         let _ = write!(text, ": {error}");
     }
@@ -122,7 +124,7 @@ fn line<N: AsRef<str>>(style: Style, level: Level, time: &str, message: &str, fi
     };
     let others = fields.iter().filter(|(name, _)| !matches!(name.as_ref(), "error" | "hint"));
     let others: Vec<String> =
-        others.map(|(name, value)| format!("{}={}", readable(name.as_ref()), shown(value))).collect();
+        others.map(|(name, value)| format!("{}={}", readable(name.as_ref()), one_line(value))).collect();
     if !others.is_empty() {
         let _ = write!(line, "  {}", style.faint(&others.join(" ")));
     }
@@ -190,6 +192,6 @@ mod tests {
             !shown.contains(|letter: char| (letter.is_control() && letter != '\n') || !letter.is_ascii()),
             "{shown:?}"
         );
-        assert!(shown.lines().skip(1).all(|line| line.starts_with("         ")), "{shown:?}");
+        assert_eq!(shown.lines().count(), 1, "{shown:?}");
     }
 }
