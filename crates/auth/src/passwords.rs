@@ -187,7 +187,12 @@ mod tests {
 
     #[tokio::test]
     async fn jobs_beyond_the_queue_limit_are_refused_and_the_others_run() {
-        let pool = Pool::new(PoolPurpose::Passwords, 1);
+        assert_eq!([1, 3, 4].map(|cores| Pool::new(PoolPurpose::Passwords, cores).threads), [1, 1, 2]);
+        fill_queue(Pool::new(PoolPurpose::Passwords, 1), 64).await;
+        fill_queue(Pool::new(PoolPurpose::Signatures, 1), 1024).await;
+    }
+
+    async fn fill_queue(pool: Pool, limit: usize) {
         let (open, gate) = std::sync::mpsc::channel::<()>();
         let held = pool.run(move || gate.recv().is_ok());
         let mut held = std::pin::pin!(held);
@@ -196,7 +201,7 @@ mod tests {
         while !pool.shared.queue.lock().jobs.is_empty() {
             tokio::task::yield_now().await;
         }
-        let mut waiting: Vec<_> = (0..PASSWORD_QUEUE_MAX).map(|number| Box::pin(pool.run(move || number))).collect();
+        let mut waiting: Vec<_> = (0..limit).map(|number| Box::pin(pool.run(move || number))).collect();
         for one in &mut waiting {
             assert!(one.as_mut().poll(&mut context).is_pending());
         }

@@ -289,4 +289,14 @@ mod tests {
             assert_eq!(SimpleTokens::index_of(token), index, "{token}");
         }
     }
+
+    #[test]
+    fn a_million_tokens_fill_the_table_until_they_expire() {
+        let tokens = SimpleTokens::new(10_000);
+        tokens.note(0, (1..1_000_000).map(|number| assigned("a", &number.to_string())).collect());
+        assert!(!tokens.is_full(0));
+        tokens.note(0, vec![assigned("a", "last"), assigned("a", "further")]);
+        assert_eq!(["last", "further"].map(|token| tokens.find(0, token).is_some()), [true, false]);
+        assert_eq!([9_999, 10_000].map(|now| tokens.is_full(now)), [true, false]);
+    }
 }

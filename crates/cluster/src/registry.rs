@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_size_is_a_small_positive_number() {
-        assert_eq!(read_size(Some(b"3")), Ok(3));
+        assert_eq!([read_size(Some(b"3")), read_size(Some(b"64"))], [Ok(3), Ok(64)]);
         assert_eq!(read_size(None), Err(RegistryError::NoSize));
         for bad in ["", "0", "-1", "x", "65", "99999999999999999999999"] {
             assert_eq!(read_size(Some(bad.as_bytes())), Err(RegistryError::BadSize), "{bad}");
@@ -176,5 +176,15 @@ mod tests {
         assert_eq!(registered.check_room(4, "d"), Ok(()));
         registered.add("e", "e=nonsense", 6).expect("it has the form");
         assert_eq!(registered.initial_cluster(4), Err(RegistryError::InvalidUrl));
+    }
+
+    #[test]
+    fn entries_are_limited_in_size_and_number() {
+        let mut registered = Registered::default();
+        assert!(registered.add("long", &"=".repeat(16 * 1024 + 1), 0).is_err());
+        for number in 1..=65 {
+            registered.add(&number.to_string(), &"=".repeat(16 * 1024), 0).expect("a good entry");
+            assert_eq!(registered.len(), number.min(64));
+        }
     }
 }

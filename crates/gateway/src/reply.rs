@@ -214,4 +214,21 @@ mod tests {
         }
         assert!(latest.0.iter().map(Conversion::bytes).sum::<usize>() <= KEPT_BYTES_MAX);
     }
+
+    #[test]
+    fn the_latest_conversions_are_limited_in_number_and_size() {
+        let fields = method("/etcdserverpb.KV/Put").expect("a method").request;
+        // A value of 1 MiB takes 2.33 MiB with its JSON.
+        for (value_bytes, kept) in [(300, 16), (1 << 20, 3)] {
+            let mut latest = LatestConversions::default();
+            for number in 1..=kept + 1 {
+                let put = kvorum_api::etcdserverpb::PutRequest {
+                    value: vec![number; value_bytes].into(),
+                    ..Default::default()
+                };
+                latest.convert(fields, &kvorum_api::prost::Message::encode_to_vec(&put).into()).expect("it is kept");
+                assert_eq!(latest.0.len(), usize::from(number.min(kept)));
+            }
+        }
+    }
 }

@@ -212,4 +212,16 @@ mod tests {
         answer().await;
         assert_eq!(LOOKUPS.find("slow").await.expect_err("the name is gone").to_string(), "no such host");
     }
+
+    #[tokio::test]
+    async fn further_names_wait_while_128_have_no_answer() {
+        static LOOKUPS: Lookups<usize, ()> = Lookups::new(|_| {
+            Barrier::new(2).wait();
+            Ok(())
+        });
+        for name in 1..=129 {
+            timeout(Duration::ZERO, LOOKUPS.find(name)).await.expect_err("no answer");
+            assert_eq!(LOOKUPS.names().running.len(), name.min(128));
+        }
+    }
 }

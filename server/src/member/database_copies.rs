@@ -165,13 +165,28 @@ mod tests {
 
     use super::*;
 
+    fn databases(folder: &tempfile::TempDir) -> Databases {
+        let backend = LmdbBackend::open(&folder.path().join("backend"), LmdbOptions { unsafe_no_fsync: true });
+        Databases::new(Arc::new(backend.expect("it opens")), folder.path().into(), CopyLimits::default())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_may_stall_for_five_minutes_unless_others_wait() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let databases = databases(&folder);
+        for (waiting, seconds) in [(0, 300), (1, 10)] {
+            databases.waiting.send_replace(waiting);
+            let began = tokio::time::Instant::now();
+            databases.stalled().await;
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
+    }
+
     /// Stalled copies on other threads end as soon as they see a request that waits.
     #[test]
     fn a_request_counts_as_waiting_only_if_it_has_to_wait() {
         let folder = tempfile::tempdir().expect("a folder");
-        let backend = LmdbBackend::open(&folder.path().join("backend"), LmdbOptions { unsafe_no_fsync: true });
-        let databases =
-            Databases::new(Arc::new(backend.expect("it opens")), folder.path().into(), CopyLimits::default());
+        let databases = databases(&folder);
         let waiting = databases.waiting.subscribe();
         let _turns = [(); DATABASE_COPIES_MAX].map(|()| databases.turn().now_or_never().expect("a turn is free"));
         assert!(!waiting.has_changed().expect("the sender exists"));

@@ -185,3 +185,18 @@ pub async fn times_as_leader(
 fn is_leader(core: &Core) -> bool {
     core.leader() == core.config.member_id
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_has_at_most_a_thousand_leases() {
+        // Each lease gets the size of its part as the answer.
+        let answer = |ids: &[i64], answer: oneshot::Sender<_>| drop(answer.send(Ok(vec![ids.len() as i64; ids.len()])));
+        for (leases, last_part) in [(1_000, 1_000), (1_001, 1)] {
+            let ttls = in_parts(&vec![7; leases], answer).await.expect("answers");
+            assert_eq!((ttls.len(), ttls[0], ttls[leases - 1]), (leases, 1_000, last_part));
+        }
+    }
+}

@@ -8,6 +8,7 @@ mod bursts;
 mod ends;
 mod floods;
 mod frames;
+mod limits;
 mod order;
 mod slow;
 

@@ -20,13 +20,13 @@ use tonic::Code;
 use crate::embed::raw::{Http2, frame};
 
 /// A compressed message with its prefix.
-fn compressed(message: &[u8]) -> Vec<u8> {
+pub fn compressed(message: &[u8]) -> Vec<u8> {
     let mut gzip = Vec::new();
     GzEncoder::new(message, Compression::fast()).read_to_end(&mut gzip).expect("memory can be read");
     [&[1], &frame(&gzip)[1..]].concat()
 }
 
-fn with_gzip(request: &mut http::Request<()>) {
+pub fn with_gzip(request: &mut http::Request<()>) {
     request.headers_mut().insert("grpc-encoding", "gzip".parse().expect("a value"));
 }
 

@@ -1,5 +1,9 @@
-//! The limits for the size of a request, each at its value and just above, at a member and at the gRPC proxy.
+//! Limits, each at its value and just above, on every way into a member and at the gRPC proxy. `limits.txt` names the tests
+//! of each row of `docs/limits.md`; those of long times and large numbers are in their crates.
 
+use std::sync::Arc;
+
+use futures_util::{SinkExt, StreamExt};
 use kvorum_api::etcdserverpb::{self as pb, request_op::Request};
 use kvorum_api::framing::frame_of;
 use kvorum_api::prost::Message;
@@ -7,43 +11,101 @@ use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Proxy};
 use kvorum_testkit::{run, tools};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::{Message as WebMessage, Role};
 
-use crate::embed::raw::{Http2, frame};
+use crate::embed::raw::{Http2, frame, http1_with};
+use crate::grpc_options::{compressed, with_gzip};
 
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-fn start(member_flags: &[&str], proxy_flags: &[&str]) -> (Member, Proxy) {
-    let program = tools::server_under_test().expect("a server");
-    let member = Member::start(&program, member_flags).expect("the member starts");
-    let proxy = Proxy::start(&program, "grpc-proxy", &[member.url()], proxy_flags).expect("the proxy starts");
-    (member, proxy)
+/// A member and a proxy in front of it.
+struct Servers {
+    member: Member,
+    /// The member's URLs for clients: plain, with TLS, and a Unix socket.
+    urls: [String; 3],
+    proxy: Proxy,
 }
 
-fn address(url: &str) -> &str {
-    url.trim_start_matches("http://")
+fn start(member_flags: &[&str], proxy_flags: &[&str]) -> Servers {
+    let program = tools::server_under_test().expect("a server");
+    let mut member = Member::prepare(&program, &[]);
+    let socket = format!("unix://{}", member.folder().file("socket"));
+    let urls = [member.url().to_owned(), format!("https://{}", free_address()), socket];
+    let flags = [&format!("--listen-client-urls={}", urls.join(",")), "--auto-tls"];
+    member.set_flags(flags.iter().chain(member_flags).map(|flag| (*flag).to_owned()).collect());
+    member.restart().expect("the member starts");
+    let proxy = Proxy::start(&program, "grpc-proxy", &[member.url()], proxy_flags).expect("the proxy starts");
+    Servers { member, urls, proxy }
+}
+
+trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
+
+/// Connects to a URL or an address. With TLS it asks for this protocol.
+async fn connect(url: &str, protocol: &str) -> Box<dyn Socket> {
+    let (scheme, address) = url.split_once("://").unwrap_or(("http", url));
+    if scheme == "unix" {
+        return Box::new(UnixStream::connect(address).await.expect("the socket is open"));
+    }
+    let socket = TcpStream::connect(address).await.expect("the port is open");
+    if scheme == "http" {
+        return Box::new(socket);
+    }
+    let config = kvorum_client::Tls::new().insecure_skip_verify().rustls_config().expect("no files are needed");
+    let mut config = Arc::unwrap_or_clone(config);
+    config.alpn_protocols = vec![protocol.into()];
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+    Box::new(connector.connect("localhost".try_into().expect("a name"), socket).await.expect("a handshake"))
+}
+
+async fn http2(url: &str) -> Http2 {
+    Http2::over(connect(url, "h2").await).await
 }
 
 /// The status code of the response to these bytes. The connection stays open until it has arrived.
-async fn status_code(address: &str, request: &str) -> u16 {
-    let mut socket = TcpStream::connect(address).await.expect("the port is open");
+async fn status_code(url: &str, request: &str) -> u16 {
+    ask(&mut connect(url, "http/1.1").await, request).await.expect("a response")
+}
+
+/// `None` if the connection is closed instead.
+async fn ask(socket: &mut impl Socket, request: &str) -> Option<u16> {
     // The server may refuse before it has read everything.
     drop(socket.write_all(request.as_bytes()).await);
+    drop(socket.flush().await);
     let mut start = [0; 12];
-    socket.read_exact(&mut start).await.expect("a response");
-    String::from_utf8_lossy(&start[9..]).parse().expect("a status code")
+    socket.read_exact(&mut start).await.ok()?;
+    Some(String::from_utf8_lossy(&start[9..]).parse().expect("a status code"))
+}
+
+#[test]
+fn every_row_names_its_tests() {
+    let page = std::fs::read_to_string(tools::workspace_root().join("docs/limits.md")).expect("the page exists");
+    let cells = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+    let listed: Vec<_> =
+        include_str!("limits.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let has_details = |pair: &&[&str]| pair[1].starts_with(' ');
+    let rows: Vec<_> = listed.windows(2).filter(has_details).filter_map(|pair| pair[0].strip_suffix(':')).collect();
+    assert_eq!(cells.filter(|cell| *cell != "what").collect::<Vec<_>>(), rows, "update limits.txt");
+    for line in listed.iter().filter(|line| line.starts_with(' ') && !line.contains("not tested:")) {
+        let mut words = line.split_whitespace();
+        let file = words.next().expect("a file");
+        let source = std::fs::read_to_string(tools::workspace_root().join(file)).expect(file);
+        words.for_each(|test| assert!(source.contains(&format!("fn {test}()")), "{file} has no test {test}"));
+    }
 }
 
 #[test]
 fn the_head_of_an_http1_request() {
     run(async {
-        let [metrics, proxy_metrics] = [(); 2].map(|()| free_address().to_string());
-        let (member, proxy) = start(
-            &[&format!("--listen-metrics-urls=http://{metrics}")],
-            &[&format!("--metrics-addr=http://{proxy_metrics}")],
-        );
-        for port in [address(member.url()), address(member.peer_url()), &metrics, proxy.address(), &proxy_metrics] {
+        let [metrics, proxy_metrics] = [(); 2].map(|()| format!("http://{}", free_address()));
+        let Servers { member, urls, proxy } =
+            start(&[&format!("--listen-metrics-urls={metrics}")], &[&format!("--metrics-addr={proxy_metrics}")]);
+        for port in
+            urls.iter().map(String::as_str).chain([member.peer_url(), &metrics, proxy.address(), &proxy_metrics])
+        {
             let head = |headers: &str| format!("GET /nothing HTTP/1.1\r\nHost: m\r\n{headers}\r\n");
             let long = |bytes: usize| head(&format!("X: {}\r\n", "x".repeat(bytes - head("X: \r\n").len())));
             let many = |count: usize| head(&"X: x\r\n".repeat(count - 1));
@@ -63,15 +125,15 @@ fn the_head_of_an_http1_request() {
 #[test]
 fn the_headers_of_an_http2_request() {
     run(async {
-        let (member, proxy) = start(&[], &[]);
+        let servers = start(&[], &[]);
         let path = "/etcdserverpb.Maintenance/Status";
         // HTTP/2 counts 32 bytes for each header besides its name and value.
         let others = ":methodPOST:schemehttp:authoritymember:pathcontent-typeapplication/grpctetrailersx".len();
         let room = HEAD_BYTES_MAX - others - path.len() - 7 * 32;
-        for port in [address(member.url()), proxy.address()] {
-            for (bytes, code) in [(room - 1, 200), (room + 1, 431)] {
+        for port in servers.urls.iter().map(String::as_str).chain([servers.proxy.address()]) {
+            for (bytes, code) in [(room - 1, 200), (room, 431)] {
                 let value = "0".repeat(bytes).parse().expect("a header");
-                let connection = Http2::connect(port).await;
+                let connection = http2(port).await;
                 let answer =
                     connection.call(path, frame(b""), |request| drop(request.headers_mut().insert("x", value)));
                 assert_eq!(answer.await.expect("an answer").http_status, code, "{bytes} bytes to {port}");
@@ -87,9 +149,8 @@ fn range_of(bytes: usize) -> pb::RangeRequest {
 }
 
 /// The text of the status of a call of the KV service; empty if it succeeds.
-async fn kv(address: &str, method: &str, request: &impl Message) -> String {
-    let connection = Http2::connect(address).await;
-    let answer = connection.call(&format!("/etcdserverpb.KV/{method}"), frame_of(request), |_| {}).await;
+async fn kv(url: &str, method: &str, request: &impl Message) -> String {
+    let answer = http2(url).await.call(&format!("/etcdserverpb.KV/{method}"), frame_of(request), |_| {}).await;
     answer.expect("an answer").status().1
 }
 
@@ -98,19 +159,30 @@ fn messages() {
     const MESSAGE_BYTES_MAX: usize = 100_000 + 512 * 1024;
     const PROXY_BYTES_MAX: usize = 4 << 20;
     run(async {
-        let (member, proxy) = start(&["--max-request-bytes=100000"], &["--max-send-bytes=5000000"]);
-        let (member, proxy) = (address(member.url()), proxy.address());
-        // The entry of the log has a header besides the request.
-        assert_eq!(kv(member, "Put", &put("k", "v".repeat(99_950))).await, "");
-        assert_eq!(kv(member, "Put", &put("k", "v".repeat(100_000))).await, "etcdserver: request is too large");
-        assert_eq!(kv(member, "Range", &range_of(MESSAGE_BYTES_MAX)).await, "");
-        for (port, bytes, limit) in [
-            (member, MESSAGE_BYTES_MAX + 1, MESSAGE_BYTES_MAX),
-            (proxy, PROXY_BYTES_MAX, MESSAGE_BYTES_MAX),
-            (proxy, PROXY_BYTES_MAX + 1, PROXY_BYTES_MAX),
-        ] {
-            let text = kv(port, "Range", &range_of(bytes)).await;
-            assert!(text.ends_with(&format!("({bytes} vs. {limit})")), "{text}");
+        let servers = start(&["--max-request-bytes=100000"], &["--max-send-bytes=5000000"]);
+        let program = tools::server_under_test().expect("a server");
+        let strict = Proxy::start(&program, "grpc-proxy", &[servers.member.url()], &["--max-send-bytes=9000"]);
+        let (proxy, strict) = (servers.proxy.address(), strict.expect("the proxy starts"));
+        for url in &servers.urls {
+            // The entry of the log has a header besides the request.
+            assert_eq!(kv(url, "Put", &put("k", "v".repeat(99_950))).await, "");
+            assert_eq!(kv(url, "Put", &put("k", "v".repeat(100_000))).await, "etcdserver: request is too large");
+        }
+        let members = servers.urls.iter().map(|url| (url.as_str(), MESSAGE_BYTES_MAX));
+        for (url, limit) in members.chain([(proxy, PROXY_BYTES_MAX), (strict.address(), 9_000)]) {
+            for bytes in [limit, limit + 1] {
+                let gzip = compressed(&range_of(bytes).encode_to_vec());
+                let inflated = http2(url).await.call("/etcdserverpb.KV/Range", gzip, with_gzip).await;
+                for text in [kv(url, "Range", &range_of(bytes)).await, inflated.expect("an answer").status().1] {
+                    // What the first proxy lets pass, the member refuses.
+                    let is_refused = text.trim_end_matches(')').ends_with(&format!(" {limit}"));
+                    assert_eq!(
+                        (is_refused, text.is_empty()),
+                        (bytes > limit, bytes == limit && url != proxy),
+                        "{text}"
+                    );
+                }
+            }
         }
     });
 }
@@ -119,17 +191,25 @@ fn messages() {
 fn transactions() {
     const TOO_MANY: &str = "etcdserver: too many operations in txn request";
     run(async {
-        let (member, proxy) = start(&["--max-txn-ops=40000"], &[]);
-        let (member, proxy) = (address(member.url()), proxy.address());
+        let servers = start(&["--max-txn-ops=40000"], &[]);
+        let (member, proxy) = (servers.member.url(), servers.proxy.address());
+        let flags = ["--namespace=n/", "--experimental-leasing-prefix=l/"];
+        let rewriting = Proxy::start(&tools::server_under_test().expect("a server"), "grpc-proxy", &[member], &flags);
+        let rewriting = rewriting.expect("the proxy starts");
         let txn = |request, count| {
             let success = vec![pb::RequestOp { request: Some(request) }; count];
             pb::TxnRequest { success, ..pb::TxnRequest::default() }
         };
         let wide = |count| txn(Request::RequestRange(key_range("k")), count);
-        let deep = |nested| (0..nested).fold(wide(1), |inner, _| txn(Request::RequestTxn(inner), 1));
-        for (port, at, above) in
-            [(member, wide(40_000), wide(40_001)), (member, deep(128), deep(129)), (proxy, wide(32_768), wide(32_769))]
-        {
+        let write = txn(Request::RequestPut(put("k", "")), 1);
+        let deep = |nested| (0..nested).fold(write.clone(), |inner, _| txn(Request::RequestTxn(inner), 1));
+        for (port, at, above) in [
+            (member, wide(40_000), wide(40_001)),
+            (member, deep(128), deep(129)),
+            (proxy, wide(32_768), wide(32_769)),
+            (proxy, deep(49), deep(50)),
+            (rewriting.address(), deep(47), deep(48)),
+        ] {
             assert_eq!([kv(port, "Txn", &at).await, kv(port, "Txn", &above).await], ["", TOO_MANY], "{port}");
         }
     });
@@ -139,22 +219,169 @@ fn transactions() {
 fn bodies_of_http1_requests() {
     const JSON_BYTES_MAX: usize = 2 * (100_000 + 512 * 1024);
     run(async {
-        let (member, _) = start(&["--max-request-bytes=100000"], &[]);
-        let (client, peer) = (address(member.url()), address(member.peer_url()));
+        let servers = start(&["--max-request-bytes=100000"], &[]);
+        let ([client, secure, socket], peer) = (servers.urls.each_ref().map(String::as_str), servers.member.peer_url());
         let long = |bytes: usize| format!(r#"{{"key":"YQ=="{}}}"#, " ".repeat(bytes - 14));
+        let followed = |bytes: usize| long(14) + &" ".repeat(bytes - 14);
+        let watch = |bytes: usize| format!(r#"{{"create_request":{{}}{}}}"#, " ".repeat(bytes - 21));
         let deep =
             |levels: usize| format!(r#"{{"key":"YQ==","x":{}{}}}"#, "[".repeat(levels - 1), "]".repeat(levels - 1));
-        for (port, path, body, code) in [
-            (client, "/v3/kv/range", long(JSON_BYTES_MAX), 200),
-            (client, "/v3/kv/range", long(JSON_BYTES_MAX + 1), 429),
-            (client, "/v3/kv/range", deep(10_000), 200),
-            (client, "/v3/kv/range", deep(10_001), 400),
+        let zeros = |bytes| "\0".repeat(bytes);
+        for (port, path, body, limit, codes) in [
+            (client, "/v3/kv/range", &long as &dyn Fn(usize) -> String, JSON_BYTES_MAX, [200, 429]),
+            (secure, "/v3/kv/range", &long, JSON_BYTES_MAX, [200, 429]),
+            (socket, "/v3/kv/range", &long, JSON_BYTES_MAX, [200, 429]),
+            (client, "/v3/kv/range", &followed, JSON_BYTES_MAX, [200, 429]),
+            (client, "/v3/watch", &watch, JSON_BYTES_MAX, [200, 429]),
+            (client, "/v3/kv/range", &deep, 10_000, [200, 400]),
             // Read, and found to be no request.
-            (peer, "/leases", "\0".repeat(64 * 1024), 400),
-            (peer, "/leases", "\0".repeat(64 * 1024 + 1), 413),
+            (peer, "/leases", &zeros, 64 * 1024, [400, 413]),
         ] {
-            let request = format!("POST {path} HTTP/1.1\r\nHost: m\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-            assert_eq!(status_code(port, &request).await, code, "{} bytes to {path}", body.len());
+            for (body, code) in [body(limit), body(limit + 1)].iter().zip(codes) {
+                let request =
+                    format!("POST {path} HTTP/1.1\r\nHost: m\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                assert_eq!(status_code(port, &request).await, code, "{} bytes to {port}{path}", body.len());
+            }
         }
+    });
+}
+
+#[test]
+fn messages_of_a_web_socket() {
+    const UPGRADE: &str = "GET /v3/watch HTTP/1.1\r\nHost: m\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+                           Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    run(async {
+        let servers = start(&[], &[]);
+        for url in &servers.urls {
+            let mut socket = connect(url, "http/1.1").await;
+            assert_eq!(ask(&mut socket, UPGRADE).await, Some(101));
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(socket.read_u8().await.expect("the rest of the response"));
+            }
+            let mut socket = WebSocketStream::from_raw_socket(socket, Role::Client, None).await;
+            for (bytes, is_answered) in [(64 * 1024, true), (64 * 1024 + 1, false)] {
+                drop(
+                    socket
+                        .send(WebMessage::text(r#"{"create_request":{}}"#.to_owned() + &" ".repeat(bytes - 21)))
+                        .await,
+                );
+                assert_eq!(
+                    matches!(socket.next().await, Some(Ok(WebMessage::Text(_)))),
+                    is_answered,
+                    "{bytes} to {url}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn the_text_of_a_status() {
+    run(async {
+        let servers = start(&[], &[]);
+        for url in [servers.member.url(), servers.proxy.address()] {
+            for (bytes, is_complete) in [(1024, true), (1025, false)] {
+                let text = format!("unknown service {}z", "x".repeat(bytes - 17));
+                let answer = http2(url).await.call(&format!("/{}/M", &text[16..]), frame(b""), |_| {}).await;
+                let found = answer.expect("an answer").status().1;
+                assert_eq!((found.len(), found == text), (1024, is_complete), "{found}");
+            }
+        }
+    });
+}
+
+#[test]
+fn lists_of_the_console() {
+    run(async {
+        let servers = start(&["--max-txn-ops=2000"], &[]);
+        let client = servers.member.client();
+        // In base64, the prefixes are `YQ==`, `Yg==` and `Yw==`. The keys below `c` have 1 KiB each.
+        for (prefix, count, digits) in [("a", 1000, 4), ("b", 1001, 4), ("c", 257, 1023)] {
+            let key = |number| Some(Request::RequestPut(put(&format!("{prefix}{number:0digits$}"), "")));
+            let success = (0..count).map(|number| pb::RequestOp { request: key(number) }).collect();
+            client.kv().txn(pb::TxnRequest { success, ..pb::TxnRequest::default() }).await.expect("writes");
+        }
+        futures_util::future::join_all((0..101).map(|_| client.put("d", ""))).await;
+        for (path, fields, list, count, continues) in [
+            ("folder", r#""prefix":"YQ==""#, "entries", 1000, false),
+            ("folder", r#""prefix":"Yg==""#, "entries", 1000, true),
+            ("folder", r#""prefix":"Yw==""#, "entries", 256, true),
+            ("revisions", r#""key":"ZA==""#, "revisions", 100, false),
+        ] {
+            let (path, body) = (format!("/v3/keys/{path}"), format!(r#"{{"limit":5000,{fields}}}"#));
+            let (_, _, json) = http1_with(&client.address, "POST", &path, &[], &body).await;
+            let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+            assert_eq!(
+                (json[list].as_array().map(Vec::len), json["next"].is_string()),
+                (Some(count), continues),
+                "{body}"
+            );
+        }
+    });
+}
+
+/// A client that lets the member send nothing asks for one long reply after the other.
+#[test]
+fn unread_replies_of_every_kind() {
+    use kvorum_testkit::client::whole_range;
+    run(async {
+        let url = format!("https://{}", free_address());
+        let flags = [&format!("--listen-client-urls=http://127.0.0.1:0,{url}"), "--auto-tls"];
+        let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&flags).expect("valid flags");
+        member.config.requests.connection_limits.held.connection_bytes = 1_000_000;
+        member.restart();
+        for key in ["a", "b", "c"] {
+            member.client().put(key, vec![0; 300_000]).await;
+        }
+        let success = vec![pb::RequestOp { request: Some(Request::RequestRange(whole_range())) }];
+        let (range, txn) = (frame_of(&whole_range()), frame_of(&pb::TxnRequest { success, ..Default::default() }));
+        let page_bytes = http1_with(&member.client().address, "GET", "/metrics", &[], "").await.2.len();
+        for (path, body, content_type, reply_bytes) in [
+            ("/etcdserverpb.KV/Range", &range, "application/grpc", 300_000),
+            ("/etcdserverpb.KV/RangeStream", &range, "application/grpc", 300_000),
+            ("/etcdserverpb.KV/Txn", &txn, "application/grpc", 300_000),
+            ("/metrics", &range, "text/plain", page_bytes),
+        ] {
+            let handshake = h2::client::Builder::new().initial_window_size(0).handshake(connect(&url, "h2").await);
+            let (mut sender, connection) = handshake.await.expect("a handshake");
+            tokio::spawn(connection);
+            let mut unread = Vec::new();
+            loop {
+                let request = http::Request::post(format!("https://m{path}")).header("content-type", content_type);
+                sender = sender.ready().await.expect("the connection is open");
+                let (response, mut stream) =
+                    sender.send_request(request.body(()).expect("a request"), false).expect("a stream");
+                drop(stream.send_data(body.clone(), true));
+                let response = response.await.expect("a response");
+                let message = response.headers().get("grpc-message");
+                if response.status() == 429 || message.is_some_and(|text| text == "etcdserver: too many requests") {
+                    break;
+                }
+                unread.push(response);
+                assert!(unread.len() <= 1_000_000 / reply_bytes + 2, "{path} is not refused");
+            }
+            assert!(unread.len() >= 2, "{path}");
+        }
+    });
+}
+
+/// The keys of its watches count twice towards the 128 MiB of a connection.
+#[test]
+fn keys_of_watches_at_the_proxy() {
+    run(async {
+        let servers = start(&[], &[]);
+        let mut watch = servers.proxy.client().watch_stream().await;
+        let request = pb::WatchCreateRequest { key: vec![1; 1 << 20].into(), ..Default::default() };
+        for number in 1..=64 {
+            watch.create(request.clone());
+            assert_eq!(
+                watch.next().await.cancel_reason,
+                if number < 64 { "" } else { "etcdserver: too many requests" }
+            );
+        }
+        watch.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
+        watch.create(request);
+        assert_eq!([watch.next().await.canceled, watch.next().await.canceled], [true, false]);
     });
 }

@@ -149,7 +149,12 @@ mod tests {
                 |name| if name == "alive" { Ok(vec![([127, 0, 0, 1], 0).into()]) } else { block() },
             ),
         };
-        let names = ["dead", "alive"].map(str::to_owned);
-        assert!(kvorum_testkit::wait::soon(do_names_match_address(&RESOLVER, [127, 0, 0, 1].into(), &names)).await);
+        let matches = async |dead: usize| {
+            let names: Vec<_> = (0..dead).map(|number| number.to_string()).chain(["alive".to_owned()]).collect();
+            do_names_match_address(&RESOLVER, [127, 0, 0, 1].into(), &names).await
+        };
+        // With the lookup of the address, that makes 32.
+        assert!(kvorum_testkit::wait::soon(matches(30)).await);
+        tokio::time::timeout(std::time::Duration::from_millis(200), matches(31)).await.expect_err("the name waits");
     }
 }

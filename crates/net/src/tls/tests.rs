@@ -359,3 +359,27 @@ async fn large_transfers_arrive_intact() {
     read.expect("received");
     assert!(returned == expected && serving.await.expect("served") == expected);
 }
+
+/// Authorities with the same name and other keys are tried before the right one.
+#[test]
+fn a_hundred_issuers_are_tried() {
+    let (right, other) = (Authority::new("same"), Authority::new("same"));
+    let leaf =
+        crate::pem::blocks(right.issue(CertificateSpec::default()).certificate.as_bytes()).remove(0).content.into();
+    let is_trusted = [99, 100].map(|others| {
+        let trusted = crate::trust::Trusted::from_pem((other.pem().repeat(others) + right.pem()).as_bytes());
+        let now = tokio_rustls::rustls::pki_types::UnixTime::now();
+        trusted.expect("certificates").verify(&leaf, &[], crate::certificate::Purpose::Client, now).is_ok()
+    });
+    assert_eq!(is_trusted, [true, false]);
+}
+
+#[test]
+fn rsa_keys_of_a_handshake_have_at_most_8192_bits() {
+    let is_accepted = [0, 1].map(|first_byte| {
+        // PKCS #1: a modulus of 1,025 bytes, and the exponent 65,537.
+        let der = [&[0x30, 0x82, 4, 10, 2, 0x82, 4, 1, first_byte][..], &[0xff; 1024], &[2, 3, 1, 0, 1]].concat();
+        crate::keys::Key::decode_public(&der).is_ok_and(|key| crate::keys::check_tls_length(&key).is_ok())
+    });
+    assert_eq!(is_accepted, [true, false]);
+}

@@ -292,3 +292,20 @@ fn compares_of_read_only_transactions_have_a_budget() {
         assert_eq!(range.kvs[0].value, "v");
     }
 }
+
+#[test]
+fn an_entry_reads_a_thousand_keys_or_64_kib_while_it_is_applied() {
+    for (value_bytes, reads_max) in [(1, 1_000), (1_000, 64)] {
+        let mut store = store_of_many(u64::MAX, value_bytes);
+        let is_deferred = [reads_max, reads_max + 1].map(|count| {
+            let read = Request::RequestRange(RangeRequest { key: key(0).into(), ..RangeRequest::default() });
+            let Request::RequestTxn(txn) = txn([vec![put("a")], vec![read; count]].concat()) else { unreachable!() };
+            store
+                .apply(InternalRaftRequest { txn: Some(txn), ..Default::default() })
+                .expect("applied")
+                .pending
+                .is_some()
+        });
+        assert_eq!(is_deferred, [false, true], "values of {value_bytes} bytes");
+    }
+}

@@ -179,6 +179,9 @@ mod tests {
         let long = format!("a{}", "ü".repeat(AUDITED_KEY_BYTES_MAX));
         let shown = &long[..AUDITED_KEY_BYTES_MAX - 1];
         assert_eq!(key(long.as_bytes()), json!({ "key": shown, "key_bytes": long.len() }));
+        let longest = "k".repeat(1024);
+        assert_eq!(key(longest.as_bytes()), json!({ "key": longest }));
+        assert_eq!(key(&[b'k'; 1025]), json!({ "key": longest, "key_bytes": 1025 }));
         let odd = vec![0xff; 1 << 20];
         let shown = STANDARD.encode(&odd[..AUDITED_KEY_BYTES_MAX]);
         assert_eq!(key(&odd), json!({ "key_base64": shown, "key_bytes": 1 << 20 }));

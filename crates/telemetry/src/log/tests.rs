@@ -212,3 +212,9 @@ fn messages_and_lists_are_escaped_too() {
         assert_eq!(line.matches(r"\t\u001b\u009b\u202e").count(), 3, "{line:?}");
     }
 }
+
+#[test]
+fn a_place_has_ten_different_warnings_a_minute() {
+    let (mut filter, now) = (kvorum_base::repeats::RepeatFilter::default(), std::time::Instant::now());
+    assert_eq!((0..11).position(|hash| filter.admit(("a.rs", 1), hash, now).is_none()), Some(10));
+}

@@ -91,3 +91,12 @@ fn operations_have_etcds_names_and_attributes() {
     assert_eq!(operation(GrpcMethod::Txn, &txn, txn.len()), expected);
     assert_eq!(operation(GrpcMethod::Txn, &txn[..9], txn.len()), "txn");
 }
+
+#[test]
+fn a_long_trace_state_is_ignored() {
+    for (bytes, is_read) in [(512, true), (513, false)] {
+        let value = "s".repeat(bytes).parse().expect("a header");
+        let headers = HeaderMap::from_iter([(http::HeaderName::from_static("tracestate"), value)]);
+        assert_eq!(Headers(&headers).get("tracestate").is_some(), is_read);
+    }
+}

@@ -197,3 +197,18 @@ impl BackendProgress {
         self.compaction_requested.set();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_refused_while_a_commit_is_far_behind() {
+        let progress = BackendProgress::default();
+        progress.begin_commit();
+        for (operations, is_overloaded) in [(1_000_000, false), (1_000_001, true)] {
+            progress.note_backlog(operations);
+            assert_eq!(progress.is_overloaded(), is_overloaded);
+        }
+    }
+}

@@ -137,3 +137,15 @@ async fn all_pointer_records_of_an_address_are_read() {
     }
     assert!(names("192.0.2.2").await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_ends_after_a_minute() {
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let mut servers = NameServers::new(vec![silent.local_addr().expect("an address")]);
+    for (attempts, seconds) in [(2, 50), (5, 60)] {
+        (servers.timeout, servers.attempts) = (Duration::from_secs(25), attempts);
+        let began = tokio::time::Instant::now();
+        servers.services("a.org.").await.expect_err("no answer");
+        assert_eq!(began.elapsed().as_secs(), seconds);
+    }
+}
