@@ -427,4 +427,20 @@ mod tests {
             assert_eq!(cache.lock().count(), left);
         }
     }
+
+    /// A member without a leader admits only the callers that require none. This one answers nobody.
+    #[tokio::test]
+    async fn a_caller_that_requires_a_leader_shares_no_check_with_others() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let config = kvorum_client::Config::new([silent.local_addr().expect("an address").to_string()]);
+        let connection = Connection::lazy(config).expect("a valid endpoint");
+        let kv = Kv::new(Bytes::new(), false, None, Arc::default());
+        let (arrived, range) = (Instant::now(), RangeRequest::default());
+        let checked = arrived + CACHE_CHECK_WAIT_MAX;
+        let cached = Cached { reply: Bytes::new(), expires: checked, admitted: [checked.into(), arrived.into()] };
+        for (requires_leader, is_shared) in [(false, true), (true, false)] {
+            let check = kv.may_read(&cached, &range, &connection, requires_leader, arrived);
+            assert_eq!(tokio::time::timeout(CACHE_CHECK_WAIT_MAX, check).await == Ok(true), is_shared);
+        }
+    }
 }

@@ -898,34 +898,6 @@ fn a_cached_reply_that_expires_during_its_check_is_read_again() {
 }
 
 #[test]
-fn a_caller_that_requires_a_leader_shares_no_check_with_others() {
-    run(async {
-        let member = member();
-        let proxy = Proxy::start(&server_under_test().unwrap(), "grpc-proxy", &[member.url()], &[]).unwrap();
-        let add = pb::MemberAddRequest { peer_urls: vec![format!("http://{}", free_address())], is_learner: false };
-        member.client().cluster().member_add(add).await.unwrap();
-        while member.client().status().await.leader != 0 {
-            tokio::time::sleep(kvorum_testkit::wait::POLL_INTERVAL).await;
-        }
-        let client = proxy.client();
-        let read = |requires_leader: bool| {
-            let mut request = tonic::Request::new(pb::RangeRequest { serializable: true, ..key_range("a") });
-            if requires_leader {
-                request.metadata_mut().insert("hasleader", "true".parse().unwrap());
-                request.set_timeout(std::time::Duration::from_millis(300));
-            }
-            let mut kv = client.kv();
-            tokio::spawn(async move { kv.range(request).await.is_ok() != requires_leader })
-        };
-        for _ in 0..3 {
-            for read in [false, false, false, true, false, false, true].map(read) {
-                assert!(read.await.unwrap());
-            }
-        }
-    });
-}
-
-#[test]
 fn a_connection_has_128_reads_at_a_time() {
     run(async {
         let (proxy, mut calls) = proxy_to_calls().await;
