@@ -93,7 +93,7 @@ fn every_row_names_its_tests() {
         let mut words = line.split_whitespace();
         let file = words.next().expect("a file");
         let source = std::fs::read_to_string(tools::workspace_root().join(file)).expect(file);
-        words.for_each(|test| assert!(source.contains(&format!("fn {test}()")), "{file} has no test {test}"));
+        words.for_each(|test| assert!(source.contains(&format!("fn {test}(")), "{file} has no test {test}"));
     }
 }
 
