@@ -146,7 +146,7 @@ impl Services {
         message: Bytes,
     ) -> Result<Bytes, Status> {
         if path.starts_with("/etcdserverpb.KV/") {
-            return self.kv.call(path, connection, caller.token.as_ref(), message).await;
+            return self.kv.call(path, connection, caller, message).await;
         }
         if path.starts_with(diagnostics::SERVICE) {
             return Box::pin(diagnostics::call(path, connection, message)).await;
