@@ -72,6 +72,7 @@ pub async fn own(core: &Core) -> MemberReport {
             format!("--max-request-bytes={}", core.config.max_request_bytes),
             format!("--max-txn-ops={}", core.config.max_txn_ops),
         ],
+        outlook: Some(core.records.outlook.report(diagnostics::unix_now())),
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.has_auto_compaction,

@@ -1,4 +1,4 @@
-//! What runs out or expires, and the incidents of the last hour, in the metrics and the log of real processes.
+//! What runs out or expires, and the incidents of the last hour, in the metrics, the log and the diagnosis of real processes.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -66,6 +66,13 @@ impl Watched {
         self.metric(&format!("kvorum_recent_incidents{{kind=\"{kind}\"}}")).expect("every kind has a series")
     }
 
+    /// Expects a finding with this cause and these words.
+    async fn assert_diagnosed(&self, cause: &str, words: &str) {
+        let client = Client::connect(self.member.url()).await.expect("the member serves");
+        let findings = client.diagnostics().diagnose().await.expect("a diagnosis").findings;
+        assert!(findings.iter().any(|found| found.cause == cause && found.summary.contains(words)), "{findings:#?}");
+    }
+
     async fn until_logged(&self, text: &str) {
         eventually(|| self.member.log().contains(text)).await;
     }
@@ -101,6 +108,7 @@ fn a_disk_that_fills_is_reported_before_the_member_stops() {
         watched
             .until_logged("this member is running out of disk space (--wal-dir, wal): 52 MB of 105 MB are left")
             .await;
+        watched.assert_diagnosed("disk-nearly-full", "default is running out of disk space (--wal-dir").await;
         std::fs::remove_file(inside("wal/other")).expect("it exists");
         watched.until_severity("disk-space", "--wal-dir", 0.0).await;
         assert_eq!(watched.incidents("shortage"), 1.0);
@@ -226,6 +234,7 @@ fn a_fatal_error_is_remembered() {
         assert_eq!(watched.member.wait(), Ok(Some(1)));
         watched = watched.start_after(&["sh"], "true");
         assert_eq!(["failure", "restart", "crash"].map(|kind| watched.incidents(kind)), [1.0, 0.0, 0.0]);
+        watched.assert_diagnosed("recent-failure", "/data/member/").await;
     });
 }
 

@@ -10,6 +10,8 @@ const CHECKS: &[(&str, bool)] = &[
     ("alarms, quota and history", false),
     ("the audit file", false),
     ("stalled and slow disks", false),
+    ("disk space, memory, descriptors, threads, connections and certificates", false),
+    ("incidents of the last hour", false),
     ("processors", false),
     ("failed requests", false),
     ("the load from ranges, deletes, watchers, leases, logins and compactions", false),
@@ -29,8 +31,13 @@ pub fn not_checked(cluster: &Cluster) -> Vec<String> {
         } else if member.has_no_diagnostics {
             gaps.push(format!("{name}, except that it answers: {}", member.unavailable));
         } else if report.is_partial {
-            gaps.push(format!("whom {name} reaches, its stalls and its errors: it runs an older version"));
+            gaps.push(format!(
+                "whom {name} reaches, its stalls, errors, reserves and last hour: it runs an older version"
+            ));
         }
+        gaps.extend(
+            report.outlook.iter().flat_map(|outlook| &outlook.unchecked).map(|gap| format!("on {name}, {gap}")),
+        );
     }
     let mut links = cluster.answering().flat_map(|member| &member.links);
     if links.any(|link| link.is_connected && link.round_trip_microseconds == 0) {
