@@ -143,21 +143,24 @@ fn json_web_tokens_are_renewed() {
     if tools::or_skip(made.map_err(|error| format!("openssl: {error}"))).is_none() {
         return;
     }
-    let flag = format!("--auth-token=jwt,pub-key={public},priv-key={private},sign-method=RS256,ttl=1s");
-    crate::world::run_on(crate::world::ALL_SERVERS, &[&flag], json_web_tokens);
+    let flag = |ttl| format!("--auth-token=jwt,pub-key={public},priv-key={private},sign-method=RS256,ttl={ttl}");
+    // The time of a token is cut to whole seconds, and it must outlast the calls that wait for it.
+    crate::world::run_on(crate::world::ALL_SERVERS, &[&flag("3s")], expired_json_web_tokens);
+    crate::world::run_on(crate::world::ALL_SERVERS, &[&flag("1h")], outdated_json_web_tokens);
 }
 
-async fn json_web_tokens(world: World) {
+async fn with_fixed_token(world: &World) -> Client {
+    let token = world.client.auth().authenticate("app", "app secret").await.unwrap().token;
+    Client::connect_with(world.config().token(token)).await.unwrap()
+}
+
+async fn expired_json_web_tokens(world: World) {
     enable(&world.client).await;
     let app = app(&world).await;
     let mut watch = app.watch("app/").prefix().await.unwrap();
     let guard = app.lease().hold(60).await.unwrap();
     // A client with a fixed token that is newer than the one the streams were opened with.
-    let with_fixed_token = async || {
-        let token = world.client.auth().authenticate("app", "app secret").await.unwrap().token;
-        Client::connect_with(world.config().token(token)).await.unwrap()
-    };
-    let fixed = with_fixed_token().await;
+    let fixed = with_fixed_token(&world).await;
     let mut poll_interval = tokio::time::interval(Duration::from_millis(20));
     let error = loop {
         poll_interval.tick().await;
@@ -176,9 +179,16 @@ async fn json_web_tokens(world: World) {
     let mut made_later = app.watch("app/later").await.unwrap();
     app.put("app/later", "1").await.unwrap();
     assert_eq!(made_later.next().await.unwrap().unwrap().events[0].key(), b"app/later");
+    assert!(!guard.is_lost());
+}
 
-    // Any change of users invalidates all tokens.
-    let fixed = with_fixed_token().await;
+/// Any change of users invalidates all tokens.
+async fn outdated_json_web_tokens(world: World) {
+    enable(&world.client).await;
+    let app = app(&world).await;
+    let _open_stream = app.watch("app/").prefix().await.unwrap();
+    let guard = app.lease().hold(60).await.unwrap();
+    let fixed = with_fixed_token(&world).await;
     let root = root(&world).await;
     root.auth().add_user("somebody", "else").await.unwrap();
     let error = fixed.put("app/a", "1").await.unwrap_err();

@@ -359,14 +359,15 @@ fn calls_have_spans() {
             client.put("the key", "the value").await.unwrap();
         });
     };
-    // Other tests may reach the same tracing callsites first without a subscriber, which caches them as disabled. So
-    // the call runs once before, and the cache is rebuilt under the subscriber.
-    put();
+    // Whether a callsite is enabled is cached for the whole process, also by other tests' threads without a subscriber.
+    if std::env::var_os("KVORUM_TEST_ALONE").is_none() {
+        let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = alone.args(["--exact", "transports::calls_have_spans"]).env("KVORUM_TEST_ALONE", "1").output();
+        let report = String::from_utf8(output.unwrap().stdout).unwrap();
+        return assert!(report.contains("ok. 1 passed"), "{report}");
+    }
     let seen = Seen::default();
-    tracing::subscriber::with_default(seen.clone(), || {
-        tracing::callsite::rebuild_interest_cache();
-        put();
-    });
+    tracing::subscriber::with_default(seen.clone(), put);
     let text = seen.0.lock().clone();
     assert!(text.contains("call path=\"/etcdserverpb.KV/Put\"") && text.contains("trying again"), "{text}");
     assert!(!text.contains("the key") && !text.contains("the value"), "{text}");
