@@ -40,6 +40,7 @@ commands:
   dist [--arm64] [--profile NAME | --programs FOLDER]
                    make the packages of a release; the first build takes many minutes. See docs/packages.md
   faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N] [--rounds N]
+         [--why-percent N]
                    inject faults into clusters of real processes under load, and check what clients saw
   lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny), format and lints
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
