@@ -179,6 +179,10 @@ fn slow_network(cluster: &Cluster) -> Option<Suspicion> {
         return is_slow.then(|| Suspicion { explains, ..cause("slow-network", cost, summary, advice) });
     }
     if round_trip < fastest * SLOWER_THAN_OTHERS {
+        // Members that wait for a processor answer all probes a little late.
+        if round_trip < SLOW_PAIR_MICROSECONDS && cluster.conditions().all(|(_, condition)| is_busy(condition)) {
+            return None;
+        }
         let summary =
             format!("The network between the members is slow: a round trip takes at least {}.", took(fastest));
         let advice = "Each write waits for a round trip to a majority. If the members are in different regions, that is the \

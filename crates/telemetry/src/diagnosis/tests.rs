@@ -327,6 +327,14 @@ fn a_slow_network() {
 }
 
 #[test]
+fn busy_machines_are_no_slow_network() {
+    let mut members = healthy();
+    members.iter_mut().flat_map(|member| &mut member.links).for_each(|link| link.round_trip_microseconds = 40_000);
+    members.iter_mut().for_each(|member| of(member).processor_wait_microseconds = 30_000_000);
+    assert_eq!(findings(&members, &[]), []);
+}
+
+#[test]
 fn huge_ranges() {
     let range = SlowRequest { sent_bytes: 40_000_000, keys: 100_000, ..slow("Range", 900_000) };
     let words = ["the user alice from 10.0.0.9 read 4.0 GB in 100 requests", r#"key:"/logs/""#, "40 MB", "limit"];

@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use futures_util::future::join_all;
 use kvorum_api::kvorumpb::{ExamineRequest, SilentEndpoint};
 use kvorum_base::urls::{Scheme, Url};
-use kvorum_client::diagnostics::{DiagnoseResponse, ExamineResponse, Finding, MemberView, Survey, Unanswered};
+use kvorum_client::diagnostics::{
+    DiagnoseResponse, ExamineResponse, Finding, MemberView, Severity, Survey, Unanswered,
+};
 use kvorum_client::transport::Http2;
 use kvorum_client::{Connection, Diagnostics, Error, ErrorKind, Transport as _};
 
@@ -32,7 +34,16 @@ pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
     let missing: Vec<&MemberView> =
         answer.members.iter().filter(|member| !member.unavailable.is_empty() && !member.has_no_diagnostics).collect();
     if missing.is_empty() {
-        return Ok(answer);
+        let is_blamed =
+            |finding: &Finding| finding.cause == "unreachable-endpoint" && finding.severity() == Severity::Notice;
+        if !answer.findings.iter().any(is_blamed) {
+            return Ok(answer);
+        }
+        // On a busy machine, an endpoint may only have been slower than the others.
+        let connections = unanswered.iter().map(|silent| asking.transports[&silent.endpoint].ready());
+        drop(tokio::time::timeout(settings.dial_timeout, join_all(connections)).await);
+        request.silent_endpoints = unanswered.iter().map(|silent| asking.describe(silent, false)).collect();
+        return Ok(asking.survey.examine(request).await.and_then(Result::ok).unwrap_or(answer));
     }
 
     let advertised: Vec<&String> = missing.iter().flat_map(|member| &member.client_urls).collect();
