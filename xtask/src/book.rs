@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use crate::codegen::workspace_root;
+use crate::cargo::workspace_root;
 
 const BOOK: &str = "docs";
 const CONTENTS: &str = "docs/SUMMARY.md";

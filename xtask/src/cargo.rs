@@ -6,7 +6,7 @@ use std::process::Command;
 /// The cargo that built this program, in the root of the workspace.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO"));
-    command.current_dir(crate::codegen::workspace_root()).args(arguments);
+    command.current_dir(workspace_root()).args(arguments);
     command
 }
 
@@ -38,6 +38,10 @@ pub fn output(command: &mut Command) -> Result<String, String> {
 pub fn metadata() -> Result<serde_json::Value, String> {
     let text = output(&mut cargo(&["metadata", "--locked", "--format-version=1"]))?;
     serde_json::from_str(&text).map_err(|error| format!("cargo metadata: {error}"))
+}
+
+pub fn workspace_root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a folder of the workspace").to_path_buf()
 }
 
 /// The target folder of this build: the program is in `TARGET/PROFILE/`.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use crate::codegen::workspace_root;
+use crate::cargo::workspace_root;
 
 /// Circles that are allowed, each with its reason.
 const EXPLAINED: &[(&str, &[&str], &str)] = &[

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use protox::prost_reflect::DescriptorPool;
 
-use crate::cargo::{cargo, succeed};
+use crate::cargo::{cargo, succeed, workspace_root};
 use crate::descriptors;
 
 type Files = BTreeMap<String, String>;
@@ -94,8 +94,4 @@ fn readable_names(text: &str) -> String {
 
 fn generated_folder() -> PathBuf {
     workspace_root().join("crates/api/src/generated")
-}
-
-pub fn workspace_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a folder of the workspace").to_path_buf()
 }

@@ -4,8 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cargo::{succeed, target_folder};
-use crate::codegen::workspace_root;
+use crate::cargo::{succeed, target_folder, workspace_root};
 use crate::compare::build;
 
 /// Passes all arguments after the command's name to `kvorum-bench compare-clients`.

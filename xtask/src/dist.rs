@@ -24,7 +24,7 @@ use std::process::Command;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::codegen::workspace_root;
+use crate::cargo::workspace_root;
 use programs::Program;
 
 /// Everything that is in several packages.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::codegen::workspace_root;
+use crate::cargo::workspace_root;
 
 /// Fails when a workspace member has no section in ARCHITECTURE.md, or a section has no member.
 pub fn check() -> Result<(), String> {

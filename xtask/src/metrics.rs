@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::codegen::workspace_root;
+use crate::cargo::workspace_root;
 
 /// The macro call that declares the metrics, one `name: Kind` each.
 const DECLARATIONS: &str = "crates/telemetry/src/metrics.rs";

@@ -12,8 +12,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cargo::{cargo, metadata, output, succeed};
-use crate::codegen::workspace_root;
+use crate::cargo::{cargo, metadata, output, succeed, workspace_root};
 
 const ROOTS: &[&str] = &["kvorum-client", "kvorum-server"];
 

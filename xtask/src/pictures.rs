@@ -4,7 +4,7 @@
 use std::fmt::Write;
 use std::fs;
 
-use crate::codegen::workspace_root;
+use crate::cargo::workspace_root;
 
 pub const MEASURED: &str = "docs/performance.md";
 const SPEED: &str = "docs/speed.svg";

@@ -3,8 +3,7 @@
 
 use std::process::Command;
 
-use crate::cargo::{cargo, succeed, target_folder};
-use crate::codegen::workspace_root;
+use crate::cargo::{cargo, succeed, target_folder, workspace_root};
 
 /// Debian's `gcc-aarch64-linux-gnu` and `libc6-dev-arm64-cross` build for this target, and its `qemu-user` runs the result.
 pub const ARM64: &str = "aarch64-unknown-linux-gnu";

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use crate::codegen::workspace_root;
+use crate::cargo::workspace_root;
 use crate::pictures::MEASURED;
 
 const ENGLISH: &str = "README.md";

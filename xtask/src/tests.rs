@@ -3,8 +3,7 @@
 
 use std::process::Command;
 
-use crate::cargo::{cargo, has_subcommand, output, succeed, target_folder};
-use crate::codegen::workspace_root;
+use crate::cargo::{cargo, has_subcommand, output, succeed, target_folder, workspace_root};
 
 /// Runs the tests whose names contain one of the filters, or all without filters.
 pub fn run(filters: &[&str]) -> Result<(), String> {

@@ -10,8 +10,7 @@ use kvorum_base::calendar::utc_text;
 use serde_json::{Value, json};
 
 use super::programs::Platform;
-use crate::cargo::{cargo, output};
-use crate::codegen::workspace_root;
+use crate::cargo::{cargo, output, workspace_root};
 
 /// A library that is linked into a program.
 pub struct Library {

@@ -4,8 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cargo::{cargo, output, succeed};
-use crate::codegen::workspace_root;
+use crate::cargo::{cargo, output, succeed, workspace_root};
 use crate::platforms::{ARM64, ARM64_COMPILER, ARM64_EMULATOR};
 
 /// A program with what belongs to it.
