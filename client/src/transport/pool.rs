@@ -45,8 +45,7 @@ const CLUSTER_CHOICE_WAIT: Duration = Duration::from_millis(500);
 const CLUSTER_MEMORY: Duration = Duration::from_secs(30);
 
 /// The reason given for an endpoint that neither refuses a connection nor answers.
-const NO_ANSWER: &str =
-    "no answer: the member is starting (it waits for a leader), hangs, or cannot be reached; see its log";
+const NO_ANSWER: &str = "no answer: the member is starting (it waits for a leader), has no connections left, hangs, or cannot be reached; see its log";
 
 /// The transport over HTTP/2.
 #[derive(Clone)]

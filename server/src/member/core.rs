@@ -553,6 +553,7 @@ impl Core {
             );
         } else {
             self.metrics.leader_changes_seen_total.increment();
+            self.status.note_election(term);
             let member = self.reader.members().describe(leader);
             tracing::info!(leader = %to_hex(leader), member, term, "elected leader");
         }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use kvorum_api::kvorumpb::{Reserve, incident, reserve::Kind};
 use kvorum_auth::limits::SIMPLE_TOKENS_MAX;
+use kvorum_base::golang::quote;
+use kvorum_base::ids::to_hex;
 use kvorum_base::units;
 use kvorum_disk::LmdbBackend;
 use kvorum_disk::lmdb::SHRINK_SPARE_BYTES;
@@ -171,9 +173,14 @@ impl Observer {
     fn note_counters(&mut self) {
         let (metrics, seen, ports, now) = (&self.core.metrics, &mut self.seen, &self.files.ports, unix_now());
         let increase = |seen: &mut u64, total: u64| total - std::mem::replace(seen, total);
+        let strangers = self.bridge.transport().map(|transport| transport.foreign_callers()).unwrap_or_default();
         let mut incidents = self.files.records.incidents.lock();
+        if let Some(stranger) = strangers.first() {
+            let detail = format!("{} of cluster {}", quote(&*stranger.peer_urls), to_hex(stranger.cluster_id));
+            incidents.add_refusals(incident::Kind::Stranger, now, 1, &detail);
+        }
         // The first leader that a process sees is no change.
-        for _ in 0..increase(&mut seen.leader_changes, metrics.leader_changes_seen_total.value().saturating_sub(1)) {
+        for _ in 0..increase(&mut seen.leader_changes, self.core.status.unplanned_elections().saturating_sub(1)) {
             incidents.add(incident::Kind::LeaderChange, (now, now), "");
         }
         let overloads = increase(&mut seen.overload_refusals, metrics.overload_refusals_total.value());

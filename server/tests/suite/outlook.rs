@@ -264,3 +264,36 @@ fn a_time_without_leader_is_noted() {
         eventually(|| watched.incidents("no-leader") >= 1.0).await;
     });
 }
+
+#[test]
+fn handovers_are_no_incidents() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 3], &[]).await;
+        for _ in 0..6 {
+            cluster.move_leader((cluster.leader().await + 1) % 3).await;
+        }
+        let mut killed = cluster.members.remove(cluster.leader().await);
+        killed.kill();
+        let member = cluster.members.remove(0);
+        let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member };
+        eventually(|| watched.incidents("leader-change") >= 1.0).await;
+        // A busy machine may add elections, to both numbers.
+        let incidents = watched.incidents("leader-change");
+        let seen = watched.metric("etcd_server_leader_changes_seen_total ").expect("a counter");
+        assert!(seen - incidents > 4.0, "{incidents} incidents after {seen} leaders");
+    });
+}
+
+#[test]
+fn a_member_that_became_a_cluster_of_its_own_says_that_others_call_it() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 3], &[]).await;
+        let mut member = cluster.members.remove(2);
+        member.kill();
+        std::fs::remove_dir_all(member.folder().join("data")).expect("it exists");
+        member.set_initial_cluster(format!("{}={}", member.name, member.peer_url()), false);
+        let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member }.start();
+        eventually(|| watched.incidents("stranger") >= 1.0).await;
+        watched.assert_diagnosed("recent-strangers", "of another cluster").await;
+    });
+}

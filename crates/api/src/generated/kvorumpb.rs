@@ -193,6 +193,8 @@ pub mod incident {
         LargeRequests = 11,
         ClientTls = 12,
         PeerTls = 13,
+        /// A member of another cluster called; counted each second.
+        Stranger = 14,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -215,6 +217,7 @@ pub mod incident {
                 Self::LargeRequests => "LARGE_REQUESTS",
                 Self::ClientTls => "CLIENT_TLS",
                 Self::PeerTls => "PEER_TLS",
+                Self::Stranger => "STRANGER",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -234,6 +237,7 @@ pub mod incident {
                 "LARGE_REQUESTS" => Some(Self::LargeRequests),
                 "CLIENT_TLS" => Some(Self::ClientTls),
                 "PEER_TLS" => Some(Self::PeerTls),
+                "STRANGER" => Some(Self::Stranger),
                 _ => None,
             }
         }

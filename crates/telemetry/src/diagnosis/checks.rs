@@ -51,6 +51,7 @@ pub fn not_checked(cluster: &Cluster) -> Vec<String> {
             "whether the members have the same data right now (`kvorumctl endpoint hashkv --cluster`)".to_owned(),
         );
     }
+    gaps.push("whether the advertised client URLs work (`kvorumctl endpoint health --cluster`)".to_owned());
     gaps.push("the clients, and their network".to_owned());
     gaps
 }

@@ -160,7 +160,13 @@ fn no_majority(cluster: &Cluster) -> (String, String) {
         voters - down.len(),
         reasons(cluster, &down)
     );
-    let remedies = remedies(down.iter().map(|member| &*member.unavailable));
+    let remedies = if down.iter().all(|member| cluster.has_never_started(member.member_id)) {
+        "A member was added and has not started yet. Start it at exactly that peer URL, with \
+         --initial-cluster-state=existing; the list of members can be corrected only after that."
+            .to_owned()
+    } else {
+        remedies(down.iter().map(|member| &*member.unavailable))
+    };
     if !cluster.may_have_unseen_majority() {
         let advice = format!("{remedies} The cluster continues by itself as soon as a majority is connected.");
         return (format!("There is no leader, so nothing can be written: {counts}."), advice);

@@ -30,7 +30,7 @@ impl Forecast {
                 // Caches and connections grow for minutes after a start, and then stay.
                 let is_stored =
                     matches!(reserve.kind(), Kind::DiskSpace | Kind::Inodes | Kind::Quota | Kind::DatabaseFile);
-                let window_min = if is_stored && reserve.used >= left { MINUTE } else { 10 * MINUTE };
+                let window_min = if is_stored && reserve.used >= left { 0 } else { 10 * MINUTE };
                 let seconds = match left {
                     ..=0 => Some(0),
                     _ => trend.seconds_left(left, left <= reserve.margin, window_min),

@@ -177,11 +177,11 @@ fn rule(kind: Kind) -> Option<Rule> {
              failed probes."),
         Kind::Failure => ("recent-failure", "stopped after a fatal error", 1, Some(3),
             "Remove the cause, or it will stop again. Its log has the line \"stopping this member after a fatal error\"."),
-        // Operators restart members, and each restart may move the leader.
+        // Operators restart members.
         Kind::Restart => ("recent-restarts", "was stopped and restarted", 5, Some(5),
             "If that was not intended, look at what supervises it. A liveness probe should use /livez, not /health or /readyz."),
         Kind::LeaderChange => ("recent-leader-changes", "saw the leader change", 6, Some(6),
-            "Unless members were restarted, a disk, a processor or the network is too slow at times for --election-timeout."),
+            "Unless members were killed, a disk, a processor or the network is too slow at times for --election-timeout."),
         Kind::NoLeader => ("recent-no-leader", "had no leader", 1, Some(3),
             "Its clients could not write then. The line \"no leader\" in its log names the members that it did not reach."),
         Kind::DiskStall => ("recent-disk-stall", "had a stalled disk", 1, Some(3),
@@ -200,6 +200,9 @@ fn rule(kind: Kind) -> Option<Rule> {
             "Correct the certificate or the settings that the reason names. The lines \"rejected connection\" in the log have all clients."),
         Kind::PeerTls => ("recent-tls-failures", "had a failed TLS handshake on its peer port", 1, Some(3),
             "Correct the certificate or the settings that the reason names. The lines \"rejected connection\" in the log have all addresses."),
+        Kind::Stranger => ("recent-strangers", "was called by a member of another cluster", 1, Some(3),
+            "Another cluster takes this member for one of its own. If this one was restored alone or got a new data directory, \
+             keep clients away from it, and run `kvorumctl why` with the endpoints of the others."),
     };
     Some(Rule { cause, what, notice_from, warning_from, advice })
 }

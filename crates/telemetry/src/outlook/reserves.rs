@@ -173,6 +173,10 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
             "Find the client that does not cancel its watches (`kvorumctl top`). One watch of a prefix can replace many."),
         Kind::Tokens => (Count, Critical, "too-many-tokens", "places for tokens", "At the limit, logins are refused.",
             "Clients should keep their token instead of logging in for each request. Or lower --auth-token-ttl."),
+        Kind::Certificate if reserve.name.ends_with("trusted-ca-file") => (OWN, Critical, "certificate-expires", "uses",
+            "While it is not valid, new connections fail; open ones continue.",
+            "Append the new authority to this file on all members and clients, then reissue the certificates. Remove the old \
+             authority last: without it, all that it signed is refused at once."),
         Kind::Certificate => (OWN, Critical, "certificate-expires", "uses",
             "While it is not valid, new connections fail; open ones continue.",
             "Renew the certificate and replace the file. The member reads it again without a restart."),

@@ -69,6 +69,7 @@ fn steady_growth_tells_the_time_left() {
     for (seconds, start, per_second, expected) in [
         (MINUTE, GB, 2 * MB, Warning),
         (MINUTE, GB, 5 * MB, Critical),
+        (20, GB, 20 * MB, Critical),
         (10 * MINUTE, 0, MB / 2, Warning),
         (7 * HOUR, 0, 10_000, Warning),
         // It is low already.
@@ -156,6 +157,9 @@ fn certificates_are_judged_by_their_time_left_and_their_validity() {
         let found = said(&[with(dated(Origin::CertFile, 365 * DAY, left))]);
         assert!(found[0].starts_with(start), "{found:?}");
     }
+    // Replacing an authority would refuse all that it signed.
+    let authority = super::reserves::verdict(&dated(Origin::TrustedCaFile, 365 * DAY, DAY), "m1").expect("a finding");
+    assert!(authority.advice.starts_with("Append") && !authority.advice.contains("replace"), "{}", authority.advice);
 }
 
 #[test]

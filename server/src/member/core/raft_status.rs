@@ -24,6 +24,9 @@ pub struct RaftStatus {
     leader_lost_milliseconds: AtomicU64,
     /// Elections that a leader asked for.
     pub transfers: RecentEvents,
+    /// The term of the latest one.
+    transfer_term: AtomicU64,
+    unplanned_elections: AtomicU64,
 }
 
 impl Default for RaftStatus {
@@ -38,6 +41,8 @@ impl Default for RaftStatus {
             leader_elected_milliseconds: AtomicU64::new(0),
             leader_lost_milliseconds: AtomicU64::new(0),
             transfers: RecentEvents::default(),
+            transfer_term: AtomicU64::new(0),
+            unplanned_elections: AtomicU64::new(0),
         }
     }
 }
@@ -96,14 +101,25 @@ impl RaftStatus {
 
     /// Counts a handover: its successor gets the order to campaign, and the other voters its request for their vote.
     pub fn note_message(&self, message: &Message) {
-        let is_transfer = match message.r#type() {
-            MessageType::MsgTimeoutNow => true,
-            MessageType::MsgVote => message.context() == b"CampaignTransfer",
-            _ => false,
+        let term = match message.r#type() {
+            MessageType::MsgTimeoutNow => message.term().saturating_add(1),
+            MessageType::MsgVote if message.context() == b"CampaignTransfer" => message.term(),
+            _ => return,
         };
-        if is_transfer {
-            self.transfers.note();
+        self.transfers.note();
+        self.transfer_term.store(term, Ordering::Relaxed);
+    }
+
+    /// Notes that this member has learnt the leader of a term.
+    pub fn note_election(&self, term: u64) {
+        if term != self.transfer_term.load(Ordering::Relaxed) {
+            self.unplanned_elections.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// How many leaders this member has seen that were not handed their office.
+    pub fn unplanned_elections(&self) -> u64 {
+        self.unplanned_elections.load(Ordering::Relaxed)
     }
 
     pub fn watch_leader(&self) -> watch::Receiver<u64> {

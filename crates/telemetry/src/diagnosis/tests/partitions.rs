@@ -92,6 +92,14 @@ fn members_that_refuse_on_both_ports_are_down() {
 }
 
 #[test]
+fn the_only_member_waits_for_one_that_was_added() {
+    let mut reports = cluster(&[0, 0], &[]);
+    silence(&mut reports, &[2], REFUSED);
+    reports[0].members[1] = Member { id: 2, ..Member::default() };
+    assert!(is_harmless(&expect(&found(reports), "no-leader", &["Start it at exactly that peer URL"])));
+}
+
+#[test]
 fn two_against_three() {
     let cuts: Vec<(u64, u64)> = [4, 5].into_iter().flat_map(|a| (1..=3).flat_map(move |b| [(a, b), (b, a)])).collect();
     let mut reports = cluster(&[1, 1, 1, 0, 0], &cuts);
