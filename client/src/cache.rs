@@ -30,15 +30,13 @@
 //!
 //! # Comparisons
 //!
-//! In a comparison the server reads all keys of the prefix, but sends only their number and the newest ones. The cache
-//! makes one
+//! After its watch was interrupted, the cache reads all keys and compares them with its own, to notice a restored cluster
+//! that has kept its id and passed the cache's revision. Such a restore is **not noticed** behind a gRPC proxy that hides
+//! the interruption. A restore with `--bump-revision` and `--mark-compacted` is always noticed.
 //!
-//! - after its watch was interrupted, to notice a restored cluster that has kept its id and passed the cache's revision;
-//! - to confirm its revision after writes to other keys, if it has no reliable progress notifications: with etcd before
-//!   3.4.31 or 3.5.13, behind etcd's gRPC proxy, or if the user may not ask for the server's version.
-//!
-//! Such a restore is **not noticed** behind a gRPC proxy that hides the interruption, or if the two histories differ
-//! only in which keys were deleted. A restore with `--bump-revision` and `--mark-compacted` is always noticed.
+//! A cheaper comparison, in which the server sends only the number of keys and the newest ones, confirms the cache's
+//! revision after writes to other keys if it has no reliable progress notifications: with etcd before 3.4.31 or 3.5.13,
+//! behind etcd's gRPC proxy, or if the user may not ask for the server's version.
 
 #[cfg(feature = "serde")]
 mod json;

@@ -33,7 +33,8 @@
 //! they have succeeded or failed. A member that only lags is therefore never reported: the watch waits for it.
 //!
 //! A restore is **not noticed** if the cluster keeps its id and has passed the old revision when the watch resumes,
-//! unless the last event gives it away. It does not if there was none, or if it is in the snapshot, or compacted.
+//! unless the last event gives it away. It does not if there was none, or if it is in the snapshot, or compacted,
+//! or if the watch leaves out puts or deletions.
 //! Behind etcd's gRPC proxy a watch is not resumed, so it notices only the id, with the next event. A restore with
 //! `--bump-revision` and `--mark-compacted` ends every watch.
 

@@ -60,8 +60,20 @@ impl Source {
         Err(error.with_hint("raise `memory_bytes_max`, or cache fewer keys"))
     }
 
-    /// Whether the cluster has the keys of the view at a revision. Each part of the range must have as many keys as in
-    /// the view, and the same newest ones, so the server reads all keys but sends few.
+    /// Whether the cluster has exactly the keys of the view at its revision, also if it has another history.
+    pub async fn equals(&self, view: &View) -> Result<bool> {
+        let mut chunks = self.client.get(&self.prefix).prefix().at_revision(view.revision).stream();
+        let mut keys = view.iter();
+        while let Some(chunk) = chunks.next().await {
+            if chunk?.kvs.into_iter().any(|kv| keys.next() != Some(kv)) {
+                return Ok(false);
+            }
+        }
+        Ok(keys.next().is_none())
+    }
+
+    /// Whether the keys of the view are unchanged at a later revision of its history. Each part of the range must have as
+    /// many keys as in the view, and the same newest ones, so the server reads all keys but sends few.
     pub async fn matches(&self, view: &View, revision: i64) -> Result<bool> {
         let mut keys = view.iter().peekable();
         let mut first = self.first_key();

@@ -135,7 +135,7 @@ impl Task {
         let stream = self.source.watch(self.watched_revision.load(Ordering::Relaxed)).await?;
         self.current_revision().await?;
         let view = self.view()?;
-        if !self.source.matches(&view, view.revision).await? {
+        if !self.source.equals(&view).await? {
             return Err(Error::history_changed(format!("it has other keys at revision {}", view.revision)));
         }
         Ok(stream)

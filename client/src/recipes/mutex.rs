@@ -93,6 +93,7 @@ impl<'a> MutexGuard<'a> {
 
     /// The fencing token: the revision at which the holder joined the queue. It is greater than that of every earlier
     /// holder that excludes this one, so a resource can refuse a token below the greatest that a writer has shown it.
+    /// After a restore from a snapshot, that holds only with `--bump-revision`.
     #[must_use]
     #[doc(alias = "fencing_token")]
     pub fn revision(&self) -> i64 {

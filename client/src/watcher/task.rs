@@ -342,7 +342,10 @@ impl Task {
         events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= entry.next_revision));
         let Some(last) = events.last() else { return };
         let next_revision = last.revision() + 1;
-        entry.history.record_event(last);
+        // A filter may hide a later event of the same key and revision, which is the one that a read would find.
+        if entry.request.filters.is_empty() {
+            entry.history.record_event(last);
+        }
         let weight = weight(&events);
         let response = WatchResponse { header, events };
         match entry.buffer.push_or_park(Ok(response), weight, BUFFERED_EVENTS_MAX) {

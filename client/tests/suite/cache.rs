@@ -19,7 +19,7 @@ tests_on!(crate::world::ALL_SERVERS =>
     comparisons_cover_many_keys,
 );
 
-tests_with_restores!(behind_a_grpc_proxy);
+tests_with_restores!(behind_a_grpc_proxy, a_restore_that_differs_only_in_an_older_value);
 
 fn keys(kvs: impl Iterator<Item = KeyValue>) -> Vec<String> {
     kvs.map(|kv| kv.key_text().into_owned()).collect()
@@ -202,6 +202,22 @@ async fn a_user_with_permission_for_the_prefix_only(mut world: World) {
     root.auth().revoke_role("app", "app").await.unwrap();
     assert!(cache.consistent_view().await.unwrap_err().is(EtcdError::PermissionDenied));
     assert!(cache.view().unwrap_err().is(EtcdError::PermissionDenied));
+}
+
+async fn a_restore_that_differs_only_in_an_older_value(mut server: Restorable) {
+    server.put("app/saved", "").await;
+    server.save().await;
+    server.put("app/a", "old").await;
+    let revision = server.put("app/ready", "").await;
+    let cache = Cache::of(&server.client, "app/").await.unwrap();
+    let mut updates = cache.subscribe();
+    next_reset(&mut updates).await;
+    server.restore(&[]).await;
+    server.put("app/a", "new").await;
+    assert_eq!(server.put("app/ready", "").await, revision);
+    server.reconnect();
+    let (view, reason) = next_reset(&mut updates).await;
+    assert_eq!((reason, &*view.get("app/a").unwrap().unwrap().value), (ResetReason::HistoryChanged, &b"new"[..]));
 }
 
 /// The keys take several reads to compare.

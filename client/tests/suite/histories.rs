@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_client::recipes::listing::{Update, list_then_watch};
 use kvorum_client::transport::{BoxFuture, CallHead, Failure, Http2, ReceiveHalf, SendHalf};
-use kvorum_client::{Client, Connection, Error, ErrorKind, EtcdError, EventExt, Header, Transport, Watch, WatchError};
+use kvorum_client::{
+    Client, Connection, Delete, Error, ErrorKind, EtcdError, EventExt, Header, Put, Transport, Watch, WatchError,
+};
 use kvorum_testkit::network::{Flow, Network};
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::{tools, wait};
@@ -15,7 +17,11 @@ use tokio::sync::broadcast;
 use crate::restorable::{OTHER_ID, Restorable, config, tests_with_restores};
 use crate::world::{Kind, LONG, Proxy, address, retry_transient};
 
-tests_with_restores!(restores_are_reported, restores_behind_a_grpc_proxy_are_reported);
+tests_with_restores!(
+    a_filtered_event_is_no_other_history,
+    restores_are_reported,
+    restores_behind_a_grpc_proxy_are_reported
+);
 
 async fn next_revision(watch: &mut Watch) -> i64 {
     watch.next().await.unwrap().unwrap().events[0].revision()
@@ -27,6 +33,18 @@ async fn assert_reported(watch: &mut Watch, evidence: &str) {
     assert!(error.to_string().contains(evidence), "{error}");
     assert_eq!(Error::from(error).kind(), ErrorKind::HistoryChanged);
     assert!(watch.next().await.is_none());
+}
+
+async fn a_filtered_event_is_no_other_history(mut server: Restorable) {
+    server.put("zz", "").await;
+    let mut watch = server.client.watch("zz").without_puts().await.unwrap();
+    // Servers let a transaction put a key of a range without an end that it deletes.
+    let both = server.direct.txn().then((Delete::new("z").to([0]), Put::new("zz", "again"))).await.unwrap();
+    assert_eq!(both.revision(), next_revision(&mut watch).await);
+    server.crash().await;
+    server.reconnect();
+    server.put("zz", "after the restart").await;
+    assert_eq!(server.direct.delete("zz").await.unwrap().revision(), next_revision(&mut watch).await);
 }
 
 async fn restores_are_reported(mut server: Restorable) {
