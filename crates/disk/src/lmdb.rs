@@ -293,13 +293,18 @@ impl Generation {
     }
 
     fn reader(&self) -> Result<Reader<'_>, BackendError> {
-        let transaction = self.begin_read().map_err(|error| self.error("read", error))?;
+        let transaction = self.begin_read().map_err(|error| {
+            // LMDB refuses reads as soon as a commit has failed, without the reason. The lock waits for that commit's.
+            let is_consequence = matches!(error, heed::Error::Mdb(heed::MdbError::Panic));
+            is_consequence.then(|| self.failure.lock().clone()).flatten().unwrap_or_else(|| self.error("read", error))
+        })?;
         Ok(Reader { generation: self, transaction })
     }
 
     /// See [`Backend::commit`]. After a failure every later commit fails with the same error.
     pub fn commit(&self, batch: &CommitBatch) -> Result<(), BackendError> {
-        if let Some(error) = &*self.failure.lock() {
+        let mut failure = self.failure.lock();
+        if let Some(error) = &*failure {
             return Err(error.clone());
         }
         let (page_bytes, record_bytes) = self.write(batch).map_err(|error| {
@@ -308,7 +313,7 @@ impl Generation {
             if let Ok(available) = available_bytes(self.directory()) {
                 error.0 += &format!("; the disk has {available} bytes left");
             }
-            *self.failure.lock() = Some(error.clone());
+            *failure = Some(error.clone());
             error
         })?;
         self.set_sizes(page_bytes, record_bytes);
