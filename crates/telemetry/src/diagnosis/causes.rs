@@ -293,8 +293,9 @@ fn slow_watchers(cluster: &Cluster) -> Option<Suspicion> {
     let per_second = cluster.calls_per_second();
     let behind = |watcher: &LaggingWatcher| watcher.behind.unsigned_abs();
     let watchers = cluster.answering().flat_map(|member| &member.lagging_watchers);
-    let mut watchers: Vec<&LaggingWatcher> =
-        watchers.filter(|watcher| behind(watcher) >= BEHIND_REVISIONS_MIN.max(per_second)).collect();
+    // Just after a start, the rate says more than has happened.
+    let tolerated = per_second.min(cluster.sum(|interval| interval.calls) / 2).max(BEHIND_REVISIONS_MIN);
+    let mut watchers: Vec<&LaggingWatcher> = watchers.filter(|watcher| behind(watcher) >= tolerated).collect();
     watchers.sort_by_key(|watcher| std::cmp::Reverse(watcher.behind));
     let slowest = watchers.first()?;
     let more = match watchers.len() {

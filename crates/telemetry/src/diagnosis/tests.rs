@@ -365,7 +365,13 @@ fn a_slow_watcher() {
         behind: 80_000,
     };
     let words = [r#"the user "bob\x1b[2J" from 10.0.0.9 is 80,000 revisions behind"#, r#"the prefix "/app/""#];
-    check("slow-watcher", &words, |members| members[1].lagging_watchers = vec![watcher]);
+    check("slow-watcher", &words, |members| members[1].lagging_watchers = vec![watcher.clone()]);
+    // The members have run for less than a second.
+    check("slow-watcher", &["800 revisions behind"], |members| {
+        members.iter_mut().for_each(|member| member.intervals.clear());
+        members[1].intervals = vec![Interval { milliseconds: 300, ..interval(1_000, &[]) }];
+        members[1].lagging_watchers = vec![LaggingWatcher { behind: 800, ..watcher }];
+    });
 }
 
 #[test]

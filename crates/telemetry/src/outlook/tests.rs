@@ -69,7 +69,7 @@ fn steady_growth_tells_the_time_left() {
     for (seconds, start, per_second, expected) in [
         (MINUTE, GB, 2 * MB, Warning),
         (MINUTE, GB, 5 * MB, Critical),
-        (20, GB, 20 * MB, Critical),
+        (20, GB, 25 * MB, Critical),
         (10 * MINUTE, 0, MB / 2, Warning),
         (7 * HOUR, 0, 10_000, Warning),
         // It is low already.

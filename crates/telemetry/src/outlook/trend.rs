@@ -9,7 +9,7 @@ pub const DAY: i64 = 24 * HOUR;
 
 /// The times over which growth is measured, each with how far ahead that may be projected. In seconds.
 const WINDOWS: [(i64, i64); 5] =
-    [(20, MINUTE), (MINUTE, 10 * MINUTE), (10 * MINUTE, 100 * MINUTE), (HOUR, 12 * HOUR), (HISTORY, 3 * DAY)];
+    [(20, 30), (MINUTE, 10 * MINUTE), (10 * MINUTE, 100 * MINUTE), (HOUR, 12 * HOUR), (HISTORY, 3 * DAY)];
 const HISTORY: i64 = 6 * HOUR;
 
 /// Growth is steady if each of this many parts of a window has at least a quarter of the average.
