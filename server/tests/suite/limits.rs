@@ -173,8 +173,12 @@ fn messages() {
             for bytes in [limit, limit + 1] {
                 let gzip = compressed(&range_of(bytes).encode_to_vec());
                 let inflated = http2(url).await.call("/etcdserverpb.KV/Range", gzip, with_gzip).await;
-                for text in [kv(url, "Range", &range_of(bytes)).await, inflated.expect("an answer").status().1] {
-                    // What the first proxy lets pass, the member refuses.
+                let plain = kv(url, "Range", &range_of(bytes)).await;
+                // What the first proxy lets pass, the member refuses.
+                if let Some(exceeded) = [limit, MESSAGE_BYTES_MAX].into_iter().find(|limit| bytes > *limit) {
+                    assert!(plain.ends_with(&format!("({bytes} vs. {exceeded})")), "{plain}");
+                }
+                for text in [plain, inflated.expect("an answer").status().1] {
                     let is_refused = text.trim_end_matches(')').ends_with(&format!(" {limit}"));
                     assert_eq!(
                         (is_refused, text.is_empty()),
