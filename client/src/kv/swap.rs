@@ -77,7 +77,10 @@ impl Kv {
                 return Ok(seen);
             }
             if Instant::now() >= deadline {
-                return Err(Error::deadline("every attempt to update the key met a conflict", Sent::Refused));
+                return Err(Error::deadline(
+                    "other clients changed the key during every attempt to update it; nothing was written",
+                    Sent::Refused,
+                ));
             }
         }
     }

@@ -152,7 +152,11 @@ impl Owner for Task {
             entry.is_interrupted = entry.created.is_none();
             let ends = entry.is_interrupted && !entry.resumes;
             if ends {
-                let error = Error::new(ErrorKind::Unavailable, Code::Unavailable, "the stream of the watch broke");
+                let error = Error::new(
+                    ErrorKind::Unavailable,
+                    Code::Unavailable,
+                    "the connection of the watch was interrupted",
+                );
                 entry.buffer.finish(Err(WatchError::Failed(error)));
             }
             !ends

@@ -52,11 +52,11 @@ fn log(kind: Kind, name: &str, reserve: Option<&Reserve>) {
     let Some((reserve, verdict)) =
         reserve.and_then(|reserve| Some((reserve, reserves::verdict(reserve, "this member")?)))
     else {
-        return tracing::info!(kind, name, "a reserve is sufficient again");
+        return tracing::info!(kind, name, "what was running out or expiring is fine again");
     };
     let (cause, reason, hint) = (verdict.cause, verdict.summary, verdict.advice);
     if verdict.severity == Severity::Notice {
-        return tracing::info!(kind, name, cause, reason, hint, "a reserve may not be sufficient");
+        return tracing::info!(kind, name, cause, reason, hint, "something may run out or expire; nothing fails yet");
     }
     tracing::warn!(
         kind,
