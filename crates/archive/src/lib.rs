@@ -1,0 +1,3 @@
+//! Continuous backup: what entries changed, as a chain of objects in a folder or a bucket.
+
+pub mod objects;

@@ -1,0 +1,47 @@
+//! Where an archive is kept: named objects that are created once and never changed.
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+/// A request to the store failed or was not answered in time. It may have taken effect, or take effect later.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreError(pub String);
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for StoreError {}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Creation {
+    Created,
+    /// The name is taken, perhaps by an earlier attempt of the same writer.
+    Exists,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub name: String,
+    pub size_bytes: u64,
+}
+
+/// A folder or a bucket. Names are relative to the archive, with `/` between their parts. An object is seen whole or
+/// not at all, and fits in memory.
+pub trait Objects: Send + Sync {
+    /// Stores the object durably unless the name is taken.
+    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>>;
+
+    /// `None` if there is no such object.
+    fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>>;
+
+    /// All objects below the folder, at any depth, ordered by name. The empty folder is the whole archive.
+    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>>;
+
+    /// An absent object is no error.
+    fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>>;
+}
