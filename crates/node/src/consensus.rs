@@ -27,7 +27,8 @@ pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
 pub use self::start::Start;
 use crate::limits::{
-    APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX, UNPERSISTED_BATCHES_MAX,
+    APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX, LOG_WINDOW_ELECTION_TIMEOUTS,
+    UNPERSISTED_BATCHES_MAX,
 };
 use crate::log_window::LogWindow;
 pub use kvorum_api::{HardState, LogEntry};
@@ -130,6 +131,8 @@ pub struct Consensus {
     applied: u64,
     /// The highest commit index that this leader has sent in a separate message.
     sent_commit_index: u64,
+    /// Term and index of this follower's last acknowledgement.
+    acknowledged: (u64, u64),
 }
 
 impl Consensus {
@@ -183,6 +186,7 @@ impl Consensus {
             election_ticks: config.election_ticks,
             applied: parts.applied,
             sent_commit_index: 0,
+            acknowledged: (0, 0),
         };
         consensus.pending_changes.note_appended(&parts.entries);
         consensus.pending_changes.note_applied(parts.applied);
@@ -273,6 +277,7 @@ impl Consensus {
         // Raft's own refusals (a stale term, an unknown peer) are normal and not reported.
         match kind {
             MessageType::MsgPropose => drop(self.step_proposal(message)),
+            MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgReadIndex if self.role() == Role::Leader => {
                 self.handle_read_request(message.from, message.entries[0].data.clone());
             }
@@ -280,6 +285,21 @@ impl Consensus {
         }
         self.follow_term_and_role();
         Ok(())
+    }
+
+    /// An append that only raises the commit index is not answered if the answer would repeat the last one. If that one
+    /// was lost, the leader sends the append again after a heartbeat; it then raises nothing, and is answered.
+    fn step_append(&mut self, message: Message) {
+        let (committed, queued, is_empty) = (self.commit_index(), self.raw.raft.msgs.len(), message.entries.is_empty());
+        drop(self.raw.step(message));
+        let [answer] = &self.raw.raft.msgs[queued..] else { return };
+        if answer.reject || answer.msg_type != MessageType::MsgAppendResponse {
+            return;
+        }
+        let previous = std::mem::replace(&mut self.acknowledged, (answer.term, answer.index));
+        if is_empty && previous == self.acknowledged && self.commit_index() > committed {
+            self.raw.raft.msgs.pop();
+        }
     }
 
     /// A message to the peer could not be sent.
@@ -312,6 +332,9 @@ impl Consensus {
 
     /// One heartbeat interval has passed.
     pub fn tick(&mut self) {
+        let peers = self.raw.raft.prs().iter().filter(|_| self.role() == Role::Leader);
+        let replicated = peers.map(|(_, progress)| progress.matched).min().unwrap_or(u64::MAX);
+        self.raw.mut_store().age(LOG_WINDOW_ELECTION_TIMEOUTS * self.election_ticks, replicated);
         if self.must_not_campaign_yet() {
             return;
         }

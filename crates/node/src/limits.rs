@@ -6,6 +6,10 @@ pub const LOG_WINDOW_ENTRIES_MAX: usize = 5_000;
 /// Bytes of entries kept in memory. Beyond it the oldest applied ones are dropped from the window.
 pub const LOG_WINDOW_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// Election timeouts for which an applied entry stays in memory, so that a new leader has what its peers may lack. It is dropped
+/// within twice that time, unless this member leads and a peer lacks it.
+pub const LOG_WINDOW_ELECTION_TIMEOUTS: usize = 5;
+
 /// Bytes of one append message to a peer, as in etcd.
 pub const APPEND_MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 

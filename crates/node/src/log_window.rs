@@ -1,4 +1,4 @@
-//! Raft's view of the log. The newest entries are in memory, bounded in number and bytes. When a slow peer needs older
+//! Raft's view of the log. The newest entries are in memory, bounded in number, bytes and age. When a slow peer needs older
 //! ones, the caller reads them from the write-ahead log and supplies them with [`LogWindow::provide`].
 
 use std::cell::RefCell;
@@ -22,6 +22,9 @@ pub(crate) struct LogWindow {
     terms: Vec<(u64, u64)>,
     /// The applied index, at which a snapshot for a peer would be taken now.
     applied: u64,
+    /// The applied index `ticks` ago.
+    applied_earlier: u64,
+    ticks: usize,
     conf_state: ConfState,
     older: RefCell<OlderEntries>,
 }
@@ -45,6 +48,8 @@ impl LogWindow {
             first_available: before.0 + 1,
             terms: vec![before],
             applied: before.0,
+            applied_earlier: before.0,
+            ticks: 0,
             conf_state,
             older: RefCell::default(),
         };
@@ -77,25 +82,33 @@ impl LogWindow {
     /// Entries up to `applied` are applied; drops them from memory while the window is over its bounds.
     pub(crate) fn trim(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);
-        while self.entries.len() > self.entries_max || self.bytes > LOG_WINDOW_BYTES_MAX {
-            match self.entries.front() {
-                Some(entry) if entry.index <= applied => {
-                    self.before = (entry.index, entry.term);
-                    self.bytes -= entry_bytes(entry);
-                    self.entries.pop_front();
-                }
-                _ => return,
-            }
+        self.drop_while(applied, |window| {
+            window.entries.len() > window.entries_max || window.bytes > LOG_WINDOW_BYTES_MAX
+        });
+    }
+
+    /// Counts a tick. Once in `period`, drops the entries that were applied a period ago, as far as `replicated`.
+    pub(crate) fn age(&mut self, period: usize, replicated: u64) {
+        self.ticks += 1;
+        if self.ticks >= period {
+            self.drop_while(self.applied_earlier.min(replicated), |_| true);
+            self.entries.shrink_to(2 * self.entries.len());
+            (self.ticks, self.applied_earlier) = (0, self.applied);
+        }
+    }
+
+    /// Drops the oldest entries from memory, at most up to `last`.
+    fn drop_while(&mut self, last: u64, condition: impl Fn(&Self) -> bool) {
+        while let Some(entry) = self.entries.front().filter(|entry| entry.index <= last && condition(self)) {
+            self.before = (entry.index, entry.term);
+            self.bytes -= entry_bytes(entry);
+            self.entries.pop_front();
         }
     }
 
     /// Drops all applied entries. A peer that lacks one of them gets a snapshot from now on.
     pub(crate) fn release_applied(&mut self) {
-        while let Some(entry) = self.entries.front().filter(|entry| entry.index <= self.applied) {
-            self.before = (entry.index, entry.term);
-            self.bytes -= entry_bytes(entry);
-            self.entries.pop_front();
-        }
+        self.drop_while(self.applied, |_| true);
         self.release_before(self.before.0 + 1);
     }
 

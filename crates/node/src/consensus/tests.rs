@@ -341,6 +341,58 @@ fn the_commit_index_is_sent_separately_once_nothing_is_in_flight() {
 }
 
 #[test]
+fn a_new_commit_index_alone_is_answered_only_if_it_is_repeated() {
+    let mut cluster = Cluster::new();
+    let mut answers = |message: &raftpb::Message| {
+        let follower = cluster.member(2);
+        follower.handle_message(message.clone()).expect("a valid append");
+        settle(follower);
+        (follower.take_messages().iter().map(raftpb::Message::index).collect::<Vec<_>>(), follower.commit_index())
+    };
+    let (term, last) = (2, 4);
+    let empty = |index, commit| raftpb::Message {
+        r#type: Some(raftpb::MessageType::MsgApp as i32),
+        from: Some(1),
+        to: Some(2),
+        term: Some(term),
+        log_term: Some(term),
+        index: Some(index),
+        commit: Some(commit),
+        ..raftpb::Message::default()
+    };
+    let entry = raftpb::Entry { term: Some(term), index: Some(last + 1), ..raftpb::Entry::default() };
+    assert_eq!(answers(&raftpb::Message { entries: vec![entry], ..empty(last, last) }), (vec![last + 1], last));
+    assert_eq!(answers(&empty(last + 1, last + 1)), (vec![], last + 1));
+    // The leader has not got the acknowledgement, and asks again.
+    assert_eq!(answers(&empty(last + 1, last + 1)), (vec![last + 1], last + 1));
+}
+
+#[test]
+fn old_entries_stay_in_memory_only_while_a_peer_lacks_them() {
+    let mut cluster = Cluster::new();
+    let pass_time = |cluster: &mut Cluster, ticking: &[u64]| {
+        for _ in 0..2 * 10 * crate::limits::LOG_WINDOW_ELECTION_TIMEOUTS {
+            ticking.iter().for_each(|id| cluster.member(*id).tick());
+            cluster.run();
+        }
+    };
+    let kept = |cluster: &mut Cluster, id| {
+        let member = cluster.member(id);
+        member.last_index() + 1 - member.raw.store().first_in_memory()
+    };
+    cluster.propose(1, 30);
+    cluster.isolated = vec![3];
+    cluster.propose(1, 20);
+    assert!(kept(&mut cluster, 2) >= 50);
+    pass_time(&mut cluster, &[1, 2]);
+    assert_eq!((kept(&mut cluster, 1), kept(&mut cluster, 2)), (20, 0));
+    cluster.isolated.clear();
+    pass_time(&mut cluster, &[1, 2, 3]);
+    assert_eq!(cluster.applied[2], cluster.applied[0]);
+    assert_eq!([1, 2, 3].map(|id| kept(&mut cluster, id)), [0; 3]);
+}
+
+#[test]
 fn a_slow_disk_delays_acknowledgements_but_no_heartbeat() {
     let mut cluster = Cluster::new();
     cluster.slow = vec![2];
