@@ -3,6 +3,7 @@
 mod directory;
 mod file_backend;
 mod hashkv;
+mod replay;
 mod restore;
 mod snapshot;
 
@@ -160,9 +161,17 @@ fn to_failure(error: &(impl Display + ?Sized)) -> Failure {
 
 /// Writes a message to standard error, in the format of etcdutl's log.
 fn log_info<V: Clone + Into<serde_json::Value>>(message: &str, fields: &[(&str, V)]) {
+    log("info", message, fields);
+}
+
+fn log_warning(message: &str, fields: &[(&str, String)]) {
+    log("warn", message, fields);
+}
+
+fn log<V: Clone + Into<serde_json::Value>>(level: &str, message: &str, fields: &[(&str, V)]) {
     let field = |(name, value): &(&str, V)| format!("\"{name}\": {}", value.clone().into());
     let fields: Vec<String> = fields.iter().map(field).collect();
-    eprintln!("info\t{message}\t{{{}}}", fields.join(", "));
+    eprintln!("{level}\t{message}\t{{{}}}", fields.join(", "));
 }
 
 /// Fails with Go's error text if a file does not exist.

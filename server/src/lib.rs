@@ -19,6 +19,8 @@ pub mod embed;
 mod front;
 #[doc(hidden)]
 pub mod fuzz_entry;
+#[doc(hidden)]
+pub mod huge_pages;
 #[allow(missing_docs, reason = "tests use some of it")]
 mod limits;
 #[doc(hidden)]

@@ -18,6 +18,13 @@ pub const RENEWAL_REQUESTS_MAX: usize = 16;
 /// Applied operations waiting for the backend; when there are more, requests are refused with "too many requests".
 pub const BACKEND_BACKLOG_OPERATIONS_MAX: usize = 1_000_000;
 
+/// Bytes of applied changes at which the backend commits, unless `--backend-batch-interval` is given. LMDB copies them
+/// into memory that it never frees.
+pub const UNCOMMITTED_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The same for the time that applying them took, which a start after a crash needs again.
+pub const UNCOMMITTED_APPLY_TIME_MAX: Duration = Duration::from_millis(100);
+
 /// Approximate size of the slices in which a range reply is encoded. The thread handles other requests between slices.
 pub const RANGE_SLICE_BYTES: usize = 64 * 1024;
 

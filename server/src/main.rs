@@ -14,6 +14,7 @@ use std::time::Duration;
 use kvorum_base::ids::to_hex;
 use kvorum_base::manual;
 use kvorum_config::{self as config, Command, Config, Failure, Notice};
+use kvorum_server::huge_pages;
 use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
 use kvorum_server::start::Running;
@@ -25,6 +26,7 @@ use signals::StopRequests;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    huge_pages::postpone();
     save_address_space();
     log::report_panics();
     let code = run_command();
@@ -50,8 +52,14 @@ fn run_command() -> ExitCode {
     kvorum_net::dns::look_up_without_libraries();
     match arguments.split_first() {
         Some((first, [])) if first == manual::REQUEST => return print(&manual_page()),
-        Some((first, rest)) if first == "demo-cluster" => return demo::run(rest),
-        Some((first, _)) if first == "gateway" || first == "grpc-proxy" => return run_proxy(&arguments),
+        Some((first, rest)) if first == "demo-cluster" => {
+            huge_pages::allow();
+            return demo::run(rest);
+        }
+        Some((first, _)) if first == "gateway" || first == "grpc-proxy" => {
+            huge_pages::allow();
+            return run_proxy(&arguments);
+        }
         _ => {}
     }
     let Some(stop_requests) = catch_signals(signals::START_WAIT_MAX) else { return ExitCode::FAILURE };

@@ -150,7 +150,6 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     running.start_replica(|last| BackendThread {
         core: Arc::clone(&core),
         backend: opened.backend,
-        interval: config.store.backend_batch_interval,
         snapshots: opened.snapshots,
         places: config.member_paths(),
         last,
@@ -257,6 +256,7 @@ fn core_config(config: &Config, member_id: u64, cluster_id: u64) -> CoreConfig {
         warning_unary_request_duration: config.requests.warning_unary_request_duration,
         quota_bytes: config.store.quota_backend_bytes,
         reported_quota: config.store.reported_quota(),
+        backend_batch_interval: config.store.backend_batch_interval,
         backend_batch_limit: clamp(config.store.backend_batch_limit).max(1),
         has_auto_compaction: config.store.auto_compaction != AutoCompaction::Off,
         feature_gates: config.feature_gates.listed().collect(),

@@ -100,7 +100,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("memory-mlock", K::Bool, "false", Real, G::Member, "Lock all memory that the server uses, so that it is never swapped out. Needs the capability CAP_IPC_LOCK or an unlimited 'ulimit -l'."),
     flag("quota-backend-bytes", K::Signed, "0", Real, G::Member, "Limit for the size of the database, in bytes. When it is reached, the cluster refuses puts and raises the NOSPACE alarm (0: 2 GiB, negative: no limit)."),
     flag("backend-bbolt-freelist-type", K::Text, "map", Meaningless("the database is LMDB, not bbolt"), G::Member, "Format of the free list in etcd's database."),
-    flag("backend-batch-interval", K::Duration, "0", Real, G::Member, "Longest time between two commits to the database (0: 100ms). The write-ahead log is always written at once."),
+    flag("backend-batch-interval", K::Duration, "0", Real, G::Member, "Longest time until a change is committed to the database (0: 5s, or sooner after 1 MiB of changes). The write-ahead log is always written at once."),
     flag("backend-batch-limit", K::Signed, "0", Real, G::Member, "Number of changes after which the database is committed (0: 10000)."),
     flag("max-txn-ops", K::Unsigned, "128", Real, G::Member, "Largest number of operations in one transaction."),
     flag("max-request-bytes", K::Unsigned, "1572864", Real, G::Member, "Largest size of one client request, in bytes."),

@@ -550,7 +550,8 @@ impl Config {
                 auto_compaction: AutoCompaction::Off,
                 compaction_batch_limit: count(values, "compaction-batch-limit", 1000, 1000),
                 compaction_sleep_interval: delay(values, "compaction-sleep-interval", milliseconds(10)),
-                backend_batch_interval: delay(values, "backend-batch-interval", milliseconds(100)).max(milliseconds(1)),
+                backend_batch_interval: delay(values, "backend-batch-interval", limits::DEFAULT_BACKEND_BATCH_INTERVAL)
+                    .max(milliseconds(1)),
                 backend_batch_limit: count(values, "backend-batch-limit", 10_000, 1),
                 memory_mlock: values.bool("memory-mlock"),
                 lease_checkpoint_interval: Duration::from_millis(CHECKPOINT_INTERVAL_MILLISECONDS),

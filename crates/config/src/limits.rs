@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use kvorum_replica::limits::{UNSYNCED_BYTES_MAX, UNSYNCED_ENTRIES_MAX};
 
+/// The default of `--backend-batch-interval`: the longest time that an applied change is only in the log.
+pub const DEFAULT_BACKEND_BATCH_INTERVAL: Duration = Duration::from_secs(5);
+
 /// When to abort a copy of the database that its client does not read. A program that embeds a member may change these
 /// limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

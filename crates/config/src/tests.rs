@@ -57,7 +57,7 @@ fn the_defaults_are_those_of_etcd() {
     assert_eq!((defaults.requests.max_txn_ops, defaults.requests.max_request_bytes), (128, 1_572_864));
     assert_eq!(defaults.requests.max_concurrent_streams, u32::MAX);
     assert_eq!(defaults.election_ticks(), 10);
-    assert_eq!(defaults.store.backend_batch_interval, Duration::from_millis(100));
+    assert_eq!(defaults.store.backend_batch_interval, Duration::from_secs(5));
     assert_eq!((defaults.store.backend_batch_limit, defaults.store.compaction_batch_limit), (10_000, 1_000));
     assert_eq!(defaults.store.compaction_sleep_interval, Duration::from_millis(10));
     assert_eq!(defaults.requests.watch_progress_notify_interval, Duration::from_secs(600));

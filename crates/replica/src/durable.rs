@@ -7,6 +7,7 @@
 //!   [`Raft::handle_synced`].
 //! - Applied entries, [`Commit`]: this becomes [`Committed`]. From time to time [`SaveFile`], [`Record`] and [`Purge`]
 //!   follow, which shorten the log.
+//! - When writes pause: [`record_applied`].
 //! - At startup, before raft: [`record_received`].
 //!
 //! [`Raft::handle_synced`]: crate::Raft::handle_synced
@@ -270,6 +271,16 @@ impl Purge {
         purged.first_index = wal::first_index(file_system, log_directory).ok();
         purged
     }
+}
+
+/// Raises the log's commit index to the last applied entry, for tools that read the log of a member that was killed.
+/// Raft writes the index only with further entries. This is not synced: the member itself does not need it.
+pub fn record_applied(log: &mut Wal, applied_index: u64) -> Result<(), DiskError> {
+    let state = log.hard_state();
+    if state.term > 0 && (state.commit + 1..=log.last_index()).contains(&applied_index) {
+        log.append(&[], Some(&HardState { commit: applied_index, ..state }))?;
+    }
+    Ok(())
 }
 
 /// Recovery of a store that has the mark of [`Install`]: the last process may have stopped before its log knew of the

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_disk::database_file::{self, DatabaseFile, Format};
-use kvorum_store::{Backend, HashKv, ReadError, StoreConfig};
+use kvorum_store::{Backend, HashKv, ReadError};
 use rustix::fs::FlockOperation;
 use serde::Serialize;
 
 use super::file_backend::FileBackend;
-use super::{OutputFormat, WRITE_OUT, check_exists, output_format, to_failure, wait_for_lock};
+use super::{OutputFormat, WRITE_OUT, check_exists, output_format, replay, to_failure, wait_for_lock};
 use crate::command::{EXIT_ERROR, Failure, Flag, Parsed};
 use crate::print;
 
@@ -41,19 +41,12 @@ pub(super) fn hash_kv(parsed: &Parsed) -> Result<String, Failure> {
     check_exists(path)?;
     let _lock = wait_for_lock(path, FlockOperation::NonBlockingLockShared, parsed)?;
     let file = DatabaseFile::open(path).map_err(|error| to_failure(&error))?;
-    let config = StoreConfig {
-        member_id: 0,
-        value_budget_bytes: 0,
-        quota_bytes: None,
-        lease_ttl_seconds_min: 1,
-        lease_checkpoint_persist: false,
-        learners_max: 1,
-    };
+    let entries = replay::missing_entries(path, &file);
     let backend: Arc<dyn Backend> = match file.format {
         Format::Bolt(file) => Arc::new(FileBackend(file)),
         Format::Lmdb(generation) => Arc::new(generation),
     };
-    let (_, reader, _) = kvorum_store::open(config, backend).map_err(|error| to_failure(&error))?;
+    let reader = replay::open_store(backend, &entries)?.reader();
     let hash = reader.hash_kv(revision).map_err(|error| match error {
         ReadError::Compacted => to_failure(&"mvcc: required revision has been compacted"),
         ReadError::FutureRevision => to_failure(&"mvcc: required revision is a future revision"),

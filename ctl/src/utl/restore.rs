@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::raftpb::ConfState;
+use kvorum_api::raftpb::{ConfState, Entry};
 use kvorum_base::{golang, ids, urls};
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
@@ -28,7 +28,7 @@ use kvorum_node::conf_state;
 use kvorum_store::keyspace::{members, meta};
 use kvorum_store::{Bucket, CommitBatch, Member, Membership, Operation, Revision, membership_v2_json};
 
-use super::{log_info, refuse_pipe, to_failure};
+use super::{log_info, refuse_pipe, replay, to_failure};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Flag, Parsed};
 
 pub(super) const DATA_DIRECTORY: Flag = Flag::text("data-dir", "new data directory to write; without it, <name>.etcd");
@@ -174,26 +174,27 @@ impl Restore<'_> {
     }
 
     fn run(&self) -> Result<(), Failure> {
-        let database = self.open_snapshot()?;
+        let file = database_file::locate(self.file).map_err(|error| to_failure(&error))?;
+        let database = self.open_snapshot(&file)?;
+        let entries = replay::missing_entries(&file, &database);
         let staged = StagedMember::begin(self.data, self.wal).map_err(|error| to_failure(&error))?;
-        self.build(&database, staged.paths())?;
+        self.build(&database, &entries, staged.paths())?;
         staged.finish().map_err(|error| to_failure(&error))
     }
 
     /// The first line of each error is etcdutl's.
-    fn open_snapshot(&self) -> Result<DatabaseFile, Failure> {
-        let file = database_file::locate(self.file).map_err(|error| to_failure(&error))?;
+    fn open_snapshot(&self, file: &Path) -> Result<DatabaseFile, Failure> {
         let path = file.display();
         let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
-        let length = std::fs::metadata(&file).map_err(failed)?.len();
-        database_file::refuse_packed(&file).map_err(|error| to_failure(&error))?;
+        let length = std::fs::metadata(file).map_err(failed)?.len();
+        database_file::refuse_packed(file).map_err(|error| to_failure(&error))?;
         if !self.skip_hash {
             if !snapshot::has_digest(length) {
                 let detail =
                     format!("{path} is cut off, or is no backup. For the database of a member, add --skip-hash-check.");
                 return Err(Failure { detail, ..to_failure("snapshot missing hash but --skip-hash-check=false") });
             }
-            snapshot::verify_digest(&RealFileSystem, &file).map_err(|error| match error {
+            snapshot::verify_digest(&RealFileSystem, file).map_err(|error| match error {
                 BoltError::Checksum { reason, .. } => Failure {
                     detail: format!("{path} is damaged or cut off: take another snapshot."),
                     ..to_failure(&reason)
@@ -201,7 +202,7 @@ impl Restore<'_> {
                 error => to_failure(&error),
             })?;
         }
-        DatabaseFile::open(&file).map_err(|error| match error {
+        DatabaseFile::open(file).map_err(|error| match error {
             DatabaseFileError::Invalid(_) => Failure {
                 detail: "The file is no snapshot, or damaged or cut off: take another one.".to_owned(),
                 ..to_failure(&error)
@@ -210,7 +211,7 @@ impl Restore<'_> {
         })
     }
 
-    fn build(&self, database: &DatabaseFile, paths: &MemberPaths) -> Result<(), Failure> {
+    fn build(&self, database: &DatabaseFile, entries: &[Entry], paths: &MemberPaths) -> Result<(), Failure> {
         create_durable_directories(&RealFileSystem, &paths.snapshots()).map_err(|error| to_failure(&error))?;
         kvorum_disk::format::write_if_missing(&RealFileSystem, &paths.member).map_err(|error| to_failure(&error))?;
         let generation = import(database.records(), &paths.backend(), LmdbOptions::default()).map_err(|error| {
@@ -220,6 +221,14 @@ impl Restore<'_> {
             };
             Failure::new(EXIT_ERROR, format!("{error}. Nothing was restored: {advice}"))
         })?;
+        let generation = Arc::new(generation);
+        if !entries.is_empty() {
+            let mut store = replay::open_store(Arc::clone(&generation) as _, entries)?;
+            let changes = store.take_commit().expect("entries were applied");
+            generation.commit(&changes).map_err(|error| to_failure(&error))?;
+            let fields = [("entries", entries.len().to_string()), ("revision", store.revision().to_string())];
+            log_info("applied the entries that were only in the member's log", &fields);
+        }
         let operations = self.new_cluster_operations(&generation)?;
         generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
         drop(generation);

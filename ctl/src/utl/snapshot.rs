@@ -1,13 +1,14 @@
 //! `snapshot status`: checks a snapshot file and prints its hash, revision, number of keys, size and version.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use kvorum_base::units;
 use kvorum_disk::bolt::snapshot::SnapshotStatus;
-use kvorum_disk::database_file::{self, DatabaseFile};
+use kvorum_disk::database_file::{self, DatabaseFile, Format};
 use serde::Serialize;
 
-use super::{OutputFormat, check_exists, open_locked, output_format, to_failure};
+use super::{OutputFormat, check_exists, log_warning, open_locked, output_format, replay, to_failure};
 use crate::command::{EXIT_BAD_ARGUMENTS, Failure, Parsed};
 use crate::print;
 
@@ -33,6 +34,14 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
     let _lock = open_locked(path)?;
     let file = DatabaseFile::open(path).map_err(|error| to_failure(&error))?;
     let status = file.status().map_err(|error| to_failure(&error))?;
+    let entries = replay::missing_entries(path, &file);
+    if let (Format::Lmdb(database), false) = (file.format, entries.is_empty()) {
+        let revision = replay::open_store(Arc::new(database), &entries).map(|store| store.revision().to_string());
+        log_warning(
+            "the member's log has later entries than this database; `snapshot restore` and `hashkv` include them",
+            &[("entries", entries.len().to_string()), ("revision", revision.unwrap_or_else(|failure| failure.message))],
+        );
+    }
     Ok(render(&status, format))
 }
 

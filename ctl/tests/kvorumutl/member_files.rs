@@ -6,6 +6,7 @@ use std::path::Path;
 use crate::support::{fill, kvorumutl, run, save, state, succeed, text};
 use kvorum_interop::disk::tree;
 use kvorum_testkit::process::Member;
+use kvorum_testkit::wait::eventually;
 use kvorum_testkit::{Folder, tools};
 
 fn printed(tool: &Path, arguments: &[&str]) -> String {
@@ -60,6 +61,53 @@ async fn a_dead_members_database_serves_as_a_backup() {
     assert!(refusal(&copy, "--skip-hash-check").contains("copy.db was cut off"));
     fs::write(&copy, [&whole[..8192], &vec![0xff; whole.len() - 8192]].concat()).expect("the file can be written");
     assert!(refusal(&copy, "--skip-hash-check").contains("copy.db is damaged"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn writes_that_are_only_in_the_log_are_included_or_announced() {
+    let mut member = Member::start(&tools::kvorum(), &["--backend-batch-interval=1h"]).expect("the server must start");
+    // So that the database has the members.
+    member.stop();
+    member.restart().expect("the server must start again");
+    member.client().fill(300, 200, 60, 150).await;
+    member.client().put("last", "write").await;
+    let (expected, status) = (state(&member).await, member.client().status().await);
+    let (folder, data) = (Folder::new(), member.folder().join("data"));
+    let log = data.join("member/wal");
+    eventually(|| {
+        let read = kvorum_disk::wal::committed_entries(&kvorum_disk::RealFileSystem, &log, 0);
+        read.is_ok_and(|(_, entries)| entries.len() as u64 == status.raft_applied_index)
+    })
+    .await;
+    member.kill();
+    let (own, copy) = (data.join("member/snap/db"), folder.join("copy.db"));
+    fs::copy(data.join("member/backend/data.mdb"), &copy).expect("the file can be copied");
+    let before = tree(&data).expect("the folder can be read");
+    let said = |arguments: &[&str]| {
+        let output = run(kvorumutl(), arguments);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let restore = |file: &Path, to: &Path| {
+        said(&["snapshot", "restore", text(file), "--skip-hash-check", "--data-dir", text(to)])
+    };
+
+    let mut restored = Member::prepare(&tools::kvorum(), &[]);
+    assert!(restore(&own, &restored.folder().join("data")).contains("only in the member's log"));
+    restored.restart().expect("the restored member must start");
+    assert!(state(&restored).await == expected);
+    let revision = status.header.expect("a header").revision;
+    assert!(said(&["snapshot", "status", text(&own)]).contains(&format!("\"revision\": \"{revision}\"")));
+    let hash = printed(kvorumutl(), &["hashkv", text(&own)]);
+    assert!(hash.contains(&format!(", {revision}, ")), "{hash}");
+    assert!(tree(&data).expect("the folder can be read") == before, "the source must not change");
+
+    const WARNING: &str = "this database lacks its last writes";
+    assert!(restore(&copy, &folder.join("from-copy")).contains(WARNING));
+    assert!(said(&["hashkv", text(&copy)]).contains(WARNING));
+    // A damaged log is a common reason for such a restore.
+    fs::write(log.join(kvorum_disk::wal::segment_name(0, 0)), [0xff; 4096]).expect("the file can be written");
+    assert!(restore(&own, &folder.join("without-log")).contains(WARNING));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

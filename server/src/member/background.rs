@@ -1,6 +1,6 @@
 //! The background threads of a member: backend commits and snapshots, compaction in steps, automatic compaction. Each
-//! ends when the member stops. None holds a lock of the member during a disk call, except for the log's lock while the
-//! snapshot record is written.
+//! ends when the member stops. None holds a lock of the member during a disk call, except for the log's lock while a
+//! record is written to it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,11 +13,12 @@ use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::{FileSystem, LmdbBackend};
 use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
-use kvorum_replica::durable::{Committed, FileRetention};
+use kvorum_replica::durable::{self, Committed, FileRetention};
 use kvorum_store::{Backend, BackendError, CompactionStep, Membership, membership_v2_json};
 
 use super::folder_lock::FolderLock;
 use super::give_back::{self, Downgrade};
+use crate::member::core::commit_schedule::{AppliedWork, PROMPT_INTERVAL};
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::core::{Core, Waiter};
 
@@ -25,7 +26,6 @@ use crate::member::core::{Core, Waiter};
 pub struct BackendThread {
     pub core: Arc<Core>,
     pub backend: Arc<LmdbBackend>,
-    pub interval: Duration,
     pub snapshots: SnapshotPolicy,
     pub places: MemberPaths,
     /// Set when nothing more will be applied: the next commit is the last one.
@@ -50,15 +50,38 @@ pub struct SnapshotPolicy {
 
 impl BackendThread {
     pub fn run(mut self) {
+        self.plan_snapshot();
+        let longest = if self.core.audit.is_some() { PROMPT_INTERVAL } else { IDLE_TIME };
         while !self.last.load(Ordering::Acquire) {
-            self.core.backend.wait_for_work(self.interval);
-            if let Err(reason) = self.commit() {
+            let is_due = self.core.backend.wait_for_work(longest);
+            if let Err(reason) = if is_due { self.commit() } else { self.work_between_commits() } {
                 return self.core.fail(reason);
             }
         }
         if let Err(reason) = self.finish() {
             self.core.fail(reason);
         }
+    }
+
+    /// Does what must not wait for the next commit.
+    fn work_between_commits(&self) -> Result<(), String> {
+        let core = &self.core;
+        if let Some(audit) = &core.audit {
+            audit.save();
+        }
+        let applied = core.reader.applied_index();
+        if core.backend.is_unrecorded(applied)
+            && let Some(mut log) = core.idle_log().filter(|_| !core.is_stopping())
+        {
+            durable::record_applied(&mut log, applied).map_err(|error| format!("write-ahead log: {error}"))?;
+            core.backend.note_recorded(applied);
+        }
+        Ok(())
+    }
+
+    fn plan_snapshot(&self) {
+        let policy = &self.snapshots;
+        self.core.backend.plan_snapshot(policy.newest.saturating_add(policy.count), policy.log_bytes_max);
     }
 
     /// Commits for the last time, and gives the data directory back to etcd if the cluster is being downgraded.
@@ -119,8 +142,7 @@ impl BackendThread {
         }
         self.core.backend.note_commit();
         drop(gate);
-        let is_due = committed.index() >= self.snapshots.newest + self.snapshots.count
-            || self.core.backend.log_bytes() >= self.snapshots.log_bytes_max;
+        let is_due = self.core.backend.is_snapshot_due(committed.index());
         // The changes that forced the snapshot may already have been committed before the request for it arrived.
         let is_new = committed.index() > self.snapshots.newest;
         if (is_forced && is_new) || (is_due && !is_empty) {
@@ -147,6 +169,7 @@ impl BackendThread {
         tracing::info!(snapshot_index = index, "saved snapshot");
         let purged = purge.purge(&*policy.file_system, &policy.wal_directory, &policy.directory, policy.kept);
         self.snapshots.newest = index;
+        self.plan_snapshot();
         for path in purged.removed {
             tracing::info!(path = %path.display(), "purged");
         }
@@ -171,14 +194,14 @@ const QUICK_STEPS_PER_PAUSE: u32 = 4;
 /// store's lock.
 const STEPS_PER_BATCH: usize = 8;
 
-/// How long the compaction thread sleeps if no compaction is scheduled.
-const COMPACTION_IDLE: Duration = Duration::from_secs(60);
+/// How long the backend thread and the compaction thread sleep if they have no work.
+const IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// Runs scheduled compactions in steps, with pauses in which other threads can use the store.
 pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
     let (batch_limit, pause) = (batch_limit.div_ceil(STEPS_PER_BATCH), pause / STEPS_PER_BATCH as u32);
     loop {
-        core.backend.wait_for_compaction_work(COMPACTION_IDLE);
+        core.backend.wait_for_compaction_work(IDLE_TIME);
         if core.is_stopping() {
             return;
         }
@@ -198,6 +221,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             let step = core.machine().writer().compaction_step(batch_limit);
             if matches!(step, Ok(CompactionStep::Removed | CompactionStep::Finished)) {
                 let took = step_began.elapsed();
+                core.backend.note_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
                 core.metrics.compaction_pause_milliseconds.observe(took.as_secs_f64() * 1_000.0);
                 core.records
                     .timeline

@@ -12,6 +12,7 @@
 //! their results on. What becomes of a request is decided in `kvorum_replica`, not here.
 
 pub mod backend_progress;
+pub mod commit_schedule;
 mod delivery;
 mod driving;
 pub mod lifecycle;
@@ -56,6 +57,7 @@ use kvorum_telemetry::timeline::Timeline;
 use kvorum_watch::WatchPublisher;
 
 use backend_progress::BackendProgress;
+use commit_schedule::CommitSchedule;
 use lifecycle::Lifecycle;
 use raft_status::RaftStatus;
 use turns::Turns;
@@ -99,6 +101,7 @@ pub struct CoreConfig {
     pub quota_bytes: Option<u64>,
     /// Negative if there is no quota.
     pub reported_quota: i64,
+    pub backend_batch_interval: Duration,
     pub backend_batch_limit: usize,
     pub has_auto_compaction: bool,
     /// Name, stage and state of each feature gate.
@@ -231,6 +234,7 @@ impl Core {
         let ReplicaParts { raft, machine, shared, reader, wal, ids, .. } = replica;
         let CoreParts { publisher, metrics, authenticator, audit } = parts;
         let quota_alarm = Arc::new(QuotaAlarm::from_opened(&reader.alarms(), config.member_id));
+        let schedule = CommitSchedule::new(config.backend_batch_interval, config.backend_batch_limit);
         Self {
             config,
             reader,
@@ -258,7 +262,7 @@ impl Core {
                 apply_wanted: Signal::default(),
             },
             status: RaftStatus::default(),
-            backend: BackendProgress::default(),
+            backend: BackendProgress::new(schedule),
             records: Records {
                 activity: Activity::new(workers),
                 timeline: Timeline::default(),
@@ -346,6 +350,11 @@ impl Core {
 
     pub fn log(&self) -> RankedGuard<'_, Wal> {
         self.locks.log.lock()
+    }
+
+    /// `None` while the log is being written.
+    pub fn idle_log(&self) -> Option<RankedGuard<'_, Wal>> {
+        self.locks.log.lock_if(false)
     }
 
     /// The error for new proposals, if they must be refused now.

@@ -6,6 +6,7 @@ mod advisories;
 mod auth;
 mod bad_input;
 mod clusters;
+mod commits;
 mod compactions;
 mod corruption;
 mod diagnostics;

@@ -118,14 +118,26 @@ pub fn valid_snapshot_entries(
     let named = segment_files(file_system, directory)?;
     check_sequence(&named)?;
     let mut reader = Reader::new(u64::MAX);
-    let last = named.len() - 1;
-    for (position, segment) in named.iter().enumerate() {
-        let file = file_system.open(&segment.path, OpenMode::Read).map_err(DiskError::at("open", &segment.path))?;
-        let contents = read_whole(&*file).map_err(DiskError::at("read", &segment.path))?;
-        reader.read_segment(&segment.path, &contents, position == last)?;
-    }
+    reader.read_segments(file_system, &named)?;
     let commit = reader.hard_state.commit;
     Ok(reader.snapshots.into_iter().filter(|snapshot| snapshot.index <= commit).collect())
+}
+
+/// Returns the entries after `index` that the log knows to be committed, and whose log it is. Changes nothing and takes no
+/// lock.
+pub fn committed_entries(
+    file_system: &dyn FileSystem,
+    directory: &Path,
+    index: u64,
+) -> Result<(WalMetadata, Vec<raftpb::Entry>), WalOpenError> {
+    let mut reader = Reader::new(index);
+    reader.read_segments(file_system, &select_segments(segment_files(file_system, directory)?, directory, index)?)?;
+    // A snapshot may have replaced the entries before it, and no database is older than a snapshot in its own log.
+    if reader.snapshots.iter().any(|snapshot| snapshot.index > index) {
+        return Err(WalOpenError::NoSegmentFor { directory: directory.to_owned(), index });
+    }
+    reader.entries.retain(|entry| entry.index() <= reader.hard_state.commit);
+    Ok((reader.metadata.expect("every segment that was read has metadata"), reader.entries))
 }
 
 pub(super) struct NamedSegment {
@@ -242,6 +254,15 @@ impl Reader {
             last_index: 0,
             snapshots: Vec::new(),
         }
+    }
+
+    fn read_segments(&mut self, file_system: &dyn FileSystem, segments: &[NamedSegment]) -> Result<(), WalOpenError> {
+        for (position, segment) in segments.iter().enumerate() {
+            let file = file_system.open(&segment.path, OpenMode::Read).map_err(DiskError::at("open", &segment.path))?;
+            let contents = read_whole(&*file).map_err(DiskError::at("read", &segment.path))?;
+            self.read_segment(&segment.path, &contents, position + 1 == segments.len())?;
+        }
+        Ok(())
     }
 
     fn read_segment(&mut self, path: &Path, contents: &[u8], is_last: bool) -> Result<Tail, WalOpenError> {

@@ -23,6 +23,8 @@ use crate::member::membership_changes;
 
 /// The status of this member. While it is short of space, administrators also see which key prefixes use the most.
 pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
+    // The sizes are those after the last commit. A client that watches them sees them follow its writes.
+    core.backend.hurry_commit();
     let membership = core.reader.members();
     let mut errors: Vec<String> = Vec::new();
     if core.leader() == 0 {

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Signal;
+use super::commit_schedule::{AppliedWork, CommitSchedule};
 use crate::limits::BACKEND_BACKLOG_OPERATIONS_MAX;
 
 /// How often a waiting task checks by itself: the longest delay that a missed notification can cause.
@@ -16,6 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub struct BackendProgress {
+    schedule: Mutex<CommitSchedule>,
     size_bytes: AtomicU64,
     in_use_bytes: AtomicU64,
     /// Operations applied since the last commit began. Requests are refused only while a commit runs and this is too
@@ -27,9 +29,15 @@ pub struct BackendProgress {
     /// Notifies tasks that wait for a commit.
     committed: Notify,
     /// The backend thread sleeps on this.
-    commit_requested: Signal,
+    work: Signal,
+    /// The applied index at raft's last tick, and the last one that the log was given as its commit index.
+    index_at_tick: AtomicU64,
+    recorded_index: AtomicU64,
     /// Bytes written to the log since the last snapshot.
     log_bytes: AtomicU64,
+    /// The applied index, and the bytes of the log, from which a commit is followed by a snapshot.
+    snapshot_index: AtomicU64,
+    snapshot_log_bytes: AtomicU64,
     /// The next commit must be followed by a snapshot.
     snapshot_forced: AtomicBool,
     compactions_scheduled: AtomicU64,
@@ -41,6 +49,10 @@ pub struct BackendProgress {
 }
 
 impl BackendProgress {
+    pub fn new(schedule: CommitSchedule) -> Self {
+        Self { schedule: Mutex::new(schedule), ..Self::default() }
+    }
+
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Ordering::Relaxed)
     }
@@ -52,6 +64,7 @@ impl BackendProgress {
     pub fn note_size(&self, size_bytes: u64, in_use_bytes: u64) {
         self.size_bytes.store(size_bytes, Ordering::Relaxed);
         self.in_use_bytes.store(in_use_bytes, Ordering::Relaxed);
+        crate::huge_pages::note_database_size(in_use_bytes);
     }
 
     /// Updates the number of applied operations that are not part of a commit yet.
@@ -65,13 +78,51 @@ impl BackendProgress {
             && self.backlog_operations.load(Ordering::Relaxed) > BACKEND_BACKLOG_OPERATIONS_MAX
     }
 
-    /// Sleeps until the next commit is due or requested.
-    pub fn wait_for_work(&self, interval: Duration) {
-        self.commit_requested.wait(interval);
+    /// Sleeps until a commit is due, the backend thread is woken, or `longest` has passed. Returns whether a commit is
+    /// due.
+    pub fn wait_for_work(&self, longest: Duration) -> bool {
+        let due = self.schedule.lock().due();
+        self.work.wait(due.map_or(longest, |due| due.saturating_duration_since(Instant::now()).min(longest)));
+        self.schedule.lock().take_due(Instant::now())
+    }
+
+    /// Schedules the commit of changes that were applied.
+    pub fn note_applied(&self, now: Instant, work: AppliedWork) {
+        self.reschedule(|schedule| schedule.note_applied(now, work));
+    }
+
+    /// See [`CommitSchedule::hurry`].
+    pub fn hurry_commit(&self) {
+        self.reschedule(|schedule| schedule.hurry(Instant::now()));
     }
 
     pub fn request_commit(&self) {
-        self.commit_requested.set();
+        self.reschedule(|schedule| schedule.commit_by(Instant::now()));
+    }
+
+    fn reschedule(&self, change: impl FnOnce(&mut CommitSchedule) -> bool) {
+        let is_earlier = change(&mut self.schedule.lock());
+        if is_earlier {
+            self.work.set();
+        }
+    }
+
+    /// Wakes the backend thread when writes pause: no further entries will carry the commit index into the log.
+    pub fn note_tick(&self, applied_index: u64) {
+        if self.is_unrecorded(applied_index) {
+            self.work.set();
+        }
+        self.index_at_tick.store(applied_index, Ordering::Relaxed);
+    }
+
+    /// Whether writes have paused at this index, and the log may not know that it is committed.
+    pub fn is_unrecorded(&self, applied_index: u64) -> bool {
+        self.index_at_tick.load(Ordering::Relaxed) == applied_index
+            && self.recorded_index.load(Ordering::Relaxed) < applied_index
+    }
+
+    pub fn note_recorded(&self, index: u64) {
+        self.recorded_index.store(index, Ordering::Relaxed);
     }
 
     /// Marks the start of a commit, which includes everything applied so far.
@@ -141,9 +192,15 @@ impl BackendProgress {
         self.log_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes of entries written to the log since [`Self::reset_log_bytes`].
-    pub fn log_bytes(&self) -> u64 {
-        self.log_bytes.load(Ordering::Relaxed)
+    /// The next snapshot is due at this index, or after this many bytes of entries since [`Self::reset_log_bytes`].
+    pub fn plan_snapshot(&self, index: u64, log_bytes: u64) {
+        self.snapshot_index.store(index, Ordering::Relaxed);
+        self.snapshot_log_bytes.store(log_bytes, Ordering::Relaxed);
+    }
+
+    pub fn is_snapshot_due(&self, index: u64) -> bool {
+        index >= self.snapshot_index.load(Ordering::Relaxed)
+            || self.log_bytes.load(Ordering::Relaxed) >= self.snapshot_log_bytes.load(Ordering::Relaxed)
     }
 
     /// Resets the counter when a snapshot is taken, because the log before it may be purged.
@@ -202,7 +259,7 @@ impl BackendProgress {
 
     /// Wakes the threads that sleep here, so that they notice a stop.
     pub fn wake(&self) {
-        self.commit_requested.set();
+        self.request_commit();
         self.compaction_requested.set();
     }
 }

@@ -14,9 +14,11 @@ use kvorum_replica::durable::{Appended, Synced, Write};
 use kvorum_replica::requests::Proposal;
 use kvorum_replica::{ApplyAmount, InDoubt, Raft, RaftOutput};
 
+use super::commit_schedule::{self, AppliedWork};
 use super::delivery::Outputs;
 use super::turns::CountedThread;
 use super::{Core, Waiter};
+use crate::limits::UNCOMMITTED_BYTES_MAX;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_telemetry::slow_requests::ApplyTiming;
@@ -120,6 +122,7 @@ impl Core {
 
     /// Advances raft's clock.
     fn tick(&self) {
+        self.backend.note_tick(self.reader.applied_index());
         let root = (self.reader.auth_generation() != 0).then(|| self.reader.auth().revision());
         self.with_raft(|raft, now, output| {
             raft.withdraw(|waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
@@ -154,7 +157,10 @@ impl Core {
         }
         let (now, output) = (self.now(), &mut outputs.machine);
         let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
+        let (began, mut work) = (timing.last(), AppliedWork::default());
         let applied = machine.apply_each(now, &self.shared, amount, output, |machine, entry, output| {
+            work.bytes += entry.data.len() as u64;
+            work.is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
             timing.note(machine.last_request(), &entry.data);
             if let Some(audit) = &self.audit {
                 audit.note(machine, entry, &output.events, timing.last());
@@ -175,16 +181,21 @@ impl Core {
             self.publisher.permissions_changed();
         }
         if !output.events.is_empty() {
+            // A small entry can write much: it may delete a range, or keep a large value.
+            let changes = output.events.iter().flat_map(|batch| &batch.events);
+            work.bytes = work.bytes.max(changes.map(|event| event.kv.len() as u64).sum());
             self.publisher.publish(Arc::from(std::mem::take(&mut output.events)));
         }
         let backlog = machine.writer().pending_operations();
         // Updated before the next commit can begin, because that one takes the whole backlog.
         self.backend.note_backlog(backlog);
         drop(machine);
+        let timing_end = timing.last();
         timing.log_slow(moment, &self.records.timeline);
-        if backlog >= self.config.backend_batch_limit {
-            self.backend.request_commit();
-        }
+        // The quota is compared with the size after the last commit.
+        work.is_urgent |=
+            !self.has_room(2 * UNCOMMITTED_BYTES_MAX) || self.backend.is_snapshot_due(self.reader.applied_index());
+        self.backend.note_applied(timing_end, AppliedWork { time: timing_end - began, operations: backlog, ..work });
         if progress.raft_waits {
             self.step(&mut outputs.raft, |_, _, _| {})?;
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvorum_disk::wal;
 use kvorum_node::LogEntry;
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
-use kvorum_replica::durable::{Append, Appended, Commit, Committed, Install, Purge, Record, SaveFile, Write};
+use kvorum_replica::durable::{self, Append, Appended, Commit, Committed, Install, Purge, Record, SaveFile, Write};
 use kvorum_store::CompactionStep;
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
@@ -164,8 +164,15 @@ impl World {
 
     /// Starts to commit applied entries to the backend; the commit ends some time later.
     pub(super) fn commit_due(&mut self, machine: usize) -> Result<(), Violation> {
-        let again = self.random.between(40, 250);
+        // A server commits seldom while it has little to do, and often under load.
+        let again =
+            if self.random.chance(100) { self.random.between(1_000, 5_000) } else { self.random.between(40, 250) };
         self.step_after(again, machine, Step::CommitDue);
+        let running = self.running(machine);
+        if running.writing.is_none() {
+            let recorded = durable::record_applied(&mut running.wal, running.reader.applied_index());
+            let Some(()) = self.unless_disk_failed(machine, recorded) else { return Ok(()) };
+        }
         let running = self.running(machine);
         if running.is_committing || running.is_snapshotting {
             return Ok(());

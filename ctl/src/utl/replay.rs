@@ -1,0 +1,91 @@
+//! The writes that the database of a killed member lacks, because they are only in its log. They are read from there, or
+//! the user is told that they may be missing. The member's files are never changed.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kvorum_api::raftpb::{Entry, EntryType};
+use kvorum_disk::database_file::{DatabaseFile, Format};
+use kvorum_disk::{Generation, RealFileSystem, wal};
+use kvorum_store::keyspace::{members, meta};
+use kvorum_store::{Backend, Bucket, Effects, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
+
+use super::{log_warning, to_failure};
+use crate::command::Failure;
+
+/// Enough for transactions that are nested as deeply as etcd accepts.
+const STACK_BYTES: usize = 64 * 1024 * 1024;
+
+/// The committed entries that follow the database in `path`; none for a backup or a database of etcd.
+pub(super) fn missing_entries(path: &Path, file: &DatabaseFile) -> Vec<Entry> {
+    let Format::Lmdb(database) = &file.format else { return Vec::new() };
+    read_log(path, database).unwrap_or_else(|reason| {
+        let message = "cannot read the member's log. If the member was killed, this database lacks its last writes, by \
+                       default those of up to 5 seconds. To include them, name the database in a data directory that \
+                       has the log, or a link to it, as member/wal";
+        log_warning(message, &[("path", path.display().to_string()), ("error", reason)]);
+        Vec::new()
+    })
+}
+
+/// Opens the store on `backend` and applies the entries, without committing them. Changes of members are left out.
+pub(super) fn open_store(backend: Arc<dyn Backend>, entries: &[Entry]) -> Result<Writer, Failure> {
+    let config = StoreConfig {
+        member_id: 0,
+        value_budget_bytes: 0,
+        quota_bytes: None,
+        lease_ttl_seconds_min: 1,
+        lease_checkpoint_persist: false,
+        learners_max: 1,
+    };
+    let (mut writer, _, _) = kvorum_store::open(config, backend).map_err(|error| to_failure(&error))?;
+    let applied = std::thread::scope(|scope| {
+        let apply_all = || entries.iter().try_for_each(|entry| apply(&mut writer, entry));
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, apply_all);
+        thread.map_err(|error| error.to_string())?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    });
+    applied.map(|()| writer).map_err(|reason| Failure {
+        detail: "To use the database without the member's log, copy data.mdb to another folder and name the copy."
+            .to_owned(),
+        ..to_failure(&reason)
+    })
+}
+
+fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {
+    let paths = [std::path::absolute(path), path.canonicalize()];
+    let mut folders = paths.iter().flatten().filter_map(|path| Some(path.ancestors().nth(2)?.join("wal")));
+    let folder = folders.find(|folder| folder.exists()).ok_or("there is no log beside the database's folder")?;
+    let fetch = |bucket, key: &[u8]| {
+        let mut found = None;
+        let read =
+            database.read(&mut |read| read.fetch(bucket, key, &mut |value| found = Some(value.to_vec())).map(drop));
+        read.map(|()| found).map_err(|error| error.to_string())
+    };
+    let index = fetch(Bucket::Meta, meta::CONSISTENT_INDEX)?.map_or(Ok(0), |value| meta::parse_number(&value))?;
+    let (owner, entries) =
+        wal::committed_entries(&RealFileSystem, &folder, index).map_err(|error| error.to_string())?;
+    let owner = members::key(owner.node_id);
+    let is_known = fetch(Bucket::Members, &owner)?.or(fetch(Bucket::MembersRemoved, &owner)?).is_some();
+    if !is_known && index > 0 && !entries.is_empty() {
+        return Err(format!("{} is the log of a member that the database does not list", folder.display()));
+    }
+    Ok(entries)
+}
+
+fn apply(writer: &mut Writer, entry: &Entry) -> Result<(), String> {
+    let position = Position { index: entry.index(), term: entry.term() };
+    let data = entry.data.as_ref().filter(|data| entry.r#type() == EntryType::EntryNormal && !data.is_empty());
+    let request = data.map(decode_deep_request).transpose();
+    let request = request.map_err(|error| format!("cannot apply entry {}: {error}", position.index))?;
+    match request.filter(|request| request.cluster_member_attr_set.is_none()) {
+        // A request that is refused here was also refused by the member.
+        Some(request) => {
+            let applied = writer.apply(position, &request, ReplyTo::Nobody, &mut Effects::default());
+            applied.map(drop).map_err(|failure| failure.to_string())
+        }
+        None => {
+            writer.apply_empty(position);
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! When the backend commits. The log makes a write durable, and a commit costs about ten pages and two syncs however
+//! little it contains. So by default changes accumulate, within limits on their memory and on the time that a start
+//! after a crash needs to apply them again. Time is an argument.
+
+use std::time::{Duration, Instant};
+
+use kvorum_config::limits::DEFAULT_BACKEND_BATCH_INTERVAL;
+use kvorum_store::RequestKind;
+
+use crate::limits::{UNCOMMITTED_APPLY_TIME_MAX, UNCOMMITTED_BYTES_MAX};
+
+/// The delay of a commit that something depends on. It is etcd's interval.
+pub const PROMPT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Entries that were applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AppliedWork {
+    pub bytes: u64,
+    pub time: Duration,
+    /// Operations that wait for a commit, including those of earlier entries.
+    pub operations: usize,
+    /// Something depends on their commit.
+    pub is_urgent: bool,
+}
+
+/// Whether an entry may change what a start or a tool reads from the database before it reads the log: members,
+/// versions, alarms, users, the compacted revision.
+pub fn is_urgent(request: Option<RequestKind>) -> bool {
+    use RequestKind::{Authenticate, DeleteRange, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Put, Txn};
+    !matches!(request, Some(Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | LeaseCheckpoint | Authenticate))
+}
+
+/// The methods that move the next commit return whether it has become earlier.
+#[derive(Debug, Default)]
+pub struct CommitSchedule {
+    interval: Duration,
+    operations_max: usize,
+    due: Option<Instant>,
+    /// Applied since the last commit was due.
+    bytes: u64,
+    time: Duration,
+}
+
+impl CommitSchedule {
+    /// The arguments are `--backend-batch-interval` and `--backend-batch-limit`. With another interval than the default,
+    /// only these two and [`Self::commit_by`] decide.
+    pub fn new(interval: Duration, operations_max: usize) -> Self {
+        Self { interval, operations_max, due: None, bytes: 0, time: Duration::ZERO }
+    }
+
+    pub fn note_applied(&mut self, now: Instant, work: AppliedWork) -> bool {
+        self.bytes += work.bytes;
+        self.time += work.time;
+        let is_much = self.bytes >= UNCOMMITTED_BYTES_MAX || self.time >= UNCOMMITTED_APPLY_TIME_MAX;
+        if work.operations >= self.operations_max || (is_much && self.is_default()) {
+            return self.commit_by(now);
+        }
+        let is_first = now.checked_add(self.interval).is_some_and(|latest| self.commit_by(latest));
+        is_first | (work.is_urgent && self.hurry(now))
+    }
+
+    /// Limits the wait of the changes so far to [`PROMPT_INTERVAL`].
+    pub fn hurry(&mut self, now: Instant) -> bool {
+        self.due.is_some() && self.is_default() && self.commit_by(now + PROMPT_INTERVAL)
+    }
+
+    pub fn commit_by(&mut self, latest: Instant) -> bool {
+        let is_earlier = self.due.is_none_or(|due| latest < due);
+        if is_earlier {
+            self.due = Some(latest);
+        }
+        is_earlier
+    }
+
+    /// `None` if there is nothing to commit.
+    pub fn due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Whether a commit is due. If so, the caller must make it.
+    pub fn take_due(&mut self, now: Instant) -> bool {
+        let is_due = self.due.is_some_and(|due| due <= now);
+        if is_due {
+            *self = Self::new(self.interval, self.operations_max);
+        }
+        is_due
+    }
+
+    fn is_default(&self) -> bool {
+        self.interval == DEFAULT_BACKEND_BATCH_INTERVAL
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_limit_that_is_reached_decides() {
+        let (now, hour) = (Instant::now(), Duration::from_secs(3_600));
+        let small = AppliedWork { bytes: 1, time: Duration::from_nanos(1), operations: 1, is_urgent: false };
+        // The second piece of work, and the delay by default and with an interval of one hour.
+        for (work, by_default, configured) in [
+            (small, DEFAULT_BACKEND_BATCH_INTERVAL, hour),
+            (AppliedWork { is_urgent: true, ..small }, PROMPT_INTERVAL, hour),
+            (AppliedWork { bytes: UNCOMMITTED_BYTES_MAX - 1, ..small }, Duration::ZERO, hour),
+            (AppliedWork { time: UNCOMMITTED_APPLY_TIME_MAX - small.time, ..small }, Duration::ZERO, hour),
+            (AppliedWork { operations: 10, ..small }, Duration::ZERO, Duration::ZERO),
+        ] {
+            for (interval, delay) in [(DEFAULT_BACKEND_BATCH_INTERVAL, by_default), (hour, configured)] {
+                let mut schedule = CommitSchedule::new(interval, 10);
+                assert!(!schedule.hurry(now) && schedule.note_applied(now, small));
+                assert_eq!(schedule.note_applied(now, work), delay < interval, "{work:?}");
+                assert!(!schedule.note_applied(now + hour, small), "later changes postpone nothing");
+                assert_eq!(schedule.take_due(now), delay.is_zero());
+                assert_eq!(schedule.take_due(now + delay), !delay.is_zero());
+                assert_eq!(schedule.due(), None);
+                schedule.note_applied(now, small);
+                assert_eq!(schedule.due(), Some(now + interval), "the limits count from the last commit");
+            }
+        }
+    }
+}
