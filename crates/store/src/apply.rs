@@ -16,6 +16,7 @@ use kvorum_api::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetReq
 
 use crate::auth::{Access, AuthState, Caller, TokenChange};
 use crate::backend::{Bucket, CommitBatch, Operation};
+use crate::changes::Change;
 use crate::check;
 use crate::error::{ApplyError, ApplyFailure, ReadError};
 use crate::event::EventBatch;
@@ -131,6 +132,8 @@ pub struct Writer {
     pub(crate) pauses: Pauses,
     /// An entry failed and may have made only part of its changes. They must not become durable.
     pub(crate) has_failed: bool,
+    /// `None` unless [`Self::record_changes`] was called.
+    pub(crate) changes: Option<Vec<Change>>,
 }
 
 /// When a large entry pauses to let other threads use the locks.
@@ -161,6 +164,7 @@ impl Writer {
         effects: &mut Effects,
     ) -> Result<Result<Applied, ApplyError>, ApplyFailure> {
         assert!(!self.has_failed, "no entry may be applied after one that failed");
+        let first = self.uncommitted.operations.len();
         let mut reads = EntryReads::new(reply_to);
         let result = match self.dispatch(position, request, &mut reads, effects) {
             Ok(reply) if reads.deferred.is_empty() => {
@@ -177,13 +181,13 @@ impl Writer {
                 return Err(ApplyFailure { index: position.index, field, reason: error.to_string() });
             }
         };
-        self.advance(position);
+        self.advance(position, first);
         Ok(result)
     }
 
     /// Applies the empty entry with which a leader starts its term.
     pub fn apply_empty(&mut self, position: Position) {
-        self.advance(position);
+        self.advance(position, self.uncommitted.operations.len());
     }
 
     /// The store's revision; 1 when nothing was ever written.
@@ -209,6 +213,7 @@ impl Writer {
         change: MemberChange,
         conf_state_json: Vec<u8>,
     ) -> Result<(), ApplyError> {
+        let first = self.uncommitted.operations.len();
         let checked = self.check_member_change(&change);
         if checked.is_ok() {
             let id = change.id();
@@ -223,7 +228,7 @@ impl Writer {
             *self.shared.membership.write() = Arc::new(membership);
             self.set(Bucket::Meta, meta::CONF_STATE.into(), Some(conf_state_json.into()));
         }
-        self.advance(position);
+        self.advance(position, first);
         checked
     }
 
@@ -295,7 +300,8 @@ impl Writer {
         self.applied
     }
 
-    fn advance(&mut self, position: Position) {
+    /// Completes an entry, whose operations start at position `first` of the uncommitted ones.
+    fn advance(&mut self, position: Position, first: usize) {
         assert!(
             position.index > self.applied.index,
             "entry {} was applied after entry {}",
@@ -304,6 +310,7 @@ impl Writer {
         );
         self.applied = position;
         self.shared.publish_applied_index(position.index);
+        self.record_entry(first);
     }
 
     fn dispatch(

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
-use crate::revision::{KvBytes, Revision};
+use crate::revision::{KvBytes, REVISION_KEY_LENGTH, Revision};
 
 /// etcd's buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,6 +90,18 @@ pub enum Operation {
         bucket: Bucket,
         key: Box<[u8]>,
     },
+}
+
+impl Operation {
+    /// About the bytes of its key and value.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::AppendRevision { value, .. } => REVISION_KEY_LENGTH + value.len(),
+            Self::RemoveRevision { .. } => REVISION_KEY_LENGTH,
+            Self::Put { key, value, .. } => key.len() + value.len(),
+            Self::Delete { key, .. } => key.len(),
+        }
+    }
 }
 
 /// The contents of one durable transaction: applied changes together with the consistent index that covers them.

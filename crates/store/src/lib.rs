@@ -11,6 +11,7 @@
 pub mod apply;
 pub mod auth;
 pub mod backend;
+pub mod changes;
 pub mod check;
 pub mod event;
 pub mod keyspace;
@@ -37,6 +38,7 @@ mod untrusted;
 pub use apply::{Applied, Effects, LeaseChange, Position, ReplyTo, Writer};
 pub use auth::{AUTH_NAME_BYTES_MAX, Access, AuthState, Caller, Token, TokenChange};
 pub use backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
+pub use changes::{Change, EntryChanges};
 pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable_txn, put_cost, quota_cost,
     txn_cost,

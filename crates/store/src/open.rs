@@ -90,6 +90,7 @@ pub fn open(config: StoreConfig, backend: Arc<dyn Backend>) -> Result<(Writer, R
         size_in_use_bytes: backend.size_in_use_bytes(),
         pauses: Pauses::default(),
         has_failed: false,
+        changes: None,
     };
     begin_auth(&mut writer);
     let reader = writer.reader();
@@ -155,6 +156,7 @@ impl Writer {
         self.taken = applied;
         self.size_in_use_bytes = shared.backend.size_in_use_bytes();
         begin_auth(self);
+        self.record_replacement();
         Ok(restored)
     }
 }
