@@ -343,6 +343,10 @@ impl Generation {
             Operation::AppendRevision { revision, tombstone: true, value } => {
                 append(revisions, transaction, &revision.to_tombstone_key(), value)
             }
+            Operation::AppendTombstones(tombstones) => tombstones.iter().try_fold((0, 0), |sum, (revision, value)| {
+                let (added, removed) = append(revisions, transaction, &revision.to_tombstone_key(), value)?;
+                Ok((sum.0 + added, sum.1 + removed))
+            }),
             Operation::RemoveRevision { revision, tombstone: false } => {
                 delete(revisions, transaction, &revision.to_key())
             }

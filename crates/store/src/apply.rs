@@ -21,6 +21,7 @@ use crate::check;
 use crate::error::{ApplyError, ApplyFailure, ReadError};
 use crate::event::EventBatch;
 use crate::keyspace::{alarm as alarm_record, cluster, lease as lease_record, members, meta};
+use crate::kv::bulk::BulkLimits;
 use crate::kv::compaction::{CompactionStep, Compactions, HashJob};
 use crate::kv::pending::{EntryReads, PendingReply};
 use crate::kv::txn::{RequestError, check_put, check_range, prepare};
@@ -140,11 +141,12 @@ pub struct Writer {
 pub(crate) struct Pauses {
     pub(crate) slice_keys: usize,
     pub(crate) pause: Box<dyn FnMut() + Send>,
+    pub(crate) bulk: BulkLimits,
 }
 
 impl Default for Pauses {
     fn default() -> Self {
-        Self { slice_keys: SLICE_KEYS, pause: Box::new(|| {}) }
+        Self { slice_keys: SLICE_KEYS, pause: Box::new(|| {}), bulk: BulkLimits::default() }
     }
 }
 
@@ -152,7 +154,12 @@ impl Writer {
     /// Calls `pause` each time an entry has changed `keys` keys, while no lock is held. Readers then continue at the
     /// last complete revision and see nothing of the entry.
     pub fn pause_every(&mut self, keys: usize, pause: Box<dyn FnMut() + Send>) {
-        self.pauses = Pauses { slice_keys: keys.max(1), pause };
+        (self.pauses.slice_keys, self.pauses.pause) = (keys.max(1), pause);
+    }
+
+    /// Changes when entries delete in bulk, so that tests reach that path with few keys. Members may differ in this.
+    pub fn set_bulk_limits(&mut self, limits: BulkLimits) {
+        self.pauses.bulk = BulkLimits { step_keys: limits.step_keys.max(1), ..limits };
     }
 
     /// Applies one entry. The outer error stops the member; the inner one is etcd's answer to the client.
@@ -244,15 +251,17 @@ impl Writer {
             }
         }
         self.taken = self.applied;
-        let batch = CommitBatch {
-            sequence: self.uncommitted.sequence,
-            operations: std::mem::take(&mut self.uncommitted.operations),
-        };
+        let batch = CommitBatch { sequence: self.uncommitted.sequence, operations: self.uncommitted.take() };
         self.uncommitted.sequence += 1;
         Some(batch)
     }
 
-    /// Number of operations in the next commit so far.
+    /// About the bytes of keys and values in the next commit so far.
+    pub fn pending_bytes(&self) -> usize {
+        self.uncommitted.bytes
+    }
+
+    /// Number of operations in the next commit so far. One operation holds thousands of tombstones of a bulk deletion.
     pub fn pending_operations(&self) -> usize {
         self.uncommitted.operations.len()
     }
@@ -637,7 +646,7 @@ impl Writer {
     pub(crate) fn set(&mut self, bucket: Bucket, key: Box<[u8]>, value: Option<Box<[u8]>>) {
         let sequence = self.uncommitted.sequence;
         self.shared.records.write().set(bucket, key.clone(), value.clone(), sequence);
-        self.uncommitted.operations.push(match value {
+        self.uncommitted.push(match value {
             Some(value) => Operation::Put { bucket, key, value },
             None => Operation::Delete { bucket, key },
         });

@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::ControlFlow;
 
 use crate::revision::{KvBytes, REVISION_KEY_LENGTH, Revision};
+use crate::tombstones::Tombstones;
 
 /// etcd's buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,6 +76,8 @@ pub enum Operation {
         tombstone: bool,
         value: KvBytes,
     },
+    /// Many new revisions, all of them tombstones; otherwise like [`Self::AppendRevision`].
+    AppendTombstones(Tombstones),
     /// Removes a compacted revision from [`Bucket::Key`]; absent ones are ignored.
     RemoveRevision {
         revision: Revision,
@@ -93,10 +96,19 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// The operation itself, or one [`Self::AppendRevision`] for each of its tombstones.
+    pub fn expand(&self) -> impl Iterator<Item = Self> {
+        let packed = if let Self::AppendTombstones(tombstones) = self { Some(tombstones) } else { None };
+        let append =
+            |(revision, value): (_, &[u8])| Self::AppendRevision { revision, tombstone: true, value: value.into() };
+        packed.into_iter().flat_map(Tombstones::iter).map(append).chain(packed.is_none().then(|| self.clone()))
+    }
+
     /// About the bytes of its key and value.
     pub fn bytes(&self) -> usize {
         match self {
             Self::AppendRevision { value, .. } => REVISION_KEY_LENGTH + value.len(),
+            Self::AppendTombstones(tombstones) => tombstones.bytes(),
             Self::RemoveRevision { .. } => REVISION_KEY_LENGTH,
             Self::Put { key, value, .. } => key.len() + value.len(),
             Self::Delete { key, .. } => key.len(),

@@ -25,18 +25,23 @@ pub struct EntryChanges {
 }
 
 impl EntryChanges {
-    /// The writes in their order. The tombstones of a large deletion are created one by one, on the caller's thread.
+    /// The writes in their order. There is no [`Operation::AppendTombstones`] among them: its tombstones are unpacked one by
+    /// one, on the caller's thread.
     pub fn operations(&self) -> impl Iterator<Item = Operation> + Send + '_ {
-        self.operations.iter().cloned()
+        self.operations.iter().flat_map(Operation::expand)
     }
 
     /// The number of operations.
     pub fn len(&self) -> usize {
-        self.operations.len()
+        let count = |operation: &Operation| match operation {
+            Operation::AppendTombstones(tombstones) => tombstones.count(),
+            _ => 1,
+        };
+        self.operations.iter().map(count).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.operations.is_empty()
     }
 
     /// About the bytes of keys and values in the operations.

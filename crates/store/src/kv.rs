@@ -3,6 +3,7 @@
 //! The index (key → revisions) is in memory. Current values are kept there too, as far as the memory budget allows; all
 //! others are read from the overlay of uncommitted changes or from the backend.
 
+pub(crate) mod bulk;
 pub(crate) mod compaction;
 pub(crate) mod compare;
 mod encoded_keys;
@@ -18,6 +19,7 @@ pub(crate) mod overlay;
 pub mod pending;
 pub mod range;
 pub(crate) mod records;
+mod stamps;
 pub(crate) mod txn;
 pub mod usage;
 pub(crate) mod write;

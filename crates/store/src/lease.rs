@@ -2,7 +2,7 @@
 //!
 //! There are no deadlines here: the leader keeps them in memory, and expiry arrives as a `LeaseRevoke` entry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// etcd's maximum for a granted TTL.
@@ -20,8 +20,9 @@ pub struct LeaseInfo {
 #[derive(Debug)]
 pub(crate) struct LeaseState {
     pub(crate) info: LeaseInfo,
-    /// Sorted, so that a revocation deletes them in the same order on every member.
-    keys: BTreeSet<Box<[u8]>>,
+    /// Sorted, so that a revocation deletes them in the same order on every member. Each has the revision that attached
+    /// it, and counts only if no later one has cleared it: see [`Leases::cleared`].
+    keys: BTreeMap<Box<[u8]>, i64>,
 }
 
 /// A key that an entry moves from one lease to another; 0 means no lease.
@@ -32,12 +33,31 @@ pub(crate) struct LeaseMove {
     pub(crate) to: i64,
 }
 
+/// What an entry does to the keys of leases.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseChanges {
+    pub(crate) moves: Vec<LeaseMove>,
+    /// Ranges that were deleted in bulk: the first key, and the end if there is one.
+    pub(crate) cleared: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
+}
+
+impl LeaseChanges {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.moves.is_empty() && self.cleared.is_empty()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     by_id: BTreeMap<i64, LeaseState>,
     /// Keys that a large entry moved and that are not in `by_id` yet, by lease, with whether they are attached. Readers
     /// see them at once; they are merged in small steps.
     unmerged: BTreeMap<i64, BTreeMap<Box<[u8]>, bool>>,
+    /// Bulk deletions whose keys are still in `by_id`. All keys from one key of this map up to the next were deleted at
+    /// the given revision; 0 means that they were not.
+    cleared: BTreeMap<Box<[u8]>, i64>,
+    /// Revoked leases with too many keys to free them while an entry is applied.
+    ended: Vec<LeaseState>,
 }
 
 impl Leases {
@@ -46,11 +66,12 @@ impl Leases {
     }
 
     pub(crate) fn insert(&mut self, id: i64, info: LeaseInfo) {
-        self.by_id.insert(id, LeaseState { info, keys: BTreeSet::new() });
+        self.by_id.insert(id, LeaseState { info, keys: BTreeMap::new() });
     }
 
-    pub(crate) fn remove(&mut self, id: i64) -> Option<LeaseState> {
-        self.by_id.remove(&id)
+    /// Removes a lease. If it has more than `keys_max` keys, they are freed after [`Self::finish_clean_up`].
+    pub(crate) fn remove(&mut self, id: i64, keys_max: usize) {
+        self.ended.extend(self.by_id.remove(&id).filter(|lease| lease.keys.len() > keys_max));
     }
 
     pub(crate) fn info(&self, id: i64) -> Option<LeaseInfo> {
@@ -69,7 +90,7 @@ impl Leases {
         self.by_id.keys().copied()
     }
 
-    /// The number of a lease's keys, apart from moves that are not merged yet.
+    /// The number of a lease's keys, apart from moves that are not merged and deletions that are not cleaned up yet.
     pub(crate) fn key_count(&self, id: i64) -> usize {
         self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
     }
@@ -78,24 +99,69 @@ impl Leases {
     pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = &Box<[u8]>> {
         let lease = self.by_id.get(&id);
         let moved = self.unmerged.get(&id).filter(|_| lease.is_some());
-        let known = lease.into_iter().flat_map(|lease| &lease.keys);
+        let known = lease.into_iter().flat_map(|lease| self.attached(lease, Bound::Unbounded));
         let moved_keys = moved.into_iter().flatten();
         let attached_keys = moved_keys.filter(|(_, attached)| **attached).map(|(key, _)| key);
         known.filter(move |key| moved.is_none_or(|moved| !moved.contains_key(*key))).chain(attached_keys)
     }
 
-    /// The first keys of a lease after `last`, in order. Only for the writer: between entries nothing is unmerged.
-    pub(crate) fn keys_after(&self, id: i64, last: Option<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {
+    /// The first keys of a lease from a bound on, in order. Only for the writer: between entries nothing is unmerged.
+    pub(crate) fn keys_from(&self, id: i64, from: Bound<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {
         assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         let Some(lease) = self.by_id.get(&id) else { return Vec::new() };
-        let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        lease.keys.range::<[u8], _>((from, Bound::Unbounded)).take(limit).cloned().collect()
+        self.attached(lease, from).take(limit).cloned().collect()
+    }
+
+    fn attached<'a>(&'a self, lease: &'a LeaseState, from: Bound<&[u8]>) -> impl Iterator<Item = &'a Box<[u8]>> {
+        let keys = lease.keys.range::<[u8], _>((from, Bound::Unbounded));
+        keys.filter(|(key, attached)| **attached >= self.cleared_at(key)).map(|(key, _)| key)
+    }
+
+    fn cleared_at(&self, key: &[u8]) -> i64 {
+        let mut before = self.cleared.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        before.next_back().map_or(0, |(_, revision)| *revision)
+    }
+
+    fn clear(&mut self, from: Box<[u8]>, end: Option<Box<[u8]>>, revision: i64) {
+        if let Some(end) = &end {
+            self.cleared.insert(end.clone(), self.cleared_at(end));
+        }
+        self.cleared.insert(from.clone(), revision);
+        let within = self.cleared.range_mut((Bound::Included(from), end.map_or(Bound::Unbounded, Bound::Excluded)));
+        within.for_each(|(_, cleared)| *cleared = revision);
+    }
+
+    /// Frees a key that was deleted in bulk at `revision`, unless it was attached again since.
+    pub(crate) fn remove_deleted_key(&mut self, id: i64, key: &[u8], revision: i64) {
+        if let Some(lease) = self.by_id.get_mut(&id)
+            && let Some((key, attached)) = lease.keys.remove_entry(key)
+            && attached >= revision
+        {
+            lease.keys.insert(key, attached);
+        }
+    }
+
+    pub(crate) fn needs_clean_up(&self) -> bool {
+        !self.cleared.is_empty() || !self.ended.is_empty()
+    }
+
+    /// Called when all keys that were deleted in bulk up to `revision` are removed. Returns revoked leases, which the
+    /// caller drops after releasing the lock.
+    pub(crate) fn finish_clean_up(&mut self, revision: i64) -> Vec<LeaseState> {
+        let mut previous = 0;
+        self.cleared.retain(|_, cleared| {
+            if *cleared <= revision {
+                *cleared = 0;
+            }
+            std::mem::replace(&mut previous, *cleared) != *cleared
+        });
+        std::mem::take(&mut self.ended)
     }
 
     /// False if there is no such lease.
-    pub(crate) fn attach(&mut self, id: i64, key: Box<[u8]>) -> bool {
+    pub(crate) fn attach(&mut self, id: i64, key: Box<[u8]>, revision: i64) -> bool {
         let Some(lease) = self.by_id.get_mut(&id) else { return false };
-        lease.keys.insert(key);
+        lease.keys.insert(key, revision);
         true
     }
 
@@ -105,13 +171,16 @@ impl Leases {
         }
     }
 
-    pub(crate) fn apply(&mut self, moves: impl Iterator<Item = LeaseMove>) {
-        for LeaseMove { key, from, to } in moves {
+    pub(crate) fn apply(&mut self, changes: &mut LeaseChanges, revision: i64) {
+        for (from, end) in changes.cleared.drain(..) {
+            self.clear(from, end, revision);
+        }
+        for LeaseMove { key, from, to } in changes.moves.drain(..) {
             if from != 0 {
                 self.detach(from, &key);
             }
             if to != 0 {
-                self.attach(to, key);
+                self.attach(to, key, revision);
             }
         }
     }
@@ -122,13 +191,13 @@ impl Leases {
         self.unmerged = moved.by_lease;
     }
 
-    /// Merges up to `limit` keys. True while more are left.
-    pub(crate) fn merge(&mut self, limit: usize) -> bool {
+    /// Merges up to `limit` keys of the entry with this revision. True while more are left.
+    pub(crate) fn merge(&mut self, limit: usize, revision: i64) -> bool {
         for _ in 0..limit {
             let Some(mut lease) = self.unmerged.first_entry() else { return false };
             let id = *lease.key();
             match lease.get_mut().pop_first() {
-                Some((key, true)) => drop(self.attach(id, key)),
+                Some((key, true)) => drop(self.attach(id, key, revision)),
                 Some((key, false)) => self.detach(id, &key),
                 None => drop(lease.remove()),
             }

@@ -33,6 +33,7 @@ mod reader;
 mod request_kind;
 mod request_v2;
 mod shared;
+mod tombstones;
 mod untrusted;
 
 pub use apply::{Applied, Effects, LeaseChange, Position, ReplyTo, Writer};
@@ -45,8 +46,9 @@ pub use check::{
 };
 pub use decode::{DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_txn};
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError};
-pub use event::{Event, EventBatch, EventKind, Previous};
+pub use event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
 pub use keyspace::membership_v2::membership_v2_json;
+pub use kv::bulk::BulkLimits;
 pub use kv::compaction::{CompactionStep, HashJob};
 pub use kv::folder::{Folder, FolderItem, FolderQuery};
 pub use kv::hash::{FinishedHash, HashKv};
@@ -65,5 +67,6 @@ pub use reply::{Header, OpReply, RangeReply, Reply, TxnReply};
 pub use request_kind::RequestKind;
 pub use request_v2::check_entry_data;
 pub use revision::{KvBytes, Revision};
+pub use tombstones::Tombstones;
 pub use untrusted::check_untrusted;
 pub use version::Version;

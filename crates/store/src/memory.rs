@@ -63,8 +63,9 @@ impl Backend for MemoryBackend {
 
     fn commit(&self, batch: &CommitBatch) -> Result<(), BackendError> {
         let mut records = self.records.write();
-        for operation in &batch.operations {
-            match operation {
+        for operation in batch.operations.iter().flat_map(Operation::expand) {
+            match &operation {
+                Operation::AppendTombstones(_) => unreachable!("the tombstones were unpacked"),
                 Operation::AppendRevision { revision, tombstone, value } => {
                     let key = revision_key(*revision, *tombstone);
                     let last = records.range(..(Bucket::Lease, Box::default())).next_back();

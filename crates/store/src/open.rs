@@ -151,7 +151,7 @@ impl Writer {
         let restored = loaded.install_after(&shared, switch)?;
         self.compactions = compactions;
         self.storage_version = storage_version;
-        self.uncommitted.operations.clear();
+        self.uncommitted.take();
         self.applied = applied;
         self.taken = applied;
         self.size_in_use_bytes = shared.backend.size_in_use_bytes();
@@ -200,7 +200,7 @@ impl Loaded {
             lease_table.insert(id, LeaseInfo { ttl_seconds, remaining_ttl_seconds });
         }
         for entry in index.entries_mut().filter(|entry| entry.lease() != 0) {
-            if !lease_table.attach(entry.lease(), entry.key().into()) {
+            if !lease_table.attach(entry.lease(), entry.key().into(), 0) {
                 entry.set_lease(0);
             }
         }

@@ -8,10 +8,12 @@ use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, RangeRequest, TxnRequest}
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
+use crate::kv::bulk::clean_up;
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
 use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv};
 use crate::kv::history::{History, history};
 use crate::kv::key_entry::KeyRevision;
+use crate::kv::overlay::Chunk;
 use crate::kv::pending::PendingReply;
 use crate::kv::range::RangeCursor;
 use crate::kv::usage::{SpaceUse, space_use};
@@ -220,7 +222,7 @@ impl Reader {
         self.shared.leases.read().ids().take(limit).collect()
     }
 
-    /// Some keys of a lease, and the number of all, which lags for a moment after a large entry.
+    /// Some keys of a lease, and the number of all, which lags after a large entry until the next commit.
     pub fn first_lease_keys(&self, id: i64, limit: usize) -> (Vec<Box<[u8]>>, usize) {
         let leases = self.shared.leases.read();
         (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
@@ -241,15 +243,25 @@ impl Reader {
         keys
     }
 
-    /// Removes committed changes from the overlay. Must be called once the commit with this sequence number is visible
-    /// in the backend.
+    /// Removes committed changes from the overlay, and frees what bulk deletions have left. Must be called once the commit
+    /// with this sequence number is visible in the backend.
     pub fn committed(&self, sequence: u64) {
+        let mut cleaned = 0;
         loop {
             // Drop the items after the lock is released: every put waits for it.
             let evicted = self.shared.overlay.write().evict(sequence);
-            if evicted.is_empty() {
-                break;
+            match evicted {
+                Some(Chunk::Bulk(deletion)) => {
+                    clean_up(&self.shared, &deletion);
+                    cleaned = deletion.tombstones.last_revision().main;
+                }
+                Some(Chunk::Items(_)) => {}
+                None => break,
             }
+        }
+        if self.shared.leases.read().needs_clean_up() {
+            let ended = self.shared.leases.write().finish_clean_up(cleaned);
+            drop(ended);
         }
         self.shared.records.write().evict(sequence);
     }

@@ -9,9 +9,10 @@ mod interval;
 mod tests;
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use crate::event::{Event, EventBatch, EventKind};
+use crate::event::{Event, EventBatch, EventKind, OmittedDeletions};
 use interval::{Intervals, NodeIndex};
 
 /// The end of a watched range.
@@ -53,6 +54,21 @@ pub struct Watch {
     pub minimum_revision: i64,
     /// Whether the watcher receives the value before each change.
     pub wants_previous: bool,
+}
+
+impl Watch {
+    /// Whether the watcher may have to receive one of the deletions that the batch of this revision omits.
+    pub fn needs(&self, revision: i64, omitted: &OmittedDeletions) -> bool {
+        let ends_after_lowest = match &self.end {
+            WatchEnd::Single => *self.key >= *omitted.lowest_key,
+            WatchEnd::Before(end) => **end > *omitted.lowest_key,
+            WatchEnd::Unbounded => true,
+        };
+        ends_after_lowest
+            && *self.key <= *omitted.highest_key
+            && revision >= self.minimum_revision
+            && !self.filters.no_delete
+    }
 }
 
 /// The position of a watcher in a [`Registry`]; valid until the watcher is removed.
@@ -227,8 +243,13 @@ impl Registry {
     /// Adds to `deliveries` every event of the batch for every watcher that receives it. `batch_number` identifies the
     /// batch in the deliveries; it must increase from call to call until `deliveries` is cleared.
     pub fn matches(&self, batch: &EventBatch, batch_number: u32, deliveries: &mut Deliveries) {
-        deliveries.needs_sort |= !deliveries.is_empty() || batch.events.len() > 1;
-        for (position, event) in batch.events.iter().enumerate() {
+        self.matches_part(batch, batch_number, 0..batch.events.len(), deliveries);
+    }
+
+    /// Like [`Self::matches`], for some of the batch's events.
+    pub fn matches_part(&self, batch: &EventBatch, batch_number: u32, part: Range<usize>, deliveries: &mut Deliveries) {
+        deliveries.needs_sort |= !deliveries.is_empty() || part.len() > 1;
+        for (position, event) in part.clone().zip(&batch.events[part]) {
             let position = u32::try_from(position).expect("a transaction has fewer than 2^32 events");
             let key = event.key();
             if let Some(&head) = self.keys.get(key) {

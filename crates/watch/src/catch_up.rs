@@ -15,8 +15,9 @@ use kvorum_store::{Event, EventBatch, KvBytes, Previous};
 use tokio::sync::Notify;
 
 use super::encode::EventRef;
-use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
+use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, needs_lookup};
 use super::hub::Inner;
+use super::large;
 use super::state::HubState;
 
 /// The delay before history is read again for a revision that it should already contain.
@@ -103,10 +104,11 @@ impl CatchUp {
                 return tokio::time::sleep(RETRY_DELAY).await;
             }
             self.prefetch(window.next);
-            return match self.deliver_window(group, &window).await {
+            match self.deliver_window(group, &window).await {
                 Ok(group) => self.release(group),
                 Err((group, failure)) => self.handle_failure(group, &failure),
-            };
+            }
+            return large::free(&self.inner, window.batches).await;
         }
         self.release(group);
     }
@@ -172,6 +174,10 @@ impl CatchUp {
         let mut start = 0;
         loop {
             let slice = self.plan(group, window, start);
+            if slice.is_large {
+                let delivered = large::deliver(&self.inner, &*self.history, group, &window.batches[start]).await;
+                delivered.map_err(|failure| (group, failure))?;
+            }
             let requests = self.previous_requests(window);
             let previous = if requests.is_empty() {
                 PreviousValues::new()
@@ -224,11 +230,14 @@ impl CatchUp {
         };
         let end = start + window.batches[start..].partition_point(|batch| batch.revision < next);
         let matched = self.match_batches(group, &window.batches, start, end, deliveries_max);
+        let is_large = matched == start && start < end;
+        let matched = matched + usize::from(is_large);
         let next = if matched < end { window.batches[matched].revision } else { next };
-        Slice { end: matched, next }
+        Slice { end: matched, next, is_large }
     }
 
-    /// Matches batches until there are enough deliveries. Returns the index of the first batch that was not matched.
+    /// Matches batches until there are enough deliveries, or up to a large batch. Returns the index of the first batch
+    /// that was not matched.
     fn match_batches(
         &mut self,
         group: usize,
@@ -242,7 +251,7 @@ impl CatchUp {
         let registry = &state.groups[group].registry;
         self.deliveries.clear();
         for (index, batch) in batches.iter().enumerate().take(end).skip(start) {
-            if self.deliveries.len() >= enough {
+            if self.deliveries.len() >= enough || batch.events.len() > state.config.limits.deliveries_per_turn {
                 return index;
             }
             registry.matches(batch, u32::try_from(index).expect("a window is small"), &mut self.deliveries);
@@ -261,14 +270,8 @@ impl CatchUp {
             .collect();
         places.sort_unstable();
         places.dedup();
-        let request = |(batch, event): (u32, u32)| {
-            let event = &window.batches[batch as usize].events[event as usize];
-            let stored = match event.previous {
-                Previous::Stored(revision) => Some(revision),
-                _ => None,
-            };
-            PreviousRequest { kv: event.kv.clone(), revision: event.revision.main, stored }
-        };
+        let request =
+            |(batch, event): (u32, u32)| PreviousRequest::of(&window.batches[batch as usize].events[event as usize]);
         places.into_iter().map(|place| (place, request(place))).collect()
     }
 
@@ -311,12 +314,10 @@ struct Slice {
     end: usize,
     /// The revision that the group needs after the slice.
     next: i64,
+    /// The slice is one batch with too many events for a turn, and is not matched yet.
+    is_large: bool,
 }
 
 fn event_of<'a>(window: &'a HistoryWindow, delivery: &Delivery) -> &'a Event {
     &window.batches[delivery.batch as usize].events[delivery.event as usize]
-}
-
-fn needs_lookup(event: &Event) -> bool {
-    !event.created && !matches!(event.previous, Previous::Known(_))
 }

@@ -1,13 +1,14 @@
 //! Encodes watch responses. An event's `KeyValue` is already encoded and shared by all its watchers; only the few bytes
 //! around it are written here. The output is byte for byte what a protobuf library writes for `WatchResponse`.
 
+use bytes::Bytes;
 use kvorum_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use kvorum_api::prost::Message;
 use kvorum_api::prost::length_delimiter_len;
 use kvorum_store::{Event, EventKind, KvBytes};
 
 use super::HeaderSource;
-use super::outbox::OutboxHandle;
+use super::outbox::{OutboxHandle, SHARE_BYTES_MIN, Sink};
 
 const TAG_HEADER: u8 = 1 << 3 | 2;
 const TAG_WATCH_ID: u8 = 2 << 3;
@@ -110,6 +111,19 @@ impl EventRef<'_> {
         head.push_varint(self.event.kv.len() as u64);
         head
     }
+
+    #[inline]
+    fn write(&self, sink: &mut impl Sink) {
+        sink.put(self.head().as_slice());
+        sink.put_shared(&self.event.kv);
+        if let Some(previous) = self.previous {
+            let mut head = SmallBuffer::new();
+            head.push(TAG_EVENT_PREVIOUS);
+            head.push_varint(previous.len() as u64);
+            sink.put(head.as_slice());
+            sink.put_shared(previous);
+        }
+    }
 }
 
 /// What all responses to one watcher have in common.
@@ -121,13 +135,21 @@ pub(super) struct ResponseShape<'a> {
     pub(super) fragment_bytes: Option<usize>,
 }
 
+impl ResponseShape<'_> {
+    #[inline]
+    fn watch_id_field(&self) -> SmallBuffer {
+        let mut field = SmallBuffer::new();
+        if self.watch_id != 0 {
+            field.push(TAG_WATCH_ID);
+            field.push_varint(self.watch_id as u64);
+        }
+        field
+    }
+}
+
 /// Appends the events as one response, or as several fragments. Returns the number of bytes appended.
 pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, events: &[EventRef<'_>]) -> usize {
-    let mut watch_id = SmallBuffer::new();
-    if shape.watch_id != 0 {
-        watch_id.push(TAG_WATCH_ID);
-        watch_id.push_varint(shape.watch_id as u64);
-    }
+    let watch_id = shape.watch_id_field();
     let base = shape.header_field.length + watch_id.length;
     let whole = base + events.iter().map(EventRef::field_length).sum::<usize>();
     let frame = |events: &[EventRef<'_>], length: usize, more: bool| {
@@ -138,15 +160,7 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
                 writer.put(&[TAG_FRAGMENT, 1]);
             }
             for entry in events {
-                writer.put(entry.head().as_slice());
-                writer.put_shared(&entry.event.kv);
-                if let Some(previous) = entry.previous {
-                    let mut head = SmallBuffer::new();
-                    head.push(TAG_EVENT_PREVIOUS);
-                    head.push_varint(previous.len() as u64);
-                    writer.put(head.as_slice());
-                    writer.put_shared(previous);
-                }
+                entry.write(writer);
             }
         });
         length
@@ -170,6 +184,89 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
         rest = &rest[count..];
     }
     appended
+}
+
+/// The same bytes as from [`append_events`], encoded event by event outside the outbox.
+pub(super) struct LargeResponse {
+    /// The header and the watch id.
+    base: Vec<u8>,
+    fragment_bytes: usize,
+    /// At least one.
+    fragments: Vec<Fragment>,
+}
+
+/// The encoded events of one message.
+#[derive(Default)]
+struct Fragment {
+    pieces: Vec<Bytes>,
+    tail: Vec<u8>,
+    length: usize,
+    events: usize,
+}
+
+impl Fragment {
+    fn close_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.pieces.push(Bytes::copy_from_slice(&self.tail));
+            self.tail.clear();
+        }
+    }
+}
+
+impl Sink for Fragment {
+    fn put(&mut self, bytes: &[u8]) {
+        self.tail.extend_from_slice(bytes);
+        if self.tail.len() >= 2 * SHARE_BYTES_MIN {
+            self.close_tail();
+        }
+    }
+
+    fn put_piece(&mut self, bytes: Bytes) {
+        self.close_tail();
+        self.pieces.push(bytes);
+    }
+}
+
+impl LargeResponse {
+    pub(super) fn new(shape: ResponseShape<'_>) -> Self {
+        let base = [shape.header_field.as_slice(), shape.watch_id_field().as_slice()].concat();
+        Self { base, fragment_bytes: shape.fragment_bytes.unwrap_or(usize::MAX), fragments: vec![Fragment::default()] }
+    }
+
+    pub(super) fn add(&mut self, event: EventRef<'_>) {
+        let length = event.field_length();
+        let is_full =
+            |last: &Fragment| last.events > 0 && self.base.len() + 2 + last.length + length >= self.fragment_bytes;
+        if self.fragments.last().is_some_and(is_full) {
+            self.fragments.push(Fragment::default());
+        }
+        let last = self.fragments.last_mut().expect("there is always a fragment");
+        event.write(last);
+        last.length += length;
+        last.events += 1;
+    }
+
+    /// Returns the number of events.
+    pub(super) fn append_to(self, outbox: &OutboxHandle) -> usize {
+        let length =
+            |fragments: &[Fragment]| self.base.len() + fragments.iter().map(|fragment| fragment.length).sum::<usize>();
+        let events = |fragments: &[Fragment]| fragments.iter().map(|fragment| fragment.events).sum();
+        // A response that fits without the fragment flag is not split.
+        let per_message = if length(&self.fragments) < self.fragment_bytes { self.fragments.len() } else { 1 };
+        let mut messages = self.fragments.chunks(per_message).peekable();
+        while let Some(fragments) = messages.next() {
+            let flag: &[u8] = if messages.peek().is_some() { &[TAG_FRAGMENT, 1] } else { &[] };
+            outbox.append(length(fragments) + flag.len(), events(fragments), |writer| {
+                writer.put(&self.base);
+                writer.put(flag);
+                for fragment in fragments {
+                    fragment.pieces.iter().for_each(|piece| writer.put_piece(piece.clone()));
+                    writer.put(&fragment.tail);
+                }
+            });
+        }
+        events(&self.fragments)
+    }
 }
 
 /// Appends a response without events.

@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use kvorum_store::{EventBatch, KvBytes, Revision};
+use kvorum_store::{Event, EventBatch, KvBytes, Previous, Revision};
 
 /// A read in progress. It need not be `Send`: it is awaited on the thread that started it.
 pub type HistoryFuture<T> = Pin<Box<dyn Future<Output = Result<T, HistoryFailure>>>>;
@@ -28,6 +28,18 @@ pub struct PreviousRequest {
     pub revision: i64,
     /// Where that value is stored, if the event contains this.
     pub stored: Option<Revision>,
+}
+
+impl PreviousRequest {
+    pub(super) fn of(event: &Event) -> Self {
+        let stored = if let Previous::Stored(revision) = event.previous { Some(revision) } else { None };
+        Self { kv: event.kv.clone(), revision: event.revision.main, stored }
+    }
+}
+
+/// Whether the previous value of an event from history must be requested.
+pub(super) fn needs_lookup(event: &Event) -> bool {
+    !event.created && !matches!(event.previous, Previous::Known(_))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

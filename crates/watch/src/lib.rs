@@ -17,6 +17,7 @@ mod encode;
 mod history;
 mod hub;
 mod lagging;
+mod large;
 mod outbox;
 mod publisher;
 mod retries;
@@ -114,7 +115,8 @@ pub struct WatchLimits {
     /// Revisions in one history read, and so the most in one response. etcd's `watchBatchMaxRevs` is 1000, but a thread
     /// that encodes as many at once delays its other requests by half a millisecond.
     pub history_revisions: usize,
-    /// Events delivered to watchers before the thread does other work.
+    /// Events delivered to watchers before the thread does other work. A revision from history with more events takes
+    /// several turns.
     pub deliveries_per_turn: usize,
     /// Bytes appended to outboxes before the thread does other work.
     pub bytes_per_turn: usize,

@@ -20,7 +20,7 @@ use super::{WatchLimits, catch_up::CatchUpSignal};
 use std::sync::Arc;
 
 /// Values of this size or more are passed on by reference.
-const SHARE_BYTES_MIN: usize = 16 * 1024;
+pub(super) const SHARE_BYTES_MIN: usize = 16 * 1024;
 
 struct Chunk {
     bytes: Bytes,
@@ -255,21 +255,33 @@ pub(super) struct FrameWriter<'a> {
     written: usize,
 }
 
-impl FrameWriter<'_> {
-    pub(super) fn put(&mut self, bytes: &[u8]) {
+/// Takes the bytes of a message.
+pub(super) trait Sink {
+    fn put(&mut self, bytes: &[u8]);
+
+    /// As [`Self::put`], without a copy.
+    fn put_piece(&mut self, bytes: Bytes);
+
+    /// As [`Self::put`], but large values are not copied.
+    fn put_shared(&mut self, bytes: &KvBytes) {
+        if bytes.len() < SHARE_BYTES_MIN {
+            self.put(bytes)
+        } else {
+            self.put_piece(Bytes::from_owner(Arc::clone(bytes)))
+        }
+    }
+}
+
+impl Sink for FrameWriter<'_> {
+    fn put(&mut self, bytes: &[u8]) {
         self.state.tail.put_slice(bytes);
         self.written += bytes.len();
     }
 
-    /// As [`Self::put`], but large values are not copied.
-    pub(super) fn put_shared(&mut self, bytes: &KvBytes) {
-        if bytes.len() < SHARE_BYTES_MIN {
-            return self.put(bytes);
-        }
+    fn put_piece(&mut self, bytes: Bytes) {
         self.state.close_tail();
-        let chunk = Chunk { bytes: Bytes::from_owner(Arc::clone(bytes)), messages: 0, events: 0 };
-        self.state.chunks.push_back(chunk);
         self.written += bytes.len();
+        self.state.chunks.push_back(Chunk { bytes, messages: 0, events: 0 });
     }
 }
 

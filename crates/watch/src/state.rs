@@ -18,7 +18,7 @@ use kvorum_store::{EventBatch, Previous};
 use slab::Slab;
 
 use super::catch_up::CatchUpSignal;
-use super::encode::{EventRef, ResponseShape, append_control, append_events, header, header_field};
+use super::encode::{EventRef, LargeResponse, ResponseShape, append_control, append_events, header, header_field};
 use super::outbox::OutboxHandle;
 use super::publisher::{PublisherShared, ThreadQueue};
 use super::{HeaderSource, WatchConfig, WatchPermits};
@@ -217,6 +217,13 @@ impl HubState {
             return (0, 0);
         }
         self.delivered = batch.revision;
+        if let Some(omitted) = &batch.omitted {
+            let watches =
+                self.groups[self.synced].registry.watches().filter(|watch| watch.needs(batch.revision, omitted));
+            for watcher in watches.map(|watch| watch.watcher).collect::<Vec<u32>>() {
+                self.unsync(watcher, batch.revision);
+            }
+        }
         let mut deliveries = std::mem::take(&mut self.deliveries);
         deliveries.clear();
         self.groups[self.synced].registry.matches(batch, 0, &mut deliveries);
@@ -633,6 +640,31 @@ impl HubState {
         self.queue.counters.add_events(events.len() as u64);
         let field = header_field(&*self.header, revision);
         Some(watcher.append_events(&stream.outbox, &field, self.config.fragment_bytes, events))
+    }
+
+    /// Whether a watcher has not left a group that is being advanced. No watcher joins such a group, so the number
+    /// still means the same watcher.
+    pub(super) fn is_in_group(&self, watcher: u32, group: usize) -> bool {
+        let location = self.watchers.get(watcher as usize).map(|watcher| watcher.location);
+        matches!(location, Some(WatcherLocation::Group { group: current, .. }) if current == group)
+    }
+
+    /// Starts a response from history that is encoded over several turns. `None` if the watcher's stream is full.
+    pub(super) fn begin_large(&self, watcher: u32) -> Option<LargeResponse> {
+        let watcher = &self.watchers[watcher as usize];
+        let header_field = &header_field(&*self.header, self.delivered);
+        let fragment_bytes = watcher.wants_fragments.then_some(self.config.fragment_bytes);
+        let shape = ResponseShape { header_field, watch_id: watcher.watch_id, fragment_bytes };
+        (!self.streams[watcher.stream].outbox.is_full()).then(|| LargeResponse::new(shape))
+    }
+
+    /// Appends the response, even if the stream has become full since [`Self::begin_large`].
+    pub(super) fn append_large(&mut self, watcher: u32, response: LargeResponse) {
+        let watcher = &mut self.watchers[watcher as usize];
+        if let Some(due) = &mut watcher.progress_due {
+            *due = false;
+        }
+        self.queue.counters.add_events(response.append_to(&self.streams[watcher.stream].outbox) as u64);
     }
 
     pub(super) fn wants_previous(&self, watcher: u32) -> bool {

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod chance;
+mod large;
 mod rules;
 mod streams;
 mod world;

@@ -111,7 +111,8 @@ impl Mirror {
     }
 
     fn write(&self, position: &CopyPosition, batch: &CommitBatch) -> Result<(), heed::Error> {
-        let is_copied = |operation: &&Operation| match operation {
+        let is_copied = |operation: &Operation| match operation {
+            Operation::AppendTombstones(_) => unreachable!("the tombstones were unpacked"),
             Operation::AppendRevision { revision, tombstone, .. }
             | Operation::RemoveRevision { revision, tombstone } => match tombstone {
                 false => position.has_copied(copy_order(Bucket::Key), &revision.to_key()),
@@ -122,12 +123,12 @@ impl Mirror {
             }
         };
         let mut transaction: Option<RwTxn<'_>> = None;
-        for operation in batch.operations.iter().filter(is_copied) {
+        for operation in batch.operations.iter().flat_map(Operation::expand).filter(is_copied) {
             let transaction = match &mut transaction {
                 Some(transaction) => transaction,
                 none => none.insert(self.target.environment.write_txn()?),
             };
-            self.target.apply(transaction, operation)?;
+            self.target.apply(transaction, &operation)?;
         }
         transaction.map_or(Ok(()), RwTxn::commit)
     }

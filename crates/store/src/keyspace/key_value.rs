@@ -104,7 +104,7 @@ pub(crate) const fn frame_len(length: usize) -> usize {
     1 + varint_len(length as u64) + length
 }
 
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0u64;
     for position in 0..10 {
         let byte = *bytes.get(position)?;

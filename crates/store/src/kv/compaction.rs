@@ -242,7 +242,7 @@ impl Compactions {
                 let before = uncommitted.operations.len();
                 for _ in 0..limit {
                     let Some((revision, tombstone)) = dropped.take() else { break };
-                    uncommitted.operations.push(Operation::RemoveRevision { revision, tombstone });
+                    uncommitted.push(Operation::RemoveRevision { revision, tombstone });
                 }
                 shared.operations.add_removed_revisions((uncommitted.operations.len() - before) as u64);
                 if !dropped.is_empty() {

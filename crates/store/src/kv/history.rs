@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::range::STEP_KEYS;
 use super::records::{Stored, visit_records};
 use crate::error::HistoryError;
 use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
@@ -47,7 +48,7 @@ pub(crate) fn history(shared: &Shared, from: i64, limit_revisions: usize) -> Res
             let event = event(revision, tombstone, &stored);
             match history.batches.last_mut() {
                 Some(batch) if !is_new_revision => batch.events.push(event),
-                _ => history.batches.push(EventBatch { revision: revision.main, events: vec![event] }),
+                _ => history.batches.push(EventBatch { revision: revision.main, events: vec![event], omitted: None }),
             }
             ControlFlow::Continue(())
         })?;
@@ -86,9 +87,10 @@ fn delete_event_kv(stored: &[u8], revision: Revision) -> KvBytes {
 
 /// Looks up in the index which revision each event replaced.
 fn find_previous(shared: &Shared, history: &mut History) {
-    for batch in &mut history.batches {
+    // One revision may have millions of events, and the writer waits for the lock.
+    for events in history.batches.iter_mut().flat_map(|batch| batch.events.chunks_mut(STEP_KEYS)) {
         let index = shared.index.read();
-        for event in batch.events.iter_mut().filter(|event| !event.created) {
+        for event in events.iter_mut().filter(|event| !event.created) {
             let before = index.entry(key_of(&event.kv)).and_then(|entry| entry.stamp_before(event.revision));
             if let Some(stamp) = before.filter(|stamp| !stamp.is_tombstone()) {
                 event.previous = Previous::Stored(stamp.revision);

@@ -2,10 +2,12 @@
 
 use std::ops::Bound;
 
-pub(crate) use super::key_entry::{KeyEntry, Stamp};
+pub(crate) use super::key_entry::KeyEntry;
+pub(crate) use super::stamps::Stamp;
 
 use super::key_entry::{Compacted, encode_key_only};
 use super::key_table::{Entries, KeyTable, Verdict};
+use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
 
 /// The state of a key that a write replaced.
@@ -13,6 +15,18 @@ pub(crate) struct Overwritten {
     pub(crate) stamp: Stamp,
     pub(crate) value: Option<KvBytes>,
     pub(crate) lease: i64,
+}
+
+/// What one call of [`Index::delete_some`] has deleted.
+#[derive(Default)]
+pub(crate) struct DeletedKeys {
+    pub(crate) count: usize,
+    /// Their tombstones, one after another.
+    pub(crate) records: Vec<u8>,
+    /// The lease of each key, up to the last key that had one.
+    pub(crate) leases: Vec<i64>,
+    /// Keys that the same entry has put, with their leases. `leases` has 0 for them.
+    pub(crate) just_attached: Vec<(Box<[u8]>, i64)>,
 }
 
 #[derive(Debug)]
@@ -121,6 +135,54 @@ impl Index {
         Some((tombstone, Overwritten { stamp: previous, value, lease }))
     }
 
+    /// Visits the first `limit` keys of an interval and deletes them, with sub revisions that count up from `first`. If
+    /// `revoked` is not 0, deletes only the keys of that lease. Returns the key to continue with.
+    pub(crate) fn delete_some(
+        &mut self,
+        interval: &Interval<'_>,
+        revoked: i64,
+        first: Revision,
+        mut limit: usize,
+        deleted: &mut DeletedKeys,
+    ) -> Option<Box<[u8]>> {
+        deleted.count = 0;
+        deleted.records.clear();
+        deleted.leases.clear();
+        for entries in self.keys.slices_mut(interval.from, interval.end_bound()) {
+            std::hint::black_box(entries.iter().take(limit).fold(0, |all, entry| all ^ entry.prefetch()));
+            for entry in entries {
+                if limit == 0 {
+                    return Some(entry.key().into());
+                }
+                limit -= 1;
+                let lease = entry.lease();
+                if !entry.is_live() || (revoked != 0 && lease != revoked) {
+                    continue;
+                }
+                if lease != revoked && entry.latest().revision.main == first.main {
+                    deleted.just_attached.push((entry.key().into(), lease));
+                } else if lease != revoked {
+                    deleted.leases.resize(deleted.count, 0);
+                    deleted.leases.push(lease);
+                }
+                put_frame(1, entry.key(), &mut deleted.records);
+                self.value_bytes -= entry.value_bytes();
+                self.live_keys_so_far -= 1;
+                entry.delete_in_place(Revision::new(first.main, first.sub + deleted.count as i64));
+                deleted.count += 1;
+            }
+        }
+        None
+    }
+
+    /// Frees the values that [`Self::delete_some`] has left, from key `first` to key `last`.
+    pub(crate) fn free_deleted_values(&mut self, first: &[u8], last: &[u8]) {
+        for entries in self.keys.slices_mut(first, Bound::Included(last)) {
+            std::hint::black_box(entries.iter().fold(0, |all, entry| all ^ entry.prefetch()));
+            entries.iter_mut().for_each(KeyEntry::free_deleted_value);
+        }
+    }
+
     /// Compacts the index from key `from` on, processing about `limit` keys and dropped revisions; `on_dropped`
     /// receives each of the latter. Returns the key to continue with.
     pub(crate) fn compact(
@@ -213,6 +275,14 @@ impl<'a> Interval<'a> {
             end => IntervalEnd::Before(end),
         };
         Self { from: key, end }
+    }
+
+    fn end_bound(&self) -> Bound<&'a [u8]> {
+        match self.end {
+            IntervalEnd::Single => Bound::Included(self.from),
+            IntervalEnd::Before(end) => Bound::Excluded(end),
+            IntervalEnd::Open => Bound::Unbounded,
+        }
     }
 
     pub(crate) fn is_single(&self) -> bool {

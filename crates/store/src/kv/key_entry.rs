@@ -9,8 +9,9 @@
 
 use std::sync::Arc;
 
+use super::stamps::{Stamp, Stamps};
 use crate::event::key_of;
-use crate::keyspace::key_value::KeyValueParts;
+use crate::keyspace::key_value::{KeyValueParts, frame_len};
 use crate::revision::{KvBytes, Revision};
 
 /// A revision at which a key was put or deleted.
@@ -23,28 +24,15 @@ pub struct KeyRevision {
     pub last_revision: i64,
 }
 
-/// One revision of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
-    pub(crate) revision: Revision,
-    /// Main revision of the put that created the key; 0 for a tombstone.
-    pub(crate) create_revision: i64,
-    /// Number of puts since the key was created; 0 for a tombstone.
-    pub(crate) version: i64,
-}
-
-impl Stamp {
-    pub(crate) const fn tombstone(revision: Revision) -> Self {
-        Self { revision, create_revision: 0, version: 0 }
-    }
-
-    pub(crate) const fn is_tombstone(&self) -> bool {
-        self.version == 0
-    }
-}
-
-/// Number of bits below the head in [`KeyEntry::head_and_flag`].
+/// Number of bits below the head in [`KeyEntry::head_and_flags`].
 const HEAD_SHIFT: u32 = 8;
+
+/// `kv` holds the value of the latest revision.
+const HOLDS_VALUE: u32 = 1;
+
+/// The latest revision is a tombstone that is not in [`ColdFields::stamps`]. The fields `create_revision` and `version`
+/// hold the put before it: see [`KeyEntry::delete_in_place`].
+const DELETED_IN_PLACE: u32 = 2;
 
 /// The head of a key: the three bytes after the first `skipped`, as a number, padded with zeros.
 #[inline]
@@ -55,15 +43,15 @@ pub(crate) fn head_of(key: &[u8], skipped: usize) -> u32 {
 
 #[derive(Debug)]
 pub(crate) struct KeyEntry {
-    /// The encoded `KeyValue` of the latest revision, or one that contains only the key.
+    /// The encoded `KeyValue` of the latest put, or one that contains only the key.
     kv: KvBytes,
     main: i64,
     create_revision: i64,
     version: i64,
     sub: u32,
-    /// The lowest bit tells whether `kv` holds the value. Above the lowest byte is the head of the key, as chosen by
-    /// the table. A search mostly reads heads and not keys, which are elsewhere in memory.
-    head_and_flag: u32,
+    /// The lowest byte holds flags. Above it is the head of the key, as chosen by the table. A search mostly reads heads
+    /// and not keys, which are elsewhere in memory.
+    head_and_flags: u32,
     /// Fields that most keys do not need, so that those keys pay only for a pointer.
     cold: Option<Box<ColdFields>>,
 }
@@ -73,8 +61,8 @@ const _: () = assert!(size_of::<KeyEntry>() <= 56);
 
 #[derive(Debug, Default)]
 struct ColdFields {
-    /// All earlier revisions in ascending order.
-    older: Vec<Stamp>,
+    /// All revisions including the latest, if there are several.
+    stamps: Stamps,
     lease: i64,
 }
 
@@ -85,8 +73,8 @@ impl KeyEntry {
     /// # Panics
     /// If a single transaction made 2^32 changes.
     pub(crate) fn new(kv: KvBytes, holds_value: bool, latest: Stamp, lease: i64) -> Self {
-        let head_and_flag = u32::from(holds_value);
-        let mut entry = Self { kv, main: 0, create_revision: 0, version: 0, sub: 0, head_and_flag, cold: None };
+        let head_and_flags = u32::from(holds_value);
+        let mut entry = Self { kv, main: 0, create_revision: 0, version: 0, sub: 0, head_and_flags, cold: None };
         entry.set_latest(latest);
         entry.set_lease(lease);
         entry
@@ -100,27 +88,36 @@ impl KeyEntry {
     /// The result of [`head_of`] at the last [`Self::set_head`].
     #[inline]
     pub(crate) fn head(&self) -> u32 {
-        self.head_and_flag >> HEAD_SHIFT
+        self.head_and_flags >> HEAD_SHIFT
     }
 
     pub(crate) fn set_head(&mut self, skipped: usize) {
-        self.head_and_flag = head_of(self.key(), skipped) << HEAD_SHIFT | u32::from(self.holds_value());
+        self.head_and_flags =
+            head_of(self.key(), skipped) << HEAD_SHIFT | self.head_and_flags & (HOLDS_VALUE | DELETED_IN_PLACE);
     }
 
     #[inline]
     fn holds_value(&self) -> bool {
-        self.head_and_flag & 1 != 0
+        self.head_and_flags & HOLDS_VALUE != 0
+    }
+
+    #[inline]
+    fn is_deleted_in_place(&self) -> bool {
+        self.head_and_flags & DELETED_IN_PLACE != 0
     }
 
     #[inline]
     pub(crate) fn latest(&self) -> Stamp {
         let revision = Revision::new(self.main, i64::from(self.sub));
+        if self.is_deleted_in_place() {
+            return Stamp::tombstone(revision);
+        }
         Stamp { revision, create_revision: self.create_revision, version: self.version }
     }
 
     #[inline]
     pub(crate) fn is_live(&self) -> bool {
-        self.version != 0
+        self.version != 0 && !self.is_deleted_in_place()
     }
 
     /// The encoded `KeyValue` of the latest revision, if that is a put and its value is in memory.
@@ -170,9 +167,7 @@ impl KeyEntry {
         if self.main <= at {
             return Some(self.latest());
         }
-        let older = self.older();
-        let end = older.partition_point(|stamp| stamp.revision.main <= at);
-        older[..end].last().copied()
+        self.older_before(Revision::after(at))
     }
 
     /// The last revision before `revision`, tombstone or not.
@@ -182,31 +177,73 @@ impl KeyEntry {
         if latest.revision < revision {
             return Some(latest);
         }
-        let older = self.older();
-        let end = older.partition_point(|stamp| stamp.revision < revision);
-        older[..end].last().copied()
+        self.older_before(revision)
+    }
+
+    /// Like [`Self::stamp_before`], for a revision up to the latest.
+    fn older_before(&self, revision: Revision) -> Option<Stamp> {
+        self.deleted_put().filter(|put| put.revision < revision).or_else(|| self.cold.as_ref()?.stamps.before(revision))
     }
 
     pub(crate) fn has_revision(&self, revision: Revision) -> bool {
-        self.latest().revision == revision
-            || self.older().binary_search_by_key(&revision, |stamp| stamp.revision).is_ok()
+        let next = Revision::new(revision.main, revision.sub.saturating_add(1));
+        self.stamp_before(next).is_some_and(|stamp| stamp.revision == revision)
     }
 
     /// Adds a newer revision. Returns the previous value if it was in memory.
     pub(crate) fn push(&mut self, stamp: Stamp, kv: KvBytes, holds_value: bool) -> Option<KvBytes> {
-        let previous = self.latest();
-        assert!(previous.revision < stamp.revision, "revisions of a key must be ascending");
-        let older = &mut self.cold.get_or_insert_default().older;
-        if older.len() == older.capacity() {
-            // Most keys have few revisions; those with many are compacted soon.
-            older.reserve_exact(1 + older.len() / 2);
-        }
-        older.push(previous);
-        self.set_latest(stamp);
+        self.push_stamp(stamp);
         let old = std::mem::replace(&mut self.kv, kv);
         let held = self.holds_value();
-        self.head_and_flag = self.head_and_flag & !1 | u32::from(holds_value);
+        self.head_and_flags = self.head_and_flags & !HOLDS_VALUE | u32::from(holds_value);
         held.then_some(old)
+    }
+
+    /// Deletes a live key without allocating or freeing memory: its value stays until [`Self::free_deleted_value`], and
+    /// the put is packed into the two fields that a tombstone does not need. Only a put with a number of 2^32 or more
+    /// goes into the list of stamps.
+    #[inline]
+    pub(crate) fn delete_in_place(&mut self, revision: Revision) {
+        let pack = |high: i64, low: i64| {
+            Some(i64::from(u32::try_from(high).ok()?) << 32 | i64::from(u32::try_from(low).ok()?))
+        };
+        let when = pack(revision.main.wrapping_sub(self.main), i64::from(self.sub));
+        match when.zip(pack(self.main.wrapping_sub(self.create_revision), self.version)) {
+            Some((create_revision, version)) => {
+                self.set_latest(Stamp { revision, create_revision, version });
+                self.head_and_flags |= DELETED_IN_PLACE;
+            }
+            None => self.push_stamp(Stamp::tombstone(revision)),
+        }
+        self.head_and_flags &= !HOLDS_VALUE;
+        if let Some(cold) = &mut self.cold {
+            cold.lease = 0;
+        }
+    }
+
+    /// The put that [`Self::delete_in_place`] has packed.
+    fn deleted_put(&self) -> Option<Stamp> {
+        let unpack = |packed: i64| (i64::from((packed >> 32) as u32), i64::from(packed as u32));
+        self.is_deleted_in_place().then(|| {
+            let ((distance, sub), (age, version)) = (unpack(self.create_revision), unpack(self.version));
+            let main = self.main.wrapping_sub(distance);
+            Stamp { revision: Revision::new(main, sub), create_revision: main.wrapping_sub(age), version }
+        })
+    }
+
+    /// Frees what [`Self::delete_in_place`] has left.
+    pub(crate) fn free_deleted_value(&mut self) {
+        if !self.is_live() && self.kv.len() > frame_len(self.key().len()) {
+            self.kv = encode_key_only(self.key());
+        }
+        self.drop_empty_cold_fields();
+    }
+
+    /// Reads a byte of the key and the lease. A loop over many entries that does only this lets the processor wait for
+    /// their cache misses at the same time.
+    #[inline]
+    pub(crate) fn prefetch(&self) -> i64 {
+        i64::from(self.kv[0]) ^ self.lease()
     }
 
     /// Adds a later revision of the same key, given as an entry of its own.
@@ -222,18 +259,31 @@ impl KeyEntry {
     /// etcd keeps.
     pub(crate) fn compact(&mut self, at: i64, limit: usize, on_dropped: &mut dyn FnMut(&Stamp)) -> Compacted {
         let unreachable = |stamp: &Stamp| stamp.is_tombstone() && stamp.revision.main < at;
-        let older = self.older();
         let latest_is_past = self.main <= at;
-        let dropped = if latest_is_past {
-            older.len()
-        } else {
-            let past = older.partition_point(|stamp| stamp.revision.main <= at);
-            let keep_one = past > 0 && !unreachable(&older[past - 1]);
-            past - usize::from(keep_one)
-        };
-        self.drop_oldest(dropped.min(limit), on_dropped);
+        if latest_is_past {
+            self.unpack_deleted_put();
+        }
+        let (mut dropped, mut is_partial) = (0, false);
+        if let Some(cold) = &mut self.cold {
+            let mut stamps = cold.stamps.oldest_first().peekable();
+            while let (Some(stamp), Some(next)) = (stamps.next(), stamps.peek())
+                && (next.revision.main <= at || unreachable(&stamp))
+            {
+                is_partial = dropped == limit;
+                if is_partial {
+                    break;
+                }
+                on_dropped(&stamp);
+                dropped += 1;
+            }
+            drop(stamps);
+            if dropped > 0 {
+                cold.stamps.drop_oldest(dropped);
+                self.drop_empty_cold_fields();
+            }
+        }
         let latest = self.latest();
-        if dropped > limit {
+        if is_partial {
             Compacted::Partial
         } else if latest_is_past && unreachable(&latest) {
             on_dropped(&latest);
@@ -244,11 +294,26 @@ impl KeyEntry {
     }
 
     pub(crate) fn newest_first(&self) -> impl Iterator<Item = Stamp> {
-        std::iter::once(self.latest()).chain(self.older().iter().rev().copied())
+        let older = self.cold.iter().flat_map(|cold| cold.stamps.newest_first().skip(1));
+        std::iter::once(self.latest()).chain(self.deleted_put()).chain(older)
     }
 
-    fn older(&self) -> &[Stamp] {
-        self.cold.as_ref().map_or(&[], |cold| &cold.older)
+    fn push_stamp(&mut self, stamp: Stamp) {
+        self.unpack_deleted_put();
+        let previous = self.latest();
+        assert!(previous.revision < stamp.revision, "revisions of a key must be ascending");
+        self.cold.get_or_insert_default().stamps.push(&previous, &stamp);
+        self.set_latest(stamp);
+    }
+
+    /// Moves the stamps of a key that was deleted in place into the list.
+    fn unpack_deleted_put(&mut self) {
+        if let Some(put) = self.deleted_put() {
+            let tombstone = self.latest();
+            self.head_and_flags &= !DELETED_IN_PLACE;
+            self.cold.get_or_insert_default().stamps.push(&put, &tombstone);
+            self.set_latest(tombstone);
+        }
     }
 
     fn set_latest(&mut self, stamp: Stamp) {
@@ -258,18 +323,8 @@ impl KeyEntry {
         self.version = stamp.version;
     }
 
-    fn drop_oldest(&mut self, count: usize, on_dropped: &mut dyn FnMut(&Stamp)) {
-        let Some(cold) = self.cold.as_deref_mut() else { return };
-        let older = &mut cold.older;
-        older.drain(..count).for_each(|stamp| on_dropped(&stamp));
-        if older.capacity() > 4 * older.len() {
-            older.shrink_to_fit();
-        }
-        self.drop_empty_cold_fields();
-    }
-
     fn drop_empty_cold_fields(&mut self) {
-        if self.cold.as_ref().is_some_and(|cold| cold.older.is_empty() && cold.lease == 0) {
+        if self.cold.as_ref().is_some_and(|cold| cold.stamps.is_empty() && cold.lease == 0) {
             self.cold = None;
         }
     }
@@ -292,4 +347,29 @@ pub(crate) fn encode_key_only(key: &[u8]) -> KvBytes {
     let mut encoded = Vec::with_capacity(parts.encoded_len());
     parts.encode(&mut encoded);
     Arc::from(encoded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_in_place_keeps_the_put_whatever_its_numbers() {
+        let numbers = [1, i64::from(i32::MAX) + 1, i64::from(u32::MAX), i64::from(u32::MAX) + 1];
+        for (distance, age) in numbers.into_iter().flat_map(|distance| numbers.map(|age| (distance, age))) {
+            for version in numbers {
+                let put = Stamp { revision: Revision::new(2 + age, u32::MAX.into()), create_revision: 2, version };
+                let mut kv = Vec::new();
+                KeyValueParts { key: b"k", version, value: b"value", ..KeyValueParts::default() }.encode(&mut kv);
+                let mut entry = KeyEntry::new(kv.into(), true, put, 7);
+                let deleted = Revision::new(put.revision.main + distance, 3);
+                entry.delete_in_place(deleted);
+                assert_eq!((entry.is_live(), entry.value(), entry.lease()), (false, None, 0));
+                entry.free_deleted_value();
+                assert_eq!(entry.kv, encode_key_only(b"k"));
+                assert_eq!(entry.newest_first().collect::<Vec<_>>(), [Stamp::tombstone(deleted), put]);
+                assert_eq!((entry.stamp_before(deleted), entry.stamp_before(put.revision)), (Some(put), None));
+            }
+        }
+    }
 }

@@ -9,7 +9,6 @@
 //! holds a few bytes of its key, its head: those after the prefix that all keys of its chunk share. A search reads one
 //! key, and rarely more.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::collections::btree_map;
 use std::ops::Bound;
@@ -119,6 +118,18 @@ impl KeyTable {
             chunks = btree_map::Range::default();
         }
         Entries { entries: entries.iter(), chunks, end }
+    }
+
+    /// Like [`Self::range`], chunk by chunk, for changes that leave the keys as they are.
+    pub(crate) fn slices_mut(&mut self, from: &[u8], end: Bound<&[u8]>) -> impl Iterator<Item = &mut [KeyEntry]> {
+        let first: Box<[u8]> = self.bound_of(from).into();
+        let chunks = self.chunks.range_mut::<[u8], _>((Bound::Included(&*first), Bound::Unbounded));
+        let chunks = chunks.take_while(move |(bound, _)| is_within(bound, end));
+        chunks.map(move |(bound, chunk)| {
+            let begin = if **bound < *from { chunk.search(from).unwrap_or_else(|position| position) } else { 0 };
+            let length = up_to(&chunk.entries[begin..], end).len();
+            &mut chunk.entries[begin..begin + length]
+        })
     }
 
     /// The entry of a single key, as a range.
@@ -274,13 +285,17 @@ impl Chunk {
     }
 }
 
+fn is_within(key: &[u8], end: Bound<&[u8]>) -> bool {
+    match end {
+        Bound::Unbounded => true,
+        Bound::Included(end) => key <= end,
+        Bound::Excluded(end) => key < end,
+    }
+}
+
 /// The entries of a chunk that lie before `end`.
 fn up_to<'a>(entries: &'a [KeyEntry], end: Bound<&[u8]>) -> &'a [KeyEntry] {
-    let within = |entry: &KeyEntry| match end {
-        Bound::Unbounded => true,
-        Bound::Included(end) => entry.key().cmp(end) != Ordering::Greater,
-        Bound::Excluded(end) => entry.key() < end,
-    };
+    let within = |entry: &KeyEntry| end == Bound::Unbounded || is_within(entry.key(), end);
     match entries.last() {
         Some(last) if !within(last) => &entries[..entries.partition_point(within)],
         _ => entries,
@@ -323,7 +338,8 @@ impl<'a> Iterator for Entries<'a, '_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::key_entry::{Stamp, encode_key_only};
+    use crate::kv::key_entry::encode_key_only;
+    use crate::kv::stamps::Stamp;
     use crate::revision::Revision;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
@@ -364,7 +380,7 @@ mod tests {
         proptest::collection::vec(step, 1..60)
     }
 
-    fn check(table: &KeyTable, model: &BTreeSet<Vec<u8>>, from: u16, end: u16) {
+    fn check(table: &mut KeyTable, model: &BTreeSet<Vec<u8>>, from: u16, end: u16) {
         let keys: Vec<&[u8]> = table.iter().map(KeyEntry::key).collect();
         assert_eq!(keys, model.iter().map(Vec::as_slice).collect::<Vec<_>>());
         assert!(table.chunks.contains_key(&[][..]));
@@ -389,6 +405,10 @@ mod tests {
                 model.iter().filter(|key| **key >= from).filter(within).map(Vec::as_slice).collect();
             let found: Vec<&[u8]> = table.range(&from, bound).map(KeyEntry::key).collect();
             assert_eq!(found, expected);
+            assert_eq!(
+                table.slices_mut(&from, bound).flatten().map(|entry| (*entry).key()).collect::<Vec<_>>(),
+                expected
+            );
         }
         assert_eq!(table.get(&from).map(KeyEntry::key), model.get(&from).map(Vec::as_slice));
         assert_eq!(table.single(&from).count(), usize::from(model.contains(&from)));
@@ -422,10 +442,10 @@ mod tests {
                 }
             }
             let number = (model.len() * 7 % 2000) as u16;
-            check(&table, &model, number, number + 300);
+            check(&mut table, &model, number, number + 300);
         }
-        let rebuilt = KeyTable::from_sorted(model.iter().map(|key| entry(key)));
-        check(&rebuilt, &model, 0, 500);
+        let mut rebuilt = KeyTable::from_sorted(model.iter().map(|key| entry(key)));
+        check(&mut rebuilt, &model, 0, 500);
     }
 
     proptest! {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::backend::Bucket;
 use crate::revision::{KvBytes, Revision};
+use crate::tombstones::Tombstones;
 
 #[derive(Clone, Debug)]
 pub(crate) struct OverlayItem {
@@ -21,52 +22,112 @@ pub(crate) struct OverlayItem {
 /// lock: an entry may change millions of keys.
 const CHUNK_ITEMS: usize = 256;
 
-/// Uncommitted revisions, oldest first. No chunk is empty.
+/// One step of a bulk deletion.
+#[derive(Debug)]
+pub(crate) struct BulkDeletion {
+    pub(crate) tombstones: Tombstones,
+    /// The lease that each key had, up to the last key that had one.
+    pub(crate) leases: Box<[i64]>,
+    pub(crate) sequence: u64,
+}
+
+/// Consecutive revisions; at least one.
+#[derive(Debug)]
+pub(crate) enum Chunk {
+    Items(VecDeque<OverlayItem>),
+    Bulk(BulkDeletion),
+}
+
+impl Chunk {
+    /// The last revision and its sequence number.
+    fn last(&self) -> (Revision, u64) {
+        match self {
+            Self::Items(items) => items.back().map(|last| (last.revision, last.sequence)).expect("no chunk is empty"),
+            Self::Bulk(deletion) => (deletion.tombstones.last_revision(), deletion.sequence),
+        }
+    }
+}
+
+/// Uncommitted revisions, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {
-    chunks: VecDeque<VecDeque<OverlayItem>>,
+    chunks: VecDeque<Chunk>,
 }
 
 impl Overlay {
+    pub(crate) fn push(&mut self, revision: Revision, tombstone: bool, value: KvBytes, sequence: u64) {
+        self.check_order(revision, sequence);
+        let item = OverlayItem { revision, tombstone, value, sequence };
+        match self.chunks.back_mut() {
+            Some(Chunk::Items(items)) if items.len() < CHUNK_ITEMS => items.push_back(item),
+            last => {
+                // A chunk after a full one will probably become full too.
+                let capacity = if matches!(last, Some(Chunk::Items(_))) { CHUNK_ITEMS } else { 1 };
+                let mut items = VecDeque::with_capacity(capacity);
+                items.push_back(item);
+                self.chunks.push_back(Chunk::Items(items));
+            }
+        }
+    }
+
+    pub(crate) fn push_bulk(&mut self, deletion: BulkDeletion) {
+        self.check_order(deletion.tombstones.last_revision(), deletion.sequence);
+        self.chunks.push_back(Chunk::Bulk(deletion));
+    }
+
     /// # Panics
     /// If the revision is not above all others: readers use binary search, and the backend appends.
-    pub(crate) fn push(&mut self, revision: Revision, tombstone: bool, value: KvBytes, sequence: u64) {
-        let last = self.chunks.back().and_then(VecDeque::back);
-        let is_above = last.is_none_or(|last| last.revision < revision && last.sequence <= sequence);
+    fn check_order(&self, revision: Revision, sequence: u64) {
+        let is_above = self.chunks.back().map(Chunk::last).is_none_or(|last| last.0 < revision && last.1 <= sequence);
         assert!(is_above, "revision {revision:?} must be above all earlier ones");
-        let item = OverlayItem { revision, tombstone, value, sequence };
-        match self.chunks.back_mut().filter(|chunk| chunk.len() < CHUNK_ITEMS) {
-            Some(chunk) => chunk.push_back(item),
-            None => self.chunks.push_back(VecDeque::from([item])),
-        }
     }
 
     /// The first chunk that may contain this revision or a later one.
     fn chunk_of(&self, revision: Revision) -> usize {
-        self.chunks.partition_point(|chunk| chunk.back().is_some_and(|last| last.revision < revision))
+        self.chunks.partition_point(|chunk| chunk.last().0 < revision)
     }
 
+    /// The value of a revision that is not a tombstone.
     pub(crate) fn value(&self, revision: Revision) -> Option<KvBytes> {
-        let chunk = self.chunks.get(self.chunk_of(revision))?;
-        let position = chunk.binary_search_by_key(&revision, |item| item.revision).ok()?;
-        Some(chunk[position].value.clone())
+        let Chunk::Items(items) = self.chunks.get(self.chunk_of(revision))? else { return None };
+        let position = items.binary_search_by_key(&revision, |item| item.revision).ok()?;
+        Some(items[position].value.clone())
     }
 
     /// Up to `limit` items, starting at revision `from`.
     pub(crate) fn from(&self, from: Revision, limit: usize) -> Vec<OverlayItem> {
-        let items = self.chunks.range(self.chunk_of(from)..).flatten();
-        items.skip_while(|item| item.revision < from).take(limit).cloned().collect()
+        let mut found = Vec::new();
+        for chunk in self.chunks.range(self.chunk_of(from)..) {
+            let left = limit - found.len();
+            match chunk {
+                _ if left == 0 => break,
+                Chunk::Items(items) => {
+                    found.extend(items.iter().skip_while(|item| item.revision < from).take(left).cloned())
+                }
+                Chunk::Bulk(BulkDeletion { tombstones, sequence, .. }) => {
+                    let records = tombstones.iter().skip_while(|(revision, _)| *revision < from).take(left);
+                    found.extend(records.map(|(revision, record)| OverlayItem {
+                        revision,
+                        tombstone: true,
+                        value: record.into(),
+                        sequence: *sequence,
+                    }));
+                }
+            }
+        }
+        found
     }
 
     /// Removes some of the oldest items with this sequence number or a lower one. The caller drops them after releasing
     /// the lock, and repeats the call until it returns none.
-    pub(crate) fn evict(&mut self, sequence: u64) -> VecDeque<OverlayItem> {
-        let Some(front) = self.chunks.front_mut() else { return VecDeque::new() };
-        if front.back().is_some_and(|last| last.sequence <= sequence) {
-            return self.chunks.pop_front().unwrap_or_default();
+    pub(crate) fn evict(&mut self, sequence: u64) -> Option<Chunk> {
+        let front = self.chunks.front_mut()?;
+        if front.last().1 <= sequence {
+            return self.chunks.pop_front();
         }
-        let visible = front.partition_point(|item| item.sequence <= sequence);
-        front.drain(..visible).collect()
+        let Chunk::Items(items) = front else { return None };
+        let visible = items.partition_point(|item| item.sequence <= sequence);
+        (visible > 0).then(|| Chunk::Items(items.drain(..visible).collect()))
     }
 
     pub(crate) fn clear(&mut self) {
@@ -74,7 +135,11 @@ impl Overlay {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.chunks.iter().map(VecDeque::len).sum()
+        let count = |chunk: &Chunk| match chunk {
+            Chunk::Items(items) => items.len(),
+            Chunk::Bulk(deletion) => deletion.tombstones.count(),
+        };
+        self.chunks.iter().map(count).sum()
     }
 }
 
@@ -125,12 +190,12 @@ mod tests {
             assert_eq!(from, (main.max(1)..=count).take(3).collect::<Vec<i64>>());
         }
         for sequence in [0, 1, 2, 4] {
-            while !overlay.evict(sequence).is_empty() {}
+            while overlay.evict(sequence).is_some() {}
             let first = 100 * (sequence as i64 + 1);
             assert_eq!(overlay.len() as i64, count - first + 1);
             assert_eq!(overlay.from(Revision::new(0, 0), 1)[0].revision.main, 2 * first);
         }
-        while !overlay.evict(u64::MAX).is_empty() {}
+        while overlay.evict(u64::MAX).is_some() {}
         assert_eq!(overlay.len(), 0);
     }
 }

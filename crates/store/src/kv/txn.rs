@@ -207,7 +207,7 @@ impl WriteSession<'_> {
             }
         });
         self.reads.budget = budget;
-        match previous {
+        match previous.filter(|previous| previous.len() as i64 == deleted) {
             Some(previous) => Reply::DeleteRange { deleted, previous },
             None => {
                 let (key, range_end) = (request.key.clone(), request.range_end.clone());

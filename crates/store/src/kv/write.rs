@@ -2,9 +2,10 @@
 //!
 //! All changes of one entry happen within one [`WriteSession`]. Readers use the revision that is published at its end,
 //! so they see all of the changes or none. The session holds the index lock but releases it after a number of keys,
-//! because a large entry takes seconds. Everything that readers access must therefore be able to hold changes beyond
+//! because a large entry takes long. Everything that readers access must therefore be able to hold changes beyond
 //! the last complete revision.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use parking_lot::RwLockWriteGuard;
@@ -14,9 +15,9 @@ use super::pending::{EntryReads, ReplyField};
 use super::range::View;
 use crate::apply::Pauses;
 use crate::backend::{BackendError, Operation};
-use crate::event::{Event, EventBatch, EventKind, Previous};
+use crate::event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
 use crate::keyspace::key_value::KeyValueParts;
-use crate::lease::{LeaseMove, MovedKeys};
+use crate::lease::{LeaseChanges, LeaseMove, MovedKeys};
 use crate::operations::OperationCounts;
 use crate::revision::{KvBytes, Revision};
 use crate::shared::Shared;
@@ -27,34 +28,53 @@ const SCAN_KEYS: usize = 128;
 /// Applied changes that wait for the next commit.
 pub(crate) struct Uncommitted {
     pub(crate) operations: Vec<Operation>,
+    /// See [`Operation::bytes`].
+    pub(crate) bytes: usize,
     /// The sequence number of the next commit.
     pub(crate) sequence: u64,
     scratch: Vec<u8>,
     /// The lease changes of the entry that is being applied. Kept here so that not every entry allocates.
-    lease_moves: Vec<LeaseMove>,
+    pub(super) lease_changes: LeaseChanges,
 }
 
 impl Uncommitted {
     pub(crate) fn new() -> Self {
-        Self { operations: Vec::new(), sequence: 1, scratch: Vec::new(), lease_moves: Vec::new() }
+        Self {
+            operations: Vec::new(),
+            bytes: 0,
+            sequence: 1,
+            scratch: Vec::new(),
+            lease_changes: LeaseChanges::default(),
+        }
+    }
+
+    pub(crate) fn push(&mut self, operation: Operation) {
+        self.bytes += operation.bytes();
+        self.operations.push(operation);
+    }
+
+    pub(crate) fn take(&mut self) -> Vec<Operation> {
+        self.bytes = 0;
+        std::mem::take(&mut self.operations)
     }
 }
 
 pub(crate) struct WriteSession<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) index: RwLockWriteGuard<'a, Index>,
-    uncommitted: &'a mut Uncommitted,
-    pauses: &'a mut Pauses,
+    pub(super) uncommitted: &'a mut Uncommitted,
+    pub(super) pauses: &'a mut Pauses,
     /// Keys that may still be changed before the next pause.
     slice_left: usize,
     pub(crate) reads: &'a mut EntryReads,
     /// The revision before this session; all of its changes get the next one.
-    begin: i64,
-    changes: i64,
+    pub(super) begin: i64,
+    pub(super) changes: i64,
     pub(crate) operations: OperationCounts,
     events: Vec<Event>,
+    pub(super) omitted: Option<Box<OmittedDeletions>>,
     /// The lease that this entry revokes, 0 for none. Its keys stay attached until the session ends.
-    revoked: i64,
+    pub(super) revoked: i64,
 }
 
 impl<'a> WriteSession<'a> {
@@ -78,6 +98,7 @@ impl<'a> WriteSession<'a> {
             changes: 0,
             operations: OperationCounts::default(),
             events: Vec::new(),
+            omitted: None,
             revoked: 0,
         }
     }
@@ -100,7 +121,7 @@ impl<'a> WriteSession<'a> {
             // Reserve space for the next slice while no lock is held: moving the content of a large vector takes long.
             self.events.reserve(keys + 1);
             self.uncommitted.operations.reserve(keys + 1);
-            self.uncommitted.lease_moves.reserve(keys + 1);
+            self.uncommitted.lease_changes.moves.reserve(keys + 1);
         });
         self.slice_left = keys;
     }
@@ -142,7 +163,7 @@ impl<'a> WriteSession<'a> {
         });
         let old_lease = overwritten.as_ref().map_or(0, |old| old.lease);
         if old_lease != attached {
-            self.uncommitted.lease_moves.push(LeaseMove { key: key.into(), from: old_lease, to: attached });
+            self.uncommitted.lease_changes.moves.push(LeaseMove { key: key.into(), from: old_lease, to: attached });
         }
         self.append(revision, false, kv.clone());
         let created = overwritten.is_none();
@@ -156,7 +177,7 @@ impl<'a> WriteSession<'a> {
     }
 
     /// Deletes all keys of the interval and returns their number. `on_deleted` receives what each deletion replaced, in
-    /// key order.
+    /// key order, except for keys that are deleted in bulk.
     pub(crate) fn delete(&mut self, interval: &Interval<'_>, on_deleted: &mut dyn FnMut(Overwritten)) -> i64 {
         if interval.is_single() {
             return i64::from(self.delete_key(interval.from).map(on_deleted).is_some());
@@ -177,6 +198,10 @@ impl<'a> WriteSession<'a> {
             // Skipping deleted keys takes time too.
             self.spend(1);
             for key in &keys {
+                if self.deletes_in_bulk() {
+                    self.delete_in_bulk(&Interval { from: key, ..*interval });
+                    return self.changes - before;
+                }
                 self.delete_key(key).map(&mut *on_deleted);
             }
         }
@@ -187,10 +212,14 @@ impl<'a> WriteSession<'a> {
     pub(crate) fn revoke(&mut self, id: i64) {
         self.revoked = id;
         let mut last: Option<Box<[u8]>> = None;
-        loop {
-            let keys = self.shared.leases.read().keys_after(id, last.as_deref(), SCAN_KEYS);
-            self.operations.deletes += keys.len() as u64;
+        'keys: loop {
+            let from = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let keys = self.shared.leases.read().keys_from(id, from, SCAN_KEYS);
             for key in &keys {
+                if self.deletes_in_bulk() {
+                    self.revoke_in_bulk(key);
+                    break 'keys;
+                }
                 self.delete_key(key);
             }
             last = keys.into_iter().next_back();
@@ -198,6 +227,7 @@ impl<'a> WriteSession<'a> {
                 break;
             }
         }
+        self.operations.deletes += self.changes as u64;
     }
 
     fn delete_key(&mut self, key: &[u8]) -> Option<Overwritten> {
@@ -210,7 +240,7 @@ impl<'a> WriteSession<'a> {
         })?;
         self.changes += 1;
         if overwritten.lease != 0 && overwritten.lease != self.revoked {
-            self.uncommitted.lease_moves.push(LeaseMove { key: key.into(), from: overwritten.lease, to: 0 });
+            self.uncommitted.lease_changes.moves.push(LeaseMove { key: key.into(), from: overwritten.lease, to: 0 });
         }
         self.append(revision, true, stored);
         let event_parts = KeyValueParts { key, mod_revision: revision.main, ..KeyValueParts::default() };
@@ -240,48 +270,39 @@ impl<'a> WriteSession<'a> {
         let revision = self.revision();
         self.shared.operations.add(&self.operations);
         self.index.complete();
-        if self.uncommitted.lease_moves.is_empty() && self.revoked == 0 {
+        if self.uncommitted.lease_changes.is_empty() && self.revoked == 0 {
             self.shared.publish_revision(revision);
         } else {
             drop(self.index);
-            let moves = std::mem::take(&mut self.uncommitted.lease_moves);
-            self.uncommitted.lease_moves = publish_with_leases(self.shared, revision, self.revoked, moves, self.pauses);
+            publish_with_leases(self.shared, revision, self.revoked, &mut self.uncommitted.lease_changes, self.pauses);
         }
         if self.changes > 0 {
-            events.push(EventBatch { revision, events: self.events });
+            events.push(EventBatch { revision, events: self.events, omitted: self.omitted });
         }
     }
 
     fn append(&mut self, revision: Revision, tombstone: bool, value: KvBytes) {
         self.shared.overlay.write().push(revision, tombstone, value.clone(), self.uncommitted.sequence);
-        self.uncommitted.operations.push(Operation::AppendRevision { revision, tombstone, value });
+        self.uncommitted.push(Operation::AppendRevision { revision, tombstone, value });
     }
 }
 
-/// Publishes an entry that also changed leases. Returns the emptied vector of moves for reuse.
-fn publish_with_leases(
-    shared: &Shared,
-    revision: i64,
-    revoked: i64,
-    mut moves: Vec<LeaseMove>,
-    pauses: &mut Pauses,
-) -> Vec<LeaseMove> {
-    let many = (moves.len() > pauses.slice_keys).then(|| MovedKeys::new(std::mem::take(&mut moves).into_iter()));
+/// Publishes an entry that also changed leases, and empties `changes`.
+fn publish_with_leases(shared: &Shared, revision: i64, revoked: i64, changes: &mut LeaseChanges, pauses: &mut Pauses) {
+    let moves = &mut changes.moves;
+    let many = (moves.len() > pauses.slice_keys).then(|| MovedKeys::new(std::mem::take(moves).into_iter()));
     let is_large = many.is_some();
     let mut leases = shared.leases.write();
-    // The lease may have very many keys, so it is dropped after the lock is released.
-    let ended = leases.remove(revoked);
-    leases.apply(moves.drain(..));
+    leases.remove(revoked, pauses.slice_keys);
+    leases.apply(changes, revision);
     if let Some(many) = many {
         leases.apply_many(many);
     }
     shared.publish_revision(revision);
     drop(leases);
-    drop(ended);
-    while is_large && shared.leases.write().merge(pauses.slice_keys) {
+    while is_large && shared.leases.write().merge(pauses.slice_keys, revision) {
         (pauses.pause)();
     }
-    moves
 }
 
 fn encode(parts: &KeyValueParts<'_>, scratch: &mut Vec<u8>) -> KvBytes {

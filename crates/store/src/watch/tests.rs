@@ -32,7 +32,7 @@ fn watch(watcher: u32, key: &[u8], end: WatchEnd) -> Watch {
 fn batch(revision: i64, events: &[(EventKind, &[u8])]) -> EventBatch {
     let events =
         events.iter().zip(0..).map(|((kind, key), sub)| event(*kind, key, Revision::new(revision, sub))).collect();
-    EventBatch { revision, events }
+    EventBatch { revision, events, omitted: None }
 }
 
 fn watches_key(watch: &Watch, key: &[u8]) -> bool {

@@ -1,6 +1,8 @@
 //! Tests of the store through its public interface.
 
 mod apply;
+mod bulk;
+mod changes;
 mod checks;
 mod encoding;
 mod folders;

@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnio
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
 use kvorum_api::mvccpb::KeyValue;
-use kvorum_store::{Bucket, HistoryError, Progress, RangeCursor, RangeReply, ReadError, Reply, Revision};
+use kvorum_store::{Bucket, BulkLimits, HistoryError, Progress, RangeCursor, RangeReply, ReadError, Reply, Revision};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -96,6 +96,25 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..KEYS).prop_map(|from| Step::OpenRange { from }),
         1 => Just(Step::CloseRange),
     ]
+}
+
+/// Mostly steps that attach keys to leases, delete them, and clean up after that.
+fn lease_step() -> impl Strategy<Value = Step> {
+    let writes = prop::collection::vec(write(), 0..6);
+    prop_oneof![
+        6 => writes.prop_map(|then| Step::Txn { key: 0, greater_than: 0, otherwise: then.clone(), then }),
+        3 => (0..KEYS, 0..=KEYS + 1).prop_map(|(from, end)| Step::Write(Write::Delete { from, end })),
+        2 => (1..=LEASES).prop_map(Step::Grant),
+        1 => (1..=LEASES).prop_map(Step::Revoke),
+        1 => Just(Step::TakeBatch),
+        1 => Just(Step::CommitBatch),
+        3 => step(),
+    ]
+}
+
+fn bulk_limits() -> impl Strategy<Value = BulkLimits> {
+    let after_changes = prop_oneof![2 => Just(0), 2 => 1..4usize, 1 => Just(usize::MAX)];
+    (after_changes, 1..9usize).prop_map(|(after_changes, step_keys)| BulkLimits { after_changes, step_keys })
 }
 
 fn key(number: u8) -> Vec<u8> {
@@ -522,11 +541,25 @@ proptest! {
         budget in prop_oneof![Just(0u64), Just(300), Just(u64::MAX)],
         commits in prop_oneof![Just(Commits::Eager), Just(Commits::Lagging), Just(Commits::Manual)],
         slice_keys in 1..4usize,
+        bulk in bulk_limits(),
     ) {
-        let store = Harness::with_observer(config(budget), commits, slice_keys);
+        let store = Harness::with_observer(config(budget), commits, slice_keys, bulk);
         let mut run = Run { store, model: Model::new(), open: None };
         for step in &steps {
             run.step(step);
+        }
+        run.finish();
+    }
+
+    #[test]
+    fn bulk_deletions_of_keys_with_leases_agree_with_the_full_history(
+        steps in prop::collection::vec(lease_step(), 1..80),
+        bulk in bulk_limits(),
+    ) {
+        let store = Harness::with_observer(config(u64::MAX), Commits::Manual, 2, bulk);
+        let mut run = Run { store, model: Model::new(), open: None };
+        for step in (1..=LEASES).map(Step::Grant).chain(steps) {
+            run.step(&step);
         }
         run.finish();
     }

@@ -9,9 +9,9 @@ use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{Compare, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
-    Applied, Backend, Bucket, CommitBatch, CompactionStep, Effects, EventBatch, Header, KvBytes, LeaseInfo,
-    MemberChange, Operation, PendingReply, Position, Progress, RangeReply, ReadError, Reader, Reply, ReplyTo,
-    StoreConfig, TxnReply, Writer, open,
+    Applied, Backend, Bucket, BulkLimits, CommitBatch, CompactionStep, Effects, EventBatch, EventKind, Header, KvBytes,
+    LeaseInfo, MemberChange, Operation, PendingReply, Position, Progress, RangeReply, ReadError, Reader, Reply,
+    ReplyTo, StoreConfig, TxnReply, Writer, open,
 };
 
 /// When applied changes become durable.
@@ -48,6 +48,7 @@ pub struct Harness {
 /// be the same every time.
 struct PauseObserver {
     slice_keys: usize,
+    bulk: BulkLimits,
     seen: Arc<Mutex<BTreeMap<i64, Observation>>>,
 }
 
@@ -67,6 +68,7 @@ impl PauseObserver {
     fn attach(&self, writer: &mut Writer) {
         let (reader, seen) = (writer.reader(), self.seen.clone());
         writer.pause_every(self.slice_keys, Box::new(move || observe(&reader, &seen)));
+        writer.set_bulk_limits(self.bulk);
     }
 }
 
@@ -135,14 +137,34 @@ impl OtherMember {
     /// Its commits must contain the same writes, except for those of compactions, which each member makes at its own
     /// pace.
     fn check_commit(&mut self, expected: &CommitBatch) {
-        let is_from_entry = |operation: &&Operation| {
+        let is_from_entry = |operation: &Operation| {
             !matches!(operation, Operation::RemoveRevision { .. } | Operation::Put { bucket: Bucket::Meta, .. })
         };
         let batch = self.writer.take_commit().unwrap_or_default();
-        let written = batch.operations.iter().filter(is_from_entry);
-        assert!(written.eq(expected.operations.iter().filter(is_from_entry)), "members differ");
+        let written = |batch: &CommitBatch| {
+            batch.operations.iter().flat_map(Operation::expand).filter(is_from_entry).collect::<Vec<_>>()
+        };
+        assert!(written(&batch) == written(expected), "members differ");
         self.backend.commit(&batch).expect("memory does not fail");
         self.writer.reader().committed(batch.sequence);
+    }
+}
+
+/// The events of two members must be the same, apart from deletions that the first one omits.
+fn check_events(batches: &[EventBatch], expected: &[EventBatch]) {
+    assert_eq!(batches.len(), expected.len(), "members differ");
+    for (batch, expected) in batches.iter().zip(expected) {
+        let Some(omitted) = batch.omitted.as_ref().filter(|_| expected.omitted.is_none()) else {
+            assert!(batch == expected, "members differ");
+            continue;
+        };
+        let (kept, missing): (Vec<_>, Vec<_>) = expected.events.iter().partition(|event| batch.events.contains(event));
+        assert!(kept.into_iter().eq(&batch.events) && missing.iter().all(|event| event.kind == EventKind::Delete));
+        let keys = || missing.iter().map(|event| event.key());
+        assert_eq!(
+            (missing.len(), keys().min(), keys().max()),
+            (omitted.count, Some(&*omitted.lowest_key), Some(&*omitted.highest_key))
+        );
     }
 }
 
@@ -176,9 +198,10 @@ impl Harness {
     }
 
     /// Creates a store whose writer pauses after every `slice_keys` keys, with an observer that reads at each pause.
-    pub fn with_observer(config: StoreConfig, commits: Commits, slice_keys: usize) -> Self {
+    /// The other member keeps the default limits, so it deletes nothing in bulk.
+    pub fn with_observer(config: StoreConfig, commits: Commits, slice_keys: usize, bulk: BulkLimits) -> Self {
         let mut store = Self::new(config, commits);
-        let observer = PauseObserver { slice_keys, seen: Arc::default() };
+        let observer = PauseObserver { slice_keys, bulk, seen: Arc::default() };
         observer.attach(&mut store.writer);
         Self { observer: Some(observer), ..store }
     }
@@ -211,7 +234,7 @@ impl Harness {
         }
         let result = result.expect("this version can apply it");
         assert_eq!(result.as_ref().err(), error.as_ref());
-        assert!(self.effects.events[events_before..] == effects.events, "members differ");
+        check_events(&self.effects.events[events_before..], &effects.events);
         result
     }
 

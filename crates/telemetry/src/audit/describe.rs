@@ -114,8 +114,9 @@ pub fn write_changes(changes: &EventBatch, line: &mut Object<'_>) {
             EventKind::Put => {}
         }
     });
-    if events.len() > AUDITED_CHANGES_MAX {
-        line.number("changes_total", events.len());
+    let total = events.len() + changes.omitted.as_ref().map_or(0, |omitted| omitted.count);
+    if total > AUDITED_CHANGES_MAX {
+        line.number("changes_total", total);
     }
 }
 

@@ -129,7 +129,7 @@ fn random_limits(random: &mut Random) -> WatchLimits {
         chunk_bytes: 1 + random.below(400) as usize,
         queue_batches: 1 + random.below(10) as usize,
         history_revisions: 1 + random.below(30) as usize,
-        deliveries_per_turn: 1 + random.below(20) as usize,
+        deliveries_per_turn: 1 + random.below(20).min(random.below(20)) as usize,
         moves_per_turn: 1 + random.below(5) as usize,
         ..WatchLimits::default()
     }
@@ -153,7 +153,11 @@ fn apply_random_transaction(random: &mut Random, world: &World) {
     }
     if !changes.is_empty() {
         world.store.lock().unwrap().previous_known = random.below(2) == 0;
-        world.apply(&changes);
+        if random.below(2) == 0 {
+            world.apply_in_bulk(&changes);
+        } else {
+            world.apply(&changes);
+        }
     }
 }
 

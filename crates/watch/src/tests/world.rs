@@ -17,7 +17,7 @@ use kvorum_api::etcdserverpb::{
 use kvorum_api::framing::Unframer;
 use kvorum_api::mvccpb::{self, KeyValue};
 use kvorum_api::prost::Message;
-use kvorum_store::{Event, EventBatch, EventKind, KvBytes, Previous, Revision};
+use kvorum_store::{Event, EventBatch, EventKind, KvBytes, OmittedDeletions, Previous, Revision};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, LocalSet};
 
@@ -98,7 +98,7 @@ impl Store {
             let created = value.is_some() && before.is_none();
             events.push(Event { kind, revision: Revision::new(revision, sub), kv, created, previous });
         }
-        let batch = EventBatch { revision, events };
+        let batch = EventBatch { revision, events, omitted: None };
         self.batches.push(batch.clone());
         batch
     }
@@ -201,6 +201,17 @@ impl World {
         let revision = batch.revision;
         self.publisher.publish(Arc::from(vec![batch]));
         revision
+    }
+
+    /// Like [`Self::apply`], but publishes no events for the deletions, as after a bulk deletion.
+    pub(super) fn apply_in_bulk(&self, changes: &[Change<'_>]) {
+        let mut batch = self.store.lock().unwrap().apply(changes);
+        let deleted: Vec<Event> = batch.events.extract_if(.., |event| event.kind == EventKind::Delete).collect();
+        let keys = || deleted.iter().map(Event::key);
+        batch.omitted = keys().min().zip(keys().max()).map(|(lowest, highest)| {
+            Box::new(OmittedDeletions { count: deleted.len(), lowest_key: lowest.into(), highest_key: highest.into() })
+        });
+        self.publisher.publish(Arc::from(vec![batch]));
     }
 
     pub(super) fn put(&self, key: &str, value: &str) -> i64 {

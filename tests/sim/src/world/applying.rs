@@ -43,11 +43,12 @@ impl World {
         let running = self.machines[machine].running.as_mut().expect("the caller checked that it runs");
         running.is_applying = false;
         let (same_state, reader) = (&mut self.invariants.same_state, &running.reader);
-        let (mut output, mut compared, mut events_compared) = (MachineOutput::default(), Ok(()), 0);
+        let (mut output, mut compared, mut batches) = (MachineOutput::default(), Ok(()), Vec::new());
         let mut entries = Vec::new();
         let applied = running.store.apply_each(now, &running.shared, effort, &mut output, |store, entry, output| {
-            let (events, members) = (Some(&output.events[events_compared..]), store.conf_state());
-            events_compared = output.events.len();
+            let first = batches.len();
+            batches.extend(output.events[first..].iter().map(|batch| state::complete(reader, batch)));
+            let (events, members) = (Some(&batches[first..]), store.conf_state());
             if compared.is_ok() {
                 compared = state::compare(same_state, id, entry.index, reader, members, initial_members, events);
             }
@@ -63,7 +64,7 @@ impl World {
         for (entry, members) in &mut entries {
             self.note_applied(machine, entry, members.take())?;
         }
-        self.watch_events(machine, &output.events);
+        self.watch_events(machine, &batches);
         if output.compaction_scheduled {
             let delay = self.random.below(50);
             self.step_after(delay, machine, Step::Compact);

@@ -283,7 +283,12 @@ impl Machine {
             learners_max: LEARNERS_MAX,
         };
         let backend: Arc<dyn Backend> = Arc::<MemoryBackend>::clone(&self.backend);
-        kvorum_store::open(config, backend).map_err(text)
+        let (mut writer, reader, restored) = kvorum_store::open(config, backend).map_err(text)?;
+        // Members start to delete in bulk at different points, and every third never does.
+        if let after_changes @ 0..2 = self.id as usize % 3 {
+            writer.set_bulk_limits(kvorum_store::BulkLimits { after_changes, step_keys: 2 });
+        }
+        Ok((writer, reader, restored))
     }
 
     fn start_of(

@@ -51,6 +51,14 @@ pub(super) fn compare(
     })
 }
 
+/// The batch of the entry that was just applied, with the deletions that it omits.
+pub(super) fn complete(reader: &Reader, batch: &EventBatch) -> EventBatch {
+    if batch.omitted.is_none() {
+        return batch.clone();
+    }
+    reader.history(batch.revision, 1).expect("the current revision is not compacted").batches.remove(0)
+}
+
 fn current_keys(reader: &Reader) -> Result<RangeReply, String> {
     let everything = Interval { key: b"\0".as_slice().into(), range_end: b"\0".as_slice().into() };
     let cursor = reader.range(&convert::to_range(&everything, 0));

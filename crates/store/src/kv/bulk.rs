@@ -1,0 +1,100 @@
+//! Bulk deletion: how an entry deletes keys once it has made many changes. Every later entry waits for it, so it only
+//! walks the index, marks each key in place and copies the key into packed [`Tombstones`].
+//!
+//! Everything else happens later, on other threads. Watchers of these keys read their events from history. Values are
+//! freed, and keys removed from their leases, after the commit ([`clean_up`]).
+
+use std::ops::Bound;
+
+use parking_lot::RwLockWriteGuard;
+
+use super::index::{DeletedKeys, Interval, IntervalEnd};
+use super::overlay::BulkDeletion;
+use super::write::WriteSession;
+use crate::backend::Operation;
+use crate::event::OmittedDeletions;
+use crate::lease::LeaseMove;
+use crate::revision::Revision;
+use crate::shared::Shared;
+use crate::tombstones::Tombstones;
+
+/// When an entry deletes in bulk.
+#[derive(Clone, Copy, Debug)]
+pub struct BulkLimits {
+    /// Changes of one entry after which the keys of ranges and leases are deleted in bulk.
+    pub after_changes: usize,
+    /// Keys that are visited while the index lock is held once.
+    pub step_keys: usize,
+}
+
+impl Default for BulkLimits {
+    fn default() -> Self {
+        Self { after_changes: 10_000, step_keys: 4096 }
+    }
+}
+
+impl WriteSession<'_> {
+    pub(super) fn deletes_in_bulk(&self) -> bool {
+        self.changes as usize >= self.pauses.bulk.after_changes
+    }
+
+    pub(super) fn delete_in_bulk(&mut self, interval: &Interval<'_>) {
+        let (mut deleted, mut had_leases) = (DeletedKeys::default(), false);
+        let mut next_key: Option<Box<[u8]>> = Some(interval.from.into());
+        while let Some(from) = next_key {
+            next_key = self.delete_step(&Interval { from: &from, ..*interval }, &mut deleted);
+            had_leases |= !deleted.leases.is_empty();
+        }
+        if had_leases {
+            let end = if let IntervalEnd::Before(end) = interval.end { Some(end.into()) } else { None };
+            self.uncommitted.lease_changes.cleared.push((interval.from.into(), end));
+        }
+    }
+
+    /// Deletes the keys of the revoked lease from `first` on. Each step starts at a key of the lease.
+    pub(super) fn revoke_in_bulk(&mut self, first: &[u8]) {
+        let mut deleted = DeletedKeys::default();
+        let mut next_key: Option<Box<[u8]>> = Some(first.into());
+        while let Some(from) = next_key {
+            let resume = self.delete_step(&Interval { from: &from, end: IntervalEnd::Open }, &mut deleted);
+            let leases = self.shared.leases.read();
+            next_key = resume.and_then(|key| leases.keys_from(self.revoked, Bound::Included(&key), 1).pop());
+        }
+    }
+
+    /// Deletes the first keys of the interval: all of them, or only those of the revoked lease. Returns the key to
+    /// continue with.
+    fn delete_step(&mut self, interval: &Interval<'_>, deleted: &mut DeletedKeys) -> Option<Box<[u8]>> {
+        let first = Revision::new(self.begin + 1, self.changes);
+        let resume = self.index.delete_some(interval, self.revoked, first, self.pauses.bulk.step_keys, deleted);
+        if deleted.count > 0 {
+            self.changes += deleted.count as i64;
+            let moves = deleted.just_attached.drain(..).map(|(key, from)| LeaseMove { key, from, to: 0 });
+            self.uncommitted.lease_changes.moves.extend(moves);
+            let tombstones = Tombstones::new(first, deleted.count, &deleted.records);
+            OmittedDeletions::add(&mut self.omitted, &tombstones);
+            let (leases, sequence) = (deleted.leases[..].into(), self.uncommitted.sequence);
+            self.shared.overlay.write().push_bulk(BulkDeletion { tombstones: tombstones.clone(), leases, sequence });
+            self.uncommitted.push(Operation::AppendTombstones(tombstones));
+        }
+        self.spend(if resume.is_some() { usize::MAX } else { deleted.count });
+        resume
+    }
+}
+
+/// Frees the values of keys that were deleted in bulk, and removes the keys from their leases. Changes nothing that
+/// readers or entries can observe.
+pub(crate) fn clean_up(shared: &Shared, deletion: &BulkDeletion) {
+    let tombstones = &deletion.tombstones;
+    let mut index = shared.index.write();
+    index.free_deleted_values(tombstones.first_key(), tombstones.last_key());
+    // Fair: otherwise the next call would usually take the lock before the waiting writer.
+    RwLockWriteGuard::unlock_fair(index);
+    if !deletion.leases.is_empty() {
+        let mut leases = shared.leases.write();
+        for (key, lease) in tombstones.keys().zip(&deletion.leases) {
+            leases.remove_deleted_key(*lease, key, tombstones.last_revision().main);
+        }
+        RwLockWriteGuard::unlock_fair(leases);
+    }
+}

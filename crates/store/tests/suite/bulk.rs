@@ -1,0 +1,72 @@
+//! Deletions of many keys, with the default limits. `model.rs` checks the same paths with tiny limits.
+
+use std::sync::Arc;
+
+use kvorum_api::etcdserverpb::{
+    DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+};
+use kvorum_store::{Bucket, BulkLimits, Reply};
+
+use crate::support::{Commits, Harness, config};
+
+const KEYS: usize = 15_000;
+
+fn key(number: usize) -> String {
+    format!("{number:05}")
+}
+
+pub fn put(number: usize, lease: i64) -> InternalRaftRequest {
+    let put = PutRequest { key: key(number).into(), value: "value".into(), lease, ..Default::default() };
+    InternalRaftRequest { put: Some(put), ..Default::default() }
+}
+
+pub fn grant(id: i64) -> InternalRaftRequest {
+    InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id, ttl: 60 }), ..Default::default() }
+}
+
+pub fn delete_all(prev_kv: bool) -> InternalRaftRequest {
+    let delete = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv };
+    InternalRaftRequest { delete_range: Some(delete), ..Default::default() }
+}
+
+#[test]
+fn the_work_for_each_key_is_left_to_the_commit() {
+    let revoke = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 1 }), ..Default::default() };
+    for request in [delete_all(false), revoke] {
+        let mut store = Harness::new(config(u64::MAX), Commits::Manual);
+        store.apply(grant(1)).expect("valid");
+        (0..KEYS).for_each(|number| drop(store.apply(put(number, 1)).expect("valid")));
+        store.commit();
+        let last_value = store.effects.events.pop().expect("the entry changed keys").events.remove(0).kv;
+        let owners = Arc::strong_count(&last_value);
+
+        store.apply(request).expect("valid");
+        let batch = store.effects.events.pop().expect("the entry changed keys");
+        assert_eq!((batch.events.len(), batch.omitted.expect("a bulk deletion").count), (10_000, KEYS - 10_000));
+        assert!(store.writer.pending_operations() < 10_010, "the backlog refuses no request");
+        assert_eq!(Arc::strong_count(&last_value), owners);
+        let statistics = store.reader.statistics();
+        assert_eq!((statistics.keys, statistics.value_bytes, store.reader.lease_keys(1).len()), (0, 0, 0));
+        let history = store.reader.history(batch.revision, 1).expect("not compacted").batches;
+        let events = history[0].events.iter().map(|event| (event.revision.sub as usize, event.key().to_vec()));
+        assert!(events.eq((0..KEYS).map(|number| (number, key(number).into_bytes()))));
+
+        store.commit();
+        assert_eq!((Arc::strong_count(&last_value), store.reader.first_lease_keys(1, 0).1), (owners - 1, 0));
+        assert_eq!(store.backend.records(Bucket::Key).len(), 2 * KEYS);
+        assert_eq!(store.reader.history(batch.revision, 1).expect("not compacted").batches, history);
+    }
+}
+
+#[test]
+fn a_bulk_deletion_returns_all_previous_values() {
+    let reply = |after_changes| {
+        let bulk = BulkLimits { after_changes, step_keys: 2 };
+        let mut store = Harness::with_observer(config(u64::MAX), Commits::Eager, 1, bulk);
+        (0..5).for_each(|number| drop(store.apply(put(number, 0)).expect("valid")));
+        store.apply(delete_all(true)).expect("valid").into_reply().expect("memory")
+    };
+    let expected = reply(usize::MAX);
+    assert!(matches!(&expected, Reply::DeleteRange { deleted: 5, previous } if previous.len() == 5));
+    assert_eq!([reply(0), reply(2)], [expected.clone(), expected]);
+}

@@ -1,0 +1,140 @@
+//! Delivers a revision from history that has too many events for one turn, such as a deletion of millions of keys.
+//!
+//! A watcher must receive the revision as a whole, so its response is encoded over many turns outside the outbox and
+//! appended at the end. Watchers may leave the group between turns; none joins it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use kvorum_store::watch::Deliveries;
+use kvorum_store::{Event, EventBatch, Previous};
+
+use super::encode::{EventRef, LargeResponse};
+use super::history::{HistoryFailure, HistorySource, PreviousRequest, needs_lookup};
+use super::hub::Inner;
+
+/// Events that are matched at a time. Each may have many watchers.
+const MATCHED_EVENTS_MAX: usize = 64;
+
+/// Events that are encoded at a time, after one read of their previous values.
+const ENCODED_EVENTS_MAX: usize = 1024;
+
+/// Counts work, and lets the thread do other work after each turn's worth.
+struct Turns {
+    events_per_turn: usize,
+    done: usize,
+}
+
+impl Turns {
+    fn new(inner: &Inner) -> Self {
+        Self { events_per_turn: inner.outbox.limits.deliveries_per_turn, done: 0 }
+    }
+
+    async fn spend(&mut self, events: usize) {
+        self.done += events;
+        if self.done >= self.events_per_turn {
+            self.done = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Appends one response for each watcher of the group that receives events of the batch. Watchers whose stream is full
+/// are parked.
+pub(super) async fn deliver(
+    inner: &Inner,
+    history: &dyn HistorySource,
+    group: usize,
+    batch: &EventBatch,
+) -> Result<(), HistoryFailure> {
+    let mut turns = Turns::new(inner);
+    for (watcher, runs) in match_events(inner, group, batch, &mut turns).await {
+        let (mut response, wants_previous) = {
+            let mut state = inner.state.borrow_mut();
+            if !state.is_in_group(watcher, group) {
+                continue;
+            }
+            let Some(response) = state.begin_large(watcher) else {
+                state.park(watcher, batch.revision);
+                continue;
+            };
+            (response, state.wants_previous(watcher))
+        };
+        let mut events = runs.into_iter().flat_map(|run| &batch.events[run]).peekable();
+        while events.peek().is_some() && inner.state.borrow().is_in_group(watcher, group) {
+            let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(turns.events_per_turn)).collect();
+            encode(&part, wants_previous.then_some(history), &mut response).await?;
+            turns.spend(part.len()).await;
+        }
+        let mut state = inner.state.borrow_mut();
+        state.check_permissions();
+        if state.is_in_group(watcher, group) {
+            state.append_large(watcher, response);
+        }
+    }
+    Ok(())
+}
+
+/// Frees batches over several turns, if they have many events.
+pub(super) async fn free(inner: &Inner, batches: Vec<EventBatch>) {
+    let mut turns = Turns::new(inner);
+    for mut batch in batches {
+        while let Some(rest) = batch.events.len().checked_sub(turns.events_per_turn) {
+            batch.events.truncate(rest);
+            turns.spend(turns.events_per_turn).await;
+        }
+    }
+}
+
+/// The positions of the events that each watcher receives, as runs of consecutive ones.
+async fn match_events(
+    inner: &Inner,
+    group: usize,
+    batch: &EventBatch,
+    turns: &mut Turns,
+) -> BTreeMap<u32, Vec<Range<usize>>> {
+    let mut matched: BTreeMap<u32, Vec<Range<usize>>> = BTreeMap::new();
+    let mut deliveries = Deliveries::default();
+    let step = MATCHED_EVENTS_MAX.min(turns.events_per_turn);
+    for start in (0..batch.events.len()).step_by(step) {
+        let part = start..batch.events.len().min(start + step);
+        deliveries.clear();
+        inner.state.borrow().groups[group].registry.matches_part(batch, 0, part, &mut deliveries);
+        for of_watcher in deliveries.by_watcher() {
+            let runs = matched.entry(of_watcher[0].watcher).or_default();
+            for position in of_watcher.iter().map(|delivery| delivery.event as usize) {
+                match runs.last_mut() {
+                    Some(run) if run.end == position => run.end += 1,
+                    _ => runs.push(position..position + 1),
+                }
+            }
+        }
+        turns.spend(step + deliveries.len()).await;
+    }
+    matched
+}
+
+/// Adds events to a response; with their previous values if there is a source for them.
+async fn encode(
+    events: &[&Event],
+    previous_source: Option<&dyn HistorySource>,
+    response: &mut LargeResponse,
+) -> Result<(), HistoryFailure> {
+    let Some(history) = previous_source else {
+        events.iter().for_each(|event| response.add(EventRef { event, previous: None }));
+        return Ok(());
+    };
+    let requests: Vec<_> =
+        events.iter().copied().filter(|event| needs_lookup(event)).map(PreviousRequest::of).collect();
+    let values = if requests.is_empty() { Vec::new() } else { history.previous_values(requests).await? };
+    let mut values = values.iter();
+    for event in events {
+        let previous = match &event.previous {
+            _ if event.created => None,
+            Previous::Known(kv) => Some(kv),
+            _ => values.next().expect("every request gets one value").as_ref(),
+        };
+        response.add(EventRef { event, previous });
+    }
+    Ok(())
+}

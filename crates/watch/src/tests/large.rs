@@ -1,0 +1,65 @@
+//! Revisions with more events than one turn delivers.
+
+use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use kvorum_api::prost::Message;
+
+use super::super::{WatchConfig, WatchLimits};
+use super::world::*;
+
+/// The responses for the deletion of `keys` keys, one of which has a value that is too large to be copied.
+async fn deletion(keys: usize, request: WatchCreateRequest, fragment_bytes: usize, turn: usize) -> Vec<WatchResponse> {
+    let limits = WatchLimits { deliveries_per_turn: turn, ..WatchLimits::default() };
+    let world = World::new(WatchConfig { fragment_bytes, limits, ..WatchConfig::default() });
+    let names: Vec<String> = (0..keys).map(|number| format!("{number:04}")).collect();
+    let values = ["v".repeat(20_000), "v".repeat(1000)];
+    world.apply(&names.iter().map(|key| (&key[..], Some(&values[usize::from(key != "0003")][..]))).collect::<Vec<_>>());
+    let mut client = world.client();
+    client.watch(request);
+    assert!(client.next().await.created);
+    world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
+    let mut responses = vec![client.next().await];
+    while responses[responses.len() - 1].fragment {
+        responses.push(client.next().await);
+    }
+    assert_eq!(responses.iter().map(|response| response.events.len()).sum::<usize>(), keys);
+    responses
+}
+
+#[test]
+fn several_turns_give_the_same_responses_as_one() {
+    run(|| async {
+        for (prev_kv, fragment) in [(false, false), (false, true), (true, false), (true, true)] {
+            let request = || WatchCreateRequest { prev_kv, fragment, watch_id: 7, ..all_keys() };
+            let whole = deletion(100, request(), usize::MAX, 1000).await[0].encoded_len();
+            for limit in [1, 300, 50_000].into_iter().chain(whole - 1..whole + 4) {
+                let expected = deletion(100, request(), limit, 1000).await;
+                assert!(deletion(100, request(), limit, 7).await == expected, "{prev_kv} {fragment} {limit}");
+            }
+        }
+    });
+}
+
+#[test]
+fn other_watchers_are_served_meanwhile_and_read_no_history() {
+    run(|| async {
+        let limits = WatchLimits { deliveries_per_turn: 2, ..WatchLimits::default() };
+        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        let names: Vec<String> = (0..200).map(|number| format!("{number:04}")).collect();
+        world.apply(&names.iter().map(|key| (&key[..], Some("v"))).collect::<Vec<_>>());
+        let (mut all, mut other) = (world.client(), world.client());
+        all.watch(all_keys());
+        other.watch(create("other"));
+        assert!(all.next().await.created && other.next().await.created);
+
+        world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
+        while world.store.lock().unwrap().reads == 0 {
+            tokio::task::yield_now().await;
+        }
+        world.put("other", "v");
+        assert_eq!(other.next().await.events.len(), 1);
+        let statistics = world.publisher.statistics();
+        assert_eq!((statistics.slow_watchers, statistics.events_total), (1, 1));
+        assert_eq!(all.next().await.events.len(), 200);
+        assert_eq!(all.next().await.events.len(), 1);
+    });
+}
