@@ -13,7 +13,7 @@ use kvorum_node::consensus::decode_conf_change;
 use kvorum_node::{LeaseTimers, LogEntry, conf_state};
 use kvorum_store::{
     Applied, ApplyFailure, DecodeError, Effects, EventBatch, LeaseChange, MemberChange, Position, Reply, ReplyTo,
-    RequestKind, TokenChange, Writer, decode_deep_request, decode_request,
+    RequestKind, TokenChange, Writer, decode_deep_request, decode_request_into,
 };
 
 use crate::durable::{Append, Commit, Install, SaveFile};
@@ -115,9 +115,11 @@ impl std::fmt::Display for MachineFailure {
 
 impl std::error::Error for MachineFailure {}
 
-/// The decoded content of an entry.
+/// The content of an entry.
+#[derive(Clone, Copy)]
 enum Command {
-    Request(InternalRaftRequest),
+    /// The request is decoded in [`Machine::request`].
+    Request,
     /// A request with transactions nested deeper than this member's clients may send.
     DeepRequest,
     /// A configuration change, or an empty entry.
@@ -133,6 +135,8 @@ pub struct Machine<W> {
     queue: VecDeque<Work>,
     /// The next entry, decoded, if it exceeded the amount that an earlier call was to apply.
     postponed: Option<(LogEntry, Command)>,
+    /// The request of the entry that was taken from the queue last.
+    request: Box<InternalRaftRequest>,
     /// The term in which this member is the leader.
     leading_term: Option<u64>,
     /// The index of the last received database, which contains all entries up to it.
@@ -155,6 +159,7 @@ impl<W> Machine<W> {
             waiter: PhantomData,
             queue: VecDeque::new(),
             postponed: None,
+            request: Box::default(),
             leading_term: None,
             installed_index: 0,
             last_request: None,
@@ -194,7 +199,7 @@ impl<W> Machine<W> {
         };
         let (mut entries, mut is_left) = (0, false);
         while let Some((entry, command)) = self.next_entry(shared)? {
-            if entries == entries_max || (amount == ApplyAmount::Along && command.is_expensive()) {
+            if entries == entries_max || (amount == ApplyAmount::Along && command.is_expensive(&self.request)) {
                 self.postponed = Some((entry, command));
                 is_left = true;
                 break;
@@ -224,9 +229,9 @@ impl<W> Machine<W> {
                 Work::Apply(entry) => {
                     shared.note_taken(&entry);
                     let is_request = entry.kind == raftpb::EntryType::EntryNormal && !entry.data.is_empty();
-                    let command = match is_request.then(|| decode_request(&entry.data)) {
+                    let command = match is_request.then(|| decode_request_into(&entry.data, &mut self.request)) {
                         None => Command::Other,
-                        Some(Ok(request)) => Command::Request(request),
+                        Some(Ok(())) => Command::Request,
                         Some(Err(DecodeError::NestedTooDeeply)) => Command::DeepRequest,
                         Some(Err(error)) => return Err(failure(position(&entry), error)),
                     };
@@ -248,9 +253,7 @@ impl<W> Machine<W> {
         let position = position(entry);
         (self.last_request, self.last_refusal) = (None, None);
         match (entry.kind, command) {
-            (raftpb::EntryType::EntryNormal, Command::Request(request)) => {
-                self.apply_request(now, shared, position, &request, output)
-            }
+            (raftpb::EntryType::EntryNormal, Command::Request) => self.apply_request(now, shared, position, output),
             (raftpb::EntryType::EntryNormal, Command::DeepRequest) => {
                 let (id, outcome) = apply_deep_request(&mut self.writer, position, &entry.data, &mut self.effects)?;
                 self.finish_request(now, shared, id, outcome, output);
@@ -276,9 +279,9 @@ impl<W> Machine<W> {
         now: u64,
         shared: &Shared<W>,
         position: Position,
-        request: &InternalRaftRequest,
         output: &mut MachineOutput<W>,
     ) -> Result<(), MachineFailure> {
+        let request = &*self.request;
         let id = request_id(request);
         // Replies are built only for requests that wait here: not for those of other members, nor for entries that are
         // applied again after a restart.
@@ -407,9 +410,9 @@ fn update_lease_timer(leases: &mut LeaseTimers, now: u64, change: LeaseChange) {
 }
 
 impl Command {
-    fn is_expensive(&self) -> bool {
+    fn is_expensive(self, request: &InternalRaftRequest) -> bool {
         match self {
-            Self::Request(request) => is_expensive(request),
+            Self::Request => is_expensive(request),
             Self::DeepRequest => true,
             Self::Other => false,
         }
@@ -502,7 +505,7 @@ mod tests {
         reversed.reverse();
         let data = Bytes::from(reversed);
 
-        assert_eq!(decode_request(&data), Err(DecodeError::NestedTooDeeply));
+        assert_eq!(kvorum_store::decode_request(&data), Err(DecodeError::NestedTooDeeply));
         let config = kvorum_store::StoreConfig {
             member_id: 1,
             value_budget_bytes: 0,

@@ -83,7 +83,20 @@ pub fn decode_txn(message: &Bytes) -> Result<TxnRequest, DecodeError> {
 /// If it is malformed, so that no member of etcd could apply it. If it is nested too deeply, use
 /// [`decode_deep_request`].
 pub fn decode_request(data: &Bytes) -> Result<InternalRaftRequest, DecodeError> {
-    InternalRaftRequest::decode(data.clone()).or_else(|error| decode_like_etcd(data, error, NESTED_TXNS_MAX))
+    let mut request = InternalRaftRequest::default();
+    decode_request_into(data, &mut request).map(|()| request)
+}
+
+/// Like [`decode_request`], but replaces the content of `request`, which is too large to be moved for every entry.
+///
+/// # Errors
+/// As [`decode_request`].
+pub fn decode_request_into(data: &Bytes, request: &mut InternalRaftRequest) -> Result<(), DecodeError> {
+    request.clear();
+    if let Err(error) = request.merge(data.clone()) {
+        *request = decode_like_etcd(data, error, NESTED_TXNS_MAX)?;
+    }
+    Ok(())
 }
 
 /// Like [`decode_request`], for any nesting depth: members of etcd can be configured to accept more levels than this

@@ -44,7 +44,9 @@ pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable_txn, put_cost, quota_cost,
     txn_cost,
 };
-pub use decode::{DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_txn};
+pub use decode::{
+    DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_request_into, decode_txn,
+};
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError};
 pub use event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
 pub use keyspace::membership_v2::membership_v2_json;

@@ -18,6 +18,10 @@ use super::key_entry::{KeyEntry, head_of};
 /// Maximum number of entries in a chunk. More make insertions in the middle more expensive, fewer make more chunks.
 const CHUNK_KEYS: usize = 64;
 
+/// A search reads the head of the last entry of each group, then those of one group. The loads of each round do not
+/// depend on each other, so the processor waits for memory twice, and not at each of the six steps of a binary search.
+const GROUP_KEYS: usize = 8;
+
 /// The capacity of a chunk grows by this many entries at a time, so that sparse chunks stay small.
 const CHUNK_GROWTH_KEYS: usize = 8;
 
@@ -227,7 +231,9 @@ impl Chunk {
         let Self { entries, shared } = self;
         let head = head_of(key, *shared);
         // Correct only if the key has the shared prefix, which is checked below.
-        let begin = entries.partition_point(|entry| entry.head() < head);
+        let is_below = |entry: &&KeyEntry| entry.head() < head;
+        let group = GROUP_KEYS * entries.iter().skip(GROUP_KEYS - 1).step_by(GROUP_KEYS).filter(is_below).count();
+        let begin = group + entries[group..].iter().take(GROUP_KEYS - 1).filter(is_below).count();
         let same_head = entries[begin..].iter().take_while(|entry| entry.head() == head).count();
         let found = entries[begin..begin + same_head].binary_search_by(|entry| entry.key().cmp(key));
         match found {
