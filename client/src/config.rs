@@ -82,6 +82,7 @@ pub struct Config {
     pub(crate) require_leader: bool,
     pub(crate) reject_old_cluster: bool,
     pub(crate) proxy_from_environment: bool,
+    pub(crate) is_for_diagnosis: bool,
     pub(crate) credentials: Credentials,
     #[cfg(feature = "tls")]
     pub(crate) tls: Option<BuiltTls>,
@@ -128,10 +129,19 @@ impl Config {
             require_leader: true,
             reject_old_cluster: false,
             proxy_from_environment: false,
+            is_for_diagnosis: false,
             credentials: Credentials::None,
             #[cfg(feature = "tls")]
             tls: None,
         }
+    }
+
+    /// Marks the connections, so that a member answers `Report` and `Examine` on them even while other clients must wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_diagnosis(mut self) -> Self {
+        self.is_for_diagnosis = true;
+        self
     }
 
     /// Timeout for every connection attempt (at most 20 s), and for [`crate::Client::connect`] until the first endpoint

@@ -216,7 +216,7 @@ pub struct BuiltTls {
 }
 
 /// Performs the TLS handshake over a stream.
-pub async fn handshake<S>(tls: &BuiltTls, stream: S, host: &str) -> io::Result<TlsStream<S>>
+pub async fn handshake<S>(tls: &BuiltTls, stream: S, host: &str, is_for_diagnosis: bool) -> io::Result<TlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -224,10 +224,15 @@ where
         Some(name) => name.clone(),
         None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
     };
-    let connector = match &tls.files {
+    let mut connector = match &tls.files {
         Some(files) => files.connector().map_err(|error| io::Error::other(error.to_string()))?,
         None => tls.connector.clone(),
     };
+    if is_for_diagnosis {
+        let mut config = ClientConfig::clone(connector.config());
+        config.alpn_protocols.push(kvorum_net::diagnosis_mark::PROTOCOL.to_vec());
+        connector = TlsConnector::from(Arc::new(config));
+    }
     connector.connect(name, stream).await.map_err(explain)
 }
 

@@ -1,7 +1,7 @@
 //! The client side of the server: connection threads and the services they run. In layers from the top; each imports only
 //! those below it:
 //!
-//! 1. [`worker_thread`] starts the connection threads and hands them connections. [`worker`] puts the parts and services of
+//! 1. [`worker_thread`] starts the connection threads, and [`accepting`] hands them connections. [`worker`] puts the parts and services of
 //!    one thread together, and drives them.
 //! 2. [`connection`] serves one client; [`http`] answers its requests that are not gRPC.
 //! 3. [`dispatch`] decides whether a call may be served, and gives its service what it needs, also of the member's
@@ -10,6 +10,7 @@
 //! 5. [`thread`] has the parts that they share: callers, batches of proposals and reads, replies, the watch hub.
 //! 6. [`transport`] reads messages and sends responses.
 
+pub mod accepting;
 pub mod connection;
 pub mod dispatch;
 pub mod http;

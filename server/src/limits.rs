@@ -154,6 +154,15 @@ pub const CONNECTION_STREAMS_MAX: u32 = 65_536;
 /// log could not be written. A process whose limit is not higher does not start.
 pub const RESERVED_DESCRIPTORS: usize = 150;
 
+/// When no connection has closed for this long at the limit of client connections, only the newest
+/// [`WAITING_CONNECTIONS_MAX`] of a port keep waiting. Older ones are closed.
+pub const CONNECTION_STANDSTILL: Duration = Duration::from_secs(1);
+pub const WAITING_CONNECTIONS_MAX: usize = 16;
+
+/// Connections for a diagnosis that are served while others wait, and for how long each. Further ones wait too.
+pub const DIAGNOSIS_CONNECTIONS_MAX: usize = 8;
+pub const DIAGNOSIS_CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
+
 /// File descriptors of one connection thread's runtime.
 pub const THREAD_DESCRIPTORS: usize = 4;
 

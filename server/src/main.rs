@@ -17,6 +17,7 @@ use kvorum_config::{self as config, Command, Config, Failure, Notice};
 use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
 use kvorum_server::start::Running;
+use kvorum_server::start::last_error;
 use rustix::process::Signal;
 
 use signals::StopRequests;
@@ -159,10 +160,11 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
             greeting::show_when_ready(&running, config);
             let member = ("local-member-id", Value::Text(to_hex(running.core().config.member_id)));
             log::emit(Level::Info, "now serving peer/client/metrics", &[vec![member], config.url_fields()].concat());
-            run(running, stop_requests)
+            run(running, config, stop_requests)
         }
         Err(error) => {
             log::emit(Level::Fatal, "failed to start", &with_hint(error.to_string(), Some(config)));
+            last_error::tell(config, &last_error::configured_others(config), &error.to_string());
             ExitCode::FAILURE
         }
     }
@@ -174,10 +176,11 @@ fn with_hint(error: String, config: Option<&Config>) -> Vec<(&'static str, Value
 }
 
 /// Runs until a signal or a failure, then shuts down cleanly.
-fn run(mut running: Running, mut stop_requests: StopRequests) -> ExitCode {
+fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests) -> ExitCode {
     let lifecycle = Arc::clone(&running.core().lifecycle);
     systemd::notify_when_ready(Arc::clone(&lifecycle), Arc::clone(&running.core().records.turns));
     let signal = wait_for_stop_request(&lifecycle, &mut stop_requests);
+    let others = last_error::others_of(&running);
     running.stop();
     match running.wait() {
         Ok(()) => {
@@ -188,7 +191,8 @@ fn run(mut running: Running, mut stop_requests: StopRequests) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(reason) => {
-            log::emit(Level::Fatal, "the member stopped", &[("error", Value::Text(reason))]);
+            log::emit(Level::Fatal, "the member stopped", &[("error", Value::Text(reason.clone()))]);
+            last_error::tell(config, &others, &reason);
             ExitCode::FAILURE
         }
     }

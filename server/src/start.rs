@@ -8,6 +8,8 @@ mod client_port;
 #[doc(hidden)]
 pub mod descriptors;
 mod discovery_service;
+#[doc(hidden)]
+pub mod last_error;
 mod outlook;
 mod ports;
 #[doc(hidden)]
@@ -157,11 +159,10 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         folder_lock: opened.lock,
     })?;
     running.start_compactions(config)?;
-    let open = running.start_workers(&workers, worker_count(config), metrics)?;
+    let open = running.start_workers(&workers, worker_count(config), metrics.into_iter().chain(clients).collect())?;
     let client_port = PendingClientPort {
         lifecycle: Arc::clone(&core.lifecycle),
         quota_alarm: Arc::clone(&core.quota_alarm),
-        listeners: clients,
         open,
         urls: urls.clone(),
     };
@@ -259,6 +260,7 @@ fn core_config(config: &Config, member_id: u64, cluster_id: u64) -> CoreConfig {
         reported_quota: config.store.reported_quota(),
         backend_batch_limit: clamp(config.store.backend_batch_limit).max(1),
         has_auto_compaction: config.store.auto_compaction != AutoCompaction::Off,
+        is_forced: config.cluster.force_new_cluster,
         feature_gates: config.feature_gates.listed().collect(),
         stop_grpc_service_on_defrag: config.feature_gates.stop_grpc_service_on_defrag,
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),

@@ -84,7 +84,11 @@ impl HttpConnection {
         let stream = dial(endpoint, config).await.map_err(|error| error.to_string())?;
         let activity = Arc::new(Activity::new());
         let (socket, flusher) = gather(stream, Arc::clone(&activity));
-        let (sender, h2_connection) = h2::client::Builder::new()
+        let mut builder = h2::client::Builder::new();
+        if config.is_for_diagnosis {
+            builder.max_header_list_size(kvorum_net::diagnosis_mark::HEADER_LIST_BYTES);
+        }
+        let (sender, h2_connection) = builder
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -6,12 +6,13 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::hmac;
+use aws_lc_rs::{digest, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
 use kvorum_base::golang::parse_duration;
+use kvorum_base::ids::bytes_to_hex;
 use kvorum_net::keys::{Curve, Hash, Key, KeyKind, Signing, private_key, public_key};
 
 /// etcd's default for `ttl`.
@@ -139,6 +140,16 @@ impl Jwt {
         token.push('.');
         token.push_str(&URL_SAFE_NO_PAD.encode(signature));
         Ok(token)
+    }
+
+    /// The method, and two bytes of a digest of the key: enough to tell keys apart, too few to confirm a guessed secret.
+    pub fn describe(&self) -> String {
+        let public = match &self.key {
+            TokenKey::Hmac(key) => hmac::sign(key, b"").as_ref().to_vec(),
+            TokenKey::Private(key, _) | TokenKey::Public(key, _) => key.encode_public().unwrap_or_default(),
+        };
+        let digest = digest::digest(&digest::SHA256, &public);
+        format!("jwt,sign-method={},key-digest={}", self.method.name, bytes_to_hex(&digest.as_ref()[..2]))
     }
 
     /// Returns the content of a token if it is signed with our key and currently valid.

@@ -14,10 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::{digest, rand};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue};
 use kvorum_api::EtcdError;
 use kvorum_base::ids::bytes_to_hex;
-use kvorum_store::{Caller, Reader, TokenChange};
+use kvorum_store::{AuthState, Caller, Reader, TokenChange};
+use parking_lot::Mutex;
 
 use crate::limits::REFUSAL_LINES_PER_SECOND_MAX;
 use jwt::{Claims, Jwt};
@@ -33,6 +36,9 @@ const BCRYPT_COST_DEFAULT: u32 = 10;
 
 /// Random letters at the start of a simple token.
 const TOKEN_LETTERS: usize = 16;
+
+/// Followed by the user in base64, a dot, and the password in base64.
+const PASSWORD_PREFIX: &str = "Password ";
 
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +94,17 @@ impl Credentials {
         self.token.as_ref()
     }
 
+    /// Whether the token claims to be a password, which only the diagnosis accepts.
+    pub fn has_password(&self) -> bool {
+        self.token().is_some_and(|token| token.starts_with(PASSWORD_PREFIX))
+    }
+
+    fn user_and_password(&self) -> Option<(String, String)> {
+        let (user, password) = self.token()?.strip_prefix(PASSWORD_PREFIX)?.split_once('.')?;
+        let text = |encoded| String::from_utf8(STANDARD.decode(encoded).ok()?).ok();
+        Some((text(user)?, text(password)?))
+    }
+
     /// The token itself. A header that is not text cannot hold a valid token and counts as an empty one, which is
     /// refused as well.
     pub fn token(&self) -> Option<&str> {
@@ -121,6 +138,8 @@ pub struct Authenticator {
     /// threads wait for it.
     pub refusals: RepeatLimit,
     pub bcrypt_cost: u32,
+    /// A digest of the last correct password with its hash: a diagnosis makes several calls.
+    last_password: Mutex<Vec<u8>>,
 }
 
 impl Authenticator {
@@ -147,6 +166,7 @@ impl Authenticator {
             signatures,
             refusals: RepeatLimit::per_second(REFUSAL_LINES_PER_SECOND_MAX),
             bcrypt_cost: usable.unwrap_or(BCRYPT_COST_DEFAULT),
+            last_password: Mutex::default(),
         })
     }
 
@@ -219,6 +239,29 @@ impl Authenticator {
                 let claims = claims.ok_or(EtcdError::InvalidAuthToken)?;
                 Ok(VerifiedToken::Jwt(claims.user.as_str().into(), Arc::new(claims)))
             }
+        }
+    }
+
+    /// Identifies a caller [with a password](Credentials::has_password) by this member's copy of the users, which may be old.
+    pub async fn verify_password(&self, auth: &AuthState, credentials: &Credentials) -> Result<Identity, EtcdError> {
+        let allowed = credentials.user_and_password().filter(|_| !matches!(self.tokens, Tokens::None));
+        let (user, password) = allowed.ok_or(EtcdError::AuthFailed)?;
+        let hash = auth.password_hash(&user)?.ok_or(EtcdError::AuthFailed)?.to_vec();
+        let digest = digest::digest(&digest::SHA256, &[&hash, password.as_bytes()].concat()).as_ref().to_vec();
+        let is_known = *self.last_password.lock() == digest;
+        if !is_known && !self.passwords.run(move || passwords::is_password(&password, &hash)).await? {
+            return Err(EtcdError::AuthFailed);
+        }
+        *self.last_password.lock() = digest;
+        Ok(Identity { user: user.into(), revision: auth.revision() })
+    }
+
+    /// The same on members that accept each other's tokens. Shows no key.
+    pub fn describe_tokens(&self) -> String {
+        match &self.tokens {
+            Tokens::None => String::new(),
+            Tokens::Simple(_) => "simple".to_owned(),
+            Tokens::Jwt(jwt) => jwt.describe(),
         }
     }
 

@@ -2,7 +2,7 @@
 //! and parse input alike.
 //!
 //! In reading order: name lookups and TCP connections ([`lookup`]), Unix sockets (`local`),
-//! write batching ([`gathering`]) and header compression
+//! the mark of connections for a diagnosis ([`diagnosis_mark`]), write batching ([`gathering`]) and header compression
 //! ([`hpack`]). With the feature `tls`: files of certificates and keys (`pem`, `keys`, `certificate`, `identity`) and
 //! their verification (`trust`, `signatures`), all over calls to AWS-LC (`aws_lc`), and a byte stream with or without TLS
 //! (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others connect to:
@@ -27,6 +27,7 @@ pub mod bursts;
 pub mod certificate;
 #[cfg(feature = "member")]
 pub mod client_socket;
+pub mod diagnosis_mark;
 #[cfg(feature = "dns")]
 pub mod dns;
 pub mod gathering;

@@ -23,6 +23,8 @@ pub struct Reading {
     processor: ProcessorTime,
     log_syncs: u64,
     log_sync_microseconds: u64,
+    commits: u64,
+    commit_microseconds: u64,
     logins: u64,
     login_microseconds: u64,
     leases_granted: u64,
@@ -53,6 +55,12 @@ impl Readings {
             readings.pop_front();
         }
         readings.push_back(reading);
+    }
+
+    /// How many commits the database had in the time of [`Self::since_oldest`], and their microseconds.
+    pub fn commits_since_oldest(&self, metrics: &Metrics) -> (u64, u64) {
+        let (then, now) = (self.0.lock().front().copied().unwrap_or_default(), &metrics.backend_commit_seconds);
+        (now.count().saturating_sub(then.commits), now.sum_millionths().saturating_sub(then.commit_microseconds))
     }
 
     /// The last minute, or less after a start.
@@ -94,6 +102,8 @@ impl Reading {
             },
             log_syncs: metrics.wal_fsync_seconds.count(),
             log_sync_microseconds: metrics.wal_fsync_seconds.sum_millionths(),
+            commits: metrics.backend_commit_seconds.count(),
+            commit_microseconds: metrics.backend_commit_seconds.sum_millionths(),
             logins,
             login_microseconds,
             leases_granted: metrics.lease_granted_total.value(),

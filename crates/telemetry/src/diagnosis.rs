@@ -65,6 +65,8 @@ pub fn check(request: &ExamineRequest) -> Result<(), String> {
             report.members.len(),
             report.contacts.len(),
             report.settings.len(),
+            report.late_followers.len(),
+            report.last_errors.len(),
             report.failed_calls.len() / 2,
         ]
     });

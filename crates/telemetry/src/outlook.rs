@@ -5,6 +5,7 @@
 //!   are not the member's own counters, and [`forecast`] adds the time left and writes the log.
 //! - [`incidents`]: the list of the last hour and its sentences; [`journal`] keeps it across restarts.
 //! - [`findings`]: both, for all members of a cluster.
+//! - [`others`]: what the member has noticed about the other members.
 //!
 //! Only [`system`], [`certificates`] and [`journal`] touch files, and never while they hold a lock that a reader needs.
 
@@ -13,6 +14,7 @@ pub mod findings;
 pub mod forecast;
 pub mod incidents;
 pub mod journal;
+pub mod others;
 pub mod reserves;
 pub mod system;
 #[cfg(test)]
@@ -48,6 +50,7 @@ pub struct Measured {
 pub struct OutlookRecords {
     pub measured: Mutex<Measured>,
     pub incidents: Mutex<Incidents>,
+    pub others: Mutex<others::Others>,
     /// Bytes of unread replies and incomplete requests, by connection thread.
     buffered: Vec<AtomicU64>,
 }
@@ -55,7 +58,7 @@ pub struct OutlookRecords {
 impl OutlookRecords {
     pub fn new(threads: usize) -> Self {
         let buffered = (0..threads).map(|_| AtomicU64::default()).collect();
-        Self { measured: Mutex::default(), incidents: Mutex::default(), buffered }
+        Self { measured: Mutex::default(), incidents: Mutex::default(), others: Mutex::default(), buffered }
     }
 
     /// `now` is in milliseconds since 1970.

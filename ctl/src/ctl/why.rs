@@ -1,6 +1,7 @@
 //! `why`: says in sentences what is wrong in the cluster, and what to do.
 
 mod asking;
+mod outside;
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ pub const COMMAND: Command = Command {
     about: "Say what is wrong in the cluster, why it is slow, and what to do",
     long: "Say what is wrong in the cluster, why it is slow, and what to do, most important first, followed by the slowest\n\
            requests of the last minutes. All endpoints are asked, and the members ask each other; a member that the others\n\
-           do not reach is asked at its advertised client URL. With authentication, this needs the role root.\n\n\
+           do not reach is asked at its advertised client URL. With authentication, this needs the role root.\n\
+           If no member answers, it says what it saw at each endpoint.\n\n\
            The exit code is 0 if nothing is wrong (there may be notices), 10 after a warning, 11 if something critical is\n\
            wrong, such as no leader, and 1 or 2 if no member could be asked.",
     examples: &[
@@ -44,6 +46,9 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     session::block_on(async {
         let answer = asking::examine(&settings).await?;
         settings.printer.print(&answer)?;
+        if answer.findings.iter().any(|finding| finding.cause == outside::NO_REPORT) {
+            return Err(Failure::silent(EXIT_ERROR));
+        }
         match answer.findings.iter().map(Finding::severity).max() {
             Some(Severity::Critical) => Err(Failure::silent(EXIT_CRITICAL)),
             Some(Severity::Warning) => Err(Failure::silent(EXIT_WARNING)),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
 use http::{HeaderValue, Request};
-use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::Credentials;
 use kvorum_net::bursts::{self, Bodies, Body};
 use kvorum_net::client_socket::ClientSocket;
@@ -23,7 +23,7 @@ use kvorum_net::stream::Stream;
 use kvorum_net::tls::Accepted;
 use tokio::net::TcpStream;
 
-use crate::front::dispatch::Dispatcher;
+use crate::front::dispatch::{Dispatcher, is_diagnosis};
 use crate::front::http::context::HttpContext;
 use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
@@ -87,14 +87,14 @@ pub async fn serve(
             (stream, protocol.as_deref() == Some(HTTP2))
         }
         (_, preface) => {
-            let has_calls = matches!(serves, PortContent::Everything | PortContent::Calls);
+            let has_calls = matches!(serves, PortContent::Everything | PortContent::Calls | PortContent::Diagnosis);
             (Stream::Plain(stream), preface == Protocol::Http2 && has_calls)
         }
     };
     let http = HttpContext { dispatcher, config, info: info.into(), buffered, client: None };
     if is_http2 {
         serve_http2(http, stream).await;
-    } else if serves != PortContent::Calls {
+    } else if !matches!(serves, PortContent::Calls | PortContent::Diagnosis) {
         http1::serve(http, stream).await;
     }
 }
@@ -209,7 +209,7 @@ fn begin_call(
     let answer_type = headers.answer_type();
     let is_page = match info.serves {
         PortContent::Everything => info.is_secure && answer_type.is_none(),
-        PortContent::Calls => false,
+        PortContent::Calls | PortContent::Diagnosis => false,
         PortContent::Pages | PortContent::Metrics => true,
     };
     if is_page {
@@ -225,6 +225,9 @@ fn begin_call(
     let Some(method) = GrpcMethod::from_path(path) else {
         return respond.fail(&Status::unimplemented(path, GrpcMethod::has_service));
     };
+    if info.serves == PortContent::Diagnosis && !is_diagnosis(method) {
+        return respond.fail(&Status::new(Code::Unavailable, "this connection serves only the diagnosis"));
+    }
     if headers.client_api_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
         return respond.fail(&EtcdError::InvalidClientAPIVersion.into());
     }

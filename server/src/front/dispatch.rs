@@ -73,7 +73,10 @@ impl Dispatcher {
         let this = Rc::clone(self);
         tokio::task::spawn_local(async move {
             let began = Instant::now();
-            let identity = this.context.callers.identify(&call.credentials).await;
+            let identity = match is_diagnosis(call.method) {
+                true => this.context.callers.identify_for_diagnosis(&call.credentials).await,
+                false => this.context.callers.identify(&call.credentials).await,
+            };
             this.admit(call, identity, began.elapsed(), message, respond);
         });
     }
@@ -161,7 +164,7 @@ impl Dispatcher {
     async fn answer(&self, call: &Call, message: Bytes) -> Result<Bytes, Status> {
         let CallContext { core, callers, .. } = &*self.context;
         let Resources { dialer, defragmentation, answers, .. } = &*self.resources;
-        let diagnostics = Diagnostics { core, dialer, answers };
+        let diagnostics = Diagnostics { core, dialer, answers, has_password: call.credentials.has_password() };
         match call.method {
             M::LeaseGrant => lease::grant(core, call, message).await,
             M::LeaseRevoke => lease::revoke(core, call, message).await,
@@ -281,6 +284,11 @@ fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
 fn lacks_leader(core: &Core, call: &Call) -> bool {
     let is_for_operators = || tells_state(call.method) || matches!(call.method, M::HealthWatch | M::Snapshot);
     core.leader() == 0 && (call.require_leader || (core.lifecycle.refuses_clients() && !is_for_operators()))
+}
+
+/// The calls of `kvorumctl why`, which work before the member is ready, and with a password instead of a login.
+pub fn is_diagnosis(method: GrpcMethod) -> bool {
+    matches!(method, M::Report | M::Examine)
 }
 
 /// Whether a unary call only asks how the member is doing.

@@ -101,6 +101,8 @@ pub struct CoreConfig {
     pub reported_quota: i64,
     pub backend_batch_limit: usize,
     pub has_auto_compaction: bool,
+    /// `--force-new-cluster`
+    pub is_forced: bool,
     /// Name, stage and state of each feature gate.
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,
     /// Whether the gRPC health service reports NOT_SERVING during a defragmentation.

@@ -12,10 +12,12 @@ use kvorum_base::ids::to_hex;
 use kvorum_base::units;
 use kvorum_disk::LmdbBackend;
 use kvorum_disk::lmdb::SHRINK_SPARE_BYTES;
+use kvorum_node::PeerProgress;
 use kvorum_replica::stalls::Stuck;
 use kvorum_telemetry::outlook::certificates::SecurePorts;
 use kvorum_telemetry::outlook::forecast::Forecast;
 use kvorum_telemetry::outlook::journal::Journal;
+use kvorum_telemetry::outlook::others::Follower;
 use kvorum_telemetry::outlook::reserves::{self, reserve};
 use kvorum_telemetry::outlook::system::System;
 use kvorum_telemetry::outlook::{Measured, OutlookRecords, label};
@@ -121,6 +123,7 @@ impl Observer {
                 }
                 self.note_states();
                 self.note_counters();
+                self.note_followers();
                 if judged.elapsed() >= MEASURING_INTERVAL {
                     judged = ticked;
                     self.judge_reserves();
@@ -168,6 +171,20 @@ impl Observer {
             incidents.observe(kind, now, state.map(|(time, detail)| (before(now, time), detail)));
         }
         incidents.forget_old(now);
+    }
+
+    fn note_followers(&self) {
+        let core = &self.core;
+        let (commit_index, progress) = (core.status.commit_index(), core.raft().consensus().progress());
+        let connected = progress.into_iter().filter(|peer| core.peer_up_milliseconds(peer.member_id).is_some());
+        let follower = |peer: PeerProgress| Follower {
+            member_id: peer.member_id,
+            matched_index: peer.matched,
+            needs_database: peer.in_snapshot,
+        };
+        let followers: Vec<Follower> =
+            connected.filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
+        self.files.records.others.lock().observe(core.now(), commit_index, followers.into_iter());
     }
 
     fn note_counters(&mut self) {

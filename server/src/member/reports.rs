@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::{join, join_all, select_ok};
 use kvorum_api::etcdserverpb;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, Contact, MemberReport, ReportRequest, ReportResponse, SlowRequestsRequest,
-    SlowRequestsResponse, Stall,
+    ActivityRequest, ActivityResponse, Contact, LastError, MemberReport, ReportRequest, ReportResponse,
+    SlowRequestsRequest, SlowRequestsResponse, Stall,
 };
 use kvorum_base::ids::to_hex;
 use kvorum_peer::Dialer;
@@ -54,7 +54,8 @@ pub async fn own(core: &Core) -> MemberReport {
         is_learner: member.is_learner,
     };
     let period = Duration::from_millis(activity.condition.map_or(0, |condition| condition.milliseconds.into()));
-    MemberReport {
+    let (database_commits, database_commit_microseconds) = core.records.readings.commits_since_oldest(&core.metrics);
+    let mut report = MemberReport {
         cluster_id: core.config.cluster_id,
         activity: Some(activity),
         slow_requests: diagnostics::slow_requests(core, &SLOW_REQUESTS),
@@ -71,14 +72,29 @@ pub async fn own(core: &Core) -> MemberReport {
             format!("--quota-backend-bytes={}", core.config.reported_quota),
             format!("--max-request-bytes={}", core.config.max_request_bytes),
             format!("--max-txn-ops={}", core.config.max_txn_ops),
+            format!("--auto-compaction-retention={}", if core.config.has_auto_compaction { "(set)" } else { "0" }),
+            format!("--auth-token={}", core.authenticator.describe_tokens()),
         ],
         outlook: Some(core.records.outlook.report(diagnostics::unix_now())),
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.has_auto_compaction,
         recent_sync_microseconds: u64::try_from(core.sync_time().as_micros()).unwrap_or(u64::MAX),
+        auth_revision: auth_revision(core),
+        is_not_serving: !core.lifecycle.is_ready() || core.lifecycle.refuses_clients(),
+        is_forced: core.config.is_forced,
+        database_commits,
+        database_commit_microseconds,
         ..MemberReport::default()
-    }
+    };
+    core.records.outlook.others.lock().fill(core.now(), &mut report);
+    report
+}
+
+/// 0 while authentication is disabled.
+pub fn auth_revision(core: &Core) -> u64 {
+    let auth = core.reader.auth();
+    if auth.is_enabled() { auth.revision() } else { 0 }
 }
 
 fn contact(peer: &PeerMetrics) -> Contact {
@@ -199,6 +215,12 @@ fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberRepo
 pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request: bytes::Bytes) -> Option<Vec<u8>> {
     let reports = match method {
         "Report" => vec![own(core).await],
+        "LastError" => {
+            let error = LastError::decode(request).ok()?;
+            core.reader.members().members.get(&error.member_id)?;
+            core.records.outlook.others.lock().note_last_error(core.now(), &error);
+            return Some(Vec::new());
+        }
         "Relay" => {
             let wanted = RelayRequest::decode(request).ok()?.member_id;
             let member = core.reader.members().members.get(&wanted).cloned()?;

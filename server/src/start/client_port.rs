@@ -5,11 +5,11 @@ use std::sync::Arc;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, watch};
 use tracing::info;
 
 use crate::front::transport::{Access, ConnectionConfig};
-use crate::front::worker_thread::{Listeners, WorkerOptions};
+use crate::front::worker_thread::WorkerOptions;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::quota_alarm::QuotaAlarm;
@@ -17,22 +17,21 @@ use crate::start::descriptors;
 use crate::start::ports::PortUrls;
 use kvorum_config::Config;
 
-/// A bound client port that does not accept connections yet.
+/// A bound client port whose connections still wait.
 pub struct PendingClientPort {
     pub lifecycle: Arc<Lifecycle>,
     pub quota_alarm: Arc<QuotaAlarm>,
-    pub listeners: Listeners,
-    /// Passes the listeners to the thread that accepts connections.
-    pub open: oneshot::Sender<Listeners>,
+    /// Tells the thread that accepts connections.
+    pub open: watch::Sender<bool>,
     pub urls: PortUrls,
 }
 
 impl PendingClientPort {
-    /// Starts to accept client connections.
+    /// Starts to serve client connections.
     pub fn start_serving(self) {
         self.quota_alarm.set_serving();
         // During shutdown no thread accepts connections any more.
-        if self.lifecycle.is_stopping() || self.open.send(self.listeners).is_err() {
+        if self.lifecycle.is_stopping() || self.open.send(true).is_err() {
             return;
         }
         info!("ready to serve client requests");

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use tracing::info;
 
+use crate::front::accepting::Listeners;
 use crate::front::connection::PROTOCOLS;
 use crate::front::transport::{Port, PortContent};
-use crate::front::worker_thread::Listeners;
 use crate::start::StartError;
 use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::{Scheme, Url};
@@ -86,6 +86,11 @@ impl Ports {
             dialer: Dialer::new(peer_options).map_err(StartError)?.from_address(config.local_peer_address()),
         })
     }
+}
+
+/// A dialer for a member that has failed. Generates no certificate: the data directory may not be its own.
+pub fn dialer_without_files(config: &Config) -> Option<Dialer> {
+    Some(Dialer::new(config.listen.peer_tls.clone()).ok()?.from_address(config.local_peer_address()))
 }
 
 fn client_options(config: &Config) -> Result<TlsOptions, StartError> {

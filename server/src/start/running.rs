@@ -7,11 +7,12 @@ use std::thread::JoinHandle;
 
 use kvorum_base::scheduling;
 use kvorum_base::urls::Url;
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tracing::info;
 
+use crate::front::accepting::Listeners;
 use crate::front::resources::Resources;
-use crate::front::worker_thread::{self, Listeners, WorkerOptions};
+use crate::front::worker_thread::{self, WorkerOptions};
 use crate::member::background::{self, BackendThread};
 use crate::member::core::Core;
 use crate::member::housekeeping::Housekeeping;
@@ -98,16 +99,16 @@ impl Running {
         }
     }
 
-    /// Starts the connection threads. They accept connections on the metrics ports at once, and on the client ports
-    /// after these are sent through the returned channel.
+    /// Starts the connection threads. They serve the metrics ports at once, and the client ports when true is sent
+    /// through the returned channel.
     pub(super) fn start_workers(
         &mut self,
         options: &WorkerOptions,
         count: usize,
-        metrics: Listeners,
-    ) -> Result<oneshot::Sender<Listeners>, StartError> {
-        let (open, later) = oneshot::channel();
-        let workers = worker_thread::start_all(&self.core, &self.resources, metrics, later, count, options)
+        listeners: Listeners,
+    ) -> Result<watch::Sender<bool>, StartError> {
+        let (open, serving) = watch::channel(false);
+        let workers = worker_thread::start_all(&self.core, &self.resources, listeners, serving, count, options)
             .map_err(|error| StartError::new("cannot start the connection threads", error))?;
         self.threads.extend(workers);
         for url in &self.urls.metrics {

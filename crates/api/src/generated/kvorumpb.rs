@@ -689,9 +689,54 @@ pub struct MemberReport {
     /// The moving average of about the last 16 syncs of the log.
     #[prost(uint64, tag = "17")]
     pub recent_sync_microseconds: u64,
+    /// 0 while authentication is disabled.
+    #[prost(uint64, tag = "18")]
+    pub auth_revision: u64,
+    /// It has not begun to serve clients since its start, or refuses them because another cluster has replaced its own.
+    #[prost(bool, tag = "19")]
+    pub is_not_serving: bool,
+    /// On a leader: members that lack entries which were committed more than a second ago.
+    #[prost(message, repeated, tag = "20")]
+    pub late_followers: ::prost::alloc::vec::Vec<LateFollower>,
+    /// What other members said when they last failed.
+    #[prost(message, repeated, tag = "21")]
+    pub last_errors: ::prost::alloc::vec::Vec<LastError>,
+    /// This process was started with --force-new-cluster; and how many removed members have called it in its first hour.
+    #[prost(bool, tag = "22")]
+    pub is_forced: bool,
+    #[prost(uint32, tag = "23")]
+    pub removed_callers: u32,
+    /// The commits of the database in the last minute, and how long they took together.
+    #[prost(uint64, tag = "24")]
+    pub database_commits: u64,
+    #[prost(uint64, tag = "25")]
+    pub database_commit_microseconds: u64,
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LateFollower {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// How many committed entries it lacks, and for how long at least it has lacked one of them while it was connected.
+    #[prost(uint64, tag = "2")]
+    pub entries: u64,
+    #[prost(uint64, tag = "3")]
+    pub milliseconds: u64,
+    /// The leader sends it the whole database.
+    #[prost(bool, tag = "4")]
+    pub needs_database: bool,
+}
+/// Why a member stopped, or did not start. It tells the others before its process ends.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastError {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub age_milliseconds: u64,
 }
 /// Calls with the same error.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

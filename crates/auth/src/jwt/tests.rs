@@ -32,6 +32,7 @@ fn tokens_of_each_method_can_be_verified_with_the_public_key_alone() {
         let both = [("sign-method", method), ("priv-key", &private[..]), ("pub-key", &public[..]), ("ttl", "1m")];
         let signer = from(&both).unwrap_or_else(|error| panic!("{method}: {error}"));
         let verifier = from(&[both[0], both[2]]).unwrap_or_else(|error| panic!("{method}: {error}"));
+        assert_eq!(signer.describe(), verifier.describe());
         let token = signer.sign("alice", 7).expect("a token");
         for jwt in [&signer, &verifier] {
             let claims = jwt.verify(&token).unwrap_or_else(|| panic!("{method}: {token}"));
@@ -229,4 +230,14 @@ fn damaged_keys_are_refused_and_never_panic() {
             drop(read("pub-key", &damaged));
         }
     }
+}
+
+#[test]
+fn different_keys_are_described_differently() {
+    let secret = |name| from(&[("sign-method", "HS256"), ("priv-key", &pem(name))]).expect("a secret").describe();
+    assert_ne!(secret("ed25519"), secret("p256-sec1"));
+    let encoded = |name| public_key(&std::fs::read(pem(name)).expect("a file")).expect("a key").encode_public();
+    assert!(
+        encoded("p256-public").is_some_and(|der| der.len() == 91) && encoded("p256-public") != encoded("p384-public")
+    );
 }

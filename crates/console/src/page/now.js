@@ -278,7 +278,7 @@ function showDiagnosis({ findings = [], summary, checked, not_checked }, members
       h(
         "li",
         { class: `message ${severities[severity][0]}`, "data-cause": cause },
-        h("b", {}, severities[severity][1], number(member_id) > 0 && ` · ${nameOf(members, member_id)}`),
+        h("b", {}, severities[severity][1], aboutWhom(summary, number(member_id) > 0 && nameOf(members, member_id))),
         " ",
         summary,
         " ",
@@ -287,6 +287,8 @@ function showDiagnosis({ findings = [], summary, checked, not_checked }, members
     ),
   );
 }
+
+const aboutWhom = (summary, name) => name && !summary.includes(name) && ` · ${name}`;
 
 /** Text with commands between backquotes. */
 const withCode = (text) => text.split("`").map((part, index) => (index % 2 === 1 ? h("code", {}, part) : part));

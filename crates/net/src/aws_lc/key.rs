@@ -162,6 +162,16 @@ impl Key {
         unsafe { sys::BN_num_bits(sys::RSA_get0_e(sys::EVP_PKEY_get0_RSA(self.as_ptr()))) }
     }
 
+    /// The public key as a SubjectPublicKeyInfo in DER.
+    #[must_use]
+    pub fn encode_public(&self) -> Option<Vec<u8>> {
+        // SAFETY: the key is live; without a buffer, only the length is returned.
+        let mut der = vec![0; usize::try_from(unsafe { sys::i2d_PUBKEY(self.as_ptr(), null_mut()) }).ok()?];
+        let mut end = der.as_mut_ptr();
+        // SAFETY: the buffer has that length.
+        (unsafe { sys::i2d_PUBKEY(self.as_ptr(), &raw mut end) } > 0).then_some(der)
+    }
+
     /// Whether both have the same public key.
     #[must_use]
     pub fn matches(&self, other: &Self) -> bool {

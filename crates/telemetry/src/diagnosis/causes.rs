@@ -18,6 +18,11 @@ const SLOW_RECENT_SYNC_MICROSECONDS: u64 = 75_000;
 const SYNCS_MIN: u64 = 15;
 const FEW_SYNCS_MICROSECONDS_MIN: u64 = 1_000_000;
 
+/// Commits take longer under load, so they are compared with those of the fastest member.
+const SLOW_COMMIT_MICROSECONDS: u64 = 150_000;
+const COMMITS_MICROSECONDS_MIN: u64 = 3_000_000;
+const COMMITS_MIN: u64 = 4;
+
 /// A member's network is slow if its fastest connection is this slow, and this many times slower than others in the cluster.
 const SLOW_ROUND_TRIP_MICROSECONDS: u64 = 25_000;
 const SLOWER_THAN_OTHERS: u64 = 4;
@@ -70,6 +75,7 @@ const OWN_PERCENT: u64 = 15;
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     let mut found = Vec::new();
     found.extend(slow_disks(cluster));
+    found.extend(slow_database_disks(cluster));
     found.extend(slow_network(cluster).or_else(|| lossy_network(cluster)));
     found.extend(huge_ranges(cluster));
     found.extend(huge_deletes(cluster));
@@ -97,7 +103,7 @@ fn measured(condition: &Condition) -> u64 {
 }
 
 /// How long the syncs of a member take, if that is too long. On a busy member, the average of the minute follows late.
-fn slow_syncs((member, report): (&MemberActivity, &MemberReport)) -> Option<String> {
+pub fn slow_syncs((member, report): (&MemberActivity, &MemberReport)) -> Option<String> {
     let condition = member.condition?;
     let (syncs, total) = (condition.log_syncs, condition.log_sync_microseconds);
     let (average, is_long) = (total.checked_div(syncs)?, total >= FEW_SYNCS_MICROSECONDS_MIN);
@@ -138,6 +144,30 @@ fn slow_disks(cluster: &Cluster) -> Vec<Suspicion> {
         }
         let explains = &["leader-changes", "failing-requests", "lagging-member"];
         Some(Suspicion { member_id: member.member_id, explains, ..cause("slow-disk", cost, summary, advice) })
+    };
+    cluster.reporting().filter_map(suspicion).collect()
+}
+
+/// The log may be on another disk, or idle while the member waits for a database.
+fn slow_database_disks(cluster: &Cluster) -> Vec<Suspicion> {
+    let average = |report: &MemberReport| {
+        (report.database_commits >= COMMITS_MIN).then(|| report.database_commit_microseconds / report.database_commits)
+    };
+    let fastest = cluster.reporting().filter_map(|(_, report)| average(report)).min();
+    let suspicion = |(member, report): (&MemberActivity, &MemberReport)| {
+        let (own, fastest) = (average(report)?, fastest?);
+        let is_slow = own >= SLOW_COMMIT_MICROSECONDS.max(fastest.saturating_mul(SLOWER_THAN_OTHERS))
+            && report.database_commit_microseconds >= COMMITS_MICROSECONDS_MIN;
+        let summary = format!(
+            "The disk of {} is slow: a commit of its database took {} on average in the last minute, and {} on another member.",
+            cluster.name(member.member_id),
+            took(own),
+            took(fastest)
+        );
+        let advice =
+            "Look for what else uses the disk of --data-dir (`iostat -x 1`), or a limit of the cloud provider.";
+        (is_slow && slow_syncs((member, report)).is_none())
+            .then(|| Suspicion { member_id: member.member_id, ..cause("slow-disk", 0, summary, advice) })
     };
     cluster.reporting().filter_map(suspicion).collect()
 }
@@ -443,7 +473,13 @@ fn busy_processors(cluster: &Cluster) -> Vec<Suspicion> {
             condition.processors,
             processors(others)
         );
-        let advice = if others > own {
+        let is_machine_idle = (own + others) * 2 < measured(condition) * u64::from(condition.machine_processors);
+        let advice = if is_machine_idle && condition.processor_wait_microseconds > own {
+            format!(
+                "Its machine has idle processors, so {name} is throttled or bound to a busy one: raise its limit (the \
+                 container's CPU limit, CPUQuota=, taskset)."
+            )
+        } else if others > own {
             format!(
                 "Stop or move the other programs on the machine of {name} (`top` shows them), or give it more processors."
             )

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use kvorum_api::etcdserverpb::Member;
 use kvorum_api::kvorumpb::{
-    Condition, Contact, Interval, MemberActivity, MemberReport, SilentEndpoint, SlowRequest, Stage, Usage,
+    Condition, Contact, Interval, LastError, MemberActivity, MemberReport, SilentEndpoint, SlowRequest, Stage, Usage,
 };
 use kvorum_base::golang::quote;
 use kvorum_base::ids::to_hex;
@@ -85,6 +85,20 @@ impl<'a> Cluster<'a> {
     pub fn silent_endpoint(&self, id: u64) -> Option<&'a SilentEndpoint> {
         let is_at = |url: &String, endpoint: &str| url == endpoint || url.ends_with(&format!("/{endpoint}"));
         self.silent_endpoints.iter().find(|silent| self.client_urls(id).iter().any(|url| is_at(url, &silent.endpoint)))
+    }
+
+    /// Why a member that does not answer has stopped or did not start, unless it has been connected since it said so.
+    pub fn last_error(&self, id: u64) -> Option<&'a LastError> {
+        /// Its connections may end a moment after its message.
+        const ENDING_MILLISECONDS: u64 = 3_000;
+        let told = |(_, report): (_, &'a MemberReport)| {
+            let contact =
+                report.contacts.iter().find(|contact| contact.member_id == id && !contact.failure.is_empty())?;
+            let error = report.last_errors.iter().find(|error| error.member_id == id)?;
+            (error.age_milliseconds <= contact.failing_milliseconds.saturating_add(ENDING_MILLISECONDS))
+                .then_some(error)
+        };
+        self.reporting().filter_map(told).min_by_key(|error| error.age_milliseconds)
     }
 
     /// A member that was added publishes its name before it serves.

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-use kvorum_api::kvorumpb::{Contact, MemberActivity, MemberReport, Severity};
+use kvorum_api::kvorumpb::{Contact, LateFollower, MemberActivity, MemberReport, Severity, SilentEndpoint, Stall};
 use kvorum_base::ids::to_hex;
-use kvorum_base::units::time;
+use kvorum_base::units::{count, time};
 
 use super::Suspicion;
+use super::causes::slow_syncs;
 use super::cluster::{Cluster, is_down, listed, plain};
 use super::states::state;
 
@@ -23,6 +24,18 @@ const ELECTION_MILLISECONDS: u64 = 1_000;
 /// A restart ends each connection once.
 const DISCONNECTIONS_MIN: u32 = 3;
 
+/// A follower gets an entry within milliseconds; a database may take minutes.
+const LATE_MILLISECONDS_MIN: u64 = 3_000;
+/// A report may be too large to arrive. But one that has stopped also counts as connected, for up to 5 s.
+const SILENT_LATE_MILLISECONDS_MIN: u64 = 7_000;
+const DATABASE_MILLISECONDS_MAX: u64 = 120_000;
+
+/// A member that has just started may need longer for more entries than this.
+const NEW_MEMBER_ENTRIES_MIN: u64 = 5_000;
+
+/// A member with a leader has caught up and serves clients within this time after its start.
+const READY_SECONDS: u64 = 15;
+
 /// What follows from members that cannot work together.
 const CONSEQUENCES: &[&str] = &[
     "leader-changes",
@@ -32,6 +45,7 @@ const CONSEQUENCES: &[&str] = &[
     "flapping-member",
     "lagging-member",
     "promotable-learner",
+    "member-not-serving",
 ];
 
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
@@ -48,8 +62,13 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
             found.extend(cut_off);
             found.extend(broken_link(cluster, &broken));
             found.extend(flapping_member(cluster));
+            found.extend(late_followers(cluster, leader));
         }
     }
+    found.extend(
+        cluster.members.iter().filter(|member| is_down(member)).filter_map(|down| failed_member(cluster, down)),
+    );
+    found.extend(cluster.reporting().filter_map(|member| not_serving(cluster, member)));
     found.extend(unreachable_endpoints(cluster));
     found
 }
@@ -110,8 +129,8 @@ fn remedy(error: &str) -> &'static str {
     let error = error.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
     if has(&["certificate", "fatal alert", "tls", "plain http", "corrupt message"]) {
-        "TLS between the members fails: check --peer-cert-file, --peer-trusted-ca-file, https in the peer URLs, and the \
-         clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
+        "TLS between the members fails: check --peer-cert-file, --peer-trusted-ca-file, --peer-crl-file, allowed names, \
+         https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
     } else if has(&["cluster id mismatch"]) {
         "A member of another cluster answers at that peer URL: check which data directory it was started with. Both keep \
          their data."
@@ -234,10 +253,88 @@ fn unreachable_member(cluster: &Cluster, member: &MemberActivity) -> Suspicion {
     } else {
         let runs = cluster.silent_endpoint(id).is_some_and(|silent| silent.is_connected);
         let evidence = if runs { " It runs: its client port accepts connections." } else { "" };
-        let summary = format!("{name} does not answer ({reason}); {effect}.{evidence}");
+        let mut summary = format!("{name} does not answer ({reason}); {effect}.{evidence}");
+        let contacts = || cluster.contacts().map(|(_, contact)| contact).filter(|contact| contact.member_id == id);
+        if let Some(ends @ DISCONNECTIONS_MIN..) = contacts().map(|contact| contact.disconnections).max() {
+            summary += &format!(" It comes and goes: its connections ended {ends} times in the last five minutes.");
+        }
         state(Severity::Warning, "unreachable-member", summary, remedy(reason))
     };
     Suspicion { member_id: id, explains: if member.is_learner { &[] } else { CONSEQUENCES }, ..suspicion }
+}
+
+/// The error is the member's own, and may name a remedy whose precondition only that member can establish.
+fn failed_member(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion> {
+    let (error, name) = (cluster.last_error(member.member_id)?, cluster.name(member.member_id));
+    let age = time(Duration::from_millis(error.age_milliseconds.max(1000)));
+    let summary = format!("{name} ended {age} ago with this error: {}.", error.error.trim_end_matches('.'));
+    let advice =
+        format!("Remove that cause before you start {name} again; `kvorum --check` with its flags tests its machine.");
+    Some(Suspicion {
+        member_id: member.member_id,
+        cost: 1,
+        ..state(Severity::Warning, "failed-member", summary, advice)
+    })
+}
+
+fn not_serving(cluster: &Cluster, (member, report): (&MemberActivity, &MemberReport)) -> Option<Suspicion> {
+    let summary = format!(
+        "{} runs, but serves no clients: it has not caught up since its start.",
+        cluster.name(member.member_id)
+    );
+    let advice =
+        "Use the other members meanwhile. The line \"failed to publish local member\" in its log has the reason.";
+    (report.is_not_serving && member.uptime_seconds >= READY_SECONDS).then(|| Suspicion {
+        member_id: member.member_id,
+        ..state(Severity::Warning, "member-not-serving", summary, advice)
+    })
+}
+
+/// Members that hear their leader, but do not get or store its entries.
+fn late_followers(cluster: &Cluster, leader: u64) -> Vec<Suspicion> {
+    let suspicion = |late: &LateFollower| {
+        let (member, report) =
+            cluster.members.iter().zip(cluster.reports).find(|(own, _)| own.member_id == late.member_id)?;
+        // Other rules name a disk that is stalled or slow, and a member without a leader.
+        let is_explained = member.unavailable.is_empty()
+            && (member.leader != leader
+                || report.stall() == Stall::LogStalled
+                || slow_syncs((member, report)).is_some());
+        let milliseconds_min = if is_down(member) { SILENT_LATE_MILLISECONDS_MIN } else { LATE_MILLISECONDS_MIN };
+        if late.milliseconds < milliseconds_min || is_explained {
+            return None;
+        }
+        let (name, lasted) = (cluster.name(late.member_id), time(Duration::from_millis(late.milliseconds)));
+        let is_new = member.unavailable.is_empty() && member.uptime_seconds < READY_SECONDS;
+        let (summary, is_normal) = match late.needs_database {
+            true => (
+                format!("{name} has been behind for {lasted}, and is being sent the leader's whole database."),
+                late.milliseconds < DATABASE_MILLISECONDS_MAX,
+            ),
+            false => (
+                format!(
+                    "{name} is connected to the leader {}, but does not catch up: it lacks {} entries, the oldest for at least \
+                     {lasted}. Its clients wait, or read old data.",
+                    cluster.name(leader),
+                    count(late.entries)
+                ),
+                is_new && late.entries > NEW_MEMBER_ENTRIES_MIN,
+            ),
+        };
+        let advice = format!(
+            "If this lasts, the network to {name} may drop large packets (MTU: `ping -M do -s 1472` from the leader), lose \
+             packets, or lack bandwidth. Otherwise check its disk and its log."
+        );
+        let severity = if is_normal { Severity::Notice } else { Severity::Warning };
+        let explains: &[&str] = if is_normal {
+            &["promotable-learner"]
+        } else {
+            &["lagging-member", "promotable-learner", "member-not-serving"]
+        };
+        Some(Suspicion { member_id: late.member_id, explains, ..state(severity, "late-follower", summary, advice) })
+    };
+    let leading = cluster.reporting().filter(|(member, _)| member.member_id == leader);
+    leading.flat_map(|(_, report)| &report.late_followers).filter_map(suspicion).collect()
 }
 
 fn without_leader(
@@ -315,8 +412,13 @@ fn flapping_member(cluster: &Cluster) -> Option<Suspicion> {
 /// Reported only if nothing else explains it: the members reach each other, but a client does not reach one of them.
 fn unreachable_endpoints(cluster: &Cluster) -> Option<Suspicion> {
     let failed = || cluster.silent_endpoints.iter().filter(|silent| !silent.is_advertised && !silent.is_connected);
-    let endpoints: Vec<String> =
-        failed().map(|silent| format!("{} ({})", plain(&silent.endpoint), silent.reason)).collect();
+    let described = |silent: &SilentEndpoint| {
+        let owner = cluster.answering().find(|member| cluster.silent_endpoint(member.member_id) == Some(silent));
+        let owner =
+            owner.map_or(String::new(), |member| format!(", the client URL of {}", cluster.name(member.member_id)));
+        format!("{} ({}){owner}", plain(&silent.endpoint), silent.reason)
+    };
+    let endpoints: Vec<String> = failed().map(described).collect();
     let summary = format!("There is no connection to {}.", listed(&endpoints));
     let advice = "Compare the endpoints with the client URLs in `kvorumctl member list`, and check --listen-client-urls, the \
                   firewall and the certificate of that member's client port.";

@@ -24,6 +24,8 @@ const READY_PERCENT: u64 = 90;
 
 /// etcd logs a warning from this difference on.
 const CLOCK_DIFFERENCE_MILLISECONDS_MIN: u64 = 1_000;
+/// From this difference on, fresh tokens and certificates may be refused.
+const CLOCK_WARNING_MILLISECONDS: u64 = 30_000;
 
 /// Leaders are also elected when members start. Handovers count only if there are that many more than members: a rolling
 /// restart may cause one for each.
@@ -35,6 +37,8 @@ const CATCH_UP_SECONDS: u64 = 30;
 /// A history that is never compacted is reported from this length on, if it is that many times longer than the list of keys.
 const HISTORY_REVISIONS_MIN: i64 = 100_000;
 const HISTORY_PER_KEY: u64 = 10;
+/// A shorter one is reported from this share of the quota on.
+const HISTORY_PERCENT: i64 = 25;
 
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     let mut found = stalls(cluster);
@@ -49,7 +53,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     found.extend(promotable_learners(cluster));
     found.extend(versions(cluster));
     found.extend(settings(cluster));
-    found.extend(local_client_urls(cluster));
+    found.extend(local_client_urls(cluster).or_else(|| copied_client_url(cluster)));
     found.extend(clocks(cluster));
     found
 }
@@ -242,13 +246,19 @@ fn leader_changes(cluster: &Cluster) -> Option<Suspicion> {
 fn endless_history(cluster: &Cluster) -> Option<Suspicion> {
     let (member, report) =
         cluster.reporting().filter(|(_, report)| !report.is_partial).max_by_key(|(m, _)| m.revision)?;
-    let is_compacted = cluster.reporting().any(|(_, report)| report.has_auto_compaction || report.compact_revision > 0);
-    let revisions = member.revision.unsigned_abs();
-    if is_compacted || member.revision < HISTORY_REVISIONS_MIN || revisions / HISTORY_PER_KEY < report.keys {
+    let is_automatic = cluster.reporting().any(|(_, report)| report.has_auto_compaction);
+    let revisions = member.revision.saturating_sub(report.compact_revision).max(0);
+    // A program that compacts, as Kubernetes does, may keep many revisions.
+    let is_long = revisions >= HISTORY_REVISIONS_MIN * if report.compact_revision > 0 { 20 } else { 1 };
+    let is_large =
+        report.compact_revision == 0 && percent_of_quota(member).is_some_and(|percent| percent >= HISTORY_PERCENT);
+    let revisions = revisions.unsigned_abs();
+    if is_automatic || !(is_long || is_large) || revisions / HISTORY_PER_KEY < report.keys.max(1) {
         return None;
     }
     let summary = format!(
-        "The history was never compacted: {} revisions are kept for {} keys, in {}. It grows until the quota is reached.",
+        "The history {}: {} revisions are kept for {} keys, in {}. It grows until the quota is reached.",
+        if report.compact_revision > 0 { "was not compacted for long" } else { "was never compacted" },
         count(revisions),
         count(report.keys),
         bytes(member.db_size_in_use)
@@ -296,14 +306,27 @@ fn settings(cluster: &Cluster) -> Option<Suspicion> {
     };
     let differences: Vec<String> = telling().filter_map(described).collect();
     let summary = format!("The members have different settings: {}.", differences.join(", "));
-    let advice =
-        "Give all members the same values: otherwise elections, and which requests succeed, depend on the member.";
-    (differences.len() > 1).then(|| state(Severity::Notice, "different-settings", summary, advice))
+    let refuses_tokens = |(_, report): (_, &MemberReport)| {
+        report.auth_revision != 0
+            && report.settings.iter().any(|own| own.starts_with("--auth-token=") && !is_common(own))
+    };
+    let (severity, advice) = match telling().any(refuses_tokens) {
+        true => (
+            Severity::Warning,
+            "The members refuse each other's tokens with \"invalid auth token\": give all the same --auth-token and the same keys.",
+        ),
+        false => (
+            Severity::Notice,
+            "Give all members the same values: otherwise elections, and which requests succeed, depend on the member.",
+        ),
+    };
+    (differences.len() > 1).then(|| state(severity, "different-settings", summary, advice))
 }
 
 /// Members on different machines that all advertise the default.
 fn local_client_urls(cluster: &Cluster) -> Option<Suspicion> {
-    let is_local = |url: &&String| ["//localhost:", "//127.0.0.1:", "//0.0.0.0:"].iter().any(|host| url.contains(host));
+    let is_local =
+        |url: &&String| ["//localhost:2379", "//127.0.0.1:2379", "//0.0.0.0:"].iter().any(|host| url.contains(host));
     let urls = |member: &MemberActivity| cluster.client_urls(member.member_id);
     let is_shared = |url: &String| cluster.members.iter().filter(|member| urls(member).contains(url)).count() > 1;
     let has_one = |member: &&MemberActivity| urls(member).first().filter(is_local).is_some_and(is_shared);
@@ -311,6 +334,19 @@ fn local_client_urls(cluster: &Cluster) -> Option<Suspicion> {
     let summary = format!("{} advertise the same client URL, which only works on their own machines.", listed(&names));
     let advice = "Clients that take their endpoints from the member list cannot connect: set --advertise-client-urls.";
     (names.len() > 1).then(|| state(Severity::Notice, "local-client-urls", summary, advice))
+}
+
+/// All members may advertise one load balancer. If only some have the same URLs, one has the flag of another.
+fn copied_client_url(cluster: &Cluster) -> Option<Suspicion> {
+    let started =
+        || cluster.members.iter().map(|member| member.member_id).filter(|id| !cluster.client_urls(*id).is_empty());
+    let alike = |id: u64| started().filter(move |other| cluster.client_urls(*other) == cluster.client_urls(id));
+    let id = started().find(|id| (2..started().count()).contains(&alike(*id).count()))?;
+    let summary =
+        format!("{} advertise the same client URL, {}.", cluster.names(alike(id)), plain(&cluster.client_urls(id)[0]));
+    let advice =
+        "Clients that take their endpoints from the member list miss a member: correct --advertise-client-urls.";
+    Some(state(Severity::Warning, "wrong-client-url", summary, advice))
 }
 
 /// A member whose clock differs from those of most others is the one to correct.
@@ -341,5 +377,7 @@ fn clocks(cluster: &Cluster) -> Option<Suspicion> {
     let advice = format!(
         "Check the time service on the machine of {name}, such as chrony. Certificates, tokens and logs depend on it."
     );
-    Some(Suspicion { member_id: worst.member_id, ..state(Severity::Notice, "clock-difference", summary, advice) })
+    let severity =
+        if behind.unsigned_abs() < CLOCK_WARNING_MILLISECONDS { Severity::Notice } else { Severity::Warning };
+    Some(Suspicion { member_id: worst.member_id, ..state(severity, "clock-difference", summary, advice) })
 }

@@ -13,6 +13,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     let (removed, foreign): (Vec<&MemberReport>, Vec<&MemberReport>) =
         strangers.partition(|report| report.cluster_id == cluster.id);
     let mut found = Vec::from_iter(split(cluster));
+    found.extend(cluster.reporting().filter_map(|member| forced(cluster, member)));
     if !foreign.is_empty() {
         let described =
             |report: &&MemberReport| format!("{} to {}", plain(&report.endpoint), to_hex(report.cluster_id));
@@ -33,6 +34,29 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
         found.push(state(Severity::Warning, "removed-member", summary, advice));
     }
     found
+}
+
+/// Former members that call one which was forced into a new cluster are told that they were removed, and stop.
+fn forced(cluster: &Cluster, (member, report): (&MemberActivity, &MemberReport)) -> Option<Suspicion> {
+    let name = report.is_forced.then(|| cluster.name(member.member_id))?;
+    let flag = "Take the flag out of its configuration: each start with it removes all other members.";
+    // Later callers may be members that joined and were removed in the ordinary way.
+    let suspicion = if report.removed_callers > 0 && cluster.members.len() == 1 {
+        let summary = format!(
+            "{name} was started with --force-new-cluster while {} of its former members still ran. They were told that they are \
+             removed, and stop. Writes that only they have are missing here.",
+            report.removed_callers
+        );
+        let advice = format!(
+            "Keep their data directories, and find out which side has the newer data before clients write more. {flag}"
+        );
+        state(Severity::Critical, "forced-new-cluster", summary, advice)
+    } else {
+        let summary = format!("{name} was started with --force-new-cluster.");
+        let advice = format!("{flag} Make sure that its former members do not run as a cluster of their own.");
+        state(Severity::Notice, "forced-new-cluster", summary, advice)
+    };
+    Some(Suspicion { member_id: member.member_id, ..suspicion })
 }
 
 /// `--force-new-cluster` keeps the id of the cluster.

@@ -452,3 +452,68 @@ fn the_most_important_finding_comes_first() {
     let causes: Vec<&str> = found.iter().map(|finding| &*finding.cause).collect();
     assert_eq!(causes, ["no-space", "slow-disk", "too-many-leases", "promotable-learner"]);
 }
+
+#[test]
+fn different_token_keys_are_a_warning_while_tokens_are_used() {
+    for (auth_revision, severity) in [(0, Severity::Notice), (5, Severity::Warning)] {
+        let found = findings_after(|reports| {
+            for (report, key) in reports.iter_mut().zip(["aa", "aa", "bb"]) {
+                (report.auth_revision, report.settings) =
+                    (auth_revision, vec![format!("--auth-token=jwt,key-digest={key}")]);
+            }
+        });
+        expect(&found, "different-settings", &["m3 has --auth-token=jwt,key-digest=bb"]);
+        assert_eq!(found[0].severity(), severity);
+    }
+}
+
+#[test]
+fn a_client_url_that_was_copied_from_another_member() {
+    let shared_by = |members: usize| {
+        findings_after(|reports| {
+            let listed = reports.iter_mut().flat_map(|report| &mut report.members[..members]);
+            listed.for_each(|member| member.client_urls = vec!["http://m1:2379".to_owned()]);
+        })
+    };
+    expect(&shared_by(2), "wrong-client-url", &["m1 and m2 advertise the same client URL, http://m1:2379"]);
+    assert_eq!(shared_by(3), []);
+}
+
+#[test]
+fn histories_of_large_values_and_compactions_that_have_stopped() {
+    let history = |revision, compact_revision, db_size_in_use| {
+        findings_after(|reports| {
+            (activity(&mut reports[0]).revision, activity(&mut reports[0]).db_size_in_use) = (revision, db_size_in_use);
+            (reports[0].keys, reports[0].compact_revision) = (30, compact_revision);
+        })
+    };
+    expect(&history(900, 0, 900_000_000), "history-not-compacted", &["900 revisions"]);
+    expect(&history(3_000_100, 100, 1), "history-not-compacted", &["not compacted for long: 3,000,000 revisions"]);
+    assert_eq!([history(900, 0, 1), history(3_000_100, 2_700_000, 900_000_000)], [[], []]);
+}
+
+#[test]
+fn a_slow_disk_that_has_only_the_database() {
+    let commits = |seconds: [u64; 3]| {
+        findings_after(|reports| {
+            for (report, seconds) in reports.iter_mut().zip(seconds) {
+                (report.database_commits, report.database_commit_microseconds) = (100, seconds * 1_000_000);
+            }
+        })
+    };
+    expect(&commits([2, 40, 2]), "slow-disk", &["m2 is slow: a commit of its database took 400 ms"]);
+    assert_eq!([commits([20, 40, 30]), commits([1, 9, 1])], [[], []]);
+}
+
+#[test]
+fn a_throttled_processor_and_a_clock_that_is_far_off() {
+    check("busy-processor", &["m1 is throttled", "CPU limit"], |members| {
+        of(&mut members[0]).processor_wait_microseconds = 90_000_000;
+        delay(&mut members[0]);
+        members.iter_mut().for_each(|member| member.prefixes.clear());
+    });
+    let mut members = healthy();
+    members[1].links.iter_mut().for_each(|link| link.clock_behind_milliseconds = -90_000);
+    (members[0].links[0].clock_behind_milliseconds, members[2].links[1].clock_behind_milliseconds) = (90_000, 90_000);
+    assert_eq!(findings(&members, &[])[0].severity(), Severity::Warning);
+}

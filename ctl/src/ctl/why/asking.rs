@@ -1,54 +1,96 @@
 //! Gets one diagnosis from all members that this machine can reach, whichever of them the endpoints name and in whichever
-//! order. Each endpoint has a client of its own: a login at a member without a leader must not hold up the others.
+//! order. Each endpoint has a client of its own: a member that is silent must not hold up the others.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::time::Duration;
 
-use futures_util::future::join_all;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::{join, join_all};
+use kvorum_api::EtcdError;
 use kvorum_api::kvorumpb::{ExamineRequest, SilentEndpoint};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_client::diagnostics::{
     DiagnoseResponse, ExamineResponse, Finding, MemberView, Severity, Survey, Unanswered,
 };
 use kvorum_client::transport::Http2;
-use kvorum_client::{Connection, Diagnostics, Error, ErrorKind, Transport as _};
+use kvorum_client::{Client, Connection, Diagnostics, Error, ErrorKind, Transport as _};
 
-use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
-use crate::ctl::global::{Settings, with_host};
+use super::outside::{self, Ports, is_local};
+use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
+use crate::ctl::global::{Credentials, Settings, with_host};
 use crate::ctl::session;
+
+/// How long a port may take to accept a connection. A lost packet is sent again after a second.
+const PORT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The client library's words for an endpoint without a failed connection.
 const CONNECTING: &str = "connecting";
 const CONNECTED: &str = "cluster ";
+const NO_ANSWER: &str = "no answer";
 
 pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
     // Reports what is wrong with the flags.
     settings.config()?;
-    let mut asking = Asking { settings, survey: Survey::default(), transports: HashMap::new() };
+    let mut asking = Asking { settings, survey: Survey::default(), transports: HashMap::new(), ports: Ports::new() };
     let endpoints = settings.endpoints.iter().map(|endpoint| asking.connect(endpoint)).collect::<Result<_, _>>()?;
     let unanswered = asking.survey.ask(endpoints).await;
-    let mut request = ExamineRequest::default();
-    request.silent_endpoints.extend(unanswered.iter().map(|silent| asking.describe(silent, false)));
-    let Some(answer) = asking.survey.examine(request.clone()).await else { return ask_older(unanswered).await };
-    let answer = answer.map_err(|error| failure(&error))?;
+    if asking.survey.examiner().is_none() {
+        asking.ask_beyond_etcd(&unanswered).await;
+    }
+    let silent_endpoints = unanswered.iter().map(|silent| asking.describe(silent, false)).collect();
+    let request = ExamineRequest { silent_endpoints, ..ExamineRequest::default() };
+    let (answer, ports) = join(asking.survey.examine(request.clone()), asking.try_ports(&unanswered)).await;
+    asking.ports = ports;
+    let mut answer = match answer {
+        None => return asking.without_reports(&unanswered).await,
+        Some(Err(error)) if is_refusal(&error) => return Err(failure(&error)),
+        Some(Err(error)) => {
+            let endpoint = asking.survey.reports().swap_remove(0).endpoint;
+            let reason = format!("it gave its own report, but then failed: {}", error.text());
+            return Ok(outside::without_reports(&[SilentEndpoint {
+                endpoint,
+                reason,
+                is_connected: true,
+                is_advertised: false,
+            }]));
+        }
+        Some(Ok(answer)) => complete(&mut asking, answer, request, &unanswered).await,
+    };
+    let is_given = |url: &str| settings.endpoints.iter().any(|endpoint| is_same(endpoint, url));
+    outside::add_client_urls(&mut answer, &asking.ports, is_given);
+    Ok(answer)
+}
+
+/// Looks for the members that the first answer lacks, and examines again if that, or the ports, told anything new.
+async fn complete(
+    asking: &mut Asking<'_>,
+    answer: ExamineResponse,
+    mut request: ExamineRequest,
+    unanswered: &[Unanswered],
+) -> ExamineResponse {
+    let settings = asking.settings;
     let missing: Vec<&MemberView> =
         answer.members.iter().filter(|member| !member.unavailable.is_empty() && !member.has_no_diagnostics).collect();
     if missing.is_empty() {
         let is_blamed =
             |finding: &Finding| finding.cause == "unreachable-endpoint" && finding.severity() == Severity::Notice;
         if !answer.findings.iter().any(is_blamed) {
-            return Ok(answer);
+            return answer;
         }
         // On a busy machine, an endpoint may only have been slower than the others.
-        let connections = unanswered.iter().map(|silent| asking.transports[&silent.endpoint].ready());
+        let open = unanswered.iter().filter(|silent| !matches!(asking.ports.get(&silent.endpoint), Some(Err(_))));
+        let connections = open.map(|silent| asking.transports[&silent.endpoint].ready());
         drop(tokio::time::timeout(settings.dial_timeout, join_all(connections)).await);
         request.silent_endpoints = unanswered.iter().map(|silent| asking.describe(silent, false)).collect();
-        return Ok(asking.survey.examine(request).await.and_then(Result::ok).unwrap_or(answer));
+        return asking.survey.examine(request).await.and_then(Result::ok).unwrap_or(answer);
     }
 
     let advertised: Vec<&String> = missing.iter().flat_map(|member| &member.client_urls).collect();
+    let has_one_owner =
+        |url: &&String| answer.members.iter().filter(|member| member.client_urls.contains(url)).count() == 1;
     let advertised: Vec<&String> =
-        advertised.into_iter().filter(|url| is_worth_asking(settings, url, &answer)).collect();
+        advertised.into_iter().filter(|url| has_one_owner(url) && is_worth_asking(settings, url)).collect();
     // An endpoint that is no member's own may be a gateway or a load balancer, which gives each connection to another member.
     let is_shared = |endpoint: &&String| {
         let owners = answer.members.iter().filter(|member| member.client_urls.iter().any(|url| is_same(endpoint, url)));
@@ -63,10 +105,10 @@ pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
     // Without a majority, it also matters why the others do not answer.
     let has_no_leader = answer.findings.iter().any(|finding| finding.cause == "no-leader");
     if asking.survey.reports().len() == known && (unanswered.is_empty() || !has_no_leader) {
-        return Ok(answer);
+        return answer;
     }
     request.silent_endpoints.extend(unanswered.iter().map(|silent| asking.describe(silent, true)));
-    Ok(asking.survey.examine(request).await.and_then(Result::ok).unwrap_or(answer))
+    asking.survey.examine(request).await.and_then(Result::ok).unwrap_or(answer)
 }
 
 struct Asking<'a> {
@@ -74,11 +116,23 @@ struct Asking<'a> {
     survey: Survey,
     /// They know why an endpoint is not connected.
     transports: HashMap<String, Http2>,
+    ports: Ports,
 }
 
 impl Asking<'_> {
+    /// A login needs a leader, so the password itself is the token.
+    fn config(&self, endpoint: &str) -> Result<kvorum_client::Config, Failure> {
+        let credentials = match &self.settings.credentials {
+            Credentials::Password { user, password } => {
+                &Credentials::Token(format!("Password {}.{}", STANDARD.encode(user), STANDARD.encode(password)))
+            }
+            other => other,
+        };
+        Ok(self.settings.config_of(&[endpoint.to_owned()], credentials, &self.settings.tls)?.for_diagnosis())
+    }
+
     fn connect(&mut self, endpoint: &str) -> Result<(String, Diagnostics), Failure> {
-        let config = self.settings.config_at(&[endpoint.to_owned()])?;
+        let config = self.config(endpoint)?;
         let transport = Http2::start(&config).map_err(|error| session::failure(EXIT_BAD_ARGUMENTS, &error))?;
         self.transports.insert(endpoint.to_owned(), transport.clone());
         Ok((endpoint.to_owned(), Diagnostics::new(&Connection::over(transport, config))))
@@ -86,44 +140,136 @@ impl Asking<'_> {
 
     fn describe(&self, silent: &Unanswered, is_advertised: bool) -> SilentEndpoint {
         let transport = &self.transports[&silent.endpoint];
-        let trouble = transport.trouble();
-        let trouble = trouble.split_once(": ").map_or(&*trouble, |(_, trouble)| trouble);
+        let trouble = &*trouble_of(transport);
         let is_connected = futures_util::FutureExt::now_or_never(transport.ready()).is_some_and(|ready| ready.is_ok());
         let reason = match &silent.error {
             Some(error) if error.kind() == ErrorKind::Unimplemented => {
                 "it runs etcd, or an older version of Kvorum".to_owned()
             }
             Some(error) if is_connected => session::error_text(error),
-            _ if is_connected && self.settings.logs_in() => "no answer in time; a login needs a leader".to_owned(),
-            _ if is_connected || trouble == CONNECTING || trouble.starts_with(CONNECTED) => {
-                "no answer in time".to_owned()
-            }
+            _ if is_connected => "no answer in time".to_owned(),
+            _ if is_vague(trouble) => match self.ports.get(&silent.endpoint) {
+                Some(Ok(())) => outside::SILENT.to_owned(),
+                Some(Err(reason)) => reason.clone(),
+                None => "no answer in time".to_owned(),
+            },
             _ => trouble.to_owned(),
         };
         SilentEndpoint { endpoint: with_host(&silent.endpoint), reason, is_advertised, is_connected }
     }
+
+    /// Tries the endpoints that gave no report, and the advertised URLs. No credentials are sent: a URL may be wrong.
+    async fn try_ports(&self, unanswered: &[Unanswered]) -> Ports {
+        let (settings, reports) = (self.settings, self.survey.reports());
+        let newest = reports.iter().max_by_key(|report| report.activity.as_ref().map(|own| own.applied_index));
+        let advertised: Vec<&String> =
+            newest.iter().flat_map(|report| &report.members).flat_map(|one| &one.client_urls).collect();
+        let has_answered = |url: &str| reports.iter().any(|report| is_same(&report.endpoint, url));
+        let has_known_address = |url: &str| {
+            let address = |text: &str| url_of(text).map(|url| url.host_port());
+            reports.iter().any(|report| address(&report.endpoint) == address(url))
+        };
+        // Behind a proxy, the tool's certificates may not be meant for the members.
+        let is_direct = advertised.iter().any(|url| has_known_address(url));
+        let try_one = async |text: &String| {
+            let url = url_of(text).filter(|url| !is_local(url) || is_on_this_machine(settings))?;
+            if has_answered(text) {
+                return Some((text.clone(), Ok(())));
+            }
+            let mut result = outside::try_port(&url, PORT_TIME_MAX).await?;
+            if result.is_ok()
+                && is_direct
+                && (is_worth_asking(settings, text) || has_known_address(text))
+                && (url.scheme() == Scheme::Http || wants_tls(settings))
+            {
+                result = self.try_handshake(text).await;
+            }
+            Some((text.clone(), result))
+        };
+        let all = advertised.iter().copied().chain(unanswered.iter().map(|silent| &silent.endpoint));
+        join_all(all.map(try_one)).await.into_iter().flatten().collect()
+    }
+
+    /// Fails only with a definite error.
+    async fn try_handshake(&self, url: &str) -> Result<(), String> {
+        let config = self.config(url).map(|config| config.backoff(PORT_TIME_MAX * 2, PORT_TIME_MAX * 2));
+        let Some(transport) = config.ok().and_then(|config| Http2::start(&config).ok()) else { return Ok(()) };
+        let is_ready = tokio::time::timeout(PORT_TIME_MAX, transport.ready()).await.is_ok();
+        Some(trouble_of(&transport)).filter(|trouble| !is_ready && !is_vague(trouble)).map_or(Ok(()), Err)
+    }
+
+    /// Clients that log in, for the endpoints that run etcd or an older version.
+    fn older(&self, unanswered: &[Unanswered]) -> Vec<Client> {
+        let is_older =
+            |silent: &&Unanswered| silent.error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Unimplemented);
+        let client = |older: &Unanswered| {
+            Client::lazy(self.settings.config_at(std::slice::from_ref(&older.endpoint)).ok()?).ok()
+        };
+        unanswered.iter().filter(is_older).filter_map(client).collect()
+    }
+
+    /// A member of etcd knows the others, and one of them may run Kvorum.
+    async fn ask_beyond_etcd(&mut self, unanswered: &[Unanswered]) {
+        let Some(client) = self.older(unanswered).into_iter().next() else { return };
+        let Ok(list) = client.cluster().members().serializable().await else { return };
+        let urls = list.members.iter().flat_map(|member| &member.client_urls);
+        let settings = self.settings;
+        let further =
+            urls.filter(|url| is_worth_asking(settings, url)).filter_map(|url| self.connect(url).ok()).collect();
+        self.survey.ask(further).await;
+    }
+
+    /// No endpoint gave a report. Members of older versions diagnose the cluster as they see it; the one that finds the least
+    /// is not cut off.
+    async fn without_reports(&self, unanswered: &[Unanswered]) -> Result<ExamineResponse, Failure> {
+        let answers =
+            join_all(self.older(unanswered).iter().map(async |older| older.diagnostics().diagnose().await)).await;
+        let worst = |answer: &&DiagnoseResponse| answer.findings.iter().map(Finding::severity).max();
+        if let Some(answer) = answers.iter().flatten().min_by_key(worst) {
+            let DiagnoseResponse { header, findings, summary, slow_requests } = answer.clone();
+            let not_checked =
+                vec!["who reaches and follows whom: the members that answered run an older version".to_owned()];
+            return Ok(ExamineResponse { header, findings, summary, slow_requests, not_checked, ..Default::default() });
+        }
+        let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+        let mut errors = errors.chain(unanswered.iter().filter_map(|silent| silent.error.as_ref()));
+        if let Some(refusal) = errors.find(|error| is_refusal(error) || error.kind() == ErrorKind::Unimplemented) {
+            return Err(failure(refusal));
+        }
+        Ok(outside::without_reports(&unanswered.iter().map(|silent| self.describe(silent, false)).collect::<Vec<_>>()))
+    }
 }
 
-/// Whether an advertised URL leads to its member from here, and may be given the credentials.
-fn is_worth_asking(settings: &Settings, text: &str, answer: &ExamineResponse) -> bool {
+/// Why the only endpoint of a transport is not connected.
+fn trouble_of(transport: &Http2) -> String {
+    let trouble = transport.trouble();
+    trouble.split_once(": ").map_or(&*trouble, |(_, trouble)| trouble).to_owned()
+}
+
+fn is_vague(trouble: &str) -> bool {
+    trouble == CONNECTING || trouble.starts_with(CONNECTED) || trouble.starts_with(NO_ANSWER)
+}
+
+/// Whether an advertised URL is not among the endpoints, can be used from here, and may be given the credentials.
+fn is_worth_asking(settings: &Settings, text: &str) -> bool {
     let Ok(url) = Url::parse(text) else { return false };
-    let is_secure = |endpoint: &String| endpoint.to_ascii_lowercase().starts_with("https://");
-    let wants_tls = settings.tls.is_for_all() || settings.endpoints.iter().any(is_secure);
-    let is_on_this_machine = |endpoint: &String| {
-        let url =
-            if endpoint.contains("://") { with_host(endpoint) } else { format!("http://{}", with_host(endpoint)) };
-        Url::parse(&url).is_ok_and(|url| is_local(&url))
-    };
-    let owners = answer.members.iter().filter(|member| member.client_urls.iter().any(|own| own == text));
-    (url.scheme() == Scheme::Https || (url.scheme() == Scheme::Http && !wants_tls))
-        && (!is_local(&url) || settings.endpoints.iter().any(is_on_this_machine))
-        && owners.count() == 1
+    (url.scheme() == Scheme::Https || (url.scheme() == Scheme::Http && !wants_tls(settings)))
+        && (!is_local(&url) || is_on_this_machine(settings))
         && !settings.endpoints.iter().any(|endpoint| is_same(endpoint, text))
 }
 
-fn is_local(url: &Url) -> bool {
-    let is_local = |address: IpAddr| address.is_loopback() || address.is_unspecified();
-    url.host() == "localhost" || url.host().parse().is_ok_and(is_local)
+fn wants_tls(settings: &Settings) -> bool {
+    let is_secure = |endpoint: &String| endpoint.to_ascii_lowercase().starts_with("https://");
+    settings.tls.is_for_all() || settings.endpoints.iter().any(is_secure)
+}
+
+fn is_on_this_machine(settings: &Settings) -> bool {
+    settings.endpoints.iter().any(|endpoint| url_of(endpoint).is_some_and(|url| is_local(&url)))
+}
+
+fn url_of(endpoint: &str) -> Option<Url> {
+    let scheme = if endpoint.contains("://") { "" } else { "http://" };
+    Url::parse(&format!("{scheme}{}", with_host(endpoint))).ok()
 }
 
 /// An endpoint may lack the scheme.
@@ -131,32 +277,18 @@ fn is_same(endpoint: &str, url: &str) -> bool {
     url == endpoint || url.split_once("://").is_some_and(|(_, address)| address == endpoint)
 }
 
-/// No endpoint gave a report. Members of older versions diagnose the cluster as they see it; the one that finds the least
-/// is not cut off.
-async fn ask_older(unanswered: Vec<Unanswered>) -> Result<ExamineResponse, Failure> {
-    let is_older = |silent: &&Unanswered| silent.error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Unimplemented);
-    let answers = join_all(unanswered.iter().filter(is_older).map(|older| older.diagnostics.diagnose())).await;
-    let worst = |answer: &&DiagnoseResponse| answer.findings.iter().map(Finding::severity).max();
-    if let Some(answer) = answers.iter().flatten().min_by_key(worst) {
-        let DiagnoseResponse { header, findings, summary, slow_requests } = answer.clone();
-        let not_checked =
-            vec!["who reaches and follows whom: the members that answered run an older version".to_owned()];
-        return Ok(ExamineResponse { header, findings, summary, slow_requests, not_checked, ..Default::default() });
-    }
-    let mut errors: Vec<&Error> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
-    errors.extend(unanswered.iter().filter_map(|silent| silent.error.as_ref()));
-    // The refusal of a member says more than the silence of another one.
-    match errors.iter().find(|error| error.kind() != ErrorKind::DeadlineExceeded) {
-        Some(refusal) => Err(failure(refusal)),
-        None => {
-            let detail = session::explanations(errors.iter().map(|error| session::explanation(error)));
-            let none = || Failure::new(EXIT_ERROR, "no member gave a report");
-            Err(errors.first().map_or_else(none, |error| failure(error).with_detail(detail)))
-        }
-    }
+/// Whether a member works, but does not accept the caller.
+fn is_refusal(error: &Error) -> bool {
+    use EtcdError::{AuthFailed, InvalidAuthToken, PermissionDenied, UserEmpty, UserNotFound};
+    [AuthFailed, InvalidAuthToken, PermissionDenied, UserEmpty, UserNotFound].into_iter().any(|known| error.is(known))
 }
 
 fn failure(error: &Error) -> Failure {
-    let is_login = ["login: ", "the login "].iter().any(|words| error.text().starts_with(words));
-    if is_login { session::failure(EXIT_BAD_CONNECTION, error) } else { super::failure(error) }
+    if error.is(EtcdError::AuthFailed) {
+        session::failure(EXIT_BAD_CONNECTION, error)
+    } else if error.is(EtcdError::PermissionDenied) {
+        super::failure(error).with_detail("the diagnosis names keys and users, so it needs a user with the role root")
+    } else {
+        super::failure(error)
+    }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, ExamineRequest, ExamineResponse,
-    MemberActivity, ReportResponse, SlowRequest, SlowRequestsRequest, SlowRequestsResponse,
+    MemberActivity, MemberReport, ReportResponse, SlowRequest, SlowRequestsRequest, SlowRequestsResponse,
 };
 use kvorum_api::{Code, GrpcMethod};
 use kvorum_peer::Dialer;
@@ -14,10 +14,14 @@ use crate::front::transport::{Status, decode, frame_of};
 use crate::member::core::Core;
 use crate::member::{diagnostics, reports};
 
+const OLD_USERS: &str = "this member has not caught up with the cluster's users, so it does not show the reports of others: ask another member";
+
 pub struct Diagnostics<'a> {
     pub core: &'a Core,
     pub dialer: &'a Dialer,
     pub answers: &'a SharedAnswers,
+    /// The caller has not logged in, but sent a password.
+    pub has_password: bool,
 }
 
 impl Diagnostics<'_> {
@@ -45,7 +49,7 @@ impl Diagnostics<'_> {
         let request: DiagnoseRequest = decode(&message)?;
         let make = async {
             let ExamineResponse { header, findings, summary, slow_requests, .. } =
-                self.examination(ExamineRequest::default()).await;
+                self.examination(ExamineRequest::default()).await?;
             Ok(frame_of(&DiagnoseResponse { header, findings, summary, slow_requests }))
         };
         let question = request.accept_recent.then_some((GrpcMethod::Diagnose, &message));
@@ -55,8 +59,8 @@ impl Diagnostics<'_> {
     pub async fn examine(&self, message: Bytes) -> Result<Bytes, Status> {
         let request: ExamineRequest = decode(&message)?;
         diagnosis::check(&request).map_err(|reason| Status::new(Code::InvalidArgument, reason))?;
-        let question = request.accept_recent.then_some((GrpcMethod::Examine, &message));
-        self.answers.get(question, async { Ok(frame_of(&self.examination(request).await)) }).await
+        let question = (request.accept_recent && !self.may_have_old_users()).then_some((GrpcMethod::Examine, &message));
+        self.answers.get(question, async { Ok(frame_of(&self.examination(request).await?)) }).await
     }
 
     pub async fn report(&self) -> Result<Bytes, Status> {
@@ -64,10 +68,26 @@ impl Diagnostics<'_> {
         Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports }))
     }
 
-    async fn examination(&self, mut request: ExamineRequest) -> ExamineResponse {
+    async fn examination(&self, mut request: ExamineRequest) -> Result<ExamineResponse, Status> {
+        let (given, is_in_doubt, own) =
+            (request.reports.len(), self.may_have_old_users(), reports::auth_revision(self.core));
         Box::pin(reports::complete(self.core, self.dialer, &mut request.reports)).await;
+        // Older versions do not tell their revision.
+        let is_current = self.core.lifecycle.is_ready() && self.core.leader() != 0;
+        let is_older = |report: &MemberReport| {
+            report.is_partial && report.activity.as_ref().is_some_and(|activity| activity.unavailable.is_empty())
+        };
+        let may_refuse = |report: &MemberReport| report.auth_revision > own || (is_older(report) && !is_current);
+        if is_in_doubt && request.reports[given..].iter().any(may_refuse) {
+            return Err(Status::new(Code::Unavailable, OLD_USERS));
+        }
         let examined = diagnosis::examine(self.core.config.cluster_id, request.reports, &request.silent_endpoints);
-        ExamineResponse { header: self.core.current_header(), ..examined }
+        Ok(ExamineResponse { header: self.core.current_header(), ..examined })
+    }
+
+    /// Whether the caller was admitted by users that no leader has confirmed. A new member has none at all.
+    fn may_have_old_users(&self) -> bool {
+        self.has_password || !self.core.lifecycle.is_ready()
     }
 
     async fn activity_of_members(&self, request: &ActivityRequest) -> Vec<MemberActivity> {

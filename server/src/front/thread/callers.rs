@@ -87,6 +87,10 @@ impl Callers {
             return known;
         }
         let (Some(header), Some(token)) = (credentials.token_header(), credentials.token()) else { return Ok(None) };
+        // Not even its fingerprint may be logged.
+        if credentials.has_password() {
+            return Err(EtcdError::InvalidAuthToken);
+        }
         let (now, timeout) = (self.core.now(), self.core.config.request_timeout);
         let verified_token = self.core.authenticator.prove(now, timeout, token).await.inspect_err(|error| {
             self.core.authenticator.refusals.report(|repeated| {
@@ -102,6 +106,20 @@ impl Callers {
         }
         known.insert(header.clone(), verified_token);
         identity.map(Some).ok_or(EtcdError::InvalidAuthToken)
+    }
+
+    /// [`Self::identify`] for the diagnosis, which must work while no login does: the token may be a password.
+    pub async fn identify_for_diagnosis(&self, credentials: &Credentials) -> Result<Option<Identity>, EtcdError> {
+        let Some(auth) = self.auth().filter(|_| credentials.has_password()) else {
+            return self.identify(credentials).await;
+        };
+        let authenticator = &self.core.authenticator;
+        let identity = authenticator.verify_password(&auth, credentials).await.inspect_err(|error| {
+            authenticator.refusals.report(|repeated| {
+                tracing::warn!(error = error.text(), repeated, "invalid authentication was requested for a diagnosis");
+            });
+        });
+        identity.map(Some)
     }
 
     /// Sets the call's identity, and checks what [`matrix`] requires of the caller of this method.

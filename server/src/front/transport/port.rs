@@ -38,6 +38,8 @@ pub enum PortContent {
     Pages,
     /// The pages of `--listen-metrics-urls`.
     Metrics,
+    /// Only the calls of `kvorumctl why`, for a connection that has passed others that wait.
+    Diagnosis,
 }
 
 /// A port that clients connect to. It accepts plain connections, TLS, or both; with both, the first byte of a

@@ -1,13 +1,18 @@
 //! `kvorumctl why` sees the whole cluster, whichever member it asks. Only causes that a busy machine cannot produce or hide
 //! are compared, and each answer is awaited.
 
-use std::process::Command;
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Command, Output};
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::cluster::{Cluster, Setup};
+use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::client::put;
-use kvorum_testkit::network::Flow;
+use kvorum_testkit::network::{Flow, Network, Traffic};
+use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{self, Member, Program, Proxy, Signal};
 use kvorum_testkit::profile::Profile;
 use kvorum_testkit::slow_disk::{BACKEND_FILES, LOG_FILES, SlowDisk};
@@ -18,12 +23,21 @@ use tonic::Status;
 
 /// Waits until `why` has a finding with this cause and these words. No answer may give destructive advice.
 async fn expect(endpoints: &[&str], cause: &str, words: &[&str]) -> Value {
+    expect_with(&[], endpoints, cause, words).await
+}
+
+async fn kvorumctl(endpoints: &[&str], arguments: &[&str]) -> Output {
+    let mut command = Command::new(tools::kvorumctl());
+    command.args(["--endpoints", &endpoints.join(",")]).args(arguments);
+    tokio::task::spawn_blocking(move || command.output()).await.expect("no panic").expect("it runs")
+}
+
+async fn expect_with(flags: &[&str], endpoints: &[&str], cause: &str, words: &[&str]) -> Value {
     let found = until(async || {
-        let mut command = Command::new(tools::kvorumctl());
-        command.args(["--endpoints", &endpoints.join(","), "why", "-w", "json"]);
-        let output = tokio::task::spawn_blocking(move || command.output()).await.expect("no panic").expect("it runs");
+        let output = kvorumctl(endpoints, &[flags, &["why", "-w", "json"]].concat()).await;
         let text = String::from_utf8_lossy(&output.stdout);
-        assert!(!text.contains("force-new-cluster") && !text.contains("member remove"), "{text}");
+        let is_about_it = ["failed-member", "forced-new-cluster"].contains(&cause);
+        assert!(is_about_it || (!text.contains("force-new-cluster") && !text.contains("member remove")), "{text}");
         let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         let has_words = |finding: &Value| words.iter().all(|word| finding["summary"].to_string().contains(word));
         let mut findings = answer["findings"].as_array().into_iter().flatten();
@@ -135,4 +149,122 @@ async fn refused_requests_are_named() {
     for words in [["Requests are too large: 10 times", "127.0.0.1"], ["compacted revisions: 10 times", "watch"]] {
         expect(&[member.url()], "failing-requests", &words).await;
     }
+}
+
+/// Waits until `why` is refused with this error.
+async fn expect_refusal(flags: &[&str], endpoint: &str, error: &str) {
+    let refused = until(async || {
+        let output = kvorumctl(&[endpoint], &[flags, &["why"]].concat()).await;
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(!said.contains("leads in term"), "{said}");
+        if said.contains(error) { Ok(()) } else { Err(Status::unavailable(said)) }
+    });
+    refused.await.expect("a refusal");
+}
+
+#[tokio::test]
+async fn only_root_gets_a_diagnosis_without_a_leader_also_after_a_restart() {
+    let mut cluster =
+        process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4"]).await;
+    let url = &*cluster.urls().remove(0);
+    for line in ["user add root:a.b", "user add app:c", "user grant-role root root", "auth enable"] {
+        let output = kvorumctl(&[url], &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>()).await;
+        assert!(output.status.success(), "{output:?}");
+    }
+    let proxy = Proxy::start(&tools::kvorum(), "grpc-proxy", &[url], &[]).expect("the proxy starts");
+    cluster.members[1].kill();
+    expect_with(&["--user=root:a.b"], &[proxy.address()], "no-leader", &["1 of 2 voting members answer"]).await;
+    cluster.members[0].stop();
+    cluster.members[0].launch().expect("the member starts");
+    expect_with(&["--user=root:a.b"], &[url], "no-leader", &["1 of 2 voting members answer"]).await;
+    expect_refusal(&[], url, "user name is empty").await;
+    expect_refusal(&["--user=root:c"], url, "authentication failed").await;
+    expect_refusal(&["--user=app:c"], url, "role root").await;
+    // The mark opens nothing else, and others still get no connection.
+    let config =
+        kvorum_client::Config::new(url).require_leader(false).dial_timeout(std::time::Duration::from_millis(300));
+    assert!(kvorum_client::Connection::lazy(config.clone()).expect("a valid URL").ready().await.is_err());
+    let marked = kvorum_client::Client::lazy(config.for_diagnosis()).expect("a valid URL");
+    let refused = until(async || match marked.cluster().members().serializable().await {
+        Err(error) if error.to_string().contains("serves only the diagnosis") => Ok(()),
+        other => Err(Status::unavailable(format!("{other:?}"))),
+    });
+    refused.await.expect("a refusal");
+}
+
+#[tokio::test]
+async fn a_member_that_missed_the_start_of_authentication_shows_nothing_of_the_others() {
+    let kvorum = Program::new("m", &tools::kvorum());
+    let between = |members: &mut [Member]| Network::between(members).expect("free ports");
+    let (mut cluster, network) = process::Cluster::bootstrap_with(&[&kvorum; 3], &["--bcrypt-cost=4"], between).await;
+    let urls = cluster.urls();
+    cluster.members[2].stop();
+    until(async || cluster.client(0).try_put(put("a", b"1")).await).await.expect("two members have a leader");
+    for line in ["user add root:a", "user grant-role root root", "auth enable"] {
+        let output =
+            kvorumctl(&[&urls[0]], &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>()).await;
+        assert!(output.status.success(), "{output:?}");
+    }
+    // It gets answers to its questions, but no entries.
+    network.set_where(Flow::Cut, |pipe| pipe.to == Some(2) && pipe.traffic != Traffic::Other);
+    cluster.members[2].launch().expect("the member starts");
+    expect_refusal(&["--command-timeout=2s"], &urls[2], "has not caught up with the cluster's users").await;
+}
+
+#[tokio::test]
+async fn a_member_with_tls_at_its_limit_of_connections() {
+    let (folder, authority) = (Folder::new(), Authority::new("authority"));
+    let issued = authority.issue(CertificateSpec { names: &["127.0.0.1"], ..CertificateSpec::default() });
+    let (certificate, key) = write_pair(folder.path(), "server", &issued);
+    let trust = format!("--cacert={}", write(folder.path(), "ca.crt", authority.pem()).display());
+    let files = [format!("--cert-file={}", certificate.display()), format!("--key-file={}", key.display())];
+    let mut member = Member::prepare_in(folder, &tools::kvorum(), &[&files[0], &files[1], "--connection-threads=2"]);
+    let server = tools::kvorum().display().to_string();
+    member.set_program(Path::new("sh"), &["-c", "ulimit -n 170 && exec \"$0\" \"$@\"", &server]);
+    member.restart().expect("the member starts");
+    let config =
+        kvorum_client::Config::new(member.url()).tls(kvorum_client::Tls::new().ca_pem(authority.pem())).expect("TLS");
+    let mut leaked = Vec::new();
+    for _ in 0..15 {
+        leaked.push(kvorum_client::Client::connect_with(config.clone()).await.expect("below the limit"));
+    }
+    let waiting = |_| {
+        TcpStream::connect(member.url().trim_start_matches("https://"))
+            .and_then(|mut own| own.write(&[22]).map(|_| own))
+    };
+    let _waiting: Vec<TcpStream> = (0..60).map(waiting).collect::<Result<_, _>>().expect("the system queues them");
+    expect_with(&[&trust], &[member.url()], "too-many-connections", &["0 of 15 are left"]).await;
+    expect(&[member.url()], "no-report", &["certificate"]).await;
+}
+
+#[tokio::test]
+async fn a_wrong_client_url_a_wiped_member_and_a_forced_one() {
+    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[]).await;
+    let urls = cluster.urls();
+    let wrong = format!("http://{}", free_address());
+    cluster.members[1].kill();
+    cluster.members[1].set_flags(vec![format!("--advertise-client-urls={wrong}")]);
+    cluster.members[1].restart().expect("the member starts");
+    expect(&[&urls[0]], "wrong-client-url", &["m-2 runs", &wrong]).await;
+
+    cluster.members[2].kill();
+    std::fs::remove_dir_all(cluster.members[2].folder().join("data")).expect("it exists");
+    // As under a supervisor: a process that ends waits only briefly for the others.
+    let supervise = async {
+        loop {
+            drop(cluster.members[2].launch());
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
+    };
+    let first = [&*urls[0]];
+    tokio::select! {
+        _ = expect(&first, "failed-member", &["m-3 ended"]) => {}
+        () = supervise => {}
+    }
+    cluster.members[2].kill();
+
+    cluster.members[1].kill();
+    cluster.members[1].set_flags(vec!["--force-new-cluster".to_owned()]);
+    cluster.members[1].restart().expect("the member starts");
+    expect(&[&urls[1]], "forced-new-cluster", &["while 1 of its former members still ran"]).await;
 }

@@ -1,5 +1,7 @@
 //! Members that are down, cut off, or do not belong to the cluster.
 
+use kvorum_api::kvorumpb::{LastError, LateFollower};
+
 use super::*;
 
 const TIMEOUT: &str = "dial: i/o timeout";
@@ -236,4 +238,55 @@ fn empty_and_overlong_requests() {
     let of_length = |length| ExamineRequest { reports: vec![empty.clone(); length], ..ExamineRequest::default() };
     assert!(super::super::check(&of_length(EXAMINED_MEMBERS_MAX)).is_ok());
     assert!(super::super::check(&of_length(EXAMINED_MEMBERS_MAX + 1)).is_err());
+}
+
+#[test]
+fn a_follower_that_hears_its_leader_but_gets_no_entries() {
+    let late = |milliseconds, needs_database, change: fn(&mut Vec<MemberReport>)| {
+        let mut reports = cluster(&[1, 1, 1], &[]);
+        reports[0].late_followers = vec![LateFollower { member_id: 3, entries: 12, milliseconds, needs_database }];
+        change(&mut reports);
+        found(reports)
+    };
+    expect(&late(4_000, false, |_| ()), "late-follower", &["m3 is connected to the leader m1", "12 entries", "MTU"]);
+    assert_eq!(late(2_000, false, |_| ()), []);
+    assert_eq!(
+        [9_000, 200_000].map(|time| late(time, true, |_| ())[0].severity()),
+        [Severity::Notice, Severity::Warning]
+    );
+    expect(&late(4_000, false, |reports| reports[2].set_stall(Stall::LogStalled)), "stalled-disk", &["m3"]);
+    expect(&late(4_000, false, |reports| silence(reports, &[3], TIMEOUT)), "unreachable-member", &["m3"]);
+}
+
+#[test]
+fn the_last_error_of_a_member_counts_until_it_was_connected_again() {
+    let told = |age_milliseconds| {
+        let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
+        silence(&mut reports, &[3], REFUSED);
+        reports[1].last_errors = vec![LastError { member_id: 3, error: "no space left".to_owned(), age_milliseconds }];
+        found(reports)
+    };
+    expect(&told(5_000)[..1], "failed-member", &["m3 ended 5.0 s ago with this error: no space left."]);
+    expect(&told(60_000), "unreachable-member", &["m3"]);
+}
+
+#[test]
+fn a_forced_cluster_is_critical_only_beside_former_members_that_ran() {
+    for (removed_callers, severity) in [(0, Severity::Notice), (2, Severity::Critical)] {
+        let found = found(vec![MemberReport { is_forced: true, removed_callers, ..cluster(&[1], &[]).remove(0) }]);
+        expect(&found, "forced-new-cluster", &["Take the flag out"]);
+        assert_eq!(found[0].severity(), severity);
+    }
+    assert_eq!(found(vec![MemberReport { removed_callers: 1, ..cluster(&[1], &[]).remove(0) }]), []);
+}
+
+#[test]
+fn a_member_that_does_not_serve_yet() {
+    let after = |uptime_seconds| {
+        findings_after(|reports| {
+            (reports[2].is_not_serving, activity(&mut reports[2]).uptime_seconds) = (true, uptime_seconds)
+        })
+    };
+    expect(&after(60), "member-not-serving", &["m3 runs, but serves no clients"]);
+    assert_eq!(after(4), []);
 }

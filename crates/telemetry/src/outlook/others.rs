@@ -1,0 +1,90 @@
+//! What a member has noticed about the other members, for its report. Times are milliseconds on the member's clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_api::kvorumpb::{LastError, LateFollower, MemberReport};
+
+/// Longer errors of other members are cut.
+pub const LAST_ERROR_CHARACTERS_MAX: usize = 1_000;
+
+/// Removed members are counted for this long after the start.
+const REMOVED_CALLERS_MILLISECONDS: u64 = 3_600_000;
+
+#[derive(Default)]
+pub struct Others {
+    /// With the commit index that each has not reached yet, and since when.
+    followers: Vec<(LateFollower, u64, u64)>,
+    /// With their time.
+    last_errors: BTreeMap<u64, (String, u64)>,
+    removed_callers: BTreeSet<u64>,
+}
+
+/// A connected member, as its leader sees it.
+pub struct Follower {
+    pub member_id: u64,
+    pub matched_index: u64,
+    pub needs_database: bool,
+}
+
+impl Others {
+    /// Called about once per second; without followers if this member does not lead.
+    pub fn observe(&mut self, now: u64, commit_index: u64, followers: impl Iterator<Item = Follower>) {
+        let observed = |Follower { member_id, matched_index, needs_database }| {
+            let before =
+                self.followers.iter().find(|(late, index, _)| late.member_id == member_id && matched_index < *index);
+            let (index, since) = before.map_or((commit_index, now), |(_, index, since)| (*index, *since));
+            let entries = commit_index.saturating_sub(matched_index);
+            (LateFollower { member_id, entries, milliseconds: now - since, needs_database }, index, since)
+        };
+        self.followers = followers.map(observed).collect();
+    }
+
+    /// The id must be in the member list, which bounds their number.
+    pub fn note_last_error(&mut self, now: u64, error: &LastError) {
+        self.last_errors.insert(error.member_id, (error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect(), now));
+    }
+
+    /// The id must be that of a removed member.
+    pub fn note_removed_caller(&mut self, member_id: u64) {
+        self.removed_callers.insert(member_id);
+    }
+
+    /// The report must have its member list.
+    pub fn fill(&mut self, now: u64, report: &mut MemberReport) {
+        self.last_errors.retain(|id, _| report.members.iter().any(|member| member.id == *id));
+        let last_error = |(id, (error, at)): (&u64, &(String, u64))| LastError {
+            member_id: *id,
+            error: error.clone(),
+            age_milliseconds: now.saturating_sub(*at),
+        };
+        report.last_errors = self.last_errors.iter().map(last_error).collect();
+        report.late_followers =
+            self.followers.iter().map(|(late, ..)| *late).filter(|late| late.milliseconds > 0).collect();
+        if now < REMOVED_CALLERS_MILLISECONDS {
+            report.removed_callers = u32::try_from(self.removed_callers.len()).unwrap_or(u32::MAX);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_is_late_until_it_has_what_was_committed_when_it_fell_behind() {
+        let mut others = Others::default();
+        let mut late = |now, commit_index, matched_index| {
+            others.observe(
+                now,
+                commit_index,
+                [Follower { member_id: 2, matched_index, needs_database: false }].into_iter(),
+            );
+            let mut report = MemberReport::default();
+            others.fill(now, &mut report);
+            report.late_followers.first().map(|late| (late.entries, late.milliseconds))
+        };
+        assert_eq!([late(0, 100, 90), late(1_000, 200, 190)], [None, None]);
+        assert_eq!([late(2_000, 300, 195), late(3_000, 400, 199)], [Some((105, 1_000)), Some((201, 2_000))]);
+        assert_eq!([late(4_000, 400, 400), late(9_000, 400, 400)], [None, None]);
+    }
+}

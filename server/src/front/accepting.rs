@@ -1,0 +1,201 @@
+//! Accepts client connections and distributes them over the threads. As in etcd, a connection gets no answer before the member is
+//! ready, nor beyond the limit of connections, so that its client uses another member. Only one that has the
+//! [mark of a diagnosis](diagnosis_mark) passes those that wait, and is served nothing else.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::TcpStream;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kvorum_base::repeats::RepeatLimit;
+use kvorum_net::diagnosis_mark;
+use kvorum_net::listener::{Acceptor, Listener};
+use rustix::net::RecvFlags;
+use tokio::io::Interest;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+
+use crate::front::transport::{Port, PortContent};
+use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, WAITING_CONNECTIONS_MAX};
+use crate::member::core::Core;
+
+/// Open ports and their sockets.
+pub type Listeners = Vec<(Arc<Port>, Listener)>;
+
+/// An accepted connection for a thread, with its permit from the connection limit.
+pub type AcceptedConnection = (Arc<Port>, TcpStream, OwnedSemaphorePermit);
+
+/// Accepts on the current thread. Ports for metrics do not wait for `serving`.
+pub fn start(
+    core: &Arc<Core>,
+    listeners: Listeners,
+    serving: &watch::Receiver<bool>,
+    threads: &[mpsc::UnboundedSender<AcceptedConnection>],
+    connections_max: usize,
+) {
+    let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
+    let diagnosis_permits = Arc::new(Semaphore::new(DIAGNOSIS_CONNECTIONS_MAX));
+    for (port, listener) in listeners {
+        let listener = match listener.into_acceptor() {
+            Ok(listener) => listener,
+            Err(error) => return core.fail(format!("cannot listen on a client port: {error}")),
+        };
+        let entrance = Entrance {
+            port,
+            listener,
+            serving: serving.clone(),
+            threads: threads.to_vec(),
+            next_thread: 0.into(),
+            permits: Arc::clone(&permits),
+            diagnosis_permits: Arc::clone(&diagnosis_permits),
+            failures: RepeatLimit::per_minute(1),
+        };
+        tokio::task::spawn_local(Rc::new(entrance).run());
+    }
+}
+
+/// The connections of one port that wait for a permit, oldest first. One whose sender is dropped is closed.
+type Waiting = VecDeque<oneshot::Sender<OwnedSemaphorePermit>>;
+
+/// The accepting side of one port.
+struct Entrance {
+    port: Arc<Port>,
+    listener: Acceptor,
+    serving: watch::Receiver<bool>,
+    threads: Vec<mpsc::UnboundedSender<AcceptedConnection>>,
+    next_thread: std::cell::Cell<usize>,
+    permits: Arc<Semaphore>,
+    diagnosis_permits: Arc<Semaphore>,
+    failures: RepeatLimit,
+}
+
+impl Entrance {
+    async fn run(self: Rc<Self>) {
+        let (full, mut waiting) = (RepeatLimit::per_minute(1), Waiting::new());
+        loop {
+            if self.permits.available_permits() == 0 {
+                full.report(|repeated| {
+                    tracing::warn!(
+                        repeated,
+                        "client connection limit reached; new connections wait until others close. The limit follows from \
+                         the process's limit of open files (ulimit -n)"
+                    );
+                });
+            }
+            let permit = tokio::select! {
+                biased;
+                permit = Arc::clone(&self.permits).acquire_owned() => permit.expect("it is never closed"),
+                () = self.accept_beyond_limit(&mut waiting) => continue,
+            };
+            if let Some(oldest) = waiting.pop_front() {
+                // If its client has gone, the permit is free again.
+                drop(oldest.send(permit));
+                continue;
+            }
+            let stream = self.accept().await;
+            if self.is_open() {
+                self.hand_over(Arc::clone(&self.port), stream, permit);
+            } else {
+                tokio::task::spawn_local(Rc::clone(&self).hold(stream, async { Some(permit) }));
+            }
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        self.port.serves == PortContent::Metrics || *self.serving.borrow()
+    }
+
+    fn has_calls(&self) -> bool {
+        matches!(self.port.serves, PortContent::Everything | PortContent::Calls)
+    }
+
+    async fn accept(&self) -> TcpStream {
+        loop {
+            match self.listener.accept().await {
+                Ok(stream) => return stream,
+                // Usually the process is out of file descriptors; connections that close free some.
+                Err(error) => self.failures.report(|repeated| {
+                    tracing::warn!(error = %error, repeated, "failed to accept a client connection");
+                }),
+            }
+            tokio::time::sleep(kvorum_net::ACCEPT_PAUSE).await;
+        }
+    }
+
+    /// Connections wait in the system's queue. If that does not move, a diagnosis at its end is reached only by closing those
+    /// in front of it. Runs until it is dropped.
+    async fn accept_beyond_limit(self: &Rc<Self>, waiting: &mut Waiting) {
+        if !self.has_calls() {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(CONNECTION_STANDSTILL).await;
+        loop {
+            let (stream, (sender, permit)) = (self.accept().await, oneshot::channel());
+            waiting.retain(|sender| !sender.is_closed());
+            if waiting.len() == WAITING_CONNECTIONS_MAX {
+                waiting.pop_front();
+            }
+            waiting.push_back(sender);
+            tokio::task::spawn_local(Rc::clone(self).hold(stream, async { permit.await.ok() }));
+            // The connection that lost its place is closed before the next one takes a descriptor.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Keeps a connection until it has a permit and the member is ready, or until it turns out to be for a diagnosis.
+    async fn hold(
+        self: Rc<Self>,
+        stream: TcpStream,
+        permit: impl Future<Output = Option<OwnedSemaphorePermit>>,
+    ) -> Option<()> {
+        let stream = tokio::net::TcpStream::from_std(stream).ok()?;
+        let (port, permit) = {
+            let turn = pin!(async {
+                let permit = permit.await?;
+                self.serving.clone().wait_for(|serving| *serving).await.ok()?;
+                Some((Arc::clone(&self.port), permit))
+            });
+            let diagnosis = async {
+                wait_for_mark(&stream, self.has_calls()).await.ok()?;
+                let port = Port { serves: PortContent::Diagnosis, plain: self.port.plain, tls: self.port.tls.clone() };
+                Some((Arc::new(port), Arc::clone(&self.diagnosis_permits).acquire_owned().await.ok()?))
+            };
+            tokio::select! {
+                biased;
+                admitted = turn => admitted?,
+                admitted = diagnosis => admitted?,
+            }
+        };
+        self.hand_over(port, stream.into_std().ok()?, permit);
+        Some(())
+    }
+
+    fn hand_over(&self, port: Arc<Port>, stream: TcpStream, permit: OwnedSemaphorePermit) {
+        let next = self.next_thread.replace((self.next_thread.get() + 1) % self.threads.len());
+        // A receiver is dropped only at shutdown.
+        drop(self.threads[next].send((port, stream, permit)));
+    }
+}
+
+/// Reads nothing. Fails when the client gives up, so that its attempts do not use up the connections.
+async fn wait_for_mark(stream: &tokio::net::TcpStream, is_possible: bool) -> io::Result<()> {
+    loop {
+        if stream.ready(Interest::READABLE).await?.is_read_closed() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let peeked = stream.try_io(Interest::READABLE, || {
+            let mut first = [0; diagnosis_mark::FIRST_BYTES];
+            let (count, _) = rustix::net::recv(stream, &mut first, RecvFlags::PEEK)?;
+            // After `WouldBlock`, only new bytes wake this task.
+            if is_possible && diagnosis_mark::is_in(&first[..count]) {
+                Ok(())
+            } else {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+        });
+        if !peeked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            return peeked;
+        }
+    }
+}
