@@ -176,14 +176,14 @@ impl Observer {
     fn note_followers(&self) {
         let core = &self.core;
         let (commit_index, progress) = (core.status.commit_index(), core.raft().consensus().progress());
-        let connected = progress.into_iter().filter(|peer| core.peer_up_milliseconds(peer.member_id).is_some());
-        let follower = |peer: PeerProgress| Follower {
+        let follower = |peer: &PeerProgress| Follower {
             member_id: peer.member_id,
             matched_index: peer.matched,
             needs_database: peer.in_snapshot,
+            is_connected: core.peer_up_milliseconds(peer.member_id).is_some(),
         };
         let followers: Vec<Follower> =
-            connected.filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
+            progress.iter().filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
         self.files.records.others.lock().observe(core.now(), commit_index, followers.into_iter());
     }
 

@@ -35,7 +35,9 @@ pub fn tell(config: &Config, others: &[Url], error: &str) {
     let tell_one = async |url: &Url| {
         let list = questions::members_of(&dialer, url, REQUEST_TIME_MAX).await.ok()?;
         let by_url = list.members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
-        let own = by_url.or_else(|| list.members.iter().find(|member| member.name == config.name))?;
+        // One that was added has no name there yet, and may have been started with another URL.
+        let named = |name: &str| list.members.iter().find(|member| member.name == name);
+        let own = by_url.or_else(|| named(&config.name)).or_else(|| named(""))?;
         let error = error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
         let request = LastError { member_id: own.id, error, age_milliseconds: 0 };
         questions::diagnostics::<()>(&dialer, url, list.cluster_id, ("LastError", &request), REQUEST_TIME_MAX)

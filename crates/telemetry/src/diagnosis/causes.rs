@@ -64,6 +64,8 @@ const WAITING_OF_MINUTE_PERCENT: u64 = 10;
 const USED_PERCENT: u64 = 85;
 /// Requests that need less than this on average for what needs a processor are not slow because of it.
 const DELAY_MICROSECONDS_MIN: u64 = 5_000;
+/// A few requests say little, and may be the diagnosis's own.
+const DELAYED_CALLS_MIN: u64 = 20;
 /// Every process is busy while it starts.
 const BUSY_MILLISECONDS_MIN: u32 = 3_000;
 
@@ -444,7 +446,7 @@ fn delayed_by_processor(member: &MemberActivity, condition: &Condition) -> Optio
     let delayed = stage_time_of(member, &[Stage::Reply, Stage::Turn, Stage::Apply, Stage::Reader]);
     let calls = member.intervals.iter().map(|interval| interval.calls).sum::<u64>();
     let available = measured(condition) * u64::from(condition.processors.max(1));
-    if calls > 0 && delayed / calls >= DELAY_MICROSECONDS_MIN {
+    if calls >= DELAYED_CALLS_MIN && delayed / calls >= DELAY_MICROSECONDS_MIN {
         Some((delayed, Severity::Warning))
     } else if condition.processor_microseconds * 100 >= available * USED_PERCENT {
         Some((delayed, Severity::Notice))

@@ -26,8 +26,8 @@ const DISCONNECTIONS_MIN: u32 = 3;
 
 /// A follower gets an entry within milliseconds; a database may take minutes.
 const LATE_MILLISECONDS_MIN: u64 = 3_000;
-/// A report may be too large to arrive. But one that has stopped also counts as connected, for up to 5 s.
-const SILENT_LATE_MILLISECONDS_MIN: u64 = 7_000;
+/// A report may be too large to arrive. But one that has stopped also counts as connected, for up to 7 s.
+const SILENT_LATE_MILLISECONDS_MIN: u64 = 9_000;
 const DATABASE_MILLISECONDS_MAX: u64 = 120_000;
 
 /// A member that has just started may need longer for more entries than this.

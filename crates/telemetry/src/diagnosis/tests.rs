@@ -413,6 +413,9 @@ fn a_busy_processor() {
     let mut members = healthy();
     of(&mut members[0]).processor_wait_microseconds = 30_000_000;
     assert_eq!(findings(&members, &[]), []);
+    // An idle member, which a few diagnoses have asked.
+    members[0].intervals = vec![interval(4, &[(Stage::Reply, 400_000)])];
+    assert_eq!(findings(&members, &[]), []);
     of(&mut members[0]).processor_microseconds = 230_000_000;
     assert_eq!(findings(&members, &[])[0].severity(), Severity::Notice);
 }

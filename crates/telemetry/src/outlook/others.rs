@@ -12,31 +12,45 @@ const REMOVED_CALLERS_MILLISECONDS: u64 = 3_600_000;
 
 #[derive(Default)]
 pub struct Others {
-    /// With the commit index that each has not reached yet, and since when.
-    followers: Vec<(LateFollower, u64, u64)>,
+    followers: Vec<Observed>,
     /// With their time.
     last_errors: BTreeMap<u64, (String, u64)>,
     removed_callers: BTreeSet<u64>,
 }
 
-/// A connected member, as its leader sees it.
+struct Observed {
+    late: LateFollower,
+    /// The commit index that it has not reached yet, and since when.
+    index: u64,
+    since: u64,
+    was_connected: bool,
+}
+
+/// A member, as its leader sees it.
 pub struct Follower {
     pub member_id: u64,
     pub matched_index: u64,
     pub needs_database: bool,
+    pub is_connected: bool,
 }
 
 impl Others {
     /// Called about once per second; without followers if this member does not lead.
     pub fn observe(&mut self, now: u64, commit_index: u64, followers: impl Iterator<Item = Follower>) {
-        let observed = |Follower { member_id, matched_index, needs_database }| {
-            let before =
-                self.followers.iter().find(|(late, index, _)| late.member_id == member_id && matched_index < *index);
-            let (index, since) = before.map_or((commit_index, now), |(_, index, since)| (*index, *since));
+        let observed = |Follower { member_id, matched_index, needs_database, is_connected }| {
+            // A stream that carries nothing is replaced every few seconds, so a short break does not count.
+            let continues = |before: &&Observed| {
+                before.late.member_id == member_id
+                    && matched_index < before.index
+                    && (is_connected || before.was_connected)
+            };
+            let before = self.followers.iter().find(continues).map(|before| (before.index, before.since));
+            let (index, since) = before.or(is_connected.then_some((commit_index, now)))?;
             let entries = commit_index.saturating_sub(matched_index);
-            (LateFollower { member_id, entries, milliseconds: now - since, needs_database }, index, since)
+            let late = LateFollower { member_id, entries, milliseconds: now - since, needs_database };
+            Some(Observed { late, index, since, was_connected: is_connected })
         };
-        self.followers = followers.map(observed).collect();
+        self.followers = followers.filter_map(observed).collect();
     }
 
     /// The id must be in the member list, which bounds their number.
@@ -59,7 +73,7 @@ impl Others {
         };
         report.last_errors = self.last_errors.iter().map(last_error).collect();
         report.late_followers =
-            self.followers.iter().map(|(late, ..)| *late).filter(|late| late.milliseconds > 0).collect();
+            self.followers.iter().map(|observed| observed.late).filter(|late| late.milliseconds > 0).collect();
         if now < REMOVED_CALLERS_MILLISECONDS {
             report.removed_callers = u32::try_from(self.removed_callers.len()).unwrap_or(u32::MAX);
         }
@@ -73,18 +87,23 @@ mod tests {
     #[test]
     fn a_follower_is_late_until_it_has_what_was_committed_when_it_fell_behind() {
         let mut others = Others::default();
-        let mut late = |now, commit_index, matched_index| {
-            others.observe(
-                now,
-                commit_index,
-                [Follower { member_id: 2, matched_index, needs_database: false }].into_iter(),
-            );
+        let mut late = |now, commit_index, matched_index, is_connected| {
+            let follower = Follower { member_id: 2, matched_index, needs_database: false, is_connected };
+            others.observe(now, commit_index, [follower].into_iter());
             let mut report = MemberReport::default();
             others.fill(now, &mut report);
             report.late_followers.first().map(|late| (late.entries, late.milliseconds))
         };
-        assert_eq!([late(0, 100, 90), late(1_000, 200, 190)], [None, None]);
-        assert_eq!([late(2_000, 300, 195), late(3_000, 400, 199)], [Some((105, 1_000)), Some((201, 2_000))]);
-        assert_eq!([late(4_000, 400, 400), late(9_000, 400, 400)], [None, None]);
+        assert_eq!([late(0, 100, 90, true), late(1_000, 200, 190, true)], [None, None]);
+        assert_eq!(
+            [late(2_000, 300, 195, false), late(3_000, 400, 199, true)],
+            [Some((105, 1_000)), Some((201, 2_000))]
+        );
+        assert_eq!([late(4_000, 400, 400, true), late(5_000, 400, 400, true)], [None, None]);
+        // The time in which it was down does not count.
+        assert_eq!(
+            [late(6_000, 500, 400, false), late(7_000, 500, 400, false), late(8_000, 500, 400, true)],
+            [None; 3]
+        );
     }
 }

@@ -62,7 +62,7 @@ pub fn without_reports(endpoints: &[SilentEndpoint]) -> ExamineResponse {
     let mut findings: Vec<Finding> = Vec::new();
     for silent in endpoints {
         let (sentence, advice) =
-            (format!("{}: {}.", silent.endpoint, silent.reason.trim_end_matches('.')), remedy(silent));
+            (format!("{}: {}.", silent.endpoint, silent.reason.trim_end_matches(['.', '?'])), remedy(silent));
         match findings.iter_mut().find(|finding| finding.advice == advice) {
             Some(alike) => alike.summary += &format!(" {sentence}"),
             None => {
