@@ -5,6 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+/// No larger object is written or read, and no body unpacks to more.
+pub const OBJECT_BYTES_MAX: u64 = 256 << 20;
+
 /// A request to the store failed or was not answered in time. It may have taken effect, or take effect later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreError(pub String);

@@ -1,0 +1,118 @@
+//! Writes the archive while the member leads. Nothing relies on there being only one: segments are created only if their
+//! number is free, and hold only committed entries, so two that believe they lead write one chain.
+//!
+//! In each term, [`attach`] finds the timeline to continue or begins one. Then [`segments`] extends its chain, while
+//! [`upkeep`] writes full copies and hashes, merges and prunes. [`follow`] is what the other members do.
+
+mod attach;
+mod context;
+mod copy;
+mod follow;
+mod segments;
+mod session;
+mod upkeep;
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::{Either, select};
+
+use crate::cipher::Cipher;
+use crate::member::Member;
+use crate::objects::Objects;
+use crate::tail::Tail;
+
+pub use context::{Config, Status};
+use context::{Context, PAUSE, Stop, Task};
+
+pub struct Archiver(Context);
+
+impl Archiver {
+    pub fn new(
+        config: Config,
+        tail: Arc<Tail>,
+        member: Arc<dyn Member>,
+        objects: Arc<dyn Objects>,
+        cipher: Option<Arc<dyn Cipher>>,
+    ) -> Self {
+        Self(Context::new(config, tail, member, objects, cipher))
+    }
+
+    /// Never returns, and may be dropped at any moment. It compresses and reads the backend between its awaits, so it
+    /// needs a thread of its own.
+    pub async fn run(&self) {
+        let context = &self.0;
+        loop {
+            let term = context.member.leading_term();
+            let role = async {
+                match term {
+                    Some(term) => self.lead(term).await,
+                    None => follow::run(context).await,
+                }
+            };
+            let change = async {
+                while context.member.leading_term() == term {
+                    context.trim_tail(term.is_some());
+                    context.member.sleep(context.config.interval / 2).await;
+                }
+                // The member may be about to stop, and its successor too.
+                if context.status().timeline.is_some() {
+                    let drained = pin!(self.wait_until_archived(|_| true));
+                    select(drained, context.member.sleep(context.config.interval)).await;
+                }
+            };
+            select(pin!(change), pin!(role)).await;
+            context.end_role();
+        }
+    }
+
+    /// Returns when all that was applied before the call can be restored, or the member does not lead. [`Self::run`] must
+    /// be running. It waits as long as the store fails.
+    pub async fn flush(&self) {
+        self.wait_until_archived(|status| status.last_copy.is_some()).await;
+    }
+
+    pub fn status(&self) -> Status {
+        self.0.status()
+    }
+
+    async fn wait_until_archived(&self, is_enough: fn(&Status) -> bool) {
+        let context = &self.0;
+        let index = context.tail.summary().last_change.index;
+        loop {
+            let status = context.status();
+            let is_archived = status.archived.is_some_and(|point| point.index >= index);
+            if (is_archived && is_enough(&status)) || (!status.is_leading && status.timeline.is_none()) {
+                return;
+            }
+            context.nudge();
+            context.member.sleep(PAUSE * 10).await;
+        }
+    }
+
+    async fn lead(&self, term: u64) {
+        let context = &self.0;
+        loop {
+            let Err(stop) = self.write(term).await;
+            context.update(|status| (status.timeline, status.last_copy) = (None, None));
+            let pause = match stop {
+                Stop::Outdated => context.config.interval / 4,
+                Stop::Failed(reason) => {
+                    context.set_failure(Task::Segments, Some(reason));
+                    context.config.interval
+                }
+            };
+            context.member.sleep(pause).await;
+        }
+    }
+
+    async fn write(&self, term: u64) -> Result<std::convert::Infallible, Stop> {
+        let context = &self.0;
+        let (mut writer, first_view) = attach::attach(context, term).await?;
+        let session = writer.session();
+        match select(pin!(writer.run()), pin!(upkeep::run(context, &session, first_view))).await {
+            Either::Left((stop, _)) => stop,
+            Either::Right((never, _)) => match never {},
+        }
+    }
+}

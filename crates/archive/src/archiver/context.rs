@@ -1,0 +1,311 @@
+//! What all tasks of an archiver share: settings, status, the member, and the store behind a timeout.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either, poll_fn, select};
+use futures_util::task::AtomicWaker;
+use kvorum_store::BackendError;
+use parking_lot::Mutex;
+
+use crate::cipher::Cipher;
+use crate::member::{Event, Member};
+use crate::objects::{Creation, Listed, Objects, StoreError};
+use crate::origin::Origin;
+use crate::point::{Gap, Point, from_microseconds, to_microseconds};
+use crate::source::{Position, View};
+use crate::tail::Tail;
+
+/// Lets the other task run between two pieces of work.
+pub(super) const PAUSE: Duration = Duration::from_millis(1);
+
+/// How long a follower keeps entries. It covers an election, and what the last leader had not archived.
+const FOLLOWER_KEEPS: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub cluster_id: u64,
+    pub origin: Option<Origin>,
+    /// How long points stay restorable; `None` keeps all.
+    pub retention: Option<Duration>,
+    /// The pause between two segments while the cluster changes.
+    pub interval: Duration,
+    /// After this long without a change, an empty segment records that there was none.
+    pub idle_interval: Duration,
+    pub copy_interval: Duration,
+    /// A full copy is also written when the changes since the last one exceed both its size and this.
+    pub copy_after_bytes: u64,
+    /// How often keys, leases and users are hashed if they changed, beside after each copy.
+    pub hash_interval: Duration,
+    /// How often the leader merges and prunes.
+    pub upkeep_interval: Duration,
+    /// How often a follower checks that the leader archives, and the leader that it was not overtaken.
+    pub look_interval: Duration,
+    pub store_timeout: Duration,
+    /// The size of a segment or a part of a copy before compression; exceeded by at most one record.
+    pub object_bytes: usize,
+    /// The number of segments that are merged into one object.
+    pub merged_segments: usize,
+}
+
+impl Config {
+    pub fn new(cluster_id: u64) -> Self {
+        Self {
+            cluster_id,
+            origin: None,
+            retention: None,
+            interval: Duration::from_secs(1),
+            idle_interval: Duration::from_secs(300),
+            copy_interval: Duration::from_secs(24 * 3_600),
+            copy_after_bytes: 256 << 20,
+            hash_interval: Duration::from_secs(3_600),
+            upkeep_interval: Duration::from_secs(300),
+            look_interval: Duration::from_secs(30),
+            store_timeout: Duration::from_secs(60),
+            object_bytes: 4 << 20,
+            merged_segments: 300,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    pub is_leading: bool,
+    /// The one that this member writes.
+    pub timeline: Option<u32>,
+    /// The end of the archive when this member last wrote or looked.
+    pub archived: Option<Point>,
+    /// The age of the oldest change that is not archived. A follower has a lag only after it looked for a change in vain.
+    pub lag: Duration,
+    /// `None` at the leader: its timeline cannot be restored yet.
+    pub last_copy: Option<SystemTime>,
+    pub failure: Option<String>,
+    /// The gap with which the timeline began.
+    pub gap: Option<Gap>,
+    pub tail_bytes: u64,
+    pub written_objects: u64,
+    pub written_bytes: u64,
+    pub requests: u64,
+    pub failed_requests: u64,
+}
+
+/// Why a writer must look at the archive again.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// Another writer was faster, the member may not lead, or the timeline cannot be continued.
+    Outdated,
+    Failed(String),
+}
+
+impl From<StoreError> for Stop {
+    fn from(error: StoreError) -> Self {
+        Self::Failed(error.0)
+    }
+}
+
+impl From<BackendError> for Stop {
+    fn from(error: BackendError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// The success of one task must not hide the failure of the other.
+#[derive(Clone, Copy)]
+pub(super) enum Task {
+    Segments,
+    Upkeep,
+}
+
+pub(super) struct Context {
+    pub(super) config: Config,
+    pub(super) tail: Arc<Tail>,
+    pub(super) member: Arc<dyn Member>,
+    pub(super) cipher: Option<Arc<dyn Cipher>>,
+    pub(super) is_probed: AtomicBool,
+    objects: Arc<dyn Objects>,
+    observed: Mutex<Observed>,
+    is_nudged: AtomicBool,
+    waker: AtomicWaker,
+}
+
+#[derive(Default)]
+struct Observed {
+    status: Status,
+    failures: [Option<String>; 2],
+    /// A change from this time was not in the archive when a follower looked.
+    missed_since: Option<SystemTime>,
+}
+
+impl Context {
+    pub(super) fn new(
+        config: Config,
+        tail: Arc<Tail>,
+        member: Arc<dyn Member>,
+        objects: Arc<dyn Objects>,
+        cipher: Option<Arc<dyn Cipher>>,
+    ) -> Self {
+        let (is_probed, observed, is_nudged, waker) = Default::default();
+        Self { config, tail, member, cipher, is_probed, objects, observed, is_nudged, waker }
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let (tail, is_leading, now) = (self.tail.summary(), self.member.leading_term().is_some(), self.member.now());
+        let observed = self.observed.lock();
+        let since = observed.missed_since.into_iter().chain(tail.unarchived_since.filter(|_| is_leading)).min();
+        Status {
+            is_leading,
+            lag: since.and_then(|since| now.duration_since(since).ok()).unwrap_or_default(),
+            failure: observed.failures.iter().flatten().next().cloned(),
+            tail_bytes: tail.bytes as u64,
+            ..observed.status.clone()
+        }
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {
+        change(&mut self.observed.lock().status);
+    }
+
+    pub(super) fn note_archived(&self, end: Point) {
+        self.tail.mark_archived(end.index);
+        let mut observed = self.observed.lock();
+        (observed.status.archived, observed.missed_since) = (Some(end), None);
+    }
+
+    pub(super) fn note_missed(&self, since: SystemTime) {
+        self.observed.lock().missed_since.get_or_insert(since);
+    }
+
+    pub(super) fn set_failure(&self, task: Task, failure: Option<String>) {
+        let mut observed = self.observed.lock();
+        let before = std::mem::replace(&mut observed.failures[task as usize], failure.clone());
+        let is_sound = observed.failures.iter().all(Option::is_none);
+        drop(observed);
+        match failure {
+            _ if failure == before => {}
+            Some(reason) => self.member.report(Event::Failed { reason }),
+            None if is_sound => self.member.report(Event::Recovered),
+            None => {}
+        }
+    }
+
+    pub(super) fn end_role(&self) {
+        let mut observed = self.observed.lock();
+        (observed.status.timeline, observed.status.last_copy, observed.status.gap) = (None, None, None);
+        observed.failures = Default::default();
+    }
+
+    pub(super) fn trim_tail(&self, is_leading: bool) {
+        let observed = self.observed.lock();
+        let (archived, is_missed) = (observed.status.archived, observed.missed_since.is_some());
+        drop(observed);
+        if is_leading {
+            self.tail.trim(|applied| archived.is_none_or(|end| applied.position.index >= end.index));
+        } else if !is_missed {
+            let now = self.member.now();
+            self.tail.mark_archived(u64::MAX);
+            self.tail.trim(|applied| now.duration_since(applied.time).is_ok_and(|age| age < FOLLOWER_KEEPS));
+        }
+    }
+
+    /// The time as the format stores it.
+    pub(super) fn now(&self) -> SystemTime {
+        from_microseconds(to_microseconds(self.member.now()))
+    }
+
+    /// Also true if the clock was set back by that much.
+    pub(super) fn has_passed(&self, duration: Duration, since: SystemTime) -> bool {
+        self.now().duration_since(since).unwrap_or_else(|error| error.duration()) >= duration
+    }
+
+    /// Ends the current or next [`Self::rest`].
+    pub(super) fn nudge(&self) {
+        self.is_nudged.store(true, Ordering::SeqCst);
+        self.waker.wake();
+    }
+
+    /// The pause between two segments.
+    pub(super) async fn rest(&self) {
+        let nudged = poll_fn(|task| {
+            self.waker.register(task.waker());
+            if self.is_nudged.swap(false, Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
+        });
+        select(pin!(nudged), self.member.sleep(self.config.interval)).await;
+    }
+
+    /// Waits until the member has applied all that the cluster had committed at the call, and returns that index.
+    pub(super) async fn confirm(&self) -> Result<u64, Stop> {
+        let index = self.member.read_index().await.ok_or(Stop::Outdated)?;
+        while self.tail.summary().last_index < index {
+            self.member.sleep(PAUSE * 10).await;
+        }
+        Ok(index)
+    }
+
+    /// The backend at this index or a later one.
+    pub(super) async fn view(&self, index: u64) -> Result<View, BackendError> {
+        while Position::read(self.member.backend())?.index < index {
+            self.member.request_commit();
+            self.member.sleep(PAUSE * 10).await;
+        }
+        View::read(self.member.backend())
+    }
+
+    /// Repeats the request until the store answers. False if the name holds something else.
+    pub(super) async fn store(&self, task: Task, name: &str, content: &Bytes) -> bool {
+        loop {
+            let stored = match self.create(name, content.clone()).await {
+                Ok(Creation::Created) => Ok(true),
+                // An attempt that seemed to fail may have succeeded.
+                Ok(Creation::Exists) => self.read(name).await.map(|found| found.as_ref() == Some(content)),
+                Err(error) => Err(error),
+            };
+            self.set_failure(task, stored.as_ref().err().map(ToString::to_string));
+            match stored {
+                Ok(is_own) => return is_own,
+                Err(_) => self.member.sleep(self.config.interval).await,
+            }
+        }
+    }
+
+    async fn request<T>(&self, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
+        self.update(|status| status.requests += 1);
+        let timeout = self.config.store_timeout;
+        let result = match select(request, self.member.sleep(timeout)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Err(StoreError(format!("the store did not answer within {timeout:?}"))),
+        };
+        result.inspect_err(|_| self.update(|status| status.failed_requests += 1))
+    }
+}
+
+impl Objects for Context {
+    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>> {
+        Box::pin(async move {
+            let bytes = content.len() as u64;
+            let creation = self.request(self.objects.create(name, content)).await?;
+            if creation == Creation::Created {
+                self.update(|status| {
+                    status.written_objects += 1;
+                    status.written_bytes += bytes;
+                });
+            }
+            Ok(creation)
+        })
+    }
+
+    fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
+        Box::pin(self.request(self.objects.read(name)))
+    }
+
+    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+        Box::pin(self.request(self.objects.list(folder)))
+    }
+
+    fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(self.request(self.objects.remove(name)))
+    }
+}

@@ -1,0 +1,140 @@
+//! Writes a full copy in parts, each read in a transaction of its own, while the member commits and compacts.
+//!
+//! Commits only add later revisions. A compaction removes revisions in ascending order, so the parts are read in
+//! descending order: if a tombstone is gone when its part is read, the values that it deleted are gone when theirs are.
+//! What else the compaction removes is not needed by the points after it.
+
+use kvorum_store::Revision;
+
+use super::context::{Context, PAUSE, Stop, Task};
+use super::session::Session;
+use crate::frame;
+use crate::hashes::{Hashes, KeyHasher};
+use crate::headers::{Link, Manifest, Part};
+use crate::member::Event;
+use crate::names;
+use crate::records::{put_operation, put_revision};
+use crate::source::{self, Position, View};
+
+/// The view must not be older than the anchor.
+pub(super) async fn write_copy(
+    context: &Context,
+    session: &Session,
+    anchor: Link,
+    view: View,
+) -> Result<Manifest, Stop> {
+    let backend = context.member.backend();
+    let copy = names::copy_folder(anchor.end.timeline, anchor.sequence, context.member.random());
+    let mut parts = Parts { context, copy, body_bytes: 0, stored_bytes: 0 };
+    let mut hashes = Vec::new();
+    let mut body = Vec::new();
+    for (position, record) in view.records.iter().enumerate() {
+        put_operation(record, &mut body);
+        if body.len() >= context.config.object_bytes || position + 1 == view.records.len() {
+            hashes.push(parts.write(hashes.len(), std::mem::take(&mut body)).await?);
+        }
+    }
+
+    let end = Revision::after(view.revision);
+    let mut bounds = vec![Revision::default()];
+    while let Some(&from) = bounds.last().filter(|from| **from < end) {
+        bounds.push(source::scan(backend, from, end, context.config.object_bytes, |_, _, _| {})?.next.unwrap_or(end));
+        context.member.sleep(PAUSE).await;
+    }
+    let first_number = hashes.len();
+    hashes.resize(first_number + bounds.len() - 1, String::new());
+    for position in (0..bounds.len() - 1).rev() {
+        let mut body = Vec::new();
+        let put = |revision, tombstone, value: &[u8]| put_revision(revision, tombstone, value, &mut body);
+        source::scan(backend, bounds[position], bounds[position + 1], usize::MAX, put)?;
+        hashes[first_number + position] = parts.write(first_number + position, body).await?;
+    }
+    let after = Position::read(backend)?;
+    // A follower may receive a database in which the compaction has not come as far.
+    if context.member.leading_term() != Some(session.term) {
+        return Err(Stop::Outdated);
+    }
+    let usable_index = if after.compacted == view.compacted { view.index } else { after.index };
+
+    let reached = record_hashes(context, session, usable_index).await?;
+    let manifest = Manifest {
+        timeline: session.identity.clone(),
+        copy: parts.copy,
+        first: if anchor.end.index >= usable_index { anchor.end } else { reached.end },
+        anchor,
+        index: view.index,
+        revision: view.revision,
+        usable_index,
+        parts: hashes,
+        body_bytes: parts.body_bytes,
+        recipients: recipients(context),
+    };
+    store(context, &names::manifest(&manifest.copy), &frame::encode(&manifest, &[]).0).await?;
+    context.member.report(Event::Copied { revision: view.revision, bytes: parts.stored_bytes });
+    Ok(manifest)
+}
+
+/// Hashes the state at `index` or later, and waits until the chain includes it and holds the hashes.
+pub(super) async fn record_hashes(context: &Context, session: &Session, index: u64) -> Result<Link, Stop> {
+    let view = context.view(index.max(context.tail.summary().last_index)).await?;
+    let hashes = hash(context, &view).await;
+    {
+        let mut exchange = session.exchange.lock();
+        (exchange.hashes, exchange.wanted_index) = (hashes, view.index);
+    }
+    context.nudge();
+    loop {
+        {
+            let exchange = session.exchange.lock();
+            if let Some(link) = &exchange.link
+                && link.end.index >= view.index
+                && exchange.hashes.is_none()
+            {
+                return Ok(link.clone());
+            }
+        }
+        context.member.sleep(PAUSE * 10).await;
+    }
+}
+
+pub(super) fn recipients(context: &Context) -> Option<String> {
+    context.cipher.as_ref().map(|cipher| frame::sha256(cipher.recipients().as_bytes()))
+}
+
+/// `None` if a compaction overtakes it.
+async fn hash(context: &Context, view: &View) -> Option<Hashes> {
+    let mut hasher = KeyHasher::new(&context.member.reader(), view.revision).ok()?;
+    while hasher.step().ok()? {
+        context.member.sleep(PAUSE).await;
+    }
+    Some(Hashes::new(view.index, view.revision, hasher.finish(), &view.records))
+}
+
+struct Parts<'a> {
+    context: &'a Context,
+    copy: String,
+    body_bytes: u64,
+    stored_bytes: u64,
+}
+
+impl Parts<'_> {
+    /// Returns the hash of the part.
+    async fn write(&mut self, number: usize, body: Vec<u8>) -> Result<String, Stop> {
+        let cipher = self.context.cipher.as_deref();
+        let header = Part { copy: self.copy.clone(), number, is_sealed: cipher.is_some() };
+        let (content, hash) = frame::encode(&header, &frame::pack(&body, cipher).map_err(Stop::Failed)?);
+        self.body_bytes += body.len() as u64;
+        self.stored_bytes += content.len() as u64;
+        drop(body);
+        store(self.context, &names::part(&self.copy, number), &content).await?;
+        self.context.member.sleep(PAUSE).await;
+        Ok(hash)
+    }
+}
+
+async fn store(context: &Context, name: &str, content: &bytes::Bytes) -> Result<(), Stop> {
+    match context.store(Task::Upkeep, name, content).await {
+        true => Ok(()),
+        false => Err(Stop::Failed(format!("object {name} was written by somebody else"))),
+    }
+}

@@ -1,0 +1,45 @@
+//! A follower checks now and then that its changes reach the archive. So it notices a leader that does not archive, or
+//! writes to another place.
+
+use super::context::{Context, Task};
+use crate::catalog::read_segment;
+use crate::fault::Unreadable;
+use crate::names::Listing;
+use crate::objects::StoreError;
+use crate::point::Point;
+
+pub(super) async fn run(context: &Context) {
+    let mut found_index = 0;
+    loop {
+        let (change, since) = (context.tail.summary().last_change, context.now());
+        context.member.sleep(context.config.look_interval).await;
+        if change.index <= found_index {
+            continue;
+        }
+        let includes_change = |end: &Point| end.index >= change.index && end.term >= change.term;
+        let found = find_end(context, includes_change).await;
+        context.set_failure(Task::Segments, found.as_ref().err().map(ToString::to_string));
+        match found {
+            Ok(Some(end)) => {
+                found_index = change.index;
+                context.note_archived(end);
+            }
+            Ok(None) | Err(_) => context.note_missed(since),
+        }
+    }
+}
+
+/// The end of the newest timeline of this cluster that is accepted.
+async fn find_end(context: &Context, accept: impl Fn(&Point) -> bool) -> Result<Option<Point>, StoreError> {
+    for listing in Listing::of_all(context).await?.iter().rev() {
+        let Some(sequence) = listing.last_sequence() else { continue };
+        let Ok(head) = Unreadable::split(read_segment(context, listing, sequence).await)? else { continue };
+        let (identity, end) = (&head.header.timeline, head.header.end);
+        let is_own = identity.cluster_id == context.config.cluster_id
+            && (context.config.origin.is_none() || context.config.origin == identity.origin);
+        if is_own && accept(&end) {
+            return Ok(Some(end));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,22 @@
+//! What the writer of segments and the upkeep tell each other while both work on one timeline.
+
+use parking_lot::Mutex;
+
+use crate::hashes::Hashes;
+use crate::headers::{Identity, Link};
+
+pub(super) struct Session {
+    pub(super) identity: Identity,
+    pub(super) term: u64,
+    pub(super) exchange: Mutex<Exchange>,
+}
+
+#[derive(Default)]
+pub(super) struct Exchange {
+    /// The last segment of this session that ends with a whole entry.
+    pub(super) link: Option<Link>,
+    /// The chain must reach this index, even if nothing has changed.
+    pub(super) wanted_index: u64,
+    /// To be written into the header of a segment.
+    pub(super) hashes: Option<Hashes>,
+}

@@ -1,0 +1,152 @@
+//! What an archive holds, from names, manifests and the last segment of each timeline. It needs no key.
+
+use crate::chain::Segments;
+use crate::fault::{Fault, ObjectError, Unreadable};
+use crate::frame::Frame;
+use crate::headers::{Identity, Manifest, Segment};
+use crate::names::{self, Listing};
+use crate::objects::{Objects, StoreError};
+use crate::point::{Beginning, Gap, Point};
+
+/// How many objects at the end of a timeline are tried in search of a sound segment.
+const HEADS_TRIED_MAX: usize = 8;
+
+/// One history without holes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Timeline {
+    pub number: u32,
+    pub cluster_id: u64,
+    pub beginning: Beginning,
+    /// `None` without a full copy: nothing can be restored.
+    pub first: Option<Point>,
+    pub last: Option<Point>,
+    /// The first point of each full copy.
+    pub copies: Vec<Point>,
+    /// The gap with which it began.
+    pub gap: Option<Gap>,
+    /// A later timeline continues it after a gap.
+    pub is_continued: bool,
+    pub is_encrypted: bool,
+    pub objects: usize,
+    pub bytes: u64,
+    /// Those that show without reading every object.
+    pub problems: Vec<ObjectError>,
+}
+
+/// The full copies of a timeline.
+pub(crate) struct Copies {
+    pub(crate) listing: Listing,
+    /// Oldest first.
+    pub(crate) manifests: Vec<Manifest>,
+    /// The manifests that cannot be used.
+    pub(crate) problems: Vec<ObjectError>,
+}
+
+impl Copies {
+    pub(crate) async fn read(objects: &dyn Objects, listing: Listing) -> Result<Self, StoreError> {
+        let (mut manifests, mut problems) = (Vec::new(), Vec::new());
+        for (copy, folder) in &listing.copies {
+            let name = names::manifest(copy);
+            if folder.manifest.is_none() {
+                // After a complete copy, it is one that is being written or was given up, and no point needs it.
+                problems.extend(manifests.is_empty().then(|| Fault::Missing.of(&name)));
+                continue;
+            }
+            match Unreadable::split(Frame::<Manifest>::read(objects, &name).await)?.map(|frame| frame.header) {
+                Ok(manifest) if is_at(&manifest, copy, folder.anchor, listing.timeline) => manifests.push(manifest),
+                Ok(_) => problems.push(Fault::Foreign.of(&name)),
+                Err(error) => problems.push(error),
+            }
+        }
+        Ok(Self { listing, manifests, problems })
+    }
+
+    /// The objects that the listing lacks for restoring the segments up to `last` with this copy.
+    pub(crate) fn first_missing(&self, manifest: &Manifest, last: u64) -> Option<ObjectError> {
+        let listed = &self.listing.copies[&manifest.copy].parts;
+        let mut parts = (0..manifest.parts.len()).map(|number| names::part(&manifest.copy, number));
+        let part = parts.find(|name| listed.binary_search_by(|part| part.name.cmp(name)).is_err());
+        let hole = || self.listing.first_hole(manifest.anchor.sequence, last);
+        part.or_else(|| hole().map(|hole| self.listing.missing_name(hole))).map(|name| Fault::Missing.of(&name))
+    }
+}
+
+fn is_at(manifest: &Manifest, copy: &str, anchor: u64, timeline: u32) -> bool {
+    let points = [manifest.first, manifest.anchor.end, manifest.timeline.began];
+    manifest.copy == copy && manifest.anchor.sequence == anchor && points.iter().all(|point| point.timeline == timeline)
+}
+
+pub(crate) async fn read_segment(
+    objects: &dyn Objects,
+    listing: &Listing,
+    sequence: u64,
+) -> Result<Frame<Segment>, Unreadable> {
+    let span = listing.span_of(sequence).ok_or_else(|| Fault::Missing.of(&listing.missing_name(sequence)))?;
+    Segments::read(objects, span, sequence).await?.take(listing.timeline)
+}
+
+/// A timeline with what is needed to read it.
+pub(crate) struct Described {
+    pub(crate) timeline: Timeline,
+    pub(crate) identity: Option<Identity>,
+    pub(crate) copies: Copies,
+}
+
+/// All timelines, in the order of their numbers.
+pub(crate) async fn describe_all(objects: &dyn Objects) -> Result<Vec<Described>, StoreError> {
+    let mut all: Vec<Described> = Vec::new();
+    for listing in Listing::of_all(objects).await? {
+        let described = describe(objects, listing).await?;
+        // One that was written to after its successor began is a branch of its own.
+        let after = described.timeline.gap.map(|gap| gap.after);
+        for earlier in all.iter_mut().filter(|earlier| after.is_some() && earlier.timeline.last == after) {
+            earlier.timeline.is_continued = true;
+        }
+        all.push(described);
+    }
+    Ok(all)
+}
+
+pub(crate) async fn describe(objects: &dyn Objects, listing: Listing) -> Result<Described, StoreError> {
+    let copies = Copies::read(objects, listing).await?;
+    let (listing, mut problems) = (&copies.listing, copies.problems.clone());
+    let mut identity = copies.manifests.last().map(|manifest| manifest.timeline.clone());
+    let mut spans: Vec<_> = listing.spans().collect();
+    spans.sort_by_key(|span| span.last);
+    let mut head = None;
+    for span in spans.into_iter().rev().take(HEADS_TRIED_MAX) {
+        match Unreadable::split(read_segment(objects, listing, span.last).await)?.map(|frame| frame.header) {
+            Ok(segment) if *identity.get_or_insert_with(|| segment.timeline.clone()) == segment.timeline => {
+                head = Some(segment);
+                break;
+            }
+            Ok(_) => problems.push(Fault::Foreign.of(&span.object.name)),
+            Err(error) => problems.push(error),
+        }
+    }
+    for manifest in &copies.manifests {
+        let missing = copies.first_missing(manifest, listing.last_sequence().unwrap_or(0));
+        problems.extend(missing.filter(|missing| !problems.contains(missing)));
+    }
+    let points: Vec<Point> = copies.manifests.iter().map(|manifest| manifest.first).collect();
+    let first = points.iter().copied().min_by_key(Point::rank);
+    let gap = identity.as_ref().and_then(|identity| match identity.beginning {
+        Beginning::Gap { after } => Some(Gap { after, before: first.unwrap_or(identity.began) }),
+        _ => None,
+    });
+    let timeline = Timeline {
+        number: listing.timeline,
+        cluster_id: identity.as_ref().map_or(0, |identity| identity.cluster_id),
+        beginning: identity.as_ref().map_or(Beginning::Unproven, |identity| identity.beginning),
+        first,
+        last: head.as_ref().map(|head| head.end),
+        copies: points,
+        gap,
+        is_continued: false,
+        is_encrypted: head.is_some_and(|head| head.is_sealed),
+        objects: listing.objects().count(),
+        bytes: listing.objects().fold(0, |sum, object| object.size_bytes.saturating_add(sum)),
+        problems,
+    };
+    Ok(Described { timeline, identity, copies })
+}

@@ -1,0 +1,226 @@
+//! Reads the segments of a timeline in order, and the entries in them. Each segment is checked as a whole before any of
+//! its entries is handed out.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use kvorum_store::{Operation, Revision};
+
+use crate::cipher::Cipher;
+use crate::fault::{Fault, Unreadable};
+use crate::frame::{self, Frame};
+use crate::hashes::Hashes;
+use crate::headers::{Identity, Link, Manifest, Segment};
+use crate::names::{Listing, Span};
+use crate::objects::Objects;
+use crate::point::Point;
+use crate::records::{End, Record, take_record};
+
+/// An entry is held in memory until its end is read. This bounds it by the size of the largest database.
+const ENTRY_BYTES_MAX: u64 = 16 << 30;
+
+/// How often the timeline is listed again when an object has vanished, because it may have been merged.
+const RELISTINGS_MAX: usize = 3;
+
+/// What one entry wrote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub point: Point,
+    pub operations: Vec<Operation>,
+    /// The end of a catch-up: the puts are the whole content of all buckets but `Key`.
+    pub replaces_buckets: bool,
+    /// It may have been committed at any time since the entry before it.
+    pub is_late: bool,
+}
+
+/// The segments in one object.
+pub(crate) struct Segments {
+    pub(crate) span: Span,
+    next: u64,
+    rest: Bytes,
+}
+
+impl Segments {
+    /// Damage inside the segments before `from` is not noticed.
+    pub(crate) async fn read(objects: &dyn Objects, span: &Span, from: u64) -> Result<Self, Unreadable> {
+        let name = &span.object.name;
+        let mut rest = objects.read(name).await?.ok_or_else(|| Fault::Missing.of(name))?;
+        for _ in span.first..from {
+            frame::split(&mut rest).map_err(|fault| fault.of(name))?;
+        }
+        Ok(Self { span: span.clone(), next: from, rest })
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.next > self.span.last
+    }
+
+    pub(crate) fn take(&mut self, timeline: u32) -> Result<Frame<Segment>, Unreadable> {
+        let name = &self.span.object.name;
+        let frame =
+            Frame::<Segment>::take(&mut self.rest, self.next == self.span.last).map_err(|fault| fault.of(name))?;
+        let Segment { sequence, end, timeline: identity, .. } = &frame.header;
+        if (*sequence, end.timeline, identity.began.timeline) != (self.next, timeline, timeline) {
+            return Err(Fault::Foreign.of(name).into());
+        }
+        self.next += 1;
+        Ok(frame)
+    }
+
+    /// Checks the checksums and links of all segments in the object.
+    pub(crate) async fn check(objects: &dyn Objects, span: &Span, identity: &Identity) -> Result<(), Unreadable> {
+        let mut segments = Self::read(objects, span, span.first).await?;
+        let mut previous = None;
+        while !segments.is_finished() {
+            let frame = segments.take(identity.began.timeline)?;
+            if frame.header.timeline != *identity || previous.is_some_and(|hash| hash != frame.header.previous) {
+                return Err(Fault::Foreign.of(&span.object.name).into());
+            }
+            previous = Some(frame.hash);
+        }
+        Ok(())
+    }
+}
+
+/// The entries after the anchor of a full copy.
+pub(crate) struct Chain<'a> {
+    objects: &'a dyn Objects,
+    cipher: Option<&'a dyn Cipher>,
+    listing: Listing,
+    copy: &'a Manifest,
+    /// The last segment that was read.
+    pub(crate) link: Link,
+    /// No later segment is read.
+    pub(crate) last_sequence: u64,
+    current: Option<Segments>,
+    entries: VecDeque<Entry>,
+    /// The beginning of an entry that continues in the next segment.
+    unfinished: Vec<Operation>,
+    unfinished_bytes: u64,
+    /// The last hashes that were seen, and the object that holds them.
+    pub(crate) hashes: Option<(Hashes, String)>,
+    pub(crate) read_bytes: u64,
+}
+
+impl<'a> Chain<'a> {
+    pub(crate) fn new(
+        objects: &'a dyn Objects,
+        cipher: Option<&'a dyn Cipher>,
+        listing: &Listing,
+        copy: &'a Manifest,
+    ) -> Self {
+        Self {
+            objects,
+            cipher,
+            listing: listing.clone(),
+            copy,
+            link: copy.anchor.clone(),
+            last_sequence: listing.last_sequence().unwrap_or(0),
+            current: None,
+            entries: VecDeque::new(),
+            unfinished: Vec::new(),
+            unfinished_bytes: 0,
+            hashes: None,
+            read_bytes: 0,
+        }
+    }
+
+    /// Not to be called again after an error.
+    pub(crate) async fn next(&mut self) -> Result<Option<Entry>, Unreadable> {
+        while self.entries.is_empty() {
+            // The manifest shows that the chain reached its first point, even if the listing ends earlier.
+            if self.link.sequence >= self.last_sequence && self.link.end.rank() >= self.copy.first.rank() {
+                return Ok(None);
+            }
+            let mut segments = match self.current.take().filter(|segments| !segments.is_finished()) {
+                Some(segments) => segments,
+                None => self.open(self.link.sequence + 1).await?,
+            };
+            let frame = segments.take(self.listing.timeline)?;
+            let name = &segments.span.object.name;
+            self.decode(&frame).map_err(|fault| fault.of(name))?;
+            let Segment { sequence, end, total_bytes, hashes, .. } = frame.header;
+            self.link = Link { sequence, hash: frame.hash, end, total_bytes };
+            if let Some(hashes) = hashes {
+                self.hashes = Some((hashes, name.clone()));
+            }
+            self.current = Some(segments);
+        }
+        Ok(self.entries.pop_front())
+    }
+
+    async fn open(&mut self, sequence: u64) -> Result<Segments, Unreadable> {
+        let mut relistings = 0;
+        loop {
+            let read = match self.listing.span_of(sequence) {
+                Some(span) => Unreadable::split(Segments::read(self.objects, span, sequence).await)?,
+                None => Err(Fault::Missing.of(&self.listing.missing_name(sequence))),
+            };
+            match read {
+                Err(error) if error.fault == Fault::Missing && relistings < RELISTINGS_MAX => {
+                    relistings += 1;
+                    self.listing = Listing::of(self.objects, self.listing.timeline).await?;
+                }
+                read => return Ok(read.inspect(|segments| self.read_bytes += segments.span.object.size_bytes)?),
+            }
+        }
+    }
+
+    fn decode(&mut self, frame: &Frame<Segment>) -> Result<(), Fault> {
+        let header = &frame.header;
+        if header.timeline != self.copy.timeline || header.previous != self.link.hash {
+            return Err(Fault::Foreign);
+        }
+        if !header.resumes {
+            (self.unfinished, self.unfinished_bytes) = (Vec::new(), 0);
+        } else if self.unfinished.is_empty() {
+            return Err(Fault::damaged("it continues an entry that did not begin"));
+        }
+        let body = frame.unpack(header.is_sealed, self.cipher)?;
+        self.unfinished_bytes += body.len() as u64;
+        if self.unfinished_bytes > ENTRY_BYTES_MAX {
+            return Err(Fault::damaged("it continues an entry that is too large"));
+        }
+        let (mut rest, mut last) = (&body[..], self.link.end);
+        while !rest.is_empty() {
+            match take_record(&mut rest, last.timeline).ok_or_else(|| Fault::damaged("a record is malformed"))? {
+                Record::Operation(operation) => self.unfinished.push(operation),
+                Record::End(End { point, is_late, replaces_buckets }) => {
+                    let operations = std::mem::take(&mut self.unfinished);
+                    let entry = Entry { point, operations, replaces_buckets, is_late };
+                    if !follows(&entry, &last) {
+                        return Err(Fault::damaged("its entries are out of order"));
+                    }
+                    (last, self.unfinished_bytes) = (point, rest.len() as u64);
+                    self.entries.push_back(entry);
+                }
+            }
+        }
+        if last != header.end {
+            return Err(Fault::damaged("its header and its body end at different points"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether nothing can be missing between the point and the entry.
+fn follows(entry: &Entry, before: &Point) -> bool {
+    let point = &entry.point;
+    let mut writes = 0;
+    for operation in &entry.operations {
+        if let Operation::AppendRevision { revision, .. } = operation {
+            if *revision != Revision::new(point.revision, writes) {
+                return false;
+            }
+            writes += 1;
+        }
+    }
+    let is_next_index = match point.index.checked_sub(before.index) {
+        None => false,
+        Some(_) if entry.replaces_buckets => point.is_exact,
+        Some(0) if point.is_exact => before.is_exact && entry.operations.is_empty(),
+        Some(0) => true,
+        Some(step) => step == 1 && before.is_exact && point.is_exact,
+    };
+    is_next_index && point.time >= before.time && before.revision.checked_add(writes.min(1)) == Some(point.revision)
+}

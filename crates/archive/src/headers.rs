@@ -1,0 +1,105 @@
+//! The readable headers of segments, and of the parts and the manifest of a full copy.
+
+use kvorum_base::random::mix;
+use kvorum_store::Revision;
+use serde::{Deserialize, Serialize};
+
+use crate::hashes::Hashes;
+use crate::origin::Origin;
+use crate::point::{Beginning, Point};
+
+/// Every segment and manifest repeats it, so that no single object holds a timeline together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    /// Random. It tells the objects of this timeline from those with the same number in another archive.
+    pub(crate) id: u64,
+    pub(crate) cluster_id: u64,
+    pub(crate) origin: Option<Origin>,
+    pub(crate) beginning: Beginning,
+    pub(crate) began: Point,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Segment {
+    pub(crate) timeline: Identity,
+    pub(crate) sequence: u64,
+    /// The hash of the segment before; empty in the first.
+    pub(crate) previous: String,
+    /// The body continues an entry that the segment before began. Otherwise such a beginning is void: its writer
+    /// stopped, and the entry is written again.
+    pub(crate) resumes: bool,
+    pub(crate) is_sealed: bool,
+    /// The last entry that is complete with this segment.
+    pub(crate) end: Point,
+    pub(crate) witness: Witness,
+    /// The size of all bodies of the timeline so far, before compression.
+    pub(crate) total_bytes: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) hashes: Option<Hashes>,
+}
+
+/// What lets a member prove that its history passes through the end of a segment.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Witness {
+    /// Index and fingerprint of the last entry that has data; `None` after a catch-up.
+    pub(crate) entry: Option<(u64, u32)>,
+    /// `sum` covers the revisions after this one, which no compaction had reached.
+    pub(crate) since: i64,
+    pub(crate) sum: u64,
+    /// The digest of the last record of the last revision.
+    pub(crate) last: u64,
+}
+
+impl Witness {
+    pub(crate) fn add(&mut self, revision: Revision, tombstone: bool, value: &[u8]) {
+        let place = mix(mix(revision.main as u64) ^ revision.sub as u64) ^ u64::from(tombstone);
+        self.last = mix(place.wrapping_add(crc32c::crc32c(value).into()));
+        if revision.main > self.since {
+            self.sum = self.sum.wrapping_add(self.last);
+        }
+    }
+
+    /// Begins the sum again after the revision, because a compaction removes records that it covers.
+    pub(crate) fn restart(&mut self, revision: i64) {
+        (self.since, self.sum) = (revision, 0);
+    }
+}
+
+/// A segment after which the chain can be read: the next one begins with a whole entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Link {
+    pub(crate) sequence: u64,
+    pub(crate) hash: String,
+    pub(crate) end: Point,
+    pub(crate) total_bytes: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Part {
+    /// The folder of its copy.
+    pub(crate) copy: String,
+    pub(crate) number: usize,
+    pub(crate) is_sealed: bool,
+}
+
+/// Written after all parts of a full copy, which exists from then on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) timeline: Identity,
+    pub(crate) copy: String,
+    /// The segments after this one hold all that the copy lacks.
+    pub(crate) anchor: Link,
+    /// The copy holds the effects of the entries up to this index and revision.
+    pub(crate) index: u64,
+    pub(crate) revision: i64,
+    /// Earlier points cannot be restored from the copy. Above `index` if a compaction began while it was read.
+    pub(crate) usable_index: u64,
+    /// A point from which on the copy is certainly usable.
+    pub(crate) first: Point,
+    /// The hash of each part.
+    pub(crate) parts: Vec<String>,
+    /// The size of the parts' bodies before compression.
+    pub(crate) body_bytes: u64,
+    /// A hash of the recipients, if the parts are encrypted.
+    pub(crate) recipients: Option<String>,
+}

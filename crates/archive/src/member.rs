@@ -1,0 +1,92 @@
+//! What an archiver needs from its member, and what it tells it.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use kvorum_store::{Backend, Reader};
+
+use crate::point::Beginning;
+
+pub trait Member: Send + Sync {
+    /// The term in which the member believes that it leads. It may be wrong.
+    fn leading_term(&self) -> Option<u64>;
+
+    /// The index of a linearizable read that begins after this call, or a later applied one; `None` if the read fails.
+    fn read_index(&self) -> BoxFuture<'_, Option<u64>>;
+
+    fn backend(&self) -> &dyn Backend;
+
+    /// Asks that the applied entries are committed to the backend soon. It does not wait.
+    fn request_commit(&self);
+
+    fn reader(&self) -> Reader;
+
+    fn now(&self) -> SystemTime;
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
+
+    fn random(&self) -> u64;
+
+    fn report(&self, event: Event);
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    Began {
+        timeline: u32,
+        beginning: Beginning,
+    },
+    Continued {
+        timeline: u32,
+        revision: i64,
+    },
+    /// Changes that the tail did not have were read from the backend.
+    CaughtUp {
+        from_revision: i64,
+        to_revision: i64,
+    },
+    Copied {
+        revision: i64,
+        bytes: u64,
+    },
+    Pruned {
+        objects: usize,
+        bytes: u64,
+    },
+    /// Reported again only if the reason changes.
+    Failed {
+        reason: String,
+    },
+    Recovered,
+}
+
+impl Event {
+    pub fn is_warning(&self) -> bool {
+        matches!(self, Self::Failed { .. } | Self::Began { beginning: Beginning::Gap { .. } | Beginning::Unproven, .. })
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Began { timeline, beginning } => {
+                write!(formatter, "began timeline {timeline} of the archive: {beginning}")
+            }
+            Self::Continued { timeline, revision } => {
+                write!(formatter, "continuing timeline {timeline} of the archive after revision {revision}")
+            }
+            Self::CaughtUp { from_revision, to_revision } => {
+                write!(formatter, "archive caught up from the database, from revision {from_revision} to {to_revision}")
+            }
+            Self::Copied { revision, bytes } => {
+                write!(formatter, "archived a full copy of {bytes} bytes at revision {revision}")
+            }
+            Self::Pruned { objects, bytes } => {
+                write!(formatter, "pruned {objects} objects with {bytes} bytes from the archive")
+            }
+            Self::Failed { reason } => write!(formatter, "archiving failed and is retried: {reason}"),
+            Self::Recovered => write!(formatter, "archiving works again"),
+        }
+    }
+}

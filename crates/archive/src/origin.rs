@@ -1,0 +1,46 @@
+//! The mark that a restore or a forced new cluster leaves in a data directory. The cluster id does not identify a
+//! history: a restore derives it from the members, and a forced new cluster keeps it.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use kvorum_disk::{DiskError, FileSystem, OpenMode, RealFileSystem};
+use serde::{Deserialize, Serialize};
+
+const FILE: &str = "archive-origin";
+
+/// A member with a mark continues no timeline that began without it. Members that are restored together get equal marks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    /// Without a timeline, from a snapshot file.
+    Restored { timeline: Option<u32>, revision: i64 },
+    /// The last entry of the log when the new cluster was forced.
+    Forced { index: u64, term: u64 },
+}
+
+impl Origin {
+    /// Replaces the mark durably.
+    pub fn write(&self, member_directory: &Path) -> Result<(), DiskError> {
+        let path = member_directory.join(FILE);
+        let temporary = path.with_extension("tmp");
+        let write = || {
+            let file = RealFileSystem.open(&temporary, OpenMode::CreateEmpty)?;
+            file.write_at(0, &serde_json::to_vec(self)?)?;
+            file.sync_all()?;
+            RealFileSystem.rename(&temporary, &path)?;
+            RealFileSystem.sync_directory(member_directory)
+        };
+        write().map_err(DiskError::at("write", &path))
+    }
+
+    pub fn read(member_directory: &Path) -> Result<Option<Self>, DiskError> {
+        let path = member_directory.join(FILE);
+        match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read
+                .and_then(|bytes| serde_json::from_slice(&bytes).map(Some).map_err(io::Error::from))
+                .map_err(DiskError::at("read", &path)),
+        }
+    }
+}

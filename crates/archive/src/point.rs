@@ -1,0 +1,141 @@
+//! Moments in the history of a cluster.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use kvorum_base::calendar::utc_text;
+use serde::{Deserialize, Serialize};
+
+/// The end of the year 9999, the last that can be printed.
+const MICROSECONDS_MAX: u64 = 253_402_300_799_999_999;
+
+/// The state after an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    pub timeline: u32,
+    pub index: u64,
+    pub term: u64,
+    pub revision: i64,
+    /// The entry was committed no later than this. Within a timeline, times never go backwards.
+    #[serde(with = "as_microseconds")]
+    pub time: SystemTime,
+    /// False inside a catch-up: the keys are those of `revision`, but index, leases and users are those from before it.
+    pub is_exact: bool,
+}
+
+impl Point {
+    /// Orders the states of a timeline.
+    pub(crate) fn rank(&self) -> (u64, i64) {
+        (self.index, self.revision)
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "revision {} at {} (timeline {})", self.revision, utc_text(self.time), self.timeline)
+    }
+}
+
+/// Which point is wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum At {
+    Latest,
+    /// The last point that is certainly not later.
+    Time(SystemTime),
+    /// The last point with this revision.
+    Revision(i64),
+    /// The state after the log entry with this index.
+    Entry(u64),
+}
+
+impl At {
+    pub(crate) fn includes(self, point: &Point) -> bool {
+        match self {
+            Self::Latest => true,
+            Self::Time(time) => point.time <= time,
+            Self::Revision(revision) => point.revision <= revision,
+            Self::Entry(index) => point.index <= index,
+        }
+    }
+
+    /// Whether the point is a complete answer, whatever follows it.
+    pub(crate) fn is_met_by(self, point: &Point) -> bool {
+        match self {
+            Self::Latest | Self::Time(_) => false,
+            Self::Revision(revision) => point.revision == revision,
+            Self::Entry(index) => point.index == index && point.is_exact,
+        }
+    }
+}
+
+/// Nothing between these two points can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    pub after: Point,
+    pub before: Point,
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "gap between {} and {}", self.after, self.before)
+    }
+}
+
+/// Why a timeline began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Beginning {
+    /// The archive had no timeline of this cluster.
+    First,
+    Restored {
+        timeline: Option<u32>,
+        revision: i64,
+    },
+    Forced,
+    /// The changes after the end of another timeline were compacted before they could be archived.
+    Gap {
+        after: Point,
+    },
+    /// No timeline could be shown to hold this cluster's history.
+    Unproven,
+}
+
+impl fmt::Display for Beginning {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::First => write!(formatter, "first of its cluster"),
+            Self::Restored { timeline: Some(timeline), revision } => {
+                write!(formatter, "restored from timeline {timeline} at revision {revision}")
+            }
+            Self::Restored { timeline: None, revision } => {
+                write!(formatter, "restored from a snapshot at revision {revision}")
+            }
+            Self::Forced => write!(formatter, "forced new cluster"),
+            Self::Gap { after } => write!(formatter, "gap after {after}"),
+            Self::Unproven => write!(formatter, "no earlier timeline has the same history"),
+        }
+    }
+}
+
+pub(crate) fn to_microseconds(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    since.as_micros().min(MICROSECONDS_MAX.into()) as u64
+}
+
+pub(crate) fn from_microseconds(microseconds: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_micros(microseconds.min(MICROSECONDS_MAX))
+}
+
+mod as_microseconds {
+    use std::time::SystemTime;
+
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(time: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(super::to_microseconds(*time))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SystemTime, D::Error> {
+        u64::deserialize(deserializer).map(super::from_microseconds)
+    }
+}

@@ -1,0 +1,178 @@
+//! Reads a whole timeline, and compares a restored store with the hashes that the cluster recorded of its own.
+
+use std::sync::Arc;
+
+use kvorum_store::{Backend, CommitBatch, Revision, StoreConfig};
+
+use super::Archive;
+use super::restore::{Progress, Step};
+use crate::catalog::Described;
+use crate::chain::Segments;
+use crate::error::Error;
+use crate::fault::{Fault, ObjectError, Unreadable};
+use crate::hashes::{Hashes, KeyHasher};
+use crate::headers::Manifest;
+use crate::names;
+use crate::point::{At, Point};
+use crate::source::View;
+
+/// The newest copy is what a restore uses; the one before it shows that the segments between them are complete.
+const COPIES_COMPARED: usize = 2;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verified {
+    pub objects: usize,
+    pub bytes: u64,
+    /// The last point that can be restored.
+    pub last: Option<Point>,
+    /// Here the restored keys, leases and users have the recorded hashes.
+    pub compared: Option<Point>,
+    pub problems: Vec<ObjectError>,
+}
+
+impl Verified {
+    fn note(&mut self, problem: ObjectError) {
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+}
+
+type Scratch<'a> = &'a mut (dyn FnMut() -> Result<Arc<dyn Backend>, String> + Send);
+
+impl Archive {
+    /// Each call of `scratch` must return a new, empty backend; the one before is not used any more.
+    pub async fn verify(
+        &self,
+        timeline: u32,
+        scratch: Scratch<'_>,
+        progress: &mut (dyn FnMut(Progress) + Send),
+    ) -> Result<Verified, Error> {
+        let described = self.describe(timeline).await?;
+        let (objects, bytes) = (described.timeline.objects, described.timeline.bytes);
+        let problems = described.timeline.problems.clone();
+        let mut verified = Verified { objects, bytes, last: None, compared: None, problems };
+        if described.copies.listing.copies.is_empty() {
+            verified.note(Fault::Missing.of(&format!("{}/copies", names::timeline_folder(timeline))));
+        }
+        let mut done_bytes = 0_u64;
+        let mut advance = |read: u64| {
+            done_bytes = done_bytes.saturating_add(read).min(bytes);
+            progress(Progress { done_bytes, total_bytes: bytes });
+        };
+        if let Some((hashes, name, point)) = self.read_all(&described, &mut verified, &mut advance).await? {
+            let usable = described.copies.manifests.iter().rev().filter(|copy| copy.usable_index <= point.index);
+            let (mut equal, mut different) = (0, 0);
+            for copy in usable.take(COPIES_COMPARED).collect::<Vec<_>>() {
+                let backend = scratch().map_err(Error::Receiver)?;
+                let mut commit = |step| match step {
+                    Step::Operations(operations) => {
+                        backend.commit(&CommitBatch { sequence: 0, operations }).map_err(|error| error.to_string())
+                    }
+                    Step::Progress(_) | Step::Restart(_) => Ok(()),
+                };
+                match self.restore_from(&described, copy, &point, &mut commit).await {
+                    Ok(()) => match compare(backend, &hashes) {
+                        Ok(()) => equal += 1,
+                        Err(fault) => {
+                            different += 1;
+                            verified.note(fault.of(&name));
+                        }
+                    },
+                    Err(Error::Object { error, .. }) => verified.note(error),
+                    Err(error) => return Err(error),
+                }
+            }
+            verified.compared = (equal > 0 && different == 0).then_some(point);
+        }
+        advance(bytes);
+        Ok(verified)
+    }
+
+    /// Returns the last recorded hashes, with their object and their point.
+    async fn read_all(
+        &self,
+        described: &Described,
+        verified: &mut Verified,
+        advance: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Option<(Hashes, String, Point)>, Error> {
+        let (listing, copies) = (&described.copies.listing, &described.copies.manifests);
+        let Some(oldest) = copies.first() else { return Ok(None) };
+        let early: Vec<_> = listing.spans().filter(|span| span.first <= oldest.anchor.sequence).collect();
+        for span in early {
+            let checked = Unreadable::split(Segments::check(&*self.objects, span, &oldest.timeline).await)?;
+            // A vanished one was merged or pruned.
+            checked
+                .err()
+                .into_iter()
+                .filter(|error| error.fault != Fault::Missing)
+                .for_each(|error| verified.note(error));
+        }
+        // The lowest index that can be restored with the copies and the unbroken chain so far.
+        let mut usable_index = None;
+        let mut recorded = None;
+        for (position, copy) in copies.iter().enumerate() {
+            match Unreadable::split(self.open_copy(copy).await)? {
+                Ok(()) => usable_index = usable_index.or(Some(copy.usable_index)),
+                Err(error) => verified.note(error),
+            }
+            advance(listing.copies[&copy.copy].parts.iter().fold(0, |sum, part| part.size_bytes.saturating_add(sum)));
+            let mut chain = self.chain(listing, copy);
+            if let Some(next) = copies.get(position + 1) {
+                chain.last_sequence = next.anchor.sequence;
+            }
+            let mut point = copy.anchor.end;
+            loop {
+                if usable_index.is_some_and(|index| point.index >= index) {
+                    verified.last = Some(point);
+                }
+                match Unreadable::split(chain.next().await)? {
+                    Ok(Some(entry)) => point = entry.point,
+                    Ok(None) => break,
+                    Err(error) => {
+                        verified.note(error);
+                        usable_index = None;
+                        break;
+                    }
+                }
+                if chain.read_bytes > 0 {
+                    advance(std::mem::take(&mut chain.read_bytes));
+                }
+            }
+            recorded = chain.hashes.or(recorded);
+        }
+        let Some((hashes, name)) = recorded else { return Ok(None) };
+        match self.choose(At::Entry(hashes.index), Some(listing.timeline)).await {
+            Ok(chosen) => Ok(Some((hashes, name, chosen.point))),
+            Err(Error::Store(error)) => Err(error.into()),
+            // The reason is among the problems, or the point was pruned.
+            Err(_) => Ok(None),
+        }
+    }
+
+    async fn open_copy(&self, copy: &Manifest) -> Result<(), Unreadable> {
+        let mut last = Revision::default();
+        for number in 0..copy.parts.len() {
+            self.open_part(copy, number, &mut last).await?;
+        }
+        Ok(())
+    }
+}
+
+fn compare(backend: Arc<dyn Backend>, recorded: &Hashes) -> Result<(), Fault> {
+    let unusable = |error: &dyn std::fmt::Display| Fault::Damaged(format!("the restored store fails: {error}"));
+    let view = View::read(&*backend).map_err(|error| unusable(&error))?;
+    let config = StoreConfig {
+        member_id: 0,
+        value_budget_bytes: 0,
+        quota_bytes: None,
+        lease_ttl_seconds_min: 0,
+        lease_checkpoint_persist: false,
+        learners_max: 0,
+    };
+    let (_writer, reader, _) = kvorum_store::open(config, backend).map_err(|error| unusable(&error))?;
+    let mut hasher = KeyHasher::new(&reader, 0).map_err(|error| unusable(&error))?;
+    while hasher.step().map_err(|error| unusable(&error))? {}
+    let restored = Hashes::new(view.index, reader.revision(), hasher.finish(), &view.records);
+    recorded.difference(&restored).map_or(Ok(()), |what| Err(Fault::Differs(what)))
+}

@@ -1,0 +1,135 @@
+//! Reads a member's backend in short transactions, between which it commits and compacts.
+
+use std::ops::ControlFlow;
+
+use kvorum_store::keyspace::meta;
+use kvorum_store::{Backend, BackendError, Bucket, Operation, ReadTransaction, Revision};
+
+/// Records of `Meta` that differ between members, or that a point itself holds.
+const LOCAL: [&[u8]; 3] = [meta::CONSISTENT_INDEX, meta::TERM, meta::FINISHED_COMPACTION];
+
+/// What a record counts beside its value, so that the number of records in a transaction is bounded too.
+const RECORD_BYTES: usize = 16;
+
+/// All of a backend but its revisions, from one transaction.
+pub(crate) struct View {
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
+    /// The small buckets in order, as puts.
+    pub(crate) records: Vec<Operation>,
+}
+
+impl View {
+    pub(crate) fn read(backend: &dyn Backend) -> Result<Self, BackendError> {
+        in_transaction(backend, |transaction| {
+            let Position { index, compacted } = Position::within(transaction)?;
+            let term = fetch(transaction, meta::TERM, meta::parse_number)?.unwrap_or(0);
+            let revision = last_revision(transaction)?.max(compacted).max(1);
+            let mut records = Vec::new();
+            for bucket in Bucket::ALL.into_iter().filter(|bucket| *bucket != Bucket::Key) {
+                transaction.scan(bucket, &[], None, &mut |key, value| {
+                    if bucket != Bucket::Meta || !LOCAL.contains(&key) {
+                        records.push(Operation::Put { bucket, key: key.into(), value: value.into() });
+                    }
+                    ControlFlow::Continue(())
+                })?;
+            }
+            Ok(Self { index, term, revision, compacted, records })
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Position {
+    pub(crate) index: u64,
+    /// The last scheduled compaction; 0 if there was none. All later revisions are stored.
+    pub(crate) compacted: i64,
+}
+
+impl Position {
+    pub(crate) fn read(backend: &dyn Backend) -> Result<Self, BackendError> {
+        in_transaction(backend, Self::within)
+    }
+
+    fn within(transaction: &dyn ReadTransaction) -> Result<Self, BackendError> {
+        let index = fetch(transaction, meta::CONSISTENT_INDEX, meta::parse_number)?.unwrap_or(0);
+        let compacted = fetch(transaction, meta::SCHEDULED_COMPACTION, meta::parse_compaction)?.unwrap_or(0);
+        Ok(Self { index, compacted })
+    }
+}
+
+pub(crate) struct Scanned {
+    /// The first record that was not visited.
+    pub(crate) next: Option<Revision>,
+    pub(crate) compacted: i64,
+}
+
+/// Visits about `bytes_max` of the records in `from..until`, and at least one if there is any, in one transaction.
+pub(crate) fn scan(
+    backend: &dyn Backend,
+    from: Revision,
+    until: Revision,
+    bytes_max: usize,
+    mut visit: impl FnMut(Revision, bool, &[u8]),
+) -> Result<Scanned, BackendError> {
+    in_transaction(backend, |transaction| {
+        let (mut bytes, mut next, mut is_malformed) = (0, None, false);
+        if from < until {
+            transaction.scan(Bucket::Key, &from.to_key(), Some(&until.to_key()), &mut |key, value| {
+                match Revision::from_key(key) {
+                    Some((revision, tombstone)) if bytes == 0 || bytes < bytes_max => {
+                        bytes += value.len() + RECORD_BYTES;
+                        visit(revision, tombstone, value);
+                        return ControlFlow::Continue(());
+                    }
+                    Some((revision, _)) => next = Some(revision),
+                    None => is_malformed = true,
+                }
+                ControlFlow::Break(())
+            })?;
+        }
+        if is_malformed {
+            return Err(BackendError("bucket key holds a key that is not a revision".to_owned()));
+        }
+        Ok(Scanned { next, compacted: Position::within(transaction)?.compacted })
+    })
+}
+
+fn in_transaction<T>(
+    backend: &dyn Backend,
+    mut action: impl FnMut(&dyn ReadTransaction) -> Result<T, BackendError>,
+) -> Result<T, BackendError> {
+    let mut result = None;
+    backend.read(&mut |transaction| action(transaction).map(|value| result = Some(value)))?;
+    Ok(result.expect("a read that succeeds has run its action"))
+}
+
+fn fetch<T>(
+    transaction: &dyn ReadTransaction,
+    key: &[u8],
+    parse: fn(&[u8]) -> Result<T, String>,
+) -> Result<Option<T>, BackendError> {
+    let mut parsed = None;
+    transaction.fetch(Bucket::Meta, key, &mut |value| parsed = Some(parse(value)))?;
+    parsed.transpose().map_err(|reason| BackendError(format!("{}: {reason}", key.escape_ascii())))
+}
+
+/// A binary search, because a backend cannot look up its last key.
+fn last_revision(transaction: &dyn ReadTransaction) -> Result<i64, BackendError> {
+    let (mut low, mut high) = (0, i64::MAX);
+    while low < high {
+        let middle = low + (high - low) / 2 + 1;
+        let mut found = None;
+        transaction.scan(Bucket::Key, &Revision::new(middle, 0).to_key(), None, &mut |key, _| {
+            found = Revision::from_key(key).map(|(revision, _)| revision.main.max(middle));
+            ControlFlow::Break(())
+        })?;
+        match found {
+            Some(main) => low = main,
+            None => high = middle - 1,
+        }
+    }
+    Ok(low)
+}

@@ -1,0 +1,139 @@
+//! The last entries that a member applied, with what they wrote. Every member keeps them, so that a new leader can
+//! continue where the archive ends. Recording never waits for the archive: the oldest entries make room.
+
+use std::collections::VecDeque;
+use std::time::SystemTime;
+
+use kvorum_store::{EntryChanges, Operation, Position};
+use parking_lot::Mutex;
+
+pub const TAIL_BYTES_DEFAULT: usize = 64 << 20;
+
+/// This much stays however old it is, because its fingerprints prove the history of an idle cluster.
+const KEPT_BYTES_MIN: usize = 1 << 20;
+
+/// Entries that are copied or removed while the lock is held once.
+const SLICE_ENTRIES: usize = 64;
+
+/// Identifies a log entry by its data, which contain a unique request id. 0 for an entry without data.
+pub fn fingerprint(entry_data: &[u8]) -> u32 {
+    crc32c::crc32c(entry_data)
+}
+
+#[derive(Clone)]
+pub(crate) struct Applied {
+    pub(crate) position: Position,
+    pub(crate) revision: i64,
+    pub(crate) fingerprint: u32,
+    pub(crate) time: SystemTime,
+    /// `None` if they were too large to keep.
+    pub(crate) changes: Option<EntryChanges>,
+    bytes: usize,
+}
+
+impl Applied {
+    pub(crate) fn has_changes(&self) -> bool {
+        self.changes.as_ref().is_none_or(|changes| !changes.is_empty())
+    }
+}
+
+pub struct Tail {
+    bytes_max: usize,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Their indexes are consecutive.
+    entries: VecDeque<Applied>,
+    bytes: usize,
+    summary: Summary,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Summary {
+    pub(crate) bytes: usize,
+    pub(crate) last_index: u64,
+    /// The last entry that wrote something.
+    pub(crate) last_change: Position,
+    /// When the oldest change was applied that is not marked as archived.
+    pub(crate) unarchived_since: Option<SystemTime>,
+}
+
+impl Tail {
+    pub fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, inner: Mutex::default() }
+    }
+
+    /// To be called for every applied entry, in order. `time` must not be before the entry was committed.
+    pub fn record(&self, changes: EntryChanges, fingerprint: u32, time: SystemTime) {
+        let (position, revision) = (changes.position, changes.revision);
+        let bytes = changes.bytes() + changes.len() * size_of::<Operation>();
+        // A huge entry must not push out those before it: they hold the last state before a large deletion.
+        let (changes, bytes) = if bytes <= self.bytes_max / 2 { (Some(changes), bytes) } else { (None, 0) };
+        let applied = Applied { position, revision, fingerprint, time, changes, bytes: bytes + size_of::<Applied>() };
+        let mut inner = self.inner.lock();
+        if position.index != inner.summary.last_index + 1 {
+            inner.entries.clear();
+            inner.bytes = 0;
+        }
+        inner.summary.last_index = position.index;
+        if applied.has_changes() {
+            inner.summary.last_change = position;
+            inner.summary.unarchived_since.get_or_insert(time);
+        }
+        inner.bytes += applied.bytes;
+        inner.entries.push_back(applied);
+        while inner.bytes > self.bytes_max && inner.pop().is_some() {}
+    }
+
+    pub(crate) fn summary(&self) -> Summary {
+        let inner = self.inner.lock();
+        Summary { bytes: inner.bytes, ..inner.summary }
+    }
+
+    /// Some of the entries from this index on; none if that entry is not here.
+    pub(crate) fn slice(&self, index: u64) -> Vec<Applied> {
+        self.inner.lock().from(index).take(SLICE_ENTRIES).cloned().collect()
+    }
+
+    pub(crate) fn mark_archived(&self, index: u64) {
+        let mut inner = self.inner.lock();
+        let next = inner.from(index.saturating_add(1)).next().map(|applied| applied.time);
+        if index >= inner.summary.last_change.index {
+            inner.summary.unarchived_since = None;
+        } else if next.is_some() {
+            inner.summary.unarchived_since = next;
+        }
+    }
+
+    /// Removes the oldest entries while they are not needed, and frees them without the lock.
+    pub(crate) fn trim(&self, is_needed: impl Fn(&Applied) -> bool) {
+        let mut removed = Vec::with_capacity(SLICE_ENTRIES);
+        loop {
+            let mut inner = self.inner.lock();
+            while removed.len() < SLICE_ENTRIES
+                && inner.entries.front().is_some_and(|old| inner.bytes - old.bytes >= KEPT_BYTES_MIN && !is_needed(old))
+            {
+                removed.extend(inner.pop());
+            }
+            drop(inner);
+            if removed.len() < SLICE_ENTRIES {
+                return;
+            }
+            removed.clear();
+        }
+    }
+}
+
+impl Inner {
+    fn from(&self, index: u64) -> impl Iterator<Item = &Applied> {
+        let offset = self.entries.front().and_then(|first| index.checked_sub(first.position.index));
+        let length = self.entries.len();
+        self.entries.range(offset.map_or(length, |offset| offset.min(length as u64) as usize)..)
+    }
+
+    fn pop(&mut self) -> Option<Applied> {
+        self.entries.pop_front().inspect(|oldest| self.bytes -= oldest.bytes)
+    }
+}
