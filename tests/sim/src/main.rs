@@ -11,12 +11,13 @@ use kvorum_sim::options::Theme;
 use kvorum_sim::{Bug, Options, Report, run};
 
 const USAGE: &str = "usage: kvorum-sim [--seconds N | --operations N | --seeds N] [OPTIONS]
-       kvorum-sim --seed S [--trace] [--bug NAME]
+       kvorum-sim --seed S [--trace] [--archive] [--bug NAME]
 
 Runs simulated clusters with fresh seeds, for 60 seconds unless a limit is given, or repeats seed S.
   --jobs N      use N threads (1)
   --keep-going  continue after a violation, and count the violations of each guarantee
   --theme NAME  skip seeds with other faults: Everything, Crashes, Network, Membership or Slowness
+  --archive     let the members archive, destroy them all, and restore
   --bug NAME    plant a bug of tests/sim/src/bug.rs
   --trace       print every event";
 
@@ -40,6 +41,13 @@ struct Command {
     theme: Option<Theme>,
     seed: Option<u64>,
     keeps_trace: bool,
+    archives: bool,
+}
+
+impl Command {
+    fn options(&self, seed: u64) -> Options {
+        Options { bug: self.bug, archives: self.archives, ..Options::from_seed(seed) }
+    }
 }
 
 enum Limit {
@@ -65,6 +73,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
         theme: None,
         seed: None,
         keeps_trace: false,
+        archives: false,
     };
     while let Some(argument) = arguments.next() {
         let mut number = || arguments.next()?.parse().ok();
@@ -75,6 +84,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
             "--jobs" => command.jobs = number().filter(|jobs| *jobs > 0)?,
             "--seed" => command.seed = Some(number()?),
             "--keep-going" => command.keeps_going = true,
+            "--archive" => command.archives = true,
             "--trace" => command.keeps_trace = true,
             "--bug" => command.bug = Some(named(&Bug::ALL, &arguments.next()?)?),
             "--theme" => command.theme = Some(named(&Theme::ALL, &arguments.next()?)?),
@@ -89,7 +99,7 @@ fn named<T: Copy + std::fmt::Debug>(all: &[T], name: &str) -> Option<T> {
 }
 
 fn run_one(command: &Command, seed: u64) -> bool {
-    let options = Options { keeps_trace: command.keeps_trace, bug: command.bug, ..Options::from_seed(seed) };
+    let options = Options { keeps_trace: command.keeps_trace, ..command.options(seed) };
     let report = run(&options);
     for line in &report.trace {
         println!("{line}");
@@ -107,7 +117,7 @@ fn run_seeds(command: &Command) -> bool {
     let first = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64);
     let (next, totals) = (AtomicU64::new(first), Mutex::new(Totals::default()));
     let work = || loop {
-        let options = Options { bug: command.bug, ..Options::from_seed(next.fetch_add(1, Ordering::Relaxed)) };
+        let options = command.options(next.fetch_add(1, Ordering::Relaxed));
         if command.theme.is_some_and(|theme| theme != options.theme) {
             continue;
         }

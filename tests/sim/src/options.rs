@@ -25,6 +25,8 @@ pub struct Options {
     pub fast_lease_keep_alive: bool,
     /// The period of automatic compaction, if it is on.
     pub compaction_period: Option<u64>,
+    /// Members archive, and the run ends by destroying them all.
+    pub archives: bool,
     pub bug: Option<Bug>,
     /// Also keeps the trace as text.
     pub keeps_trace: bool,
@@ -79,6 +81,7 @@ impl Options {
             checkpoint_interval: random.chance(500).then_some(1_000),
             compaction_period: random.chance(600).then(|| random.between(800, 2_000)),
             fast_lease_keep_alive: random.chance(800),
+            archives: false,
             bug: None,
             keeps_trace: false,
         }
@@ -87,7 +90,8 @@ impl Options {
     /// The command that repeats the run.
     pub fn command(&self) -> String {
         let bug = self.bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
-        format!("cargo xtask simulate --seed {}{bug}", self.seed)
+        let archive = if self.archives { " --archive" } else { "" };
+        format!("cargo xtask simulate --seed {}{bug}{archive}", self.seed)
     }
 }
 

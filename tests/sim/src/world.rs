@@ -4,6 +4,7 @@
 //! Times are milliseconds of simulated time; members see their own clocks (`Machine::local_time`).
 
 mod applying;
+mod archives;
 mod clients;
 mod compaction;
 mod events;
@@ -38,6 +39,7 @@ use crate::bug::Bug;
 use crate::history::{History, Outcome, Reply, Request, Time, Violation};
 use crate::invariants::Invariants;
 use crate::options::Options;
+use archives::Archives;
 use clients::Client;
 use events::{Event, Step};
 use faults::Moment;
@@ -90,6 +92,7 @@ struct World {
     roster: Roster,
     leases: Leases,
     progress: Progress,
+    archives: Option<Archives>,
     /// The request id of each operation that was proposed, by its position in the history.
     proposed: BTreeMap<usize, u64>,
     /// The last entry with a request that any member has applied.
@@ -128,6 +131,7 @@ impl World {
         Self {
             roster: Roster::new(initial_members.iter().map(|member| member.id).collect()),
             network: Network::new(options.hardware.message_delay()),
+            archives: options.archives.then(|| Archives::new(options.seed)),
             options,
             random,
             now: 0,
@@ -160,7 +164,12 @@ impl World {
         }
         self.after(500, Event::AddInitialLearners);
         self.after(1_500, Event::HoldLeases);
-        self.after(2_500, Event::NextFault);
+        if self.archives.as_ref().is_none_or(Archives::has_faults) {
+            self.after(2_500, Event::NextFault);
+        }
+        if self.archives.is_some() {
+            return self.run_until_destroyed();
+        }
         while !self.check_progress()? {
             self.run_for(PROGRESS_CHECK_MILLISECONDS)?;
             if !self.is_calm && self.now >= self.options.milliseconds {
@@ -260,6 +269,7 @@ impl World {
         self.step_after(70 + tick, machine, Step::WatchPump);
         self.step_after(10, machine, Step::Compact);
         self.start_auto_compaction(machine);
+        self.start_archiver(machine);
         self.compare_start_state(machine)?;
         let running = self.running(machine);
         let (found, commit_index) = (running.written, running.raft.consensus().commit_index());

@@ -1,6 +1,7 @@
 //! Finds the timeline that a new leader continues. It continues one only if it can prove that its own history passes
 //! through the end of it; otherwise it begins a new one, and leaves the others as they are.
 
+use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
 use kvorum_store::Revision;
@@ -46,20 +47,18 @@ pub(super) async fn attach(context: &Context, term: u64) -> Result<(SegmentWrite
     // After the heads were read: a deposed leader must not take a head that is ahead of it for another history.
     let index = context.confirm().await?;
 
-    let mut preferred: Vec<_> = heads.iter().collect();
-    preferred.sort_by_key(|(head, _)| head.timeline.origin != config.origin);
+    // A history also passes through the end of the timeline that it was restored from, so the furthest comes first.
+    heads.sort_by_key(|(head, _)| Reverse((head.end.revision, head.end.index)));
     let mut compacted: Option<&Segment> = None;
-    for (head, hash) in preferred {
+    for (head, hash) in &heads {
         match judge(context, head, index).await? {
             Verdict::Same => {
                 announce(context, &head.timeline, head.end);
                 context.member.report(Event::Continued { timeline: head.end.timeline, revision: head.end.revision });
                 return Ok((SegmentWriter::after(context, term, head, hash.clone()), None));
             }
-            Verdict::Compacted if compacted.is_none_or(|other| other.end.timeline < head.end.timeline) => {
-                compacted = Some(head);
-            }
-            Verdict::Compacted | Verdict::Different => {}
+            Verdict::Compacted => compacted = compacted.or(Some(head)),
+            Verdict::Different => {}
         }
     }
 

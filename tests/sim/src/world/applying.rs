@@ -44,8 +44,9 @@ impl World {
         running.is_applying = false;
         let (same_state, reader) = (&mut self.invariants.same_state, &running.reader);
         let (mut output, mut compared, mut batches) = (MachineOutput::default(), Ok(()), Vec::new());
-        let mut entries = Vec::new();
+        let (mut entries, mut fingerprints) = (Vec::new(), Vec::new());
         let applied = running.store.apply_each(now, &running.shared, effort, &mut output, |store, entry, output| {
+            fingerprints.push(kvorum_archive::fingerprint(&entry.data));
             let first = batches.len();
             batches.extend(output.events[first..].iter().map(|batch| state::complete(reader, batch)));
             let (events, members) = (Some(&batches[first..]), store.conf_state());
@@ -60,6 +61,7 @@ impl World {
         compared?;
         let failed = |failure| Violation::new("members keep running", format!("member {id:x}: {failure}"));
         let progress = applied.map_err(failed)?;
+        self.feed_archiver(machine, fingerprints);
         self.check_invariants(machine)?;
         for (entry, members) in &mut entries {
             self.note_applied(machine, entry, members.take())?;

@@ -47,6 +47,7 @@ pub(super) enum Step {
     Compact,
     AutoCompactionDue,
     WatchPump,
+    Archive,
     Renewal(super::renewals::RenewalStep),
     SnapshotReported { to: u64, arrived: bool },
     Dial { peer: usize },
@@ -147,6 +148,7 @@ impl World {
             Step::Compact => self.compaction_step(machine)?,
             Step::AutoCompactionDue => self.auto_compaction_due(machine)?,
             Step::WatchPump => self.watch_pump(machine)?,
+            Step::Archive => self.poll_archiver(machine),
             Step::Renewal(step) => self.renewal_step(machine, step)?,
             Step::SnapshotReported { to, arrived } => {
                 self.step_raft(machine, |raft, _, _| raft.consensus_mut().report_snapshot(to, arrived))?;

@@ -36,10 +36,10 @@ const DRIFT_MAX: u64 = 10_000;
 
 /// The calendar at the beginning of a run, in milliseconds. It never steps back: as in etcd, request ids are unique
 /// only then.
-const CALENDAR_START: u64 = 1_700_000_000_000;
+pub const CALENDAR_START: u64 = 1_700_000_000_000;
 
 const LEARNERS_MAX: usize = 2;
-const CLUSTER_ID: u64 = 77;
+pub const CLUSTER_ID: u64 = 77;
 pub const LOG_FOLDER: &str = "/member/wal";
 const SNAPSHOT_FOLDER: &str = "/member/snap";
 

@@ -34,7 +34,7 @@ pub(super) fn compare(
 ) -> Result<(), Violation> {
     let failed =
         |reason: String| Violation::new("members keep running", format!("member {id:x} at entry {index}: {reason}"));
-    let current = current_keys(reader).map_err(failed)?;
+    let current = keys_at(reader, 0).map_err(failed)?;
     let is_history_due = index.is_multiple_of(HISTORY_ENTRIES);
     let history = is_history_due.then(|| reader.hash_kv(0)).transpose().map_err(|error| failed(error.to_string()))?;
     let rest = rest(reader, conf_state, initial_members);
@@ -59,9 +59,9 @@ pub(super) fn complete(reader: &Reader, batch: &EventBatch) -> EventBatch {
     reader.history(batch.revision, 1).expect("the current revision is not compacted").batches.remove(0)
 }
 
-fn current_keys(reader: &Reader) -> Result<RangeReply, String> {
+pub(super) fn keys_at(reader: &Reader, revision: i64) -> Result<RangeReply, String> {
     let everything = Interval { key: b"\0".as_slice().into(), range_end: b"\0".as_slice().into() };
-    let cursor = reader.range(&convert::to_range(&everything, 0));
+    let cursor = reader.range(&convert::to_range(&everything, revision));
     let reply = cursor.and_then(|mut cursor| {
         cursor.advance_with_backend()?;
         Ok(cursor.finish())

@@ -1,4 +1,5 @@
-//! Simulated clusters: with fixed seeds, and with planted bugs.
+//! Simulated clusters: with fixed seeds, with archives, and with planted bugs.
 
+mod archives;
 mod planted;
 mod seeds;

@@ -1,0 +1,145 @@
+//! Several histories with one cluster id in one archive.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kvorum_archive::{At, Beginning, Error, Origin};
+
+use crate::cluster::{Cluster, ready};
+
+fn beginnings(cluster: &Cluster) -> Vec<Beginning> {
+    ready(cluster.archive().timelines()).expect("a listing").iter().map(|timeline| timeline.beginning).collect()
+}
+
+#[test]
+fn restarts_continue_the_timeline() {
+    let mut cluster = Cluster::new(1).start(1);
+    for round in 0..8 {
+        cluster.work(round % 3);
+        if round >= 4 {
+            cluster.delete_prefix("key/1");
+            cluster.run(2_000);
+            cluster.compact(cluster.current().revision);
+            cluster.run(round % 2 * 2_000 + 200);
+        }
+        cluster.restart(0);
+        cluster.elect(0);
+        cluster.check_latest(1);
+    }
+    assert_eq!(beginnings(&cluster), [Beginning::First]);
+}
+
+/// Only the first value differs. The second cluster is past the archive's end before it reaches the store.
+#[test]
+fn the_same_positions_do_not_prove_the_same_history() {
+    for loses_tail in [false, true] {
+        let run = |cluster: &mut Cluster, first: &str| {
+            cluster.put("first", first);
+            (0..20).for_each(|key| cluster.put(&format!("key/{key}"), "value"));
+        };
+        let mut old = Cluster::new(2).start(1);
+        run(&mut old, "old");
+        old.check_latest(1);
+
+        let mut new = old.beside(3);
+        new.add(Arc::default());
+        new.nodes[0].connection.is_down.store(true, Relaxed);
+        new.elect(0);
+        run(&mut new, "new");
+        new.put("more", "value");
+        new.run(200);
+        if loses_tail {
+            new.restart(0);
+            new.elect(0);
+        }
+        new.nodes[0].connection.is_down.store(false, Relaxed);
+        new.check_latest(2);
+        assert_eq!(beginnings(&new), [Beginning::First, Beginning::Unproven]);
+        old.check_latest(1);
+    }
+}
+
+#[test]
+fn a_marked_cluster_begins_a_timeline_and_leaves_the_old_one_alone() {
+    let restored =
+        (Origin::Restored { timeline: Some(1), revision: 9 }, Beginning::Restored { timeline: Some(1), revision: 9 });
+    for (origin, beginning) in [restored, (Origin::Forced { index: 9, term: 1 }, Beginning::Forced)] {
+        let mut old = Cluster::new(4).start(1);
+        old.work(3);
+        old.check_latest(1);
+        let (written, time) = (old.objects.contents(), old.now());
+
+        // Its history is the same, so only the mark tells.
+        let mut new = old.fork(5);
+        new.config.origin = Some(origin);
+        (new.config.retention, new.config.copy_interval) = (Some(Duration::ZERO), Duration::from_secs(3));
+        let has_log = beginning == Beginning::Forced;
+        new.add(if has_log { Arc::default() } else { Arc::new(old.nodes[0].host.backend.snapshot()) });
+        new.elect(0);
+        new.work(10);
+        // A member that joins later has no mark.
+        new.config.origin = None;
+        new.add(Arc::new(new.nodes[0].host.backend.snapshot()));
+        for leader in [1, 0] {
+            new.elect(leader);
+            new.work(2);
+        }
+        new.check_latest(2);
+        assert_eq!(beginnings(&new), [Beginning::First, beginning]);
+        let contents = new.objects.contents();
+        assert!(written.iter().all(|(name, content)| contents.get(name) == Some(content)));
+
+        assert!(matches!(new.check(At::Latest, None), Err(Error::SeveralTimelines(all)) if all.len() == 2));
+        assert_eq!(old.check(At::Time(time), None).map(|point| point.timeline), Ok(1));
+        assert_eq!(ready(new.archive().highest_revision()), Ok(new.current().revision));
+        old.restart(0);
+        old.elect(0);
+        old.work(1);
+        old.check_latest(1);
+        ready(new.archive().remove_timeline(2, false)).expect("removed");
+        assert_eq!(old.check(At::Latest, None).map(|point| point.timeline), Ok(1));
+    }
+}
+
+/// As after a copy of a virtual machine: nothing marks either.
+#[test]
+fn two_clones_never_share_a_timeline() {
+    let mut one = Cluster::new(6).start(1);
+    one.work(2);
+    one.run(2_000);
+    let mut other = one.fork(7);
+    other.add(Arc::default());
+    other.elect(0);
+    one.elect(0);
+    for _ in 0..5 {
+        one.work(1);
+        other.work(1);
+    }
+    let timelines = [&one, &other].map(|cluster| cluster.nodes[0].archiver.status().timeline.expect("it writes"));
+    assert_eq!(timelines[0] + timelines[1], 3);
+    one.check_latest(timelines[0]);
+    other.check_latest(timelines[1]);
+}
+
+#[test]
+fn a_deposed_leader_begins_no_timeline() {
+    let mut cluster = Cluster::new(8).start(2);
+    cluster.nodes[0].is_paused = true;
+    cluster.elect(1);
+    cluster.work(3);
+    cluster.nodes[0].is_paused = false;
+    cluster.work(5);
+    cluster.check_latest(1);
+    assert_eq!(beginnings(&cluster), [Beginning::First]);
+}
+
+#[test]
+fn the_mark_is_kept_in_the_member_directory() {
+    let folder = tempfile::tempdir().expect("a folder");
+    assert_eq!(Origin::read(folder.path()).expect("no file"), None);
+    for origin in [Origin::Restored { timeline: None, revision: 5 }, Origin::Forced { index: 1, term: 2 }] {
+        origin.write(folder.path()).expect("written");
+        assert_eq!(Origin::read(folder.path()).expect("read"), Some(origin));
+    }
+}
