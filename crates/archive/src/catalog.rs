@@ -46,16 +46,21 @@ impl Copies {
     pub(crate) async fn read(objects: &dyn Objects, listing: Listing) -> Result<Self, StoreError> {
         let (mut manifests, mut problems) = (Vec::new(), Vec::new());
         for (copy, folder) in &listing.copies {
-            let name = names::manifest(copy);
             if folder.manifest.is_none() {
-                // After a complete copy, it is one that is being written or was given up, and no point needs it.
-                problems.extend(manifests.is_empty().then(|| Fault::Missing.of(&name)));
                 continue;
             }
+            let name = names::manifest(copy);
             match Unreadable::split(Frame::<Manifest>::read(objects, &name).await)?.map(|frame| frame.header) {
                 Ok(manifest) if is_at(&manifest, copy, folder.anchor, listing.timeline) => manifests.push(manifest),
                 Ok(_) => problems.push(Fault::Foreign.of(&name)),
                 Err(error) => problems.push(error),
+            }
+        }
+        // Other folders without a manifest are copies that are being written, were given up, or are being removed.
+        let is_known = |copy: &String| manifests.iter().any(|later| later.previous.as_ref() == Some(copy));
+        for (copy, folder) in &listing.copies {
+            if folder.manifest.is_none() && !folder.is_pruned && (manifests.is_empty() || is_known(copy)) {
+                problems.push(Fault::Missing.of(&names::manifest(copy)));
             }
         }
         Ok(Self { listing, manifests, problems })

@@ -87,6 +87,8 @@ pub(crate) struct Part {
 pub(crate) struct Manifest {
     pub(crate) timeline: Identity,
     pub(crate) copy: String,
+    /// The folder of the copy before it, so that the loss of that manifest shows.
+    pub(crate) previous: Option<String>,
     /// The segments after this one hold all that the copy lacks.
     pub(crate) anchor: Link,
     /// The copy holds the effects of the entries up to this index and revision.

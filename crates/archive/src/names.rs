@@ -8,6 +8,7 @@ const TIMELINE_DIGITS: usize = 6;
 const SEQUENCE_DIGITS: usize = 12;
 const PART_DIGITS: usize = 6;
 const MANIFEST: &str = "manifest";
+const PRUNED: &str = "pruned";
 
 pub(crate) fn timeline_folder(timeline: u32) -> String {
     format!("{timeline:0TIMELINE_DIGITS$}")
@@ -34,6 +35,11 @@ pub(crate) fn manifest(copy: &str) -> String {
     format!("{copy}/{MANIFEST}")
 }
 
+/// Exists while a copy is being removed, whose manifest is then not lost.
+pub(crate) fn pruned_mark(copy: &str) -> String {
+    format!("{copy}/{PRUNED}")
+}
+
 /// An object that holds the segments `first..=last`.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
@@ -47,6 +53,7 @@ pub(crate) struct CopyFolder {
     pub(crate) anchor: u64,
     pub(crate) manifest: Option<Listed>,
     pub(crate) parts: Vec<Listed>,
+    pub(crate) is_pruned: bool,
 }
 
 /// The objects of one timeline, each kind in ascending order.
@@ -110,6 +117,10 @@ impl Listing {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.copies.is_empty() && self.spans().next().is_none()
+    }
+
     /// Manifests come first, so that removing in this order never leaves a manifest without its parts.
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Listed> {
         let manifests = self.copies.values().flat_map(|copy| &copy.manifest);
@@ -128,7 +139,7 @@ impl Listing {
                 let (first, last) = (number(first, SEQUENCE_DIGITS)?, number(last, SEQUENCE_DIGITS)?);
                 self.merged.push((first <= last).then_some(Span { first, last, object })?);
             }
-            ["copies", copy, file] if file == MANIFEST || number(file, PART_DIGITS).is_some() => {
+            ["copies", copy, file] if [MANIFEST, PRUNED].contains(&file) || number(file, PART_DIGITS).is_some() => {
                 let (anchor, random) = copy.split_once('-')?;
                 let anchor = number(anchor, SEQUENCE_DIGITS)?;
                 let name = copy_folder(self.timeline, anchor, u64::from_str_radix(random, 16).ok()?);
@@ -136,6 +147,7 @@ impl Listing {
                 let folder = self.copies.entry(name).or_insert(CopyFolder { anchor, ..CopyFolder::default() });
                 match file {
                     MANIFEST => folder.manifest = Some(object),
+                    PRUNED => folder.is_pruned = true,
                     _ => folder.parts.push(object),
                 }
             }
@@ -155,7 +167,7 @@ fn sort(mut objects: Vec<Listed>) -> Vec<Listing> {
             listings.entry(timeline).or_insert(Listing { timeline, ..Listing::default() }).add(&path[1..], object);
         }
     }
-    listings.into_values().filter(|listing| listing.objects().next().is_some()).collect()
+    listings.into_values().filter(|listing| !listing.is_empty()).collect()
 }
 
 fn number(text: &str, digits: usize) -> Option<u64> {

@@ -2,6 +2,8 @@
 
 use std::time::SystemTime;
 
+use bytes::Bytes;
+
 use crate::catalog::Copies;
 use crate::fault::{Fault, Unreadable};
 use crate::frame::Frame;
@@ -45,6 +47,14 @@ pub(crate) async fn prune(
 
 pub(crate) async fn remove(objects: &dyn Objects, listing: &Listing, is_dry_run: bool) -> Result<Pruned, StoreError> {
     let mut pruned = Pruned::default();
+    let mut marks = Vec::new();
+    for (copy, folder) in &listing.copies {
+        if !is_dry_run && (folder.manifest.is_some() || folder.is_pruned) {
+            let mark = names::pruned_mark(copy);
+            objects.create(&mark, Bytes::from_static(b"This copy is being removed.\n")).await?;
+            marks.push(mark);
+        }
+    }
     let listed: Vec<_> = listing.objects().collect();
     for object in listed {
         if !is_dry_run {
@@ -52,6 +62,9 @@ pub(crate) async fn remove(objects: &dyn Objects, listing: &Listing, is_dry_run:
         }
         pruned.objects += 1;
         pruned.bytes = pruned.bytes.saturating_add(object.size_bytes);
+    }
+    for mark in marks {
+        objects.remove(&mark).await?;
     }
     Ok(pruned)
 }

@@ -56,7 +56,7 @@ impl Archive {
 
     async fn listing(&self, timeline: u32) -> Result<Listing, Error> {
         let listing = Listing::of(&*self.objects, timeline).await?;
-        if listing.objects().next().is_some() { Ok(listing) } else { Err(Error::NoSuchTimeline(timeline)) }
+        if listing.is_empty() { Err(Error::NoSuchTimeline(timeline)) } else { Ok(listing) }
     }
 
     async fn describe(&self, timeline: u32) -> Result<Described, Error> {

@@ -20,6 +20,7 @@ use crate::source::{self, Position, View};
 pub(super) async fn write_copy(
     context: &Context,
     session: &Session,
+    previous: Option<String>,
     anchor: Link,
     view: View,
 ) -> Result<Manifest, Stop> {
@@ -60,6 +61,7 @@ pub(super) async fn write_copy(
     let manifest = Manifest {
         timeline: session.identity.clone(),
         copy: parts.copy,
+        previous,
         first: if anchor.end.index >= usable_index { anchor.end } else { reached.end },
         anchor,
         index: view.index,

@@ -74,7 +74,8 @@ impl Upkeep<'_> {
     }
 
     async fn copy(&mut self, anchor: Link, view: View) -> Result<(), Stop> {
-        let manifest = write_copy(self.context, self.session, anchor, view).await?;
+        let previous = self.newest.as_ref().map(|copy| copy.copy.clone());
+        let manifest = write_copy(self.context, self.session, previous, anchor, view).await?;
         (self.hashed, self.tidied_at) = ((self.context.now(), manifest.first.index), None);
         self.set_newest(Some(manifest));
         Ok(())

@@ -50,7 +50,7 @@ pub struct State {
     pub compacted: i64,
     pub history: u32,
     pub leases: Vec<i64>,
-    pub users: (u64, Vec<bool>, Vec<bool>),
+    pub users: String,
 }
 
 impl State {
@@ -58,16 +58,13 @@ impl State {
         let all = RangeRequest { key: b"\0"[..].into(), range_end: b"\0"[..].into(), ..RangeRequest::default() };
         let mut cursor = reader.range(&all).expect("a range");
         cursor.advance_with_backend().expect("a range");
-        let auth = reader.auth();
-        let users = (0..4).map(|user| auth.password_hash(&format!("user{user}")).is_ok()).collect();
-        let roles = (0..4).map(|user| auth.has_role(&format!("user{user}"), "role")).collect();
         Self {
             revision: reader.revision(),
             keys: cursor.finish().kvs,
             compacted: reader.compact_revision(),
             history: reader.hash_kv(0).expect("a hash").hash,
             leases: reader.lease_ids(),
-            users: (auth.revision(), users, roles),
+            users: format!("{:?}", reader.auth()),
         }
     }
 

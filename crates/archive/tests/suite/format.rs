@@ -50,7 +50,10 @@ fn check_example(folder: &Path) {
         let (_, last) = backend.records(Bucket::Key).pop().expect("a revision");
         assert_eq!(KeyValueParts::parse(&last).map(|parts| parts.value), Some(value.as_bytes()));
         let state = State::stored_in(backend);
-        assert_eq!((state.revision, &state.leases[..], state.users.1[0]), (revision, leases, !leases.is_empty()));
+        assert_eq!(
+            (state.revision, &state.leases[..], state.users.contains("user0")),
+            (revision, leases, !leases.is_empty())
+        );
     }
     let verified = verify(&archive, 1);
     assert_eq!((verified.problems, verified.compared.map(|point| point.revision)), (Vec::new(), Some(13)));

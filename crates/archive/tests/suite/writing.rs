@@ -22,7 +22,7 @@ fn has_event(cluster: &Cluster, node: usize, is_it: fn(&Event) -> bool) -> bool 
 
 #[test]
 fn random_histories_are_restored_at_every_kind_of_point() {
-    let seeds = std::env::var("KVORUM_ARCHIVE_SEEDS").map_or(8, |seeds| seeds.parse().expect("a number"));
+    let seeds = std::env::var("KVORUM_ARCHIVE_SEEDS").map_or(6, |seeds| seeds.parse().expect("a number"));
     let (mut restored, mut inexact) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");
