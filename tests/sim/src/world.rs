@@ -153,6 +153,7 @@ impl World {
     }
 
     fn run_to_the_end(&mut self) -> Result<(), Violation> {
+        self.is_calm = self.archives.as_ref().is_some_and(|archives| !archives.has_faults());
         for machine in 0..self.machines.len() {
             self.boot(machine)?;
         }
@@ -164,9 +165,7 @@ impl World {
         }
         self.after(500, Event::AddInitialLearners);
         self.after(1_500, Event::HoldLeases);
-        if self.archives.as_ref().is_none_or(Archives::has_faults) {
-            self.after(2_500, Event::NextFault);
-        }
+        self.after(2_500, Event::NextFault);
         if self.archives.is_some() {
             return self.run_until_destroyed();
         }

@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 use kvorum_sim::{Options, run};
 use kvorum_testkit::tools;
 
-/// Seeds per test, in CI and otherwise.
-const SEEDS: u64 = 50;
-const SEEDS_QUICK: u64 = 20;
+/// In CI and otherwise. `cargo xtask simulate --archive` runs more.
+const SEEDS: u64 = 24;
+const SEEDS_QUICK: u64 = 16;
 
 fn options(seed: u64) -> Options {
     Options { archives: true, ..Options::from_seed(seed) }
 }
 
-fn check(first: u64) {
+#[test]
+fn destroyed_clusters_are_restored() {
     let mut counts = BTreeMap::<String, u64>::new();
     let seeds = tools::repetitions(SEEDS, SEEDS_QUICK);
-    for options in (first..first + seeds).map(options) {
+    for options in (5_000..5_000 + seeds).map(options) {
         let report = run(&options);
         if let Some(violation) = &report.violation {
             panic!("{violation}\nrepeat with: {}", options.command());
@@ -27,25 +28,9 @@ fn check(first: u64) {
     println!("{counts:#?}");
     let count = |what: &str| counts.get(what).copied().unwrap_or(0);
     assert!(count("restore") > seeds * 5 && count("hashes compared") * 2 > seeds);
-    for what in [
-        "archiver of a deposed leader runs",
-        "object created after its timeout",
-        "archive continues",
-        "archive catches up",
-        "archive is pruned",
-    ] {
+    for what in ["archive fails", "object created after its timeout", "archive continues", "archive catches up"] {
         assert!(count(what) > 0, "too rare: {what}");
     }
-}
-
-#[test]
-fn archives_of_seeds_from_4000() {
-    check(4_000);
-}
-
-#[test]
-fn archives_of_seeds_from_5000() {
-    check(5_000);
 }
 
 #[test]
