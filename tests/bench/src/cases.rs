@@ -12,19 +12,23 @@ mod compaction;
 mod consoles;
 mod defragment;
 mod gateway;
+mod h2load;
 mod heavy_client;
 mod keepalive;
 mod kubernetes;
 mod large;
+mod large_delete;
 mod logins;
 mod many_keys;
 mod neighbour;
 mod one_connection;
+mod ordinary_day;
 mod put;
 mod range_memory;
 mod range_one;
 mod range_thousand;
 mod read_under_write;
+mod restart;
 mod secure_cluster;
 mod tls;
 mod txn;
@@ -48,8 +52,12 @@ pub struct Case {
 }
 
 pub const ALL: &[Case] = &[
+    ordinary_day::CASE,
+    cluster_steady::SLOW_DISK,
+    cluster_steady::CLOUD_DISK,
     put::TEN_BY_FIFTY,
     put::HUNDRED_BY_ONE,
+    h2load::CASE,
     put::ONE_BY_ONE,
     range_one::CASE,
     range_thousand::CASE,
@@ -75,10 +83,12 @@ pub const ALL: &[Case] = &[
     auth_cost::PERMISSIONS_RANGE,
     logins::CASE,
     many_keys::CASE,
+    restart::CASE,
     large::CASE,
     compaction::CASE,
     defragment::CASE,
     catch_up::CASE,
+    large_delete::CASE,
     heavy_client::DELETE,
     heavy_client::TXN_RANGES,
     heavy_client::LEASES_HELD,

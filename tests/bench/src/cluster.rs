@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::{StatusRequest, StatusResponse};
+use kvorum_api::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
 use kvorum_testkit::Folder;
 use kvorum_testkit::network::Network;
 use kvorum_testkit::process::start_together;
 use prost::Message;
 use tokio_rustls::TlsConnector;
 
-use crate::requests::{self, PUT, STATUS, VALUE_BYTES};
+use crate::requests::{self, COMPACT, PUT, STATUS, VALUE_BYTES};
 use crate::server::{Processes, Server};
 use crate::tls::Authority;
 use crate::trial::{self, Trial};
@@ -25,6 +25,9 @@ const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Interval between checks for a leader.
 const ELECTION_CHECK: Duration = Duration::from_millis(20);
+
+/// Time for the members that did not answer a compaction to finish it too.
+const COMMITTING_TIME: Duration = Duration::from_millis(500);
 
 /// A running cluster.
 pub struct Cluster {
@@ -115,6 +118,22 @@ impl Cluster {
     pub fn followers(&self, leader: usize) -> Vec<SocketAddr> {
         let others = self.members.iter().enumerate().filter(|(place, _)| *place != leader);
         others.map(|(_, member)| member.address()).collect()
+    }
+
+    /// Makes every member write what it has deferred: a physical compaction is answered only when the member's backend
+    /// has it. These remove next to nothing. `round` counts the calls, from 0.
+    pub fn commit_backends(&self, round: usize) -> Result<(), String> {
+        for (member, revision) in self.members.iter().zip(1 + (round * MEMBERS) as i64..) {
+            self.call(member, COMPACT, wire::frame(&CompactionRequest { revision, physical: true }))?;
+        }
+        std::thread::sleep(COMMITTING_TIME);
+        Ok(())
+    }
+
+    /// Stops all members cleanly, which makes them write what they have deferred. The leader is last, to avoid elections.
+    pub fn stop(&mut self) -> Result<(), String> {
+        let leader = self.leader()?;
+        (1..=MEMBERS).try_for_each(|offset| self.members[(leader + offset) % MEMBERS].stop())
     }
 
     /// The store's revision.

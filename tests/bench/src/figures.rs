@@ -13,6 +13,8 @@ pub enum Figure {
     P50,
     P99,
     P999,
+    /// Seconds: the longest time between two acknowledged requests.
+    LongestWait,
     /// Requests that failed, in all runs together.
     Errors,
     /// The p99 under another load, divided by the p99 without it.
@@ -30,16 +32,14 @@ pub enum Figure {
     PeakMemory,
     ResidentMemory,
     AnonymousMemory,
-    /// Bytes written to the disk per put.
+    /// Bytes that reach the block device, per second and per put.
+    WrittenPerSecond,
     WrittenPerPut,
     /// The write-ahead log's records among them.
     LogPerPut,
     /// The rest: the database, and what a log writes besides its records, such as preallocated zeros and the remainder
-    /// of a page.
-    BackendPerPut,
-    /// Bytes per put that the device wrote in addition: the journal and metadata of the file system, and writes of
-    /// other processes. Below 0 if the kernel had not yet written everything.
-    JournalPerPut,
+    /// of a page, and the file system's journal.
+    RestPerPut,
     /// All bytes written to the disk.
     Written,
     /// Bytes of the database's file.
@@ -67,6 +67,7 @@ impl Figure {
             Figure::P50 => "p50 ms",
             Figure::P99 => "p99 ms",
             Figure::P999 => "p999 ms",
+            Figure::LongestWait => "longest wait s",
             Figure::Errors => "errors",
             Figure::OverQuiet => "p99 / quiet",
             Figure::ServerCpu => "CPU s/100k",
@@ -76,10 +77,10 @@ impl Figure {
             Figure::PeakMemory => "peak MB",
             Figure::ResidentMemory => "resident MB",
             Figure::AnonymousMemory => "anonymous MB",
+            Figure::WrittenPerSecond => "written kB/s",
             Figure::WrittenPerPut => "bytes/put",
             Figure::LogPerPut => "log/put",
-            Figure::BackendPerPut => "backend/put",
-            Figure::JournalPerPut => "journal/put",
+            Figure::RestPerPut => "rest/put",
             Figure::Written => "written MB",
             Figure::FileSize => "file MB",
             Figure::UntilReady => "ready s",
@@ -96,12 +97,9 @@ impl Figure {
         match self {
             Figure::ForeignCpu => format!("{:.0} %", value * 100.0),
             Figure::CoreShare => format!("{:.2} %", value * 100.0),
-            Figure::PerSecond
-            | Figure::Errors
-            | Figure::WrittenPerPut
-            | Figure::LogPerPut
-            | Figure::BackendPerPut
-            | Figure::JournalPerPut => with_thousands(value),
+            Figure::PerSecond | Figure::Errors | Figure::WrittenPerPut | Figure::LogPerPut | Figure::RestPerPut => {
+                with_thousands(value)
+            }
             Figure::P50 | Figure::P99 | Figure::P999 => short(value * 1e3),
             Figure::PeakMemory
             | Figure::ResidentMemory
@@ -110,7 +108,8 @@ impl Figure {
             | Figure::FileSize => short(value / 1e6),
             Figure::ServerCpu | Figure::ClientCpu => format!("{value:.2}"),
             Figure::OverQuiet | Figure::CpuOverPlain => format!("{value:.2}x"),
-            Figure::WithoutLeader | Figure::WithoutLeaderLongest => short(value),
+            Figure::LongestWait | Figure::WithoutLeader | Figure::WithoutLeaderLongest => short(value),
+            Figure::WrittenPerSecond => short(value / 1e3),
             Figure::UntilReady | Figure::UntilAnswer | Figure::UntilWatching | Figure::UntilFinished => {
                 format!("{value:.2}")
             }
@@ -132,6 +131,12 @@ impl Row {
 
     pub fn with(mut self, figure: Figure, value: f64) -> Self {
         self.figures.insert(figure, value);
+        self
+    }
+
+    /// Adds the figure if it could be measured.
+    pub fn with_known(mut self, figure: Figure, value: Option<f64>) -> Self {
+        self.figures.extend(value.map(|value| (figure, value)));
         self
     }
 

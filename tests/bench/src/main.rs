@@ -15,8 +15,8 @@ mod cluster;
 mod compare;
 mod console;
 mod control;
+mod device;
 mod difference;
-mod disk;
 mod extras;
 mod figures;
 mod floor;
@@ -24,6 +24,7 @@ mod histogram;
 mod http2;
 mod json;
 mod load;
+mod log_records;
 mod paced;
 mod report;
 mod requests;
@@ -71,7 +72,7 @@ fn main() -> ExitCode {
         Some((command, rest)) if command == "floor" => floor::run(rest),
         Some((command, [])) if command == "list" => {
             for case in cases::ALL.iter().chain(cases::KVORUM_ONLY) {
-                println!("{:16} {}", case.name, case.about);
+                println!("{:20} {}", case.name, case.about);
             }
             Ok(())
         }

@@ -24,7 +24,7 @@ const CONNECTIONS: u64 = 10;
 pub const KEYS: u64 = 10_000;
 /// Has no common divisor with the number of keys, so all keys are visited.
 const KEY_STEP: u64 = 7919;
-/// A minute's calls: a server that is so far behind will not catch up.
+/// A minute's calls at the usual rate: a server that is so far behind will not catch up.
 const IN_FLIGHT_MAX: u64 = 60 * PUTS_PER_SECOND;
 
 /// Puts of 256 bytes over 10,000 keys that begin with `name`, on 10 connections in turn.
@@ -35,7 +35,21 @@ pub fn spawn(
     token: Option<&str>,
 ) -> JoinHandle<Result<Tally, String>> {
     let body = move |number| requests::put_body(requests::key(name, number), requests::value(VALUE_BYTES, number));
-    spawn_calls(server, control, PUT, token, body)
+    spawn_calls(server, control, PUTS_PER_SECOND, PUT, token, body)
+}
+
+/// Puts at another rate, over `keys` keys, or 10,000 if there are more.
+pub fn spawn_at(
+    server: &Server,
+    control: &Arc<Control>,
+    per_second: u64,
+    name: &'static str,
+    keys: u64,
+    value_bytes: usize,
+) -> JoinHandle<Result<Tally, String>> {
+    let body =
+        move |number| requests::put_body(requests::key(name, number % keys), requests::value(value_bytes, number));
+    spawn_calls(server, control, per_second, PUT, None, body)
 }
 
 /// Linearizable reads of single keys that [`spawn`] puts, at the same rate.
@@ -45,7 +59,9 @@ pub fn spawn_reads(
     name: &'static str,
     token: Option<&str>,
 ) -> JoinHandle<Result<Tally, String>> {
-    spawn_calls(server, control, RANGE, token, move |number| requests::read_body(requests::key(name, number)))
+    spawn_calls(server, control, PUTS_PER_SECOND, RANGE, token, move |number| {
+        requests::read_body(requests::key(name, number))
+    })
 }
 
 /// Puts to 10,000 of the `keys` keys that begin with `name`, spread evenly over all of them.
@@ -60,7 +76,7 @@ pub fn spawn_spread_puts(
         let key = requests::key(name, spread(number, keys));
         requests::put_body(key, requests::value(value_bytes, number))
     };
-    spawn_calls(server, control, PUT, None, body)
+    spawn_calls(server, control, PUTS_PER_SECOND, PUT, None, body)
 }
 
 /// Linearizable reads of 10,000 single keys, halfway between those that [`spawn_spread_puts`] puts.
@@ -71,7 +87,9 @@ pub fn spawn_spread_reads(
     keys: u64,
 ) -> JoinHandle<Result<Tally, String>> {
     let between = move |number| (spread(number, keys) + keys / KEYS / 2) % keys;
-    spawn_calls(server, control, RANGE, None, move |number| requests::read_body(requests::key(name, between(number))))
+    spawn_calls(server, control, PUTS_PER_SECOND, RANGE, None, move |number| {
+        requests::read_body(requests::key(name, between(number)))
+    })
 }
 
 fn spread(number: u64, keys: u64) -> u64 {
@@ -81,6 +99,7 @@ fn spread(number: u64, keys: u64) -> u64 {
 fn spawn_calls(
     server: &Server,
     control: &Arc<Control>,
+    per_second: u64,
     path: &'static str,
     token: Option<&str>,
     body: impl Fn(u64) -> Bytes + Send + 'static,
@@ -94,7 +113,7 @@ fn spawn_calls(
             channel.token = token.as_deref().map(Rc::from);
             channels.push(channel);
         }
-        let mut ticks = tokio::time::interval(Duration::from_secs(1) / PUTS_PER_SECOND as u32);
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second as u32);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let (mut calls, in_flight) = (JoinSet::new(), Rc::new(Cell::new(0)));
         for number in 0_u64.. {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::{PutRequest, RangeRequest};
+use kvorum_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use kvorum_base::random::Random;
 
 use crate::load::{Load, Source};
@@ -30,6 +30,13 @@ pub const RANGE_VALUE_BYTES: usize = 300;
 
 /// How many keys the put cases overwrite, in an order that jumps around.
 pub const PUT_KEYS: u64 = 10_000;
+
+/// A request must fit into one frame.
+const TXN_BYTES_MAX: usize = 16_000;
+/// The default of `--max-txn-ops`.
+const TXN_OPERATIONS_MAX: usize = 128;
+/// The key of a put in a transaction, and the tags and lengths of its fields.
+const PUT_OVERHEAD_BYTES: usize = 56;
 
 const FILL_CONNECTIONS: usize = 10;
 const FILL_STREAMS: usize = 50;
@@ -116,6 +123,26 @@ pub fn each(path: &'static str, count: u64, body: impl Fn(u64) -> Bytes + Send +
 pub fn fill(name: &str, count: u64, value_bytes: usize) -> Load {
     let name = name.to_owned();
     each(PUT, count, move |number| put_body(key(&name, number), value(value_bytes, number)))
+}
+
+/// As [`fill`], but many times faster: with several keys in each transaction.
+pub fn fill_in_transactions(name: &'static str, count: u64, value_bytes: usize) -> Load {
+    let keys_per_txn = (TXN_BYTES_MAX / (value_bytes + PUT_OVERHEAD_BYTES)).min(TXN_OPERATIONS_MAX) as u64;
+    let put = move |number: u64| {
+        let put = PutRequest { key: key(name, number), value: value(value_bytes, number), ..Default::default() };
+        RequestOp { request: Some(request_op::Request::RequestPut(put)) }
+    };
+    let txns = each(TXN, count.div_ceil(keys_per_txn), move |txn| {
+        let success = (txn * keys_per_txn..count.min((txn + 1) * keys_per_txn)).map(put).collect();
+        wire::frame(&TxnRequest { success, ..Default::default() })
+    });
+    Load { connections: 4, streams: 3, ..txns }
+}
+
+/// A linearizable read of the number of keys that begin with `name`.
+pub fn count_body(name: &str) -> Bytes {
+    let (key, range_end) = (name.to_owned().into(), format!("{name}~").into());
+    wire::frame(&RangeRequest { key, range_end, count_only: true, ..Default::default() })
 }
 
 struct Ring {

@@ -10,12 +10,16 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_api::etcdserverpb::RangeResponse;
 use kvorum_testkit::usage;
+use prost::Message;
 use tokio_rustls::TlsConnector;
 
 use crate::control::Control;
+use crate::device::Device;
 use crate::figures::{Figure, Row};
 use crate::load::{self, Load, Tally};
+use crate::requests::{self, RANGE};
 use crate::server::{Processes, Program, Server};
 use crate::start_line::StartLine;
 use crate::streams::Channel;
@@ -48,12 +52,18 @@ pub struct Measured {
     foreign_cpu: Duration,
     /// The sum over all server processes.
     peak_memory_bytes: u64,
-    written_bytes: u64,
 }
 
 pub type Running = JoinHandle<Result<Tally, String>>;
 
 impl Trial {
+    /// The same trial with the servers' data on a new device.
+    pub fn on_own_device(&self) -> Result<(Device, Trial), String> {
+        let device = Device::below(&self.folder)?;
+        let trial = Trial { folder: device.path().to_owned(), ..self.clone() };
+        Ok((device, trial))
+    }
+
     /// Starts a new server without data.
     pub fn start(&self) -> Result<Server, String> {
         Server::start(&self.program, &self.folder)
@@ -114,7 +124,6 @@ impl Trial {
             client_cpu: used.client,
             foreign_cpu,
             peak_memory_bytes,
-            written_bytes: used.written_bytes,
         };
         Ok((measured, done))
     }
@@ -141,7 +150,6 @@ impl Trial {
             server: after.server.saturating_sub(before.server),
             client: after.client.saturating_sub(before.client),
             machine: after.machine.saturating_sub(before.machine),
-            written_bytes: after.written_bytes.saturating_sub(before.written_bytes),
         };
         Ok((elapsed, used, done))
     }
@@ -159,6 +167,13 @@ impl Trial {
     pub fn fill(&self, server: &Server, load: Load) -> Result<(), String> {
         let control = Arc::new(Control::default());
         finish(load.spawn(server.address(), &control), &control)
+    }
+
+    /// The number of keys that begin with `name`, and the store's revision, from a linearizable read.
+    pub fn count(&self, server: &Server, name: &str) -> Result<(u64, i64), String> {
+        let reply = self.call(server, RANGE, requests::count_body(name))?;
+        let reply = RangeResponse::decode(reply).map_err(|error| format!("RangeResponse: {error}"))?;
+        Ok((reply.count.cast_unsigned(), reply.header.ok_or("a reply without header")?.revision))
     }
 
     /// Sends one request on a new connection and returns its reply.
@@ -205,23 +220,18 @@ pub fn finish(running: Running, control: &Control) -> Result<(), String> {
     if late { Err(format!("preparation took more than {} s", PREPARATION_TIME_MAX.as_secs())) } else { Ok(()) }
 }
 
-/// CPU times and bytes written to the disk, summed over the servers.
+/// CPU times; that of the servers is their sum.
 struct Used {
     server: Duration,
     client: Duration,
     machine: Duration,
-    written_bytes: u64,
 }
 
 impl Used {
     fn now(server: &dyn Processes) -> Result<Used, String> {
-        let (mut cpu, mut written_bytes) = (Duration::ZERO, 0);
-        for pid in server.pids() {
-            cpu += usage::cpu_time(pid)?;
-            written_bytes += usage::written_bytes(pid)?;
-        }
+        let cpu = server.pids().into_iter().map(usage::cpu_time).sum::<Result<Duration, String>>()?;
         let (client, machine) = (usage::own_cpu_time()?, usage::machine_cpu_time()?);
-        Ok(Used { server: cpu, client, machine, written_bytes })
+        Ok(Used { server: cpu, client, machine })
     }
 }
 
@@ -237,7 +247,6 @@ impl Measured {
         self.client_cpu += other.client_cpu;
         self.foreign_cpu += other.foreign_cpu;
         self.peak_memory_bytes = self.peak_memory_bytes.max(other.peak_memory_bytes);
-        self.written_bytes += other.written_bytes;
     }
 
     /// All figures of the load with number `load`; CPU is per request of that load.
@@ -260,9 +269,13 @@ impl Measured {
         Row { label: label.into(), figures }
     }
 
-    /// Bytes written to the disk while recording, per request of the load with number `load`.
-    pub fn written_per_request(&self, load: usize) -> f64 {
-        self.written_bytes as f64 / self.tallies[load].count.max(1) as f64
+    /// What the servers cost, whatever the load: their share of a core, and the memory that they have now.
+    pub fn cost_row(&self, label: impl Into<String>, servers: &dyn Processes) -> Result<Row, String> {
+        let resident = servers.pids().into_iter().map(|pid| usage::memory(pid).map(|memory| memory.resident_bytes));
+        Ok(Row::new(label)
+            .with(Figure::CoreShare, self.core_share())
+            .with(Figure::ResidentMemory, resident.sum::<Result<u64, String>>()? as f64)
+            .with(Figure::ForeignCpu, self.foreign_share()))
     }
 
     /// The share of the machine that everything else used, from 0 to 1.

@@ -1,13 +1,17 @@
-//! What the kernel reports about a process in `/proc`. Changes nothing about the process, except that it can reset its
-//! peak memory.
+//! What the kernel reports about a process. Changes nothing about the process, except that it can reset its peak memory.
 
 use std::fs;
 use std::time::Duration;
 
-/// CPU time, user and system, of the process and all its threads.
+/// CPU time, user and system, of the process and all its threads. The ticks in `/proc` are too coarse for an idle one.
+#[allow(unsafe_code)] // rustix has no clocks of other processes.
 pub fn cpu_time(pid: u32) -> Result<Duration, String> {
-    let ticks = parse_cpu_ticks(&read(pid, "stat")?)?;
-    Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: each call only writes to the variable that it is given.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid.cast_signed(), &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0
+    };
+    is_read.then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32)).ok_or(format!("no process {pid}"))
 }
 
 /// CPU time of this process.
@@ -48,11 +52,6 @@ pub fn reset_peak_memory(pid: u32) -> Result<(), String> {
     fs::write(&path, "5").map_err(|error| format!("{path}: {error}"))
 }
 
-/// Bytes that the process caused to be written to block devices, counted when a page becomes dirty.
-pub fn written_bytes(pid: u32) -> Result<u64, String> {
-    parse_field(&read(pid, "io")?, "write_bytes")
-}
-
 /// The number of open descriptors.
 pub fn descriptors(pid: u32) -> Result<u64, String> {
     let path = format!("/proc/{pid}/fd");
@@ -62,16 +61,6 @@ pub fn descriptors(pid: u32) -> Result<u64, String> {
 fn read(pid: u32, file: &str) -> Result<String, String> {
     let path = format!("/proc/{pid}/{file}");
     fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))
-}
-
-/// `utime` and `stime` are the 14th and 15th fields. The 2nd is the command in parentheses and may contain spaces and
-/// parentheses itself, so counting starts after the last closing one.
-fn parse_cpu_ticks(stat: &str) -> Result<u64, String> {
-    let malformed = || format!("unexpected /proc stat line: {stat}");
-    let (_, after_command) = stat.rsplit_once(')').ok_or_else(malformed)?;
-    let mut fields = after_command.split_whitespace().skip(11);
-    let mut next = || fields.next().and_then(|field| field.parse::<u64>().ok()).ok_or_else(malformed);
-    Ok(next()? + next()?)
 }
 
 /// The first line is `cpu user nice system idle iowait irq softirq steal ...`.
@@ -101,22 +90,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_ticks_of_a_command_with_parentheses_and_spaces() {
-        let stat =
-            "42 (a) b (c) S 1 42 42 0 -1 4194560 100 0 0 0 700 77 0 0 20 0 9 0 1234 1000 200 18446744073709551615";
-        assert_eq!(parse_cpu_ticks(stat), Ok(777));
-        assert!(parse_cpu_ticks("42 (etcd) S 1").is_err());
-        assert!(parse_cpu_ticks("").is_err());
-    }
-
-    #[test]
-    fn memory_and_io_fields() {
+    fn memory_fields() {
         let status = "Name:\tetcd\nVmPeak:\t  999 kB\nVmHWM:\t  512 kB\nVmRSS:\t  256 kB\nRssAnon:\t  128 kB\n";
         let expected = Memory { resident_bytes: 256 << 10, peak_bytes: 512 << 10, anonymous_bytes: 128 << 10 };
         assert_eq!(parse_memory(status), Ok(expected));
-        let io = "rchar: 1\nwchar: 2\nwrite_bytes: 4096\ncancelled_write_bytes: 8\n";
-        assert_eq!(parse_field(io, "write_bytes"), Ok(4096));
-        assert!(parse_field(io, "read_bytes").is_err());
+        assert!(parse_memory("Name:\tetcd\n").is_err());
     }
 
     #[test]
@@ -128,6 +106,7 @@ mod tests {
     #[test]
     fn this_process_can_be_read() {
         assert!(memory(std::process::id()).is_ok_and(|memory| memory.peak_bytes >= memory.anonymous_bytes));
-        assert!(own_cpu_time().is_ok());
+        assert!(own_cpu_time().is_ok_and(|time| !time.is_zero()));
+        assert!(cpu_time(1 << 23).is_err(), "Linux has no such process IDs");
     }
 }

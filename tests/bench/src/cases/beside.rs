@@ -6,16 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::{RangeRequest, RangeResponse};
-use prost::Message;
 
 use crate::control::Control;
 use crate::figures::{Figure, Row};
 use crate::paced;
-use crate::requests::{self, PUT, RANGE, VALUE_BYTES};
+use crate::requests::{self, PUT, VALUE_BYTES};
 use crate::server::Server;
 use crate::trial::{Measured, Trial};
-use crate::wire;
 
 /// The keys of the measured puts.
 pub const PUT_NAME: &str = "beside/";
@@ -26,7 +23,7 @@ const REVISIONS_PER_KEY: u64 = 10;
 /// A prime, so it has no common divisor with the number of keys unless that is a multiple of it.
 const KEY_STEP: u64 = 611_953;
 
-/// Time for the backend to commit what is pending, and for the disk to become idle.
+/// Time for the disk to become idle.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 /// Puts every key `REVISIONS_PER_KEY` times, in an order that jumps around, so that neighbouring keys were not written
@@ -102,8 +99,5 @@ pub fn rows_of(name: &str, position: usize, what: &str, quiet: &Measured, during
 
 /// The store's revision.
 pub fn revision(trial: &Trial, server: &Server) -> Result<i64, String> {
-    let request = RangeRequest { key: PUT_NAME.into(), ..Default::default() };
-    let reply = trial.call(server, RANGE, wire::frame(&request))?;
-    let reply = RangeResponse::decode(reply).map_err(|error| format!("RangeResponse: {error}"))?;
-    Ok(reply.header.ok_or("a reply without header")?.revision)
+    trial.count(server, "none/").map(|(_, revision)| revision)
 }

@@ -1,12 +1,12 @@
-//! Puts into a cluster of three members: all through the leader, or spread over all members, which forward them. CPU,
-//! memory and bytes written are the sum of all three.
+//! Puts into a cluster of three members: all through the leader, or spread over all members, which forward them. CPU
+//! and memory are the sum of all three.
 
 use std::sync::Arc;
 
 use super::Case;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::figures::{Figure, Row};
+use crate::figures::Row;
 use crate::requests;
 use crate::trial::Trial;
 
@@ -34,5 +34,5 @@ fn run(trial: &Trial, label: &str, spread: bool) -> Result<Vec<Row>, String> {
     let control = Arc::new(Control::default());
     let puts = requests::puts(10, 50).spawn_over(addresses, &control);
     let measured = trial.record(&cluster, &control, vec![puts])?;
-    Ok(vec![measured.row(label, 0).with(Figure::WrittenPerPut, measured.written_per_request(0))])
+    Ok(vec![measured.row(label, 0)])
 }

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use kvorum_testkit::profile::Profile;
+use kvorum_testkit::slow_disk::SyncTime;
 use kvorum_testkit::wait::POLL_INTERVAL;
 use prost::Message;
 
@@ -18,6 +20,7 @@ use crate::control::Control;
 use crate::figures::{Figure, Row};
 use crate::load::{self, Tally};
 use crate::requests::{self, LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, VALUE_BYTES};
+use crate::server::Program;
 use crate::streams::Channel;
 use crate::trial::Trial;
 use crate::wire;
@@ -27,6 +30,23 @@ pub const CASE: Case = Case {
     about: "three members: 300 puts of 256 B a second, a lease and watchers at each",
     floor: false,
     run,
+};
+
+pub const SLOW_DISK: Case = Case {
+    name: "slow-disk",
+    about: "900 puts a second, 5 ms added to each sync",
+    floor: false,
+    run: |trial| {
+        let sync_time = SyncTime::Fixed(Duration::from_millis(5));
+        run_on(trial, Profile { sync_time, ..Profile::LOCAL }, SLOW_DISK.about)
+    },
+};
+
+pub const CLOUD_DISK: Case = Case {
+    name: "cloud-disk",
+    about: "900 puts a second, 5 ms with a long tail, 1 ms between members",
+    floor: false,
+    run: |trial| run_on(trial, Profile::CLOUD, CLOUD_DISK.about),
 };
 
 const ROLES: [&str; 3] = ["the leader", "one follower", "the other follower"];
@@ -44,6 +64,17 @@ const PUT_TIME_MAX: Duration = Duration::from_secs(10);
 struct Counts {
     unanswered: AtomicU64,
     errors: AtomicU64,
+}
+
+/// One row: the errors of all members, and otherwise the figures of the worst.
+fn run_on(trial: &Trial, profile: Profile, label: &str) -> Result<Vec<Row>, String> {
+    let trial = Trial { program: Program { profile, ..trial.program.clone() }, ..trial.clone() };
+    let mut worst = Row::new(label);
+    for (figure, value) in run(&trial)?.into_iter().flat_map(|row| row.figures) {
+        let so_far = worst.figures.entry(figure).or_default();
+        *so_far = if figure == Figure::Errors { *so_far + value } else { so_far.max(value) };
+    }
+    Ok(vec![worst])
 }
 
 fn run(trial: &Trial) -> Result<Vec<Row>, String> {
@@ -123,12 +154,10 @@ async fn watch(address: SocketAddr, prefix: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_testkit::profile::Profile;
     use kvorum_testkit::slow_disk::SlowDisk;
     use kvorum_testkit::{Folder, tools};
 
     use super::*;
-    use crate::server::Program;
 
     /// A put takes at least a sync and a round trip.
     #[test]

@@ -3,10 +3,10 @@
 //! first alone, then until `Maintenance.Defragment` on another connection is answered.
 
 use kvorum_api::etcdserverpb::{CompactionRequest, DefragmentRequest, StatusRequest, StatusResponse};
-use kvorum_testkit::usage;
 use prost::Message;
 
 use super::{Case, beside};
+use crate::device::Counter;
 use crate::figures::{Figure, Row};
 use crate::requests::{COMPACT, DEFRAGMENT, STATUS};
 use crate::server::Server;
@@ -24,10 +24,10 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     beside::settle();
     let before = file_bytes(trial, &server)?;
     let quiet = beside::with_reads(trial, &server, None, |control| control.wait(trial.time))?;
-    let written_before = usage::written_bytes(server.pid())?;
+    let written = Counter::start(&trial.folder);
     let request = wire::frame(&DefragmentRequest {});
     let during = beside::with_reads(trial, &server, None, |_| trial.call(&server, DEFRAGMENT, request))?;
-    let written = usage::written_bytes(server.pid())? - written_before;
+    let written = written.bytes();
     let after = file_bytes(trial, &server)?;
     let what = "while the database is shrunk";
     let mut rows = beside::rows_of("put", 0, what, &quiet, &during);
@@ -35,9 +35,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let megabytes = |bytes: i64| bytes as f64 / 1e6;
     let what = format!("the shrink of {:.0} MB to {:.0} MB", megabytes(before), megabytes(after));
     rows.push(
-        Row::new(what)
-            .with(Figure::UntilFinished, during.elapsed().as_secs_f64())
-            .with(Figure::Written, written as f64),
+        Row::new(what).with(Figure::UntilFinished, during.elapsed().as_secs_f64()).with_known(Figure::Written, written),
     );
     Ok(rows)
 }

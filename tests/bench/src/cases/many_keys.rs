@@ -4,20 +4,17 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum_api::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_testkit::usage;
-use prost::Message;
 
 use super::Case;
+use crate::device::Counter;
 use crate::figures::{Figure, Row};
-use crate::requests::{self, RANGE, VALUE_BYTES};
-use crate::server::Server;
+use crate::requests::{self, VALUE_BYTES};
 use crate::trial::Trial;
-use crate::wire;
 
 const NAME: &str = "many/";
 
-/// Time for the backend to commit what is pending; both servers commit every 100 ms.
+/// Time for the server to finish what it does in the background.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 pub const CASE: Case =
@@ -25,12 +22,11 @@ pub const CASE: Case =
 
 fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let mut server = trial.start()?;
-    let (written_before, cpu_before) = (usage::written_bytes(server.pid())?, usage::cpu_time(server.pid())?);
+    let (written, cpu_before) = (Counter::start(&trial.folder), usage::cpu_time(server.pid())?);
     let started = Instant::now();
     trial.fill(&server, requests::fill(NAME, trial.keys, VALUE_BYTES))?;
     let elapsed = started.elapsed();
     std::thread::sleep(SETTLING_TIME);
-    let written = usage::written_bytes(server.pid())? - written_before;
     let cpu = usage::cpu_time(server.pid())? - cpu_before;
     let memory = usage::memory(server.pid())?;
     let keys = trial.keys as f64;
@@ -39,15 +35,15 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
         .with(Figure::ServerCpu, cpu.as_secs_f64() / keys * 1e5)
         .with(Figure::PeakMemory, memory.peak_bytes as f64)
         .with(Figure::ResidentMemory, memory.resident_bytes as f64)
-        .with(Figure::AnonymousMemory, memory.anonymous_bytes as f64)
-        .with(Figure::WrittenPerPut, written as f64 / keys);
+        .with(Figure::AnonymousMemory, memory.anonymous_bytes as f64);
 
     server.stop()?;
+    let filled = filled.with_known(Figure::WrittenPerPut, written.bytes().map(|bytes| bytes / keys));
     let started = Instant::now();
     let until_ready = server.resume()?;
-    let found = count(trial, &server)?;
+    let (found, _) = trial.count(&server, NAME)?;
     let until_answer = started.elapsed();
-    if found != i64::try_from(trial.keys).unwrap_or(i64::MAX) {
+    if found != trial.keys {
         return Err(format!("{found} of {} keys after the restart", trial.keys));
     }
     let memory = usage::memory(server.pid())?;
@@ -58,12 +54,4 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
         .with(Figure::ResidentMemory, memory.resident_bytes as f64)
         .with(Figure::AnonymousMemory, memory.anonymous_bytes as f64);
     Ok(vec![filled, restarted])
-}
-
-/// The number of keys, from a linearizable read.
-fn count(trial: &Trial, server: &Server) -> Result<i64, String> {
-    let request =
-        RangeRequest { key: NAME.into(), range_end: format!("{NAME}~").into(), count_only: true, ..Default::default() };
-    let reply = trial.call(server, RANGE, wire::frame(&request))?;
-    RangeResponse::decode(reply).map(|reply| reply.count).map_err(|error| format!("RangeResponse: {error}"))
 }

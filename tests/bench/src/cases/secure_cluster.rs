@@ -1,15 +1,15 @@
 //! Writes of 1 KiB into a cluster of three members with a production setup: TLS for clients and between members, and
 //! certificates required everywhere. All writes go through the leader. CPU, memory and bytes written are the sum of all
-//! three. The bytes are counted from before the load until the members are idle again.
+//! three. The bytes are counted at a device of their own, from before the load until the members have stopped cleanly.
 
 use std::sync::Arc;
 
 use super::{Case, beside, txn};
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::disk::Written;
-use crate::figures::Row;
+use crate::figures::{Figure, Row};
 use crate::load::Load;
+use crate::log_records;
 use crate::requests::{self, PUT_KEYS};
 use crate::trial::Trial;
 
@@ -32,14 +32,21 @@ pub const TXN: Case = Case {
 };
 
 fn run(trial: &Trial, label: &str, mut load: Load) -> Result<Vec<Row>, String> {
-    let cluster = Cluster::start_secured(trial)?;
+    let (device, trial) = trial.on_own_device()?;
+    let mut cluster = Cluster::start_secured(&trial)?;
     let leader = cluster.leader()?;
     load.tls = cluster.tls.clone();
     beside::settle();
-    let before = Written::now(&cluster)?;
+    let (revision, log_before, written) = (cluster.revision()?, log_records::bytes(&cluster)?, device.counter());
     let control = Arc::new(Control::default());
     let writes = load.spawn(cluster.members[leader].address(), &control);
     let row = trial.record(&cluster, &control, vec![writes])?.row(label, 0);
-    beside::settle();
-    Ok(vec![Written::now(&cluster)?.add_to(row, &before)])
+    // Writes that were in flight, and a follower that lags, are part of the count.
+    cluster.settle()?;
+    let puts = (cluster.revision()? - revision) as f64;
+    cluster.stop()?;
+    let (written, log) = (written.bytes(), (log_records::bytes(&cluster)? - log_before) as f64);
+    let row = row.with_known(Figure::WrittenPerPut, written.map(|bytes| bytes / puts));
+    let row = row.with_known(Figure::RestPerPut, written.map(|bytes| (bytes - log) / puts));
+    Ok(vec![row.with(Figure::LogPerPut, log / puts)])
 }

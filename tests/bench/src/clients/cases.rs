@@ -4,17 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 use kvorum_testkit::process::Signal;
 
 use super::program::{Client, Counted, Running};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::load::{Load, Source};
-use crate::requests::{self, PUT, TXN, VALUE_BYTES};
+use crate::requests::{self, PUT, VALUE_BYTES};
 use crate::server::{Program, Server};
 use crate::trial::{self, Trial};
-use crate::wire;
 
 /// The settings that all clients share.
 pub struct Settings {
@@ -135,18 +133,9 @@ impl Servers {
 }
 
 fn fill_for_cache(server: &Server, keys: u64, value_bytes: usize) -> Result<(), String> {
-    // A request must fit into one frame.
-    const KEYS_PER_TXN: u64 = 50;
-    let put = move |number: u64| {
-        let (key, value) = (requests::key("cache/", number), requests::value(value_bytes, number));
-        RequestOp { request: Some(request_op::Request::RequestPut(PutRequest { key, value, ..Default::default() })) }
-    };
-    let txns = requests::each(TXN, keys / KEYS_PER_TXN, move |txn| {
-        let success = (txn * KEYS_PER_TXN..(txn + 1) * KEYS_PER_TXN).map(put).collect();
-        wire::frame(&TxnRequest { success, ..Default::default() })
-    });
     let control = Arc::new(Control::default());
-    trial::finish(Load { connections: 1, streams: 4, ..txns }.spawn(server.address(), &control), &control)
+    let txns = requests::fill_in_transactions("cache/", keys, value_bytes);
+    trial::finish(txns.spawn(server.address(), &control), &control)
 }
 
 /// Puts in flight in the watch case: more than one, so that the server is never idle, but few, so that etcd's watchers
