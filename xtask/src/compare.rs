@@ -1,24 +1,47 @@
-//! `cargo xtask compare`: builds release binaries and runs `kvorum-bench compare`. It measures nothing itself.
+//! `cargo xtask compare` and `measure`: build release binaries and run `kvorum-bench`. They measure nothing themselves.
 
 use std::process::Command;
 
-use crate::cargo::{cargo, succeed, target_folder};
+use crate::cargo::{cargo, succeed, target_folder, workspace_root};
+use crate::pictures::{self, MEASURED};
+use crate::readme;
 
 /// Passes all arguments after the command's name to `kvorum-bench compare`.
 pub fn run(arguments: &[&str]) -> Result<(), String> {
+    succeed(&mut bench("compare", arguments)?)
+}
+
+/// Passes them to `kvorum-bench page`, and updates what repeats the page's figures, also if a case failed.
+pub fn measure(arguments: &[&str]) -> Result<(), String> {
+    let mut bench = bench("page", arguments)?;
+    bench.arg("--page").arg(workspace_root().join(MEASURED));
+    if !arguments.contains(&"--kvorum") {
+        let git = Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(workspace_root()).output();
+        let commit = git.map_err(|error| format!("git: {error}"))?.stdout;
+        bench.arg("--build").arg(String::from_utf8_lossy(&commit).trim());
+    }
+    let measured = succeed(&mut bench);
+    measured.and(pictures::write().and(readme::write()))
+}
+
+fn bench(command: &str, arguments: &[&str]) -> Result<Command, String> {
     let target = target_folder()?;
     // Built separately, so that no package's features leak into another.
     build("kvorum-bench")?;
     let mut bench = Command::new(target.join("release/kvorum-bench"));
-    bench.arg("compare").args(arguments);
+    bench.arg(command).args(arguments);
     if !arguments.contains(&"--kvorum") {
         build("kvorum-server")?;
+        // The case `restore` needs kvorumutl.
+        if !arguments.contains(&"--only") || arguments.iter().any(|argument| argument.contains("restore")) {
+            build("kvorum-ctl")?;
+        }
         bench.arg("--kvorum").arg(target.join("release/kvorum"));
     }
     if !arguments.contains(&"--dir") {
         bench.arg("--dir").arg(target.join("bench"));
     }
-    succeed(&mut bench)
+    Ok(bench)
 }
 
 pub fn build(package: &str) -> Result<(), String> {

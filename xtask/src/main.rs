@@ -1,4 +1,4 @@
-//! `cargo xtask`: what developers and CI run. Checks never write. `codegen` and `pictures` update committed files;
+//! `cargo xtask`: what developers and CI run. Checks never write. `codegen`, `measure` and `pictures` update committed files;
 //! `compare` and `dist` write below the target folder.
 
 mod book;
@@ -33,7 +33,7 @@ commands:
                    compare the speed of a release build (or the binary given) with etcd's; takes minutes
   compare --etcd PATH (--profile cloud|distant | --sync-ms N) [the same options]
                    the same on slow disks and networks; by default with a steady load at each of three members
-  compare (--before PATH | --with audit,traces,console) [the same options]
+  compare (--before PATH | --with archive,audit,traces,console) [the same options]
                    measure what a change or a feature costs, with margins of error; use many short runs
   compare-clients --etcd PATH [--kvorum PATH] [--client NAME=PATH] [--only CASE,...] [--seconds N] [--runs N] [--markdown]
                    compare the speed of our client with Go's clientv3 and the crate etcd-client, on etcd and Kvorum
@@ -43,6 +43,8 @@ commands:
          [--why-percent N]
                    inject faults into clusters of real processes under load, and check what clients saw
   lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny), format and lints
+  measure --etcd PATH [--kvorum PATH --build NAME] [--only TABLE,...] [--scale N]
+                   measure the tables of docs/performance.md and write them into it; takes a quarter of an hour
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
                    move live clusters from etcd to Kvorum and back under load, and print the effect on clients
   mixed [--etcd PATH] [--etcd36 PATH] [--kvorum PATH] [--operations N] [--slow]
@@ -50,7 +52,7 @@ commands:
   mixed --minutes N [--etcd PATH] [--kvorum PATH]
                    run such clusters at full speed for N minutes, while leaders are moved and killed
   package          build the published crates from their packages, with the oldest supported Rust; takes minutes
-  pictures         redraw the book's pictures from the measured figures
+  pictures         redraw the book's pictures, and fill the READMEs' tables, from the measured figures
   platforms [--run]
                    check the types for Linux on arm64, macOS and Windows, or run tests for arm64 in an emulator
   simulate [--seconds N | --operations N | --seeds N] [--jobs N] [--keep-going] [--bug NAME] [--seed S] [--trace]
@@ -73,8 +75,9 @@ fn main() -> ExitCode {
         ["dist", rest @ ..] => dist::run(rest),
         [name @ ("faults" | "migrate" | "year"), rest @ ..] => harness::run(name, rest),
         ["lint"] => check::lint(),
+        ["measure", rest @ ..] => compare::measure(rest),
         ["package"] => packages::build(),
-        ["pictures"] => pictures::write(),
+        ["pictures"] => pictures::write().and_then(|()| readme::write()),
         ["platforms"] => platforms::check(),
         ["platforms", "--run"] => platforms::run_on_arm64(),
         ["mixed", rest @ ..] => mixed::run(rest),

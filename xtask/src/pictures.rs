@@ -75,13 +75,13 @@ fn speed(tables: &str) -> Result<String, String> {
     ))
 }
 
-/// The requests per second of etcd and Kvorum in the row of this case, from a cell such as `42,215 → 186,764`.
+/// The requests per second of etcd and Kvorum in the row of this case, from a cell such as `42,215 → 186,764 (4.42x)`.
 fn per_second(tables: &str, case: &str) -> Result<(f64, f64), String> {
     let missing = || format!("{MEASURED} has no row `{case}` with requests per second");
     let row = tables.lines().find_map(|line| line.strip_prefix(&format!("| `{case}` |"))).ok_or_else(missing)?;
     let cell = row.split('|').nth(1).ok_or_else(missing)?;
     let (etcd, kvorum) = cell.split_once('→').ok_or_else(missing)?;
-    let number = |text: &str| text.trim().replace(',', "").parse::<f64>().ok();
+    let number = |text: &str| text.split_whitespace().next()?.replace(',', "").parse::<f64>().ok();
     number(etcd).zip(number(kvorum)).ok_or_else(missing)
 }
 
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn figures_come_from_the_matching_row() {
-        let table = "| `put-1` | one | 1 → 2 |\n| `put` | many | 4,210 → 186,764 | 22.3 → 7.47 |\n";
+        let table = "| `put-1` | one | 1 → 2 |\n| `put` | many | 4,210 → 186,764 (44.36x) | 22.3 → 7.47 |\n";
         assert_eq!(per_second(table, "put"), Ok((4_210.0, 186_764.0)));
         assert!(per_second(table, "range").is_err());
     }

@@ -23,12 +23,14 @@ const CLIENT: &str = "client/README.md";
 
 /// Fails with the first difference.
 pub fn check() -> Result<(), String> {
-    let read = |name: &str| fs::read_to_string(workspace_root().join(name)).map_err(|error| format!("{name}: {error}"));
     for (english, chinese) in PAGES {
         compare((english, &read(english)?), (chinese, &read(chinese)?))
             .map_err(|error| format!("{english} and {chinese} differ: {error}"))?;
     }
-    headlines(&read(ENGLISH)?, &read(MEASURED)?)?;
+    let readme = read(ENGLISH)?;
+    if with_headlines(&readme, &read(MEASURED)?)? != readme {
+        return Err(format!("{ENGLISH} has other figures than {MEASURED}: run `cargo xtask pictures`"));
+    }
     // The program follows the line that describes it.
     let program = read(PROGRAM)?;
     let program = program.split_once("\n\n").map_or("", |(_, program)| program);
@@ -39,14 +41,38 @@ pub fn check() -> Result<(), String> {
     }
 }
 
-/// Each table row with measurements must end like one of the measured rows. Only its first cell may differ.
-fn headlines(readme: &str, measured: &str) -> Result<(), String> {
-    let rows = readme.lines().filter(|line| line.contains('→'));
-    let mut figures = rows.filter_map(|row| Some(row.strip_prefix('|')?.split_once('|')?.1));
-    match figures.find(|figures| !measured.contains(&format!("|{figures}\n"))) {
-        Some(figures) => Err(format!("{ENGLISH} has figures that {MEASURED} lacks:{figures}")),
-        None => Ok(()),
-    }
+/// Copies the headline figures into both READMEs.
+pub fn write() -> Result<(), String> {
+    let (english, chinese) = PAGES[0];
+    [english, chinese].into_iter().try_for_each(|name| {
+        let readme = with_headlines(&read(name)?, &read(MEASURED)?)?;
+        fs::write(workspace_root().join(name), readme).map_err(|error| format!("{name}: {error}"))
+    })
+}
+
+fn read(name: &str) -> Result<String, String> {
+    fs::read_to_string(workspace_root().join(name)).map_err(|error| format!("{name}: {error}"))
+}
+
+/// A table row with measurements keeps its first cell, and gets the others from the measured row that a comment in that
+/// cell names: `<!-- CASE -->`, or `<!-- CASE 2 -->` for the second row of a case.
+fn with_headlines(readme: &str, measured: &str) -> Result<String, String> {
+    let updated = |line: &str| {
+        let (title, _) = line.strip_prefix('|')?.split_once('|')?;
+        let (source, _) = title.split_once("<!-- ")?.1.split_once(" -->")?;
+        let (case, number) = source.split_once(' ').unwrap_or((source, "1"));
+        let mut rows = measured.lines().filter_map(|row| row.strip_prefix(&format!("| `{case}` |")));
+        let (_, figures) = rows.nth(number.parse::<usize>().ok()?.checked_sub(1)?)?.split_once('|')?;
+        Some(format!("|{title}|{figures}\n"))
+    };
+    let line = |line: &str| {
+        if !(line.starts_with('|') && line.contains('→')) {
+            return Ok(line.to_owned());
+        }
+        updated(line)
+            .ok_or_else(|| format!("this row needs a comment <!-- CASE --> that names a row of {MEASURED}: {line}"))
+    };
+    readme.split_inclusive('\n').map(line).collect()
 }
 
 /// Compares two pages, given by path and text.
@@ -151,9 +177,12 @@ mod tests {
 
     #[test]
     fn headline_figures_must_be_measured_ones() {
-        let measured = "| `put` | puts | 1 → 2 | 3 → 4 |\n";
-        assert_eq!(headlines("etcd → Kvorum\n| one member | 1 → 2 | 3 → 4 |\n", measured), Ok(()));
-        assert!(headlines("| one member | 1 → 2 | 3 → 5 |\n", measured).is_err());
+        let measured = "| `put` | puts | 1 → 2 | 3 → 4 |\n| `put` | more | 5 → 6 |\n";
+        let readme = "etcd → Kvorum\n| one <!-- put --> | 1 → 2 | 3 → 4 |\n| two <!-- put 2 --> | 5 → 6 |\n";
+        assert_eq!(with_headlines(&readme.replace('4', "9").replace('5', "9"), measured).as_deref(), Ok(readme));
+        for title in ["one", "<!-- range -->", "<!-- put 3 -->", "<!-- put 0 -->"] {
+            assert!(with_headlines(&format!("| {title} | 1 → 2 | 3 → 4 |\n"), measured).is_err(), "{title}");
+        }
     }
 
     #[test]

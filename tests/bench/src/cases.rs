@@ -2,6 +2,7 @@
 
 pub mod auth;
 mod auth_cost;
+mod backup;
 mod beside;
 mod catch_up;
 mod cluster_failover;
@@ -10,6 +11,7 @@ mod cluster_read;
 pub mod cluster_steady;
 mod compaction;
 mod consoles;
+mod control_plane;
 mod defragment;
 mod gateway;
 mod h2load;
@@ -23,6 +25,7 @@ mod many_keys;
 mod neighbour;
 mod one_connection;
 mod ordinary_day;
+mod paced_put;
 mod put;
 mod range_memory;
 mod range_one;
@@ -94,6 +97,7 @@ pub const ALL: &[Case] = &[
     heavy_client::LEASES_HELD,
     cluster_put::LEADER,
     cluster_put::SPREAD,
+    paced_put::CASE,
     cluster_steady::CASE,
     secure_cluster::PUT,
     secure_cluster::TXN,
@@ -102,6 +106,9 @@ pub const ALL: &[Case] = &[
     cluster_failover::KILLED,
     cluster_failover::ASKED,
     kubernetes::CASE,
+    control_plane::CASE,
+    backup::DAY,
+    backup::RESTORE,
 ];
 
 /// Cases that etcd cannot run. They run only if `--only` names them.

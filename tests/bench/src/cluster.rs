@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
-use kvorum_testkit::Folder;
 use kvorum_testkit::network::Network;
 use kvorum_testkit::process::start_together;
 use prost::Message;
 use tokio_rustls::TlsConnector;
 
+use crate::extras::archive_flag;
 use crate::requests::{self, COMPACT, PUT, STATUS, VALUE_BYTES};
 use crate::server::{Processes, Server};
 use crate::tls::Authority;
@@ -61,14 +61,17 @@ impl Cluster {
     }
 
     fn start_with(trial: &Trial, authority: Option<&Authority>) -> Result<Cluster, String> {
-        let flags = |folder: &Folder| match authority {
-            // No log segment is purged, so that the written bytes can be counted.
-            Some(authority) => [authority.member_flags(folder), vec!["--max-wals=0".to_owned()]].concat(),
-            None => Vec::new(),
-        };
-        let mut members = Vec::new();
+        let mut members: Vec<Server> = Vec::new();
         for number in 0..MEMBERS {
-            let mut server = Server::prepare_with(&trial.program, &trial.folder, flags)?;
+            let mut server = Server::prepare_with(&trial.program, &trial.folder, |folder| {
+                // No log segment is purged, so that the written bytes can be counted.
+                let secured =
+                    authority.map(|authority| [authority.member_flags(folder), vec!["--max-wals=0".to_owned()]]);
+                // All members share the archive of the first.
+                let first = members.first().filter(|_| trial.program.extras.archive);
+                let archive = first.map(|first| archive_flag(first.member.folder()));
+                secured.into_iter().flatten().flatten().chain(archive).collect()
+            })?;
             server.member.name = format!("member{number}");
             members.push(server);
         }

@@ -23,9 +23,9 @@ const RUNS_DEFAULT: usize = 3;
 const ATTEMPTS_MAX: usize = 8;
 const KEYS_DEFAULT: u64 = 1_000_000;
 
-struct Options {
+pub struct Options {
     programs: Vec<Program>,
-    cases: Vec<&'static Case>,
+    pub cases: Vec<&'static Case>,
     seconds: f64,
     runs: usize,
     keys: u64,
@@ -59,7 +59,7 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
 }
 
 /// Runs a case on all servers in turn, as often as the options say.
-fn run_case(case: &Case, options: &Options) -> Report {
+pub fn run_case(case: &Case, options: &Options) -> Report {
     let mut runs: Vec<Vec<_>> = options.programs.iter().map(|_| Vec::new()).collect();
     for number in 1..=options.runs {
         let mut turns: Vec<_> = options.programs.iter().zip(&mut runs).collect();
@@ -142,7 +142,7 @@ fn describe(options: &Options) -> String {
     lines.join("\n")
 }
 
-fn parse(arguments: &[String]) -> Result<Options, String> {
+pub fn parse(arguments: &[String]) -> Result<Options, String> {
     let (mut etcd, mut kvorum, mut floor, mut markdown) = (None, None, true, false);
     let (mut seconds, mut runs, mut keys) = (SECONDS_DEFAULT, RUNS_DEFAULT, KEYS_DEFAULT);
     let (mut before, mut extras, mut together) = (None, Extras::default(), false);
@@ -204,7 +204,7 @@ fn select(names: &str) -> Result<Vec<&'static Case>, String> {
     names.split(',').map(find).collect()
 }
 
-fn number<Number: std::str::FromStr>(flag: &str, text: &str) -> Result<Number, String> {
+pub fn number<Number: std::str::FromStr>(flag: &str, text: &str) -> Result<Number, String> {
     text.parse().map_err(|_| format!("{flag}: {text} is not a valid number"))
 }
 

@@ -15,6 +15,7 @@ const SAMPLING_RATE_PER_MILLION: u32 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
+    pub archive: bool,
     audit: bool,
     traces: bool,
     console: bool,
@@ -23,16 +24,20 @@ pub struct Extras {
 impl Extras {
     pub fn parse(names: &str) -> Result<Self, String> {
         names.split(',').try_fold(Self::default(), |extras, name| match name {
+            "archive" => Ok(Self { archive: true, ..extras }),
             "audit" => Ok(Self { audit: true, ..extras }),
             "traces" => Ok(Self { traces: true, ..extras }),
             "console" => Ok(Self { console: true, ..extras }),
-            _ => Err(format!("--with: {name} is none of audit, traces, console")),
+            _ => Err(format!("--with: {name} is none of archive, audit, traces, console")),
         })
     }
 
     /// The flags for a server in this folder. The collector of traces runs until `control` says stop.
     pub fn flags(self, folder: &Path, control: &Arc<Control>) -> Result<Vec<String>, String> {
         let mut flags = Vec::new();
+        if self.archive {
+            flags.push(archive_flag(folder));
+        }
         if self.audit {
             flags.push(format!("--audit-log={}", folder.join("audit.log").display()));
         }
@@ -50,6 +55,11 @@ impl Extras {
             load::spawn_thread(control, move |_, _| console::keep_using(address));
         }
     }
+}
+
+/// Names an archive in this folder.
+pub fn archive_flag(folder: &Path) -> String {
+    format!("--archive={}", std::path::absolute(folder).expect("a folder has a name").join("archive").display())
 }
 
 /// Returns the address of a collector that drops what it receives.

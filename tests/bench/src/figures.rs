@@ -9,7 +9,10 @@ use kvorum_base::units::separate_thousands;
 pub enum Figure {
     /// Requests, or events, per second.
     PerSecond,
+    /// Revisions of the store per second.
+    WritesPerSecond,
     /// Latencies in seconds.
+    Mean,
     P50,
     P99,
     P999,
@@ -42,6 +45,8 @@ pub enum Figure {
     RestPerPut,
     /// All bytes written to the disk.
     Written,
+    /// Requests to the store of the backups.
+    Requests,
     /// Bytes of the database's file.
     FileSize,
     /// Seconds from the start of the process until it reports that it is ready.
@@ -64,6 +69,8 @@ impl Figure {
     pub fn title(self) -> &'static str {
         match self {
             Figure::PerSecond => "per second",
+            Figure::WritesPerSecond => "writes/s",
+            Figure::Mean => "mean ms",
             Figure::P50 => "p50 ms",
             Figure::P99 => "p99 ms",
             Figure::P999 => "p999 ms",
@@ -82,6 +89,7 @@ impl Figure {
             Figure::LogPerPut => "log/put",
             Figure::RestPerPut => "rest/put",
             Figure::Written => "written MB",
+            Figure::Requests => "requests",
             Figure::FileSize => "file MB",
             Figure::UntilReady => "ready s",
             Figure::UntilAnswer => "answer s",
@@ -97,10 +105,13 @@ impl Figure {
         match self {
             Figure::ForeignCpu => format!("{:.0} %", value * 100.0),
             Figure::CoreShare => format!("{:.2} %", value * 100.0),
-            Figure::PerSecond | Figure::Errors | Figure::WrittenPerPut | Figure::LogPerPut | Figure::RestPerPut => {
-                with_thousands(value)
-            }
-            Figure::P50 | Figure::P99 | Figure::P999 => short(value * 1e3),
+            Figure::PerSecond
+            | Figure::Errors
+            | Figure::Requests
+            | Figure::WrittenPerPut
+            | Figure::LogPerPut
+            | Figure::RestPerPut => with_thousands(value),
+            Figure::Mean | Figure::P50 | Figure::P99 | Figure::P999 => short(value * 1e3),
             Figure::PeakMemory
             | Figure::ResidentMemory
             | Figure::AnonymousMemory
@@ -108,7 +119,9 @@ impl Figure {
             | Figure::FileSize => short(value / 1e6),
             Figure::ServerCpu | Figure::ClientCpu => format!("{value:.2}"),
             Figure::OverQuiet | Figure::CpuOverPlain => format!("{value:.2}x"),
-            Figure::LongestWait | Figure::WithoutLeader | Figure::WithoutLeaderLongest => short(value),
+            Figure::WritesPerSecond | Figure::LongestWait | Figure::WithoutLeader | Figure::WithoutLeaderLongest => {
+                short(value)
+            }
             Figure::WrittenPerSecond => short(value / 1e3),
             Figure::UntilReady | Figure::UntilAnswer | Figure::UntilWatching | Figure::UntilFinished => {
                 format!("{value:.2}")

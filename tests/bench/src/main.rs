@@ -15,6 +15,7 @@ mod cluster;
 mod compare;
 mod console;
 mod control;
+mod control_plane;
 mod device;
 mod difference;
 mod extras;
@@ -22,10 +23,13 @@ mod figures;
 mod floor;
 mod histogram;
 mod http2;
+mod isolation;
 mod json;
 mod load;
 mod log_records;
+mod metrics;
 mod paced;
+mod page;
 mod report;
 mod requests;
 mod server;
@@ -41,6 +45,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "usage: kvorum-bench compare [--etcd PATH | --before PATH] --kvorum PATH [options]
+       kvorum-bench page --etcd PATH --kvorum PATH --page PATH --build NAME [--only TABLE,...] [--scale N] [--dir PATH]
        kvorum-bench compare-clients [--etcd PATH] [--kvorum PATH] --client NAME=PATH... [options]
        kvorum-bench abuse [--etcd PATH] [--kvorum PATH] [--only ATTACK,...] [--seconds N] [--dir PATH]
        kvorum-bench list
@@ -48,7 +53,7 @@ const USAGE: &str = "usage: kvorum-bench compare [--etcd PATH | --before PATH] -
 
 options of compare:
   --before PATH     compare with another build of Kvorum, and print the differences with their margins of error
-  --with EXTRA,...  the same for Kvorum without and with audit, traces, or a console in use
+  --with EXTRA,...  the same for Kvorum without and with archive, audit, traces, or a console in use
   --together        run the servers at the same time, so that a noisy machine slows both alike; use it with taskset -c 0
   --only CASE,...   only these cases; `list` prints all
   --profile NAME    cloud (5 ms syncs with a long tail, 1 ms round trips between members) or distant (20 ms, 60 ms)
@@ -68,6 +73,7 @@ fn main() -> ExitCode {
     let result = match arguments.split_first() {
         Some((command, rest)) if command == "compare" => compare::run(rest),
         Some((command, rest)) if command == "compare-clients" => clients::run(rest),
+        Some((command, rest)) if command == "page" => page::run(rest),
         Some((command, rest)) if command == "abuse" => abuse::run(rest),
         Some((command, rest)) if command == "floor" => floor::run(rest),
         Some((command, [])) if command == "list" => {

@@ -21,14 +21,14 @@ pub struct Report {
 }
 
 /// The medians of all rows with one label.
-struct Line {
-    label: String,
+pub struct Line {
+    pub label: String,
     /// For each server; empty if it has none.
     figures: Vec<BTreeMap<Figure, f64>>,
 }
 
 impl Report {
-    fn lines(&self) -> Vec<Line> {
+    pub fn lines(&self) -> Vec<Line> {
         let mut labels: Vec<String> = Vec::new();
         for row in self.runs.iter().flatten().flatten().flatten() {
             if !labels.contains(&row.label) {
@@ -44,7 +44,7 @@ impl Report {
     }
 
     /// The first error of each server that failed, with the number of failed runs.
-    fn failures(&self) -> Vec<String> {
+    pub fn failures(&self) -> Vec<String> {
         let failed = |(side, runs): (&String, &Vec<Result<Vec<Row>, String>>)| {
             let errors: Vec<&String> = runs.iter().filter_map(|run| run.as_ref().err()).collect();
             let first = errors.first()?;
@@ -83,22 +83,25 @@ impl Report {
         text
     }
 
-    /// For each row, how much the second server differs from the first in speed and CPU time.
+    /// For each row, how much the second server differs from the first in speed, CPU time and latency.
     pub fn differences(&self) -> String {
         let mut text = String::new();
         for Line { label, .. } in self.lines() {
-            let describe = |figure: Figure| {
-                let value = |run: &Result<Vec<Row>, String>| {
-                    run.iter().flatten().find(|row| row.label == label)?.figures.get(&figure).copied()
-                };
-                let runs = self.runs[BASE].iter().zip(&self.runs[SUBJECT]);
-                let difference = Difference::of(runs.filter_map(|(base, subject)| value(base).zip(value(subject))))?;
-                Some(format!("; {} {difference}", figure.title()))
-            };
-            let figures: String = [Figure::PerSecond, Figure::ServerCpu].into_iter().filter_map(describe).collect();
+            let describe = |figure: Figure| Some(format!("; {} {}", figure.title(), self.difference(&label, figure)?));
+            let figures: String =
+                [Figure::PerSecond, Figure::ServerCpu, Figure::P99].into_iter().filter_map(describe).collect();
             writeln!(text, "{label}{figures}").expect("writing to a string cannot fail");
         }
         text
+    }
+
+    /// The difference in one figure of a row, over all pairs of runs.
+    pub fn difference(&self, label: &str, figure: Figure) -> Option<Difference> {
+        let value = |run: &Result<Vec<Row>, String>| {
+            run.iter().flatten().find(|row| row.label == label)?.figures.get(&figure).copied()
+        };
+        let runs = self.runs[BASE].iter().zip(&self.runs[SUBJECT]);
+        Difference::of(runs.filter_map(|(base, subject)| value(base).zip(value(subject))))
     }
 
     /// Rows of the Markdown table whose head is [`MARKDOWN_HEAD`].
@@ -143,7 +146,7 @@ pub const MARKDOWN_HEAD: &str = "\
 ";
 
 impl Line {
-    fn columns(&self) -> Vec<Figure> {
+    pub fn columns(&self) -> Vec<Figure> {
         let mut columns: Vec<Figure> = self.figures.iter().flat_map(|figures| figures.keys().copied()).collect();
         columns.sort();
         columns.dedup();
@@ -153,10 +156,13 @@ impl Line {
     fn ratio(&self, figure: Figure) -> Option<String> {
         let base = self.figures.get(BASE)?.get(&figure)?;
         let subject = self.figures.get(SUBJECT)?.get(&figure)?;
-        (*base > 0.0 && !TEXT_ONLY_FIGURES.contains(&figure)).then(|| format!("{:.2}x", subject / base))
+        let is_ratio_already = matches!(figure, Figure::OverQuiet | Figure::CpuOverPlain);
+        (*base > 0.0 && !is_ratio_already && !TEXT_ONLY_FIGURES.contains(&figure))
+            .then(|| format!("{:.2}x", subject / base))
     }
 
-    fn pair(&self, figure: Figure) -> String {
+    /// A cell: "etcd → Kvorum (ratio)".
+    pub fn pair(&self, figure: Figure) -> String {
         let cell = |side: usize| {
             let value = self.figures.get(side).and_then(|figures| figures.get(&figure));
             value.map_or("–".to_owned(), |value| figure.format(*value))

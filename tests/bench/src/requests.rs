@@ -19,6 +19,7 @@ pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 pub const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
+pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 pub const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 pub const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";

@@ -122,9 +122,8 @@ impl Server {
         flags: impl FnOnce(&Folder) -> Vec<String>,
     ) -> Result<Server, String> {
         let folder = Folder::below(parent).map_err(|error| format!("{}: {error}", parent.display()))?;
-        let mut flags = flags(&folder);
         let extras = Arc::default();
-        flags.extend(program.extras.flags(folder.path(), &extras)?);
+        let mut flags = [program.extras.flags(folder.path(), &extras)?, flags(&folder)].concat();
         // A lower quota would stop the large cases while they fill the store. Both servers get the same one.
         flags.push(QUOTA.to_owned());
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();

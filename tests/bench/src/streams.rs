@@ -45,7 +45,7 @@ impl Channel {
     /// Sends one request and returns its one reply.
     pub async fn call(&self, path: &str, body: Bytes) -> Result<Bytes, String> {
         let mut duplex = self.duplex(path).await?;
-        duplex.requests.send_data(body, true).map_err(|error| format!("{path}: {error}"))?;
+        duplex.send_last(body)?;
         let reply = duplex.next().await?.ok_or_else(|| format!("{path}: no reply"))?;
         match duplex.next().await? {
             None => Ok(reply),
@@ -67,6 +67,11 @@ impl Duplex {
     /// Sends framed messages. What the server's window does not allow yet waits in memory.
     pub fn send(&mut self, framed: Bytes) -> Result<(), String> {
         self.requests.send_data(framed, false).map_err(|error| format!("send: {error}"))
+    }
+
+    /// The same, and ends the requests.
+    pub fn send_last(&mut self, framed: Bytes) -> Result<(), String> {
+        self.requests.send_data(framed, true).map_err(|error| format!("send: {error}"))
     }
 
     /// The next message from the server; `None` after the server has ended the call successfully.

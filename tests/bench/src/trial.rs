@@ -195,14 +195,22 @@ pub fn call_over(
     body: Bytes,
     token: Option<&str>,
 ) -> Result<Bytes, String> {
-    let control = Arc::new(Control::default());
-    let (sender, receiver) = mpsc::channel();
     let (tls, token) = (tls.cloned(), token.map(str::to_owned));
-    let running = load::spawn_thread(&control, move |_, _| async move {
+    run_task(move || async move {
         let mut channel = Channel::open_over(address, tls.as_ref()).await?;
         channel.token = token.as_deref().map(Rc::from);
-        let reply = channel.call(path, body).await?;
-        sender.send(reply).map_err(|error| error.to_string())
+        channel.call(path, body).await
+    })
+}
+
+/// Runs `task` on a load's thread, and waits for its result.
+pub fn run_task<Done: Send + 'static, Task: Future<Output = Result<Done, String>>>(
+    task: impl FnOnce() -> Task + Send + 'static,
+) -> Result<Done, String> {
+    let control = Arc::new(Control::default());
+    let (sender, receiver) = mpsc::channel();
+    let running = load::spawn_thread(&control, move |_, _| async move {
+        sender.send(task().await?).map_err(|error| error.to_string())
     });
     finish(running, &control)?;
     receiver.try_recv().map_err(|error| error.to_string())

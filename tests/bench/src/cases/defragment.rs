@@ -32,10 +32,12 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let what = "while the database is shrunk";
     let mut rows = beside::rows_of("put", 0, what, &quiet, &during);
     rows.extend(beside::rows_of("range", 1, what, &quiet, &during));
-    let megabytes = |bytes: i64| bytes as f64 / 1e6;
-    let what = format!("the shrink of {:.0} MB to {:.0} MB", megabytes(before), megabytes(after));
+    rows.push(Row::new("the database before the shrink").with(Figure::FileSize, before as f64));
     rows.push(
-        Row::new(what).with(Figure::UntilFinished, during.elapsed().as_secs_f64()).with_known(Figure::Written, written),
+        Row::new(format!("the shrink after {} revisions were compacted", trial.keys))
+            .with(Figure::FileSize, after as f64)
+            .with(Figure::UntilFinished, during.elapsed().as_secs_f64())
+            .with_known(Figure::Written, written),
     );
     Ok(rows)
 }

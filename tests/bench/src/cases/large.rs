@@ -21,9 +21,9 @@ use crate::{paced, wire};
 const NAME: &str = "large/";
 
 /// One page of 4 KiB, together with the key and the header.
-const VALUE_BYTES: usize = 3900;
+pub const VALUE_BYTES: usize = 3900;
 
-/// Time for the backend to commit what is pending, and for the disk to become idle.
+/// Time for the disk to become idle.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// How long a new member may take to get all data.

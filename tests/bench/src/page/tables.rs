@@ -1,0 +1,167 @@
+//! The tables of `docs/performance.md`, in its order. Their times and sizes are chosen so that all of them together take
+//! less than a quarter of an hour on two cores.
+
+use crate::figures::Figure::{self, *};
+
+pub struct Table {
+    /// The name for `--only`, and in the page's comments around the table.
+    pub name: &'static str,
+    /// The name of each case, and further options of `compare` for it.
+    pub cases: &'static [&'static str],
+    pub columns: &'static [Figure],
+    /// A row of a case is left out unless it has one of these figures; if empty, one of the columns.
+    pub required: &'static [Figure],
+    pub seconds: f64,
+    pub runs: usize,
+    pub keys: u64,
+    pub base: Base,
+}
+
+/// What Kvorum is compared with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Base {
+    Etcd,
+    /// Itself without the case's `--with`, in turn.
+    Itself,
+    /// The same, but at the same time on one core, so that noise affects both alike.
+    ItselfTogether,
+}
+
+const RATES: &[Figure] = &[PerSecond, P99, ServerCpu, PeakMemory];
+
+const USUAL: Table = Table {
+    name: "",
+    cases: &[],
+    columns: RATES,
+    required: &[],
+    seconds: 1.5,
+    runs: 1,
+    keys: 1_000_000,
+    base: Base::Etcd,
+};
+
+pub const ALL: &[Table] = &[
+    Table {
+        name: "ordinary-day",
+        cases: &["ordinary-day"],
+        columns: &[WrittenPerSecond, CoreShare, ResidentMemory],
+        seconds: 20.0,
+        ..USUAL
+    },
+    Table {
+        name: "cloud-disk",
+        cases: &["slow-disk", "cloud-disk"],
+        columns: &[P50, P99, Errors],
+        seconds: 8.0,
+        ..USUAL
+    },
+    Table {
+        name: "kubernetes",
+        cases: &["control-plane"],
+        columns: &[WritesPerSecond, WrittenPerSecond, CoreShare, ResidentMemory, Mean, P50],
+        seconds: 10.0,
+        ..USUAL
+    },
+    Table {
+        name: "puts",
+        cases: &["put-10x50", "cluster-put", "put-100x1", "put-h2load", "put-1x1", "keepalive"],
+        runs: 3,
+        ..USUAL
+    },
+    Table {
+        name: "secure-cluster",
+        cases: &["secure-cluster-put"],
+        columns: &[PerSecond, ServerCpu, WrittenPerPut, PeakMemory],
+        seconds: 5.0,
+        ..USUAL
+    },
+    Table {
+        name: "other-requests",
+        cases: &[
+            "range-one",
+            "range-1000",
+            "range-memory",
+            "cluster-range",
+            "txn",
+            "txn-history",
+            "cluster-put-spread",
+            "put-1x500",
+            "watch-fan-out",
+            "watch-many",
+            "tls-put",
+            "tls-range",
+            "gateway-put",
+            "gateway-range",
+        ],
+        required: &[ServerCpu],
+        ..USUAL
+    },
+    Table {
+        name: "authentication",
+        cases: &["auth-put", "auth-jwt-put", "auth-jwt-range", "permissions-put"],
+        columns: &[PerSecond, ServerCpu, CpuOverPlain],
+        required: &[CpuOverPlain],
+        seconds: 1.0,
+        ..USUAL
+    },
+    Table {
+        name: "neighbours",
+        cases: &["read-under-write", "neighbour", "cluster-read-under-write"],
+        columns: &[PerSecond, P99],
+        ..USUAL
+    },
+    Table { name: "large-delete", cases: &["large-delete"], columns: &[LongestWait, Errors, UntilFinished], ..USUAL },
+    Table {
+        name: "background",
+        cases: &["compaction", "catch-up", "defragment"],
+        columns: &[P99, OverQuiet, UntilFinished],
+        required: &[OverQuiet, UntilFinished],
+        keys: 100_000,
+        ..USUAL
+    },
+    Table { name: "restart", cases: &["kill-restart"], columns: &[UntilAnswer], ..USUAL },
+    Table {
+        name: "many-keys",
+        cases: &["many-keys"],
+        columns: &[ResidentMemory, AnonymousMemory, UntilAnswer],
+        keys: 200_000,
+        ..USUAL
+    },
+    Table {
+        name: "leader",
+        cases: &["cluster-kill", "cluster-stop"],
+        columns: &[WithoutLeader, WithoutLeaderLongest],
+        ..USUAL
+    },
+    Table {
+        name: "archive-cost",
+        cases: &["cluster-paced-put --with archive"],
+        columns: &[ServerCpu, P99, PeakMemory],
+        seconds: 2.0,
+        runs: 5,
+        base: Base::Itself,
+        ..USUAL
+    },
+    Table {
+        name: "archive-day",
+        cases: &["backup-day --with archive"],
+        columns: &[Written, Requests],
+        seconds: 10.0,
+        ..USUAL
+    },
+    Table {
+        name: "archive-restore",
+        cases: &["restore --with archive"],
+        columns: &[UntilFinished, PeakMemory, AnonymousMemory, UntilAnswer],
+        ..USUAL
+    },
+    Table {
+        name: "extras",
+        cases: &["put-10x50 --with audit,traces", "range-one --with audit,traces", "put-10x50 --with console"],
+        columns: &[PerSecond, ServerCpu, PeakMemory],
+        seconds: 1.0,
+        runs: 7,
+        base: Base::ItselfTogether,
+        ..USUAL
+    },
+];
