@@ -75,27 +75,10 @@ pub const ALL: &[Table] = &[
         seconds: 5.0,
         ..USUAL
     },
-    Table {
-        name: "other-requests",
-        cases: &[
-            "range-one",
-            "range-1000",
-            "range-memory",
-            "cluster-range",
-            "txn",
-            "txn-history",
-            "cluster-put-spread",
-            "put-1x500",
-            "watch-fan-out",
-            "watch-many",
-            "tls-put",
-            "tls-range",
-            "gateway-put",
-            "gateway-range",
-        ],
-        required: &[ServerCpu],
-        ..USUAL
-    },
+    Table { name: "reads", cases: &["range-one", "range-1000", "range-memory", "cluster-range"], ..USUAL },
+    Table { name: "writes", cases: &["txn", "txn-history", "put-1x500", "cluster-put-spread"], ..USUAL },
+    Table { name: "watches", cases: &["watch-fan-out", "watch-many"], required: &[ServerCpu], ..USUAL },
+    Table { name: "tls-and-json", cases: &["tls-put", "tls-range", "gateway-put", "gateway-range"], ..USUAL },
     Table {
         name: "authentication",
         cases: &["auth-put", "auth-jwt-put", "auth-jwt-range", "permissions-put"],
