@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
+use kvorum_api::etcdserverpb::{StatusRequest, StatusResponse};
 use kvorum_testkit::network::Network;
 use kvorum_testkit::process::start_together;
 use prost::Message;
 use tokio_rustls::TlsConnector;
 
 use crate::extras::archive_flag;
-use crate::requests::{self, COMPACT, PUT, STATUS, VALUE_BYTES};
+use crate::requests::{self, PUT, STATUS, VALUE_BYTES};
 use crate::server::{Processes, Server};
 use crate::tls::Authority;
 use crate::trial::{self, Trial};
@@ -26,7 +26,7 @@ const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 /// Interval between checks for a leader.
 const ELECTION_CHECK: Duration = Duration::from_millis(20);
 
-/// Time for the members that did not answer a compaction to finish it too.
+/// Time for all members to begin a commit and to finish it.
 const COMMITTING_TIME: Duration = Duration::from_millis(500);
 
 /// A running cluster.
@@ -123,14 +123,10 @@ impl Cluster {
         others.map(|(_, member)| member.address()).collect()
     }
 
-    /// Makes every member write what it has deferred: a physical compaction is answered only when the member's backend
-    /// has it. These remove next to nothing. `round` counts the calls, from 0.
-    pub fn commit_backends(&self, round: usize) -> Result<(), String> {
-        for (member, revision) in self.members.iter().zip(1 + (round * MEMBERS) as i64..) {
-            self.call(member, COMPACT, wire::frame(&CompactionRequest { revision, physical: true }))?;
-        }
-        std::thread::sleep(COMMITTING_TIME);
-        Ok(())
+    /// Makes every member write what it has deferred, and nothing else: Kvorum commits its backend within 100 ms after a
+    /// `Status` call, and etcd every 100 ms.
+    pub fn commit_backends(&self) -> Result<(), String> {
+        self.statuses().map(|_| std::thread::sleep(COMMITTING_TIME))
     }
 
     /// Stops all members cleanly, which makes them write what they have deferred. The leader is last, to avoid elections.

@@ -69,7 +69,7 @@ fn measure(table: &Table, case: &str, options: &Options) -> Result<Report, Strin
 impl Options {
     fn arguments(&self, table: &Table, case: &str) -> Vec<String> {
         let (seconds, runs, keys) = self.scaled(table);
-        let line = format!("--only {case} --seconds {seconds} --runs {runs} --keys {keys} --no-floor");
+        let line = format!("--seconds {seconds} --runs {runs} --keys {keys} --no-floor --only {case}");
         let base: &[&str] = match table.base {
             Base::Etcd => &["--etcd", &self.etcd],
             Base::Itself => &[],

@@ -51,11 +51,11 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     }
     wait_until(&mut plane, "/api/v1/pods", |pods| pods.matches("\"nodeName\"").count() >= DEPLOYMENTS)?;
     beside::settle();
-    cluster.commit_backends(0)?;
+    cluster.commit_backends()?;
 
     let measured = Measurement { trial, device: &device, cluster: &cluster, plane: &plane };
-    let idle = measured.row("Kubernetes, idle", 1, |_| Vec::new())?;
-    let scaling = measured.row("Kubernetes, deployments scale", 2, |control| vec![scale(&plane, control)])?;
+    let idle = measured.row("Kubernetes, idle", |_| Vec::new())?;
+    let scaling = measured.row("Kubernetes, deployments scale", |control| vec![scale(&plane, control)])?;
     plane.check()?;
     Ok(vec![idle, scaling])
 }
@@ -68,7 +68,7 @@ struct Measurement<'a> {
 }
 
 impl Measurement<'_> {
-    fn row(&self, label: &str, round: usize, loads: impl FnOnce(&Arc<Control>) -> Vec<Running>) -> Result<Row, String> {
+    fn row(&self, label: &str, loads: impl FnOnce(&Arc<Control>) -> Vec<Running>) -> Result<Row, String> {
         let (revision, written, began) = (self.cluster.revision()?, self.device.counter(), Instant::now());
         let (seconds_before, requests_before) = self.store_requests()?;
         let control = Arc::default();
@@ -76,14 +76,15 @@ impl Measurement<'_> {
         // The other processes are Kubernetes'.
         let row = measured.cost_row(label, self.cluster)?.without(Figure::ForeignCpu);
         let (seconds, requests) = self.store_requests()?;
-        let (writes, elapsed) = (self.cluster.revision()? - revision, began.elapsed().as_secs_f64());
-        self.cluster.commit_backends(round)?;
+        self.cluster.commit_backends()?;
+        let (bytes, writes) = (written.bytes(), self.cluster.revision()? - revision);
+        let elapsed = began.elapsed().as_secs_f64();
         let median = measured.tallies.first().and_then(|tally| tally.latency.percentile(0.5));
         Ok(row
             .with(Figure::WritesPerSecond, writes as f64 / elapsed)
             .with(Figure::Mean, (seconds - seconds_before) / (requests - requests_before))
             .with_known(Figure::P50, median.map(|time| time.as_secs_f64()))
-            .with_known(Figure::WrittenPerSecond, written.bytes().map(|bytes| bytes / elapsed)))
+            .with_known(Figure::WrittenPerSecond, bytes.map(|bytes| bytes / elapsed)))
     }
 
     /// The seconds that the API server's requests to the store took, and their number.

@@ -12,6 +12,7 @@ use super::{Case, beside};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::figures::{Figure, Row};
+use crate::load::Load;
 use crate::trial::Trial;
 use crate::{paced, requests};
 
@@ -27,8 +28,8 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let (device, trial) = trial.on_own_device()?;
     let mut cluster = Cluster::start(&trial)?;
     let leader = &cluster.members[cluster.leader()?];
-    trial.fill(leader, requests::fill(NAME, KEYS, VALUE_BYTES))?;
-    cluster.commit_backends(0)?;
+    trial.fill(leader, Load { connections: 1, ..requests::fill(NAME, KEYS, VALUE_BYTES) })?;
+    cluster.commit_backends()?;
     beside::settle();
 
     let (written, began) = (device.counter(), Instant::now());

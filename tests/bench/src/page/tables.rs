@@ -75,7 +75,7 @@ pub const ALL: &[Table] = &[
         seconds: 5.0,
         ..USUAL
     },
-    Table { name: "reads", cases: &["range-one", "range-1000", "range-memory", "cluster-range"], ..USUAL },
+    Table { name: "reads", cases: &["range-one", "range-1000", "range-memory --seconds 4", "cluster-range"], ..USUAL },
     Table { name: "writes", cases: &["txn", "txn-history", "put-1x500", "cluster-put-spread"], ..USUAL },
     Table { name: "watches", cases: &["watch-fan-out", "watch-many"], required: &[ServerCpu], ..USUAL },
     Table { name: "tls-and-json", cases: &["tls-put", "tls-range", "gateway-put", "gateway-range"], ..USUAL },
