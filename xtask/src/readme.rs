@@ -179,7 +179,7 @@ mod tests {
     fn headline_figures_must_be_measured_ones() {
         let measured = "| `put` | puts | 1 → 2 | 3 → 4 |\n| `put` | more | 5 → 6 |\n";
         let readme = "etcd → Kvorum\n| one <!-- put --> | 1 → 2 | 3 → 4 |\n| two <!-- put 2 --> | 5 → 6 |\n";
-        assert_eq!(with_headlines(&readme.replace('4', "9").replace('5', "9"), measured).as_deref(), Ok(readme));
+        assert_eq!(with_headlines(&readme.replace(['4', '5'], "9"), measured).as_deref(), Ok(readme));
         for title in ["one", "<!-- range -->", "<!-- put 3 -->", "<!-- put 0 -->"] {
             assert!(with_headlines(&format!("| {title} | 1 → 2 | 3 → 4 |\n"), measured).is_err(), "{title}");
         }
