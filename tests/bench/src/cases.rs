@@ -2,6 +2,7 @@
 
 pub mod auth;
 mod auth_cost;
+mod backup;
 mod beside;
 mod catch_up;
 mod cluster_failover;
@@ -10,21 +11,27 @@ mod cluster_read;
 pub mod cluster_steady;
 mod compaction;
 mod consoles;
+mod control_plane;
 mod defragment;
 mod gateway;
+mod h2load;
 mod heavy_client;
 mod keepalive;
 mod kubernetes;
 mod large;
+mod large_delete;
 mod logins;
 mod many_keys;
 mod neighbour;
 mod one_connection;
+mod ordinary_day;
+mod paced_put;
 mod put;
 mod range_memory;
 mod range_one;
 mod range_thousand;
 mod read_under_write;
+mod restart;
 mod secure_cluster;
 mod tls;
 mod txn;
@@ -48,8 +55,12 @@ pub struct Case {
 }
 
 pub const ALL: &[Case] = &[
+    ordinary_day::CASE,
+    cluster_steady::SLOW_DISK,
+    cluster_steady::CLOUD_DISK,
     put::TEN_BY_FIFTY,
     put::HUNDRED_BY_ONE,
+    h2load::CASE,
     put::ONE_BY_ONE,
     range_one::CASE,
     range_thousand::CASE,
@@ -75,15 +86,18 @@ pub const ALL: &[Case] = &[
     auth_cost::PERMISSIONS_RANGE,
     logins::CASE,
     many_keys::CASE,
+    restart::CASE,
     large::CASE,
     compaction::CASE,
     defragment::CASE,
     catch_up::CASE,
+    large_delete::CASE,
     heavy_client::DELETE,
     heavy_client::TXN_RANGES,
     heavy_client::LEASES_HELD,
     cluster_put::LEADER,
     cluster_put::SPREAD,
+    paced_put::CASE,
     cluster_steady::CASE,
     secure_cluster::PUT,
     secure_cluster::TXN,
@@ -92,6 +106,9 @@ pub const ALL: &[Case] = &[
     cluster_failover::KILLED,
     cluster_failover::ASKED,
     kubernetes::CASE,
+    control_plane::CASE,
+    backup::DAY,
+    backup::RESTORE,
 ];
 
 /// Cases that etcd cannot run. They run only if `--only` names them.

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{StatusRequest, StatusResponse};
-use kvorum_testkit::Folder;
 use kvorum_testkit::network::Network;
 use kvorum_testkit::process::start_together;
 use prost::Message;
 use tokio_rustls::TlsConnector;
 
+use crate::extras::archive_flag;
 use crate::requests::{self, PUT, STATUS, VALUE_BYTES};
 use crate::server::{Processes, Server};
 use crate::tls::Authority;
@@ -25,6 +25,9 @@ const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Interval between checks for a leader.
 const ELECTION_CHECK: Duration = Duration::from_millis(20);
+
+/// Time for all members to begin a commit and to finish it.
+const COMMITTING_TIME: Duration = Duration::from_millis(500);
 
 /// A running cluster.
 pub struct Cluster {
@@ -58,14 +61,17 @@ impl Cluster {
     }
 
     fn start_with(trial: &Trial, authority: Option<&Authority>) -> Result<Cluster, String> {
-        let flags = |folder: &Folder| match authority {
-            // No log segment is purged, so that the written bytes can be counted.
-            Some(authority) => [authority.member_flags(folder), vec!["--max-wals=0".to_owned()]].concat(),
-            None => Vec::new(),
-        };
-        let mut members = Vec::new();
+        let mut members: Vec<Server> = Vec::new();
         for number in 0..MEMBERS {
-            let mut server = Server::prepare_with(&trial.program, &trial.folder, flags)?;
+            let mut server = Server::prepare_with(&trial.program, &trial.folder, |folder| {
+                // No log segment is purged, so that the written bytes can be counted.
+                let secured =
+                    authority.map(|authority| [authority.member_flags(folder), vec!["--max-wals=0".to_owned()]]);
+                // All members share the archive of the first.
+                let first = members.first().filter(|_| trial.program.extras.archive);
+                let archive = first.map(|first| archive_flag(first.member.folder()));
+                secured.into_iter().flatten().flatten().chain(archive).collect()
+            })?;
             server.member.name = format!("member{number}");
             members.push(server);
         }
@@ -115,6 +121,18 @@ impl Cluster {
     pub fn followers(&self, leader: usize) -> Vec<SocketAddr> {
         let others = self.members.iter().enumerate().filter(|(place, _)| *place != leader);
         others.map(|(_, member)| member.address()).collect()
+    }
+
+    /// Makes every member write what it has deferred, and nothing else: Kvorum commits its backend within 100 ms after a
+    /// `Status` call, and etcd every 100 ms.
+    pub fn commit_backends(&self) -> Result<(), String> {
+        self.statuses().map(|_| std::thread::sleep(COMMITTING_TIME))
+    }
+
+    /// Stops all members cleanly, which makes them write what they have deferred. The leader is last, to avoid elections.
+    pub fn stop(&mut self) -> Result<(), String> {
+        let leader = self.leader()?;
+        (1..=MEMBERS).try_for_each(|offset| self.members[(leader + offset) % MEMBERS].stop())
     }
 
     /// The store's revision.

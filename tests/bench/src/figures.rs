@@ -9,10 +9,15 @@ use kvorum_base::units::separate_thousands;
 pub enum Figure {
     /// Requests, or events, per second.
     PerSecond,
+    /// Revisions of the store per second.
+    WritesPerSecond,
     /// Latencies in seconds.
+    Mean,
     P50,
     P99,
     P999,
+    /// Seconds: the longest time between two acknowledged requests.
+    LongestWait,
     /// Requests that failed, in all runs together.
     Errors,
     /// The p99 under another load, divided by the p99 without it.
@@ -30,18 +35,18 @@ pub enum Figure {
     PeakMemory,
     ResidentMemory,
     AnonymousMemory,
-    /// Bytes written to the disk per put.
+    /// Bytes that reach the block device, per second and per put.
+    WrittenPerSecond,
     WrittenPerPut,
     /// The write-ahead log's records among them.
     LogPerPut,
     /// The rest: the database, and what a log writes besides its records, such as preallocated zeros and the remainder
-    /// of a page.
-    BackendPerPut,
-    /// Bytes per put that the device wrote in addition: the journal and metadata of the file system, and writes of
-    /// other processes. Below 0 if the kernel had not yet written everything.
-    JournalPerPut,
+    /// of a page, and the file system's journal.
+    RestPerPut,
     /// All bytes written to the disk.
     Written,
+    /// Requests to the store of the backups.
+    Requests,
     /// Bytes of the database's file.
     FileSize,
     /// Seconds from the start of the process until it reports that it is ready.
@@ -64,9 +69,12 @@ impl Figure {
     pub fn title(self) -> &'static str {
         match self {
             Figure::PerSecond => "per second",
+            Figure::WritesPerSecond => "writes/s",
+            Figure::Mean => "mean ms",
             Figure::P50 => "p50 ms",
             Figure::P99 => "p99 ms",
             Figure::P999 => "p999 ms",
+            Figure::LongestWait => "longest wait s",
             Figure::Errors => "errors",
             Figure::OverQuiet => "p99 / quiet",
             Figure::ServerCpu => "CPU s/100k",
@@ -76,11 +84,12 @@ impl Figure {
             Figure::PeakMemory => "peak MB",
             Figure::ResidentMemory => "resident MB",
             Figure::AnonymousMemory => "anonymous MB",
+            Figure::WrittenPerSecond => "written kB/s",
             Figure::WrittenPerPut => "bytes/put",
             Figure::LogPerPut => "log/put",
-            Figure::BackendPerPut => "backend/put",
-            Figure::JournalPerPut => "journal/put",
+            Figure::RestPerPut => "rest/put",
             Figure::Written => "written MB",
+            Figure::Requests => "requests",
             Figure::FileSize => "file MB",
             Figure::UntilReady => "ready s",
             Figure::UntilAnswer => "answer s",
@@ -98,11 +107,11 @@ impl Figure {
             Figure::CoreShare => format!("{:.2} %", value * 100.0),
             Figure::PerSecond
             | Figure::Errors
+            | Figure::Requests
             | Figure::WrittenPerPut
             | Figure::LogPerPut
-            | Figure::BackendPerPut
-            | Figure::JournalPerPut => with_thousands(value),
-            Figure::P50 | Figure::P99 | Figure::P999 => short(value * 1e3),
+            | Figure::RestPerPut => with_thousands(value),
+            Figure::Mean | Figure::P50 | Figure::P99 | Figure::P999 => short(value * 1e3),
             Figure::PeakMemory
             | Figure::ResidentMemory
             | Figure::AnonymousMemory
@@ -110,7 +119,10 @@ impl Figure {
             | Figure::FileSize => short(value / 1e6),
             Figure::ServerCpu | Figure::ClientCpu => format!("{value:.2}"),
             Figure::OverQuiet | Figure::CpuOverPlain => format!("{value:.2}x"),
-            Figure::WithoutLeader | Figure::WithoutLeaderLongest => short(value),
+            Figure::WritesPerSecond | Figure::LongestWait | Figure::WithoutLeader | Figure::WithoutLeaderLongest => {
+                short(value)
+            }
+            Figure::WrittenPerSecond => short(value / 1e3),
             Figure::UntilReady | Figure::UntilAnswer | Figure::UntilWatching | Figure::UntilFinished => {
                 format!("{value:.2}")
             }
@@ -132,6 +144,12 @@ impl Row {
 
     pub fn with(mut self, figure: Figure, value: f64) -> Self {
         self.figures.insert(figure, value);
+        self
+    }
+
+    /// Adds the figure if it could be measured.
+    pub fn with_known(mut self, figure: Figure, value: Option<f64>) -> Self {
+        self.figures.extend(value.map(|value| (figure, value)));
         self
     }
 
