@@ -20,7 +20,7 @@
 //! printed. Nothing here judges a server; the tests do.
 //!
 //! Modules in reading order: [`embed`] and [`process`] start members, [`client`] sends requests to them, [`wait`] waits
-//! for results, [`folder`], [`ports`], [`certificates`] and [`name_server`] provide what members need, [`tools`] finds programs.
+//! for results, [`folder`], [`ports`], [`certificates`], [`name_server`] and [`s3`] provide what members need, [`tools`] finds programs.
 //! [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has typical times.
 //! [`frames`] builds HTTP/2 frames, [`usage`] tells what a process costs, [`reference`](mod@reference) compares generated pages.
 //! With the feature `traces`, `traces::Collector` takes the traces of members.
@@ -37,6 +37,7 @@ pub mod ports;
 pub mod process;
 pub mod profile;
 pub mod reference;
+pub mod s3;
 pub mod slow_disk;
 pub mod tools;
 #[cfg(feature = "traces")]

@@ -397,3 +397,21 @@ fn is_interrupt_ignored() -> bool {
     let bit = SignalKind::interrupt().as_raw_value() - 1;
     mask >> bit & 1 == 1
 }
+
+/// Runs the calling test again in a process that has only these variables. Returns true there, and false here, once it has
+/// passed there.
+///
+/// # Panics
+/// If it fails there.
+pub fn is_in_environment(variables: &[(&str, &str)]) -> bool {
+    const MARK: &str = "KVORUM_TEST_OWN_ENVIRONMENT";
+    if std::env::var_os(MARK).is_some() {
+        return true;
+    }
+    let mut command = Command::new(std::env::current_exe().expect("a running test has a path"));
+    command.args(["--exact", std::thread::current().name().expect("a test's thread has its name")]);
+    let output = crate::tools::run(command.env_clear().env(MARK, "1").envs(variables.iter().copied()));
+    let output = output.unwrap_or_else(|error| panic!("{error}"));
+    assert!(output.contains(" 1 passed"), "{output}");
+    false
+}
