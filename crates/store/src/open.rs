@@ -90,6 +90,7 @@ pub fn open(config: StoreConfig, backend: Arc<dyn Backend>) -> Result<(Writer, R
         size_in_use_bytes: backend.size_in_use_bytes(),
         pauses: Pauses::default(),
         has_failed: false,
+        changes: None,
     };
     begin_auth(&mut writer);
     let reader = writer.reader();
@@ -150,11 +151,12 @@ impl Writer {
         let restored = loaded.install_after(&shared, switch)?;
         self.compactions = compactions;
         self.storage_version = storage_version;
-        self.uncommitted.operations.clear();
+        self.uncommitted.take();
         self.applied = applied;
         self.taken = applied;
         self.size_in_use_bytes = shared.backend.size_in_use_bytes();
         begin_auth(self);
+        self.record_replacement();
         Ok(restored)
     }
 }
@@ -198,7 +200,7 @@ impl Loaded {
             lease_table.insert(id, LeaseInfo { ttl_seconds, remaining_ttl_seconds });
         }
         for entry in index.entries_mut().filter(|entry| entry.lease() != 0) {
-            if !lease_table.attach(entry.lease(), entry.key().into()) {
+            if !lease_table.attach(entry.lease(), entry.key().into(), 0) {
                 entry.set_lease(0);
             }
         }
