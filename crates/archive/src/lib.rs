@@ -3,6 +3,7 @@
 //!
 //! Every member feeds a [`Tail`] and runs an [`Archiver`], which writes while the member leads. An [`Archive`] reads.
 //! Both are plain futures over [`Objects`]: time, timers and randomness come from the [`Member`].
+//! [`location`] turns a path or URL into objects, and [`encryption`] turns keys into a [`Cipher`].
 
 pub mod objects;
 
@@ -10,6 +11,12 @@ mod cipher;
 mod folder;
 mod memory;
 mod probe;
+
+mod access;
+#[cfg(feature = "cloud")]
+mod cloud;
+pub mod encryption;
+pub mod location;
 
 mod fault;
 mod origin;

@@ -1,0 +1,85 @@
+//! Says why a request failed, and what to do. Of an answer only the status, the error code and the region are shown: the
+//! rest may repeat the request with its tokens.
+
+use std::error::Error;
+use std::fmt;
+
+use http::{HeaderMap, StatusCode};
+use object_store::client::{HttpError, HttpErrorKind};
+
+use super::dial::Origin;
+
+/// The library tries again after a failure of this kind.
+pub const TRANSIENT: HttpErrorKind = HttpErrorKind::Request;
+
+/// The library gives up after a failure of this kind.
+pub const FINAL: HttpErrorKind = HttpErrorKind::Unknown;
+
+/// Longest error code or region that is shown.
+const WORD_BYTES_MAX: usize = 64;
+
+#[derive(Debug)]
+struct Failure(String);
+
+impl fmt::Display for Failure {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl Error for Failure {}
+
+pub fn failure(kind: HttpErrorKind, text: String) -> HttpError {
+    HttpError::new(kind, Failure(text))
+}
+
+/// The text of the [`failure`] in an error of the library, or else the library's own.
+pub fn describe(error: &object_store::Error) -> String {
+    let mut causes = std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
+    causes.find_map(|cause| cause.downcast_ref::<Failure>()).map_or_else(|| error.to_string(), ToString::to_string)
+}
+
+/// Judges an answer that is no success. It is `Ok` only if the store says that the object exists or does not: the library
+/// would also take a missing bucket for a missing object, and a conflict with a write that may yet fail for an object.
+pub fn judge(
+    origin: &Origin,
+    is_store: bool,
+    status: StatusCode,
+    headers: &HeaderMap,
+    body: &[u8],
+) -> Result<(), HttpError> {
+    let body = String::from_utf8_lossy(body);
+    let is_word = |text: &&str| {
+        (1..=WORD_BYTES_MAX).contains(&text.len())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+    };
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).filter(is_word);
+    let element = |name| Some(body.split_once(name)?.1.split_once('<')?.0).filter(is_word);
+    let json: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
+    let code =
+        header("x-ms-error-code").or_else(|| element("<Code>")).or_else(|| json["error"].as_str().filter(is_word));
+    let region = header("x-amz-bucket-region").or_else(|| element("<Region>"));
+    let remedy = match (status.as_u16(), code.unwrap_or_default(), region) {
+        (408 | 429 | 500.., ..) => String::new(),
+        _ if !is_store => {
+            "; it issues the credentials: check them, and that this instance or pod has a role".to_owned()
+        }
+        (404, "NoSuchKey" | "BlobNotFound", _) | (409, "BlobAlreadyExists", _) | (304 | 412, ..) => return Ok(()),
+        (404, "NoSuchBucket" | "ContainerNotFound", _) => {
+            "; the bucket does not exist: create it, or correct the URL".to_owned()
+        }
+        (_, "RequestTimeTooSkewed", _) => "; set the clock of this machine".to_owned(),
+        (_, "ExpiredToken", _) => "; the credentials have expired: start again with new ones".to_owned(),
+        (300..400, _, Some(region)) | (400, "AuthorizationHeaderMalformed", Some(region)) => {
+            format!("; the bucket is in another region: add ?region={region} to the URL")
+        }
+        (401 | 403, ..) => "; check the credentials, and that they may list, read, write and delete objects".to_owned(),
+        (300..400 | 404 | 405, ..) => "; check the endpoint and the region".to_owned(),
+        _ => String::new(),
+    };
+    // 501 is the answer of a server without conditional writes.
+    let is_transient = matches!(status.as_u16(), 408 | 409 | 429 | 500 | 502..);
+    let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
+    let kind = if is_transient { TRANSIENT } else { FINAL };
+    Err(failure(kind, format!("{origin} answered {status}{code}{remedy}")))
+}

@@ -1,0 +1,44 @@
+//! Google Cloud Storage, with application default credentials.
+
+use object_store::ObjectStore;
+use object_store::gcp::GoogleCloudStorageBuilder;
+
+use super::settings::{METADATA_SERVICE, RETRY, Settings};
+
+const STORE: &str = "https://storage.googleapis.com";
+
+/// Where the library exchanges a user's refresh token. A service account signs its own tokens.
+const USER_TOKEN_SERVICE: &str = "https://accounts.google.com";
+
+const VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
+    let url = settings.endpoint(&[])?.unwrap_or_else(|| STORE.to_owned());
+    let builder = GoogleCloudStorageBuilder::new().with_bucket_name(&settings.address.bucket).with_base_url(&url);
+    let (builder, issuers) = match settings.file(VARIABLE, ".config/gcloud/application_default_credentials.json")? {
+        Some((path, text)) => {
+            // The library's error for other content could quote it.
+            let content: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+            let issuers = match content["type"].as_str() {
+                Some("service_account") => Vec::new(),
+                Some("authorized_user") => vec![USER_TOKEN_SERVICE.to_owned()],
+                _ => {
+                    let path = path.display();
+                    return Err(format!("{path} is no JSON file of the type service_account or authorized_user"));
+                }
+            };
+            (builder.with_application_credentials(path.to_string_lossy()), issuers)
+        }
+        None => {
+            let others = format!("set {VARIABLE} to the key file of a service account");
+            settings.require_instance_credentials("Google Cloud Storage", &others)?;
+            // The library reads these variables by itself, and tries the name and then the address.
+            let host = |name| settings.variable(name).map(|host| format!("http://{host}"));
+            let named = host("GCE_METADATA_HOST").or_else(|| host("GCE_METADATA_ROOT"));
+            let named = named.unwrap_or_else(|| "http://metadata.google.internal".to_owned());
+            (builder, vec![named, host("GCE_METADATA_IP").unwrap_or_else(|| METADATA_SERVICE.to_owned())])
+        }
+    };
+    let store = builder.with_retry(RETRY).with_http_connector(settings.transport(&url, &issuers, None)?).build();
+    Ok(Box::new(store.map_err(|error| format!("the credentials for Google Cloud Storage are unusable: {error}"))?))
+}

@@ -1,0 +1,136 @@
+//! S3 and servers with its API. Variables and files are read in the order of Amazon's tools.
+
+use std::collections::BTreeMap;
+
+use object_store::ObjectStore;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
+
+use super::address::{endpoint, name};
+use super::settings::{METADATA_SERVICE, RETRY, Settings, secret};
+
+/// Where a task of ECS gets its credentials.
+const CONTAINER_SERVICE: &str = "http://169.254.170.2";
+
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
+    let profile = profile(settings)?;
+    let region = match settings.address.region.clone() {
+        Some(region) => region,
+        None => match settings.checked(&["AWS_REGION", "AWS_DEFAULT_REGION"], name)? {
+            Some(region) => region,
+            None => name("the region of the AWS profile", profile.get("region").map_or("us-east-1", String::as_str))?,
+        },
+    };
+    let own_server = match settings.endpoint(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])? {
+        Some(url) => Some(url),
+        None => profile.get("endpoint_url").map(|url| endpoint("endpoint_url of the AWS profile", url)).transpose()?,
+    };
+    let bucket = &settings.address.bucket;
+    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    // Not every server has the request that deletes many objects.
+    let mut builder =
+        AmazonS3Builder::new().with_bucket_name(bucket).with_region(&region).with_disable_bulk_delete(true);
+    let url = match own_server {
+        Some(url) => url,
+        None => {
+            // A bucket with Object Lock requires a checksum. Amazon's certificates do not cover a name with dots.
+            let is_host = bucket.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+            builder = builder.with_checksum_algorithm(Checksum::SHA256).with_virtual_hosted_style_request(is_host);
+            let host = if is_host { format!("{bucket}.s3") } else { "s3".to_owned() };
+            endpoint("the host of the bucket", &format!("https://{host}.{region}.{domain}"))?
+        }
+    };
+    let (credentials, issuers) = match keys(settings, &profile)? {
+        Some(keys) => (keys, Vec::new()),
+        None => role(settings, &format!("https://sts.{region}.{domain}")).map(|(role, issuer)| (role, vec![issuer]))?,
+    };
+    let transport = settings.transport(&url, &issuers, Some("AWS_CA_BUNDLE"))?;
+    let builder = credentials.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
+    let store = builder.with_endpoint(url).with_retry(RETRY).with_http_connector(transport).build();
+    Ok(Box::new(store.map_err(|error| error.to_string())?))
+}
+
+type Profile = BTreeMap<String, String>;
+type Credentials = Vec<(Key, String)>;
+
+/// An access key from the variables, or else from the profile.
+fn keys(settings: &Settings<'_>, profile: &Profile) -> Result<Option<Credentials>, String> {
+    const VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+    const ENTRIES: [&str; 3] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
+    let from_variables = VARIABLES.map(|name| settings.variable(name));
+    let from_profile = ENTRIES.map(|name| profile.get(name).map(String::as_str));
+    for (names, values) in [(VARIABLES, from_variables), (ENTRIES, from_profile)] {
+        match values {
+            [None, None, _] => {}
+            [Some(_), Some(_), _] => {
+                let keys = [Key::AccessKeyId, Key::SecretAccessKey, Key::Token].into_iter().zip(names).zip(values);
+                let given =
+                    keys.filter_map(|((key, name), value)| Some(secret(name, value?).map(|value| (key, value))));
+                return given.collect::<Result<_, _>>().map(Some);
+            }
+            _ => return Err(format!("only one of {} and {} is set; set both", names[0], names[1])),
+        }
+    }
+    // A role of the instance would be another identity than the one that was asked for.
+    match settings.variable("AWS_PROFILE") {
+        Some(name) => Err(format!(
+            "the profile {name:?} of AWS_PROFILE has no aws_access_key_id; profiles with roles, SSO or programs are not \
+             supported, but `aws configure export-credentials --format env` prints their keys"
+        )),
+        None => Ok(None),
+    }
+}
+
+/// The role of the pod, the container or the instance, and the service that issues its credentials.
+fn role(settings: &Settings<'_>, token_service: &str) -> Result<(Credentials, String), String> {
+    let others = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them into ~/.aws/credentials";
+    settings.require_instance_credentials("S3", others)?;
+    let variable = |name| settings.variable(name).map(str::to_owned);
+    if let (Some(file), Some(role)) = (variable("AWS_WEB_IDENTITY_TOKEN_FILE"), variable("AWS_ROLE_ARN")) {
+        let url = settings.checked(&["AWS_ENDPOINT_URL_STS"], endpoint)?.unwrap_or_else(|| token_service.to_owned());
+        let session = variable("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "kvorum".to_owned());
+        let role = [(Key::WebIdentityTokenFile, file), (Key::RoleArn, role), (Key::RoleSessionName, session)];
+        return Ok(([&role[..], &[(Key::StsEndpoint, url.clone())]].concat(), url));
+    }
+    if let Some(path) = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+        if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
+            return Err("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI must be the path of a URL".to_owned());
+        }
+        return Ok((vec![(Key::ContainerCredentialsRelativeUri, path)], CONTAINER_SERVICE.to_owned()));
+    }
+    if let Some(url) = settings.checked(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"], endpoint)? {
+        let file = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
+            .ok_or("AWS_CONTAINER_CREDENTIALS_FULL_URI needs AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
+        let pod = vec![(Key::ContainerCredentialsFullUri, url.clone()), (Key::ContainerAuthorizationTokenFile, file)];
+        return Ok((pod, url));
+    }
+    let url = settings.checked(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"], endpoint)?;
+    let url = url.unwrap_or_else(|| METADATA_SERVICE.to_owned());
+    Ok((vec![(Key::MetadataEndpoint, url.clone())], url))
+}
+
+/// The chosen profile's entries. Those in the file of credentials win.
+fn profile(settings: &Settings<'_>) -> Result<Profile, String> {
+    let name = settings.variable("AWS_PROFILE").unwrap_or("default");
+    let mut entries = Profile::new();
+    for (variable, usual) in [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")] {
+        let text = settings.file(variable, usual)?.map(|(_, text)| text).unwrap_or_default();
+        let (mut is_chosen, mut parent_indent) = (false, None);
+        for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
+            let indent = line.len() - line.trim_start().len();
+            if let Some((section, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+                is_chosen = section.trim().strip_prefix("profile ").unwrap_or(section).trim() == name;
+                parent_indent = None;
+            } else if let Some((key, value)) = line.split_once('=').filter(|_| is_chosen) {
+                // The lines that are indented below `s3 =` belong to that entry.
+                if parent_indent.is_some_and(|parent| indent > parent) {
+                    continue;
+                }
+                parent_indent = value.trim().is_empty().then_some(indent);
+                if parent_indent.is_none() {
+                    entries.insert(key.trim().to_ascii_lowercase(), value.trim().to_owned());
+                }
+            }
+        }
+    }
+    Ok(entries)
+}

@@ -1,0 +1,109 @@
+//! What the three providers share: variables, files, and how the library reaches the network.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_net::trust::Trusted;
+use object_store::{BackoffConfig, RetryConfig};
+
+use super::address::{self, Address};
+use super::dial::Dial;
+use super::transport::Transport;
+use crate::access::Access;
+
+/// Longest file of credentials or certificates.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// A few quick attempts hide a closed connection or a single error of the store. Callers deal with an outage.
+pub const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig { init_backoff: Duration::from_millis(50), max_backoff: Duration::from_secs(1), base: 3.0 },
+    max_retries: 3,
+    retry_timeout: Duration::from_secs(30),
+};
+
+/// The metadata service of all three providers.
+pub const METADATA_SERVICE: &str = "http://169.254.169.254";
+
+pub struct Settings<'a> {
+    pub address: &'a Address,
+    pub access: &'a Access,
+    pub dial: Arc<dyn Dial>,
+}
+
+impl Settings<'_> {
+    /// An empty variable counts as not set. A Kubernetes secret often ends with a line break.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.access.variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    /// The first of these variables that is set, after `check` has accepted it.
+    pub fn checked(
+        &self,
+        names: &[&str],
+        check: fn(&str, &str) -> Result<String, String>,
+    ) -> Result<Option<String>, String> {
+        names.iter().find_map(|name| Some(check(name, self.variable(name)?))).transpose()
+    }
+
+    /// The option `endpoint`, or else one of these variables.
+    pub fn endpoint(&self, names: &[&str]) -> Result<Option<String>, String> {
+        self.address.endpoint.clone().map_or_else(|| self.checked(names, address::endpoint), |url| Ok(Some(url)))
+    }
+
+    /// The path and text of the file that a variable names, or else of the usual one in the home folder, if that exists.
+    pub fn file(&self, variable: &str, usual: &str) -> Result<Option<(PathBuf, String)>, String> {
+        if let Some(path) = self.variable(variable) {
+            // The variable may hold the credentials themselves, by mistake.
+            let text = read(Path::new(path))
+                .map_err(|error| format!("cannot read the file that {variable} names: {error}"))?;
+            return Ok(Some((path.into(), text)));
+        }
+        let path = self.variable("HOME").map(|home| Path::new(home).join(usual)).filter(|path| path.exists());
+        let Some(path) = path else { return Ok(None) };
+        let text = read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        Ok(Some((path, text)))
+    }
+
+    /// Fails unless the user has allowed the credentials of the instance.
+    pub fn require_instance_credentials(&self, provider: &str, others: &str) -> Result<(), String> {
+        if self.access.instance_credentials {
+            return Ok(());
+        }
+        Err(format!(
+            "no credentials for {provider}: {others}; or allow those of the instance or pod with \
+             --archive-instance-credentials"
+        ))
+    }
+
+    /// A transport that reaches the store, the services that issue its credentials, and nothing else.
+    pub fn transport(&self, store: &str, issuers: &[String], ca_variable: Option<&str>) -> Result<Transport, String> {
+        let ca_file = self.address.ca_file.as_deref().or_else(|| self.variable(ca_variable?).map(Path::new));
+        let private = ca_file.map(|path| {
+            let trusted =
+                read(path).and_then(|pem| Trusted::from_pem(pem.as_bytes()).map_err(|error| error.to_string()));
+            trusted.map_err(|error| format!("the CA file {}: {error}", path.display()))
+        });
+        Transport::new(store, issuers, private.transpose()?, self.dial.clone())
+    }
+}
+
+/// A credential that can be sent in a header.
+pub fn secret(what: &str, text: &str) -> Result<String, String> {
+    if text.chars().all(|c| c.is_ascii_graphic()) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("{what} has a space, a control character or one that is not ASCII; copy it again"))
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    let mut content = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
+        .map_err(|error| error.to_string())?;
+    if content.len() as u64 > FILE_BYTES_MAX {
+        return Err("it is too long".to_owned());
+    }
+    Ok(String::from_utf8_lossy(&content).into_owned())
+}
