@@ -16,6 +16,9 @@
 //!
 //! A member logs through [`tracing`], to the subscriber of the program. The flags of the log have no effect here, and no
 //! `ETCD_*` variables are read.
+//!
+//! The default features `archive-cloud` and `archive-encryption` let `--archive` write to buckets and encrypt. With
+//! `default-features = false`, their libraries are not built.
 
 use std::path::Path;
 

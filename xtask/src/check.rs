@@ -20,6 +20,7 @@ pub fn lint() -> Result<(), String> {
     step("pictures are fresh", pictures::check)?;
     step("dependencies and layers", dependencies)?;
     step("published crates are complete", packages::check)?;
+    step("buckets and encryption can be left out", packages::check_optional)?;
     step("no circles of modules", circles::check)?;
     step("every metric is written", metrics::check)?;
     step("the tests that have a schedule exist", tests::check_schedule)?;

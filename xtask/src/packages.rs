@@ -16,6 +16,9 @@ use crate::cargo::{cargo, metadata, output, succeed, workspace_root};
 
 const ROOTS: &[&str] = &["kvorum-client", "kvorum-server"];
 
+/// The archive's libraries for buckets and encryption, which users of [`ROOTS`] need not build.
+const OPTIONAL: [&str; 2] = ["age", "object_store"];
+
 /// Pages that name the oldest supported Rust.
 const NAMING_RUST: &[&str] = &["VERSIONS.md", "client/src/lib.rs"];
 
@@ -28,6 +31,28 @@ pub fn check() -> Result<(), String> {
         let text = fs::read_to_string(workspace_root().join(page)).map_err(|error| format!("{page}: {error}"))?;
         if !text.contains(rust) {
             return Err(format!("{page} does not name the oldest supported Rust, {rust}"));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the client, or the server without its default features, needs a library of [`OPTIONAL`].
+pub fn check_optional() -> Result<(), String> {
+    let optional_in = |package: &str, features: &[&str]| -> Result<Vec<&str>, String> {
+        let mut tree = cargo(&["tree", "--locked", "--edges=normal,build", "--prefix=none", "--package", package]);
+        // A developer may have set this, to share builds among all packages.
+        let tree = output(tree.args(features).env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION"))?;
+        let is_needed = |name: &&str| tree.lines().any(|line| line.split(' ').next() == Some(name));
+        Ok(OPTIONAL.into_iter().filter(is_needed).collect())
+    };
+    for (package, features, expected) in [
+        ("kvorum-client", &["--all-features"][..], &[][..]),
+        ("kvorum-server", &["--no-default-features"], &[]),
+        ("kvorum-server", &[], &OPTIONAL),
+    ] {
+        let found = optional_in(package, features)?;
+        if found != expected {
+            return Err(format!("{package} with {features:?} depends on {found:?}, instead of {expected:?}"));
         }
     }
     Ok(())

@@ -13,8 +13,10 @@ pub const ARM64_EMULATOR: &str = "qemu-aarch64";
 const PROGRAMS: &[&str] = &["--package=kvorum-server", "--package=kvorum-ctl"];
 
 /// Each target, and what is written for it.
-const CHECKED: [(&str, &[&str]); 3] = [
+const CHECKED: [(&str, &[&str]); 4] = [
     (ARM64, PROGRAMS),
+    // Every other build has the archive's buckets and encryption.
+    (ARM64, &["--package=kvorum-server", "--no-default-features"]),
     ("aarch64-apple-darwin", PROGRAMS),
     ("x86_64-pc-windows-msvc", &["--package=kvorum-client", "--all-features", "--all-targets"]),
 ];
