@@ -38,7 +38,9 @@ impl S3 {
         // Without the action Admin, a write to a missing bucket does not create it.
         let credentials = [json!({"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY})];
         let user = json!({"name": "test", "credentials": credentials, "actions": ["Read", "Write", "List"]});
-        fs::write(folder.file("s3.json"), json!({"identities": [user]}).to_string()).expect("the folder is writable");
+        let anonymous = json!({"name": "anonymous", "actions": [format!("Write:{BUCKET}")]});
+        let identities = json!({"identities": [user, anonymous]});
+        fs::write(folder.file("s3.json"), identities.to_string()).expect("the folder is writable");
         let log = fs::File::create(folder.file("log")).expect("the folder is writable");
         command.current_dir(folder.path()).env_clear().env("HOME", folder.path()).stdin(Stdio::null());
         command.stdout(Stdio::null()).stderr(log).args(["-logtostderr", "server", "-dir=."]);
@@ -54,11 +56,11 @@ impl S3 {
             port
         });
         let mut server = S3 { child: command.spawn().expect("weed starts"), port, sockets, folder };
-        // A first file makes the bucket and its volumes.
+        // A first file makes the bucket. The first write through S3 waits for over 10 s, which no test's request should.
         let file = format!("/buckets/{BUCKET}/first");
         server.wait_for(filer, "PUT", &file, "201");
+        server.wait_for(port, "PUT", &format!("/{BUCKET}/first"), "200");
         server.wait_for(filer, "DELETE", &file, "204");
-        server.wait_for(port, "GET", "/status", "200");
         Some(server)
     }
 
