@@ -26,8 +26,8 @@ pub(super) enum Value {
     Nothing,
 }
 
-/// Flags whose values are not logged.
-const SECRETS: &[&str] = &["discovery-password"];
+/// Flags whose values are not logged. Those of the archive are refused if they hold a secret, but only afterwards.
+const SECRETS: &[&str] = &["discovery-password", "archive", "archive-recipient"];
 
 /// A command line for the log, without passwords.
 pub fn without_secrets(arguments: &[String]) -> Vec<String> {

@@ -4,6 +4,7 @@
 //! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the machine's address and
 //! memory if a default depends on them, and what the machine permits if a setting of an older etcd does.
 
+mod archive;
 mod arguments;
 mod default_host;
 mod describe;
@@ -30,6 +31,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use crate::limits::{BufferLimits, ConnectionLimits, CopyLimits, ProposalLimits};
+pub use archive::ArchiveConfig;
 pub use arguments::{is_variable, without_secrets};
 pub use discovery::{DiscoveryConfig, DiscoveryService, DiscoveryTls};
 pub use gates::FeatureGates;
@@ -81,6 +83,7 @@ pub struct Config {
     pub feature_gates: FeatureGates,
     pub log: LogConfig,
     pub audit: Option<AuditConfig>,
+    pub archive: Option<ArchiveConfig>,
 }
 
 /// Where a member keeps its data, and how many files it keeps.
@@ -370,6 +373,7 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
             notices.extend(config.advertise_default_host(&values.text("initial-cluster"), default_host::find));
             notices.extend(config.notices(&values));
             notices.extend(logging::notices(&values, &config.log));
+            notices.extend(archive::notice(&values));
             Ok(Command::Serve { config: Box::new(config), notices })
         }
         Err(failure) => Err(Failure::Refused { message: failure.0, notices, log }),
@@ -593,6 +597,7 @@ impl Config {
             feature_gates: values.gates("feature-gates").resolve(),
             log,
             audit: logging::audit(values)?,
+            archive: archive::config(values)?,
         };
         refuse_unsupported(values)?;
         // etcd checks URLs and times before the retention, so errors are reported in that order.

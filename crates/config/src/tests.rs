@@ -7,6 +7,7 @@ use kvorum_store::Member;
 use kvorum_telemetry::log::{LogFormat, LogOutput};
 use kvorum_telemetry::rotating_file::Rotation;
 
+mod archive;
 mod files;
 mod reference;
 

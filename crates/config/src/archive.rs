@@ -1,0 +1,49 @@
+//! The flags of the archive. The server parses the URL and the keys, because that reads files and variables.
+
+use std::time::Duration;
+
+use super::arguments::Values;
+use super::{ConfigError, Notice, error};
+use kvorum_telemetry::log::Level;
+
+/// A shorter retention is a number of hours or days in a configuration file, where numbers are nanoseconds.
+const RETENTION_MIN: Duration = Duration::from_secs(1);
+
+/// Where and how the changes of the cluster are archived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveConfig {
+    /// A folder, or the URL of a bucket.
+    pub location: String,
+    /// How far back a restore can go; `None`: nothing is removed.
+    pub retention: Option<Duration>,
+    /// Public keys of age, or files with them; empty: no encryption.
+    pub recipients: Vec<String>,
+    pub instance_credentials: bool,
+}
+
+/// `None` if there is no archive.
+pub(super) fn config(values: &Values) -> Result<Option<ArchiveConfig>, ConfigError> {
+    let location = values.text("archive");
+    if location.is_empty() {
+        return Ok(None);
+    }
+    let retention = match u64::try_from(values.signed("archive-retention")).map(Duration::from_nanos) {
+        Ok(Duration::ZERO) => None,
+        Ok(retention) if retention >= RETENTION_MIN => Some(retention),
+        _ => return error("--archive-retention must be at least 1s, such as 168h for a week; 0 keeps everything"),
+    };
+    let recipients = values.texts("archive-recipient");
+    // Usually a variable that was not set. The data must not leave the machine unencrypted because of that.
+    if values.is_given("archive-recipient") && recipients.is_empty() {
+        return error("--archive-recipient is empty: give a public key, or remove the flag to archive unencrypted");
+    }
+    let instance_credentials = values.bool("archive-instance-credentials");
+    Ok(Some(ArchiveConfig { location, retention, recipients, instance_credentials }))
+}
+
+pub(super) fn notice(values: &Values) -> Option<Notice> {
+    let flags = ["archive", "archive-retention", "archive-recipient", "archive-instance-credentials"];
+    let is_meant = flags.iter().any(|name| values.is_given(name));
+    let message = "nothing is archived: --archive is missing or empty";
+    (is_meant && values.text("archive").is_empty()).then(|| Notice::new(Level::Warn, message, Vec::new()))
+}

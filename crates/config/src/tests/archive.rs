@@ -1,0 +1,46 @@
+//! Tests of the flags of the archive.
+
+use super::*;
+
+#[test]
+fn flags_variables_and_files_give_the_same_archive() {
+    let expected = Some(ArchiveConfig {
+        location: "s3://backups/a".to_owned(),
+        retention: Some(Duration::from_secs(7200)),
+        recipients: vec!["age1a".to_owned(), "age1b".to_owned()],
+        instance_credentials: true,
+    });
+    let line =
+        "--archive s3://backups/a --archive-retention 2h --archive-recipient age1a,age1b --archive-instance-credentials";
+    assert_eq!(config(line).archive, expected);
+    let variables = pairs(&[
+        ("ETCD_ARCHIVE", "s3://backups/a"),
+        ("ETCD_ARCHIVE_RETENTION", "2h"),
+        ("ETCD_ARCHIVE_RECIPIENT", "age1a,age1b"),
+        ("ETCD_ARCHIVE_INSTANCE_CREDENTIALS", "true"),
+    ]);
+    assert!(matches!(parse(&[], &variables), Ok(Command::Serve { config, .. }) if config.archive == expected));
+    let file = "archive: s3://backups/a\narchive-retention: 7200000000000\narchive-recipient: [age1a, age1b]\n\
+                archive-instance-credentials: true";
+    assert_eq!(from_file(file).expect("a valid file").0.archive, expected);
+
+    let retention = |line| config(line).archive.map(|archive| archive.retention);
+    assert_eq!(retention(""), None);
+    assert_eq!(retention("--archive a"), Some(Some(Duration::from_secs(7 * 24 * 3600))));
+    assert_eq!(retention("--archive a --archive-retention 0"), Some(None));
+}
+
+#[test]
+fn settings_that_would_lose_or_expose_the_archive_are_refused() {
+    let refusal = |line| failure_of(&words(line), &[]);
+    assert!(refusal("--archive a --archive-retention -1h").starts_with("1: --archive-retention must be at least 1s"));
+    assert!(refusal("--archive a --archive-recipient=").starts_with("1: --archive-recipient is empty"));
+    let days = from_file("archive: a\narchive-retention: 7").expect_err("nanoseconds are refused");
+    assert!(days.contains("such as 168h"), "{days}");
+    for file in ["archive-retention: 0", "archive: ''"] {
+        let (_, notices) = from_file(file).expect("a valid file");
+        assert!(notices.iter().any(|notice| notice.message.starts_with("nothing is archived")), "{notices:?}");
+    }
+    let logged = without_secrets(&words("--archive s3://id:secret@a --archive-recipient=AGE-SECRET-KEY-1"));
+    assert_eq!(logged, ["--archive", "***", "--archive-recipient=***"]);
+}
