@@ -109,10 +109,11 @@ groups:
             {{ if lt $value 1e12 }}{{ $value | humanizeDuration }}{{ else }}unknown{{ end }}
           description: kvorumctl why says what to do, as does the line "something runs out or expires" in the member's log.
 
-      # The quota and the descriptors have their own tickets above.
+      # The quota, the descriptors and the archive have their own tickets.
       - alert: KvorumRunsLow
         expr: >-
-          kvorum_reserve_seconds_left{job="kvorum", kind!~"quota|descriptors"} and kvorum_reserve_severity{job="kvorum"} == 2
+          kvorum_reserve_seconds_left{job="kvorum", kind!~"quota|descriptors|.*-archive"}
+          and kvorum_reserve_severity{job="kvorum"} == 2
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -123,8 +124,25 @@ groups:
 
       - alert: KvorumIncidentsRepeat
         expr: >-
-          kvorum_recent_incidents{job="kvorum", kind!="leader-change"} and kvorum_recent_incidents_severity{job="kvorum"} == 2
+          kvorum_recent_incidents{job="kvorum", kind!~"leader-change|archive-gap"}
+          and kvorum_recent_incidents_severity{job="kvorum"} == 2
         labels: {severity: ticket}
         annotations:
           summary: Incidents of the kind {{ $labels.kind }} repeat on {{ $labels.instance }} ({{ $value }} in the last hour)
           description: kvorumctl why tells the latest one with its reason, also if the member has restarted since.
+
+      # Every member with --archive reports the lag, so this also fires if the leader has none.
+      - alert: KvorumArchiveLags
+        expr: max by (job, namespace) (kvorum_archive_lag_seconds{job="kvorum"}) > 60
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The archive lacks the changes of the last {{ $value | humanizeDuration }}
+          description: Clients notice nothing, but a restore would lose these changes. kvorumctl why tells the reason.
+
+      - alert: KvorumArchiveHasGap
+        expr: kvorum_recent_incidents{job="kvorum", kind="archive-gap"} > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: The archive continues after a gap, to which no restore is possible
+          description: kvorumutl archive list shows which points can be restored.

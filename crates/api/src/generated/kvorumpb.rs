@@ -82,6 +82,11 @@ pub mod reserve {
         RevocationList = 17,
         /// Exists only while certificate, key, authorities or revocation list cannot be loaded.
         TlsFiles = 18,
+        /// In seconds: `used` is the age of the oldest change that the archive lacks, and `detail` the reason.
+        /// On the leader, which writes the archive.
+        LeaderArchive = 19,
+        /// On the other members, which read it.
+        FollowerArchive = 20,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -109,6 +114,8 @@ pub mod reserve {
                 Self::ClientCertificate => "CLIENT_CERTIFICATE",
                 Self::RevocationList => "REVOCATION_LIST",
                 Self::TlsFiles => "TLS_FILES",
+                Self::LeaderArchive => "LEADER_ARCHIVE",
+                Self::FollowerArchive => "FOLLOWER_ARCHIVE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -133,6 +140,8 @@ pub mod reserve {
                 "CLIENT_CERTIFICATE" => Some(Self::ClientCertificate),
                 "REVOCATION_LIST" => Some(Self::RevocationList),
                 "TLS_FILES" => Some(Self::TlsFiles),
+                "LEADER_ARCHIVE" => Some(Self::LeaderArchive),
+                "FOLLOWER_ARCHIVE" => Some(Self::FollowerArchive),
                 _ => None,
             }
         }
@@ -195,6 +204,10 @@ pub mod incident {
         PeerTls = 13,
         /// A member of another cluster called; counted each second.
         Stranger = 14,
+        /// Writing, merging or pruning the archive failed.
+        ArchiveFailure = 15,
+        /// The archive continues after a time to which no restore is possible.
+        ArchiveGap = 16,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -218,6 +231,8 @@ pub mod incident {
                 Self::ClientTls => "CLIENT_TLS",
                 Self::PeerTls => "PEER_TLS",
                 Self::Stranger => "STRANGER",
+                Self::ArchiveFailure => "ARCHIVE_FAILURE",
+                Self::ArchiveGap => "ARCHIVE_GAP",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -238,6 +253,8 @@ pub mod incident {
                 "CLIENT_TLS" => Some(Self::ClientTls),
                 "PEER_TLS" => Some(Self::PeerTls),
                 "STRANGER" => Some(Self::Stranger),
+                "ARCHIVE_FAILURE" => Some(Self::ArchiveFailure),
+                "ARCHIVE_GAP" => Some(Self::ArchiveGap),
                 _ => None,
             }
         }

@@ -8,7 +8,7 @@ const CHECKS: &[(&str, bool)] = &[
     ("the connections between the members, in both directions", true),
     ("lag, versions, settings and clocks of the members", true),
     ("alarms, quota and history", false),
-    ("the audit file", false),
+    ("the audit file and the archive", false),
     ("stalled and slow disks", false),
     ("disk space, memory, descriptors, threads, connections and certificates", false),
     ("incidents of the last hour", false),

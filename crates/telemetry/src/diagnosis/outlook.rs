@@ -16,6 +16,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
         let explains: &[&str] = match cause {
             "database-fills-up" => &["database-nearly-full"],
             "disk-nearly-full" => &["disk-too-small"],
+            "archive-lags" => &["archive-not-written", "recent-archive-failures"],
             _ => &[],
         };
         Suspicion { member_id, explains, ..state(severity, cause, summary, advice) }

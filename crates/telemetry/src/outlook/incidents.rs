@@ -203,6 +203,11 @@ fn rule(kind: Kind) -> Option<Rule> {
         Kind::Stranger => ("recent-strangers", "was called by a member of another cluster", 1, Some(3),
             "Another cluster takes this member for one of its own. If this one was restored alone or got a new data directory, \
              keep clients away from it, and run `kvorumctl why` with the endpoints of the others."),
+        Kind::ArchiveFailure => ("recent-archive-failures", "had a failure of the archive", 1, Some(3),
+            "Check the store of --archive, and that the member may list, read, create and delete objects there."),
+        Kind::ArchiveGap => ("archive-gap", "left a gap in the archive", 1, Some(1),
+            "Points before and after it can be restored; `kvorumutl archive list` shows them. To survive longer outages \
+             of the store, compact less history."),
     };
     Some(Rule { cause, what, notice_from, warning_from, advice })
 }

@@ -46,6 +46,7 @@ pub fn severity(reserve: &Reserve) -> Option<Severity> {
             left <= notice_seconds,
         ),
         Measure::Fault => (true, true, true),
+        Measure::Lag => (false, left <= 0, false),
     };
     let found = [(is_critical, Severity::Critical), (is_warning, Severity::Warning), (is_notice, Severity::Notice)];
     found.into_iter().find(|(holds, _)| *holds).map(|(_, severity)| severity.min(rule.severity_max))
@@ -93,6 +94,7 @@ pub fn verdict(reserve: &Reserve, member: &str) -> Option<Verdict> {
             };
             format!("{member} {what} the {} ({name}), which {end}", detail.trim_start_matches("the "))
         }
+        Measure::Lag => format!("{member} {what} the changes of the last {}: {detail}", time(*used)),
         Measure::Fault => format!("{member} cannot load {what} for {name}: {detail}"),
     };
     Some(Verdict { severity, cause, summary: format!("{state}. {effect}"), advice })
@@ -109,6 +111,8 @@ enum Measure {
         notice_seconds: i64,
     },
     Fault,
+    /// Seconds of delay, against those that are tolerated.
+    Lag,
 }
 
 struct Rule {
@@ -122,7 +126,7 @@ struct Rule {
 
 /// `None` for a kind of a newer release.
 fn rule(reserve: &Reserve) -> Option<Rule> {
-    use Measure::{Bytes, Count, Fault, Room};
+    use Measure::{Bytes, Count, Fault, Lag, Room};
     use Severity::{Critical, Notice, Warning};
     const OWN: Measure = Measure::Date { warning_seconds_min: 3 * HOUR, notice_seconds: 7 * DAY };
     const FOREIGN: Measure = Measure::Date { warning_seconds_min: 0, notice_seconds: DAY };
@@ -192,6 +196,13 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
         Kind::TlsFiles => (Fault, Critical, "tls-files-unusable", "its TLS files",
             "New connections fail, and so may a restart.",
             "Repair the file. The member reads it again without a restart."),
+        Kind::LeaderArchive => (Lag, Warning, "archive-lags", "has not archived",
+            "If all members are lost now, so are these changes.",
+            "Repair the store of --archive, or the access to it. The archive then catches up by itself."),
+        Kind::FollowerArchive => (Lag, Warning, "archive-not-written", "finds that its archive lacks",
+            "A restore from there loses these changes.",
+            "Only the leader writes the archive. Run Kvorum with the same --archive on all members. A folder must be one that \
+             they share, such as a network file system; otherwise use a bucket."),
     };
     Some(Rule { measure, severity_max, cause, what, effect, advice })
 }

@@ -32,6 +32,7 @@ var healthy = []string{
 	`kvorum_reserve_severity{instance="a",kind="disk-space",name="--data-dir"} 1x400`,
 	`kvorum_recent_incidents{instance="a",kind="crash"} 3x400`,
 	`kvorum_recent_incidents_severity{instance="a",kind="crash"} 1x400`,
+	`kvorum_archive_lag_seconds{instance="a"} 5x400`,
 }
 
 // situations have the series that differ from those of a healthy cluster, and the alerts that they must cause.
@@ -117,6 +118,23 @@ var situations = []struct {
 		"a member is killed again and again",
 		[]string{`kvorum_recent_incidents_severity{instance="a",kind="crash"} 2x400`},
 		[]string{"KvorumIncidentsRepeat"},
+	},
+	{
+		"the archive is not written",
+		[]string{
+			`kvorum_archive_lag_seconds{instance="a"} 0+60x400`,
+			`kvorum_reserve_seconds_left{instance="a",kind="leader-archive",name="--archive"} 86400x400`,
+			`kvorum_reserve_severity{instance="a",kind="leader-archive",name="--archive"} 2x400`,
+		},
+		[]string{"KvorumArchiveLags"},
+	},
+	{
+		"the archive has a gap",
+		[]string{
+			`kvorum_recent_incidents{instance="a",kind="archive-gap"} 1x400`,
+			`kvorum_recent_incidents_severity{instance="a",kind="archive-gap"} 2x400`,
+		},
+		[]string{"KvorumArchiveHasGap"},
 	},
 }
 
