@@ -33,6 +33,7 @@ mod reader;
 mod request_kind;
 mod request_v2;
 mod shared;
+mod tombstones;
 mod untrusted;
 
 pub use apply::{Applied, Effects, LeaseChange, Position, ReplyTo, Writer};
@@ -43,10 +44,13 @@ pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable_txn, put_cost, quota_cost,
     txn_cost,
 };
-pub use decode::{DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_txn};
+pub use decode::{
+    DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_request_into, decode_txn,
+};
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError};
-pub use event::{Event, EventBatch, EventKind, Previous};
+pub use event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
 pub use keyspace::membership_v2::membership_v2_json;
+pub use kv::bulk::BulkLimits;
 pub use kv::compaction::{CompactionStep, HashJob};
 pub use kv::folder::{Folder, FolderItem, FolderQuery};
 pub use kv::hash::{FinishedHash, HashKv};
@@ -65,5 +69,6 @@ pub use reply::{Header, OpReply, RangeReply, Reply, TxnReply};
 pub use request_kind::RequestKind;
 pub use request_v2::check_entry_data;
 pub use revision::{KvBytes, Revision};
+pub use tombstones::Tombstones;
 pub use untrusted::check_untrusted;
 pub use version::Version;
