@@ -9,9 +9,12 @@
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
 //! - [`diagnostics`]: what this member can tell about itself; [`reports`]: that of all members, for a diagnosis.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
+//! - [`archive_tap`] collects what entries changed, and [`archive_thread`] writes it to the archive.
 //! - [`outlook`]: watches what may run out, and notes incidents.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`].
 
+pub mod archive_tap;
+pub mod archive_thread;
 pub mod background;
 pub mod core;
 pub mod corruption;

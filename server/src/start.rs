@@ -1,6 +1,7 @@
 //! Starts a member: opens its ports, recovers its data from disk, elects it if it is alone, and then starts its
 //! threads.
 
+mod archive;
 mod blocking;
 #[doc(hidden)]
 pub mod check;
@@ -32,6 +33,7 @@ use parking_lot::Mutex;
 
 use crate::front::resources::Resources;
 use crate::front::services::shared_answers::SharedAnswers;
+use crate::member::archive_tap::ArchiveTap;
 use crate::member::background::BackendThread;
 use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
 use crate::member::corruption::{self, CoreView};
@@ -94,6 +96,7 @@ pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
 #[doc(hidden)]
 pub fn launch(config: &Config) -> Result<Running, StartError> {
     let shares = descriptors::shares().map_err(StartError)?;
+    let archive = archive::destination(config).map_err(StartError)?;
     let with_members = if is_first_start(config)? {
         // As in etcd, later starts do not even parse it.
         config.initial_cluster().named_members().map_err(|error| StartError(error.to_string()))?;
@@ -116,6 +119,9 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
     core.backend.note_size(opened.backend.size_bytes(), opened.backend.size_in_use_bytes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
+    if let Some(destination) = archive {
+        destination.attach(&core, &opened.backend, archive::origin(config, &core).map_err(StartError)?);
+    }
     let resources = resources(config, &core, &opened.backend, &dialer)?;
     if opened.is_restart && config.feature_gates.initial_corrupt_check {
         compare_with_others(&core, &dialer)?;
@@ -157,6 +163,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         folder_lock: opened.lock,
     })?;
     running.start_compactions(config)?;
+    running.start_archive()?;
     let open = running.start_workers(&workers, worker_count(config), metrics)?;
     let client_port = PendingClientPort {
         lifecycle: Arc::clone(&core.lifecycle),
@@ -191,6 +198,7 @@ fn assemble(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authe
     let metrics = Arc::new(metrics);
     let parts = CoreParts {
         audit: audit(config, &replica, &metrics),
+        archive: config.archive.as_ref().map(|_| ArchiveTap::default()),
         publisher: WatchPublisher::new(replica.reader.revision()),
         metrics,
         authenticator,

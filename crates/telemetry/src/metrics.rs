@@ -242,18 +242,18 @@ metrics! {
     audit_lines_lost_total: Counter = "kvorum_audit_lines_lost_total" as counter;
     /// Writes refused because the audit file could not be written.
     audit_refused_writes_total: Counter = "kvorum_audit_refused_writes_total" as counter;
-    /// Age of the oldest change that this member has not found in the archive, in seconds; 0 without an archive.
+    /// Age of the oldest change that the archive lacks, in seconds. A follower has a lag once it has looked in vain.
     archive_lag_seconds: Gauge = "kvorum_archive_lag_seconds" as gauge;
     /// The last revision that this member has written to the archive, or found there.
     archive_revision: Gauge = "kvorum_archive_revision" as gauge;
-    /// Failed attempts to read, write, merge or prune the archive.
-    archive_failures_total: Counter = "kvorum_archive_failures_total" as counter;
+    /// Requests of this member to the store of the archive that failed.
+    archive_failures_total: Gauge = "kvorum_archive_failures_total" as counter;
     /// Times that this member continued the archive after a gap, to which no restore is possible.
     archive_gaps_total: Counter = "kvorum_archive_gaps_total" as counter;
     /// Requests of this member to the store of the archive.
-    archive_requests_total: Counter = "kvorum_archive_requests_total" as counter;
+    archive_requests_total: Gauge = "kvorum_archive_requests_total" as counter;
     /// Bytes that this member has written to the archive.
-    archive_written_bytes_total: Counter = "kvorum_archive_written_bytes_total" as counter;
+    archive_written_bytes_total: Gauge = "kvorum_archive_written_bytes_total" as counter;
 }
 
 impl Default for Metrics {

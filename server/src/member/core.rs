@@ -38,6 +38,7 @@ use kvorum_store::{Caller, Header, Reader, RequestKind};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
+use crate::member::archive_tap::ArchiveTap;
 use crate::member::core::locks::{Rank, Ranked, RankedGuard};
 use crate::member::mailbox::Mailbox;
 use crate::member::outgoing::{Outgoing, Peers};
@@ -130,6 +131,7 @@ pub struct CoreParts {
     pub metrics: Arc<Metrics>,
     pub authenticator: Authenticator,
     pub audit: Option<Audit>,
+    pub archive: Option<ArchiveTap>,
 }
 
 pub struct Core {
@@ -140,6 +142,7 @@ pub struct Core {
     pub metrics: Arc<Metrics>,
     pub authenticator: Authenticator,
     pub audit: Option<Audit>,
+    pub archive: Option<ArchiveTap>,
     pub quota_alarm: Arc<QuotaAlarm>,
     pub locks: Locks,
     /// Shared between raft and the machine, outside their locks.
@@ -229,7 +232,7 @@ impl Drop for PanicGuard<'_> {
 impl Core {
     pub fn new(config: CoreConfig, replica: ReplicaParts, parts: CoreParts, workers: usize) -> Self {
         let ReplicaParts { raft, machine, shared, reader, wal, ids, .. } = replica;
-        let CoreParts { publisher, metrics, authenticator, audit } = parts;
+        let CoreParts { publisher, metrics, authenticator, audit, archive } = parts;
         let quota_alarm = Arc::new(QuotaAlarm::from_opened(&reader.alarms(), config.member_id));
         Self {
             config,
@@ -239,6 +242,7 @@ impl Core {
             metrics,
             authenticator,
             audit,
+            archive,
             quota_alarm,
             locks: Locks {
                 log: Ranked::new(Rank::Log, wal),

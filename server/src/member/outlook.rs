@@ -203,6 +203,7 @@ impl Observer {
         }
         let of_database = self.database_reserves(&measured.reserves);
         measured.reserves.extend(of_database.into_iter().chain(self.client_reserves()));
+        measured.reserves.extend(self.core.archive.iter().map(|archive| archive.reserve()));
         self.seen.forecast.update((self.core.now() / 1000).cast_signed(), &mut measured.reserves);
         // The quota has its alarm. Each port holds a place for its next connection, so a few of those are never taken.
         let is_used_up = |one: &&Reserve| {

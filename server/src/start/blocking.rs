@@ -1,4 +1,4 @@
-//! Waits for network requests at start.
+//! Waits for network requests at start, and for the archive at a stop.
 
 use std::io;
 

@@ -62,6 +62,7 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
     resources::check_disk(&config, sizes, &mut report.about("disk"));
     resources::check_quota(&config, sizes, &mut report.about("quota"));
     resources::check_memory(&config, sizes, &mut report.about("memory"));
+    settings::check_archive(&config, &mut report.about("archive"));
     report
 }
 

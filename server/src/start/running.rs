@@ -12,6 +12,7 @@ use tracing::info;
 
 use crate::front::resources::Resources;
 use crate::front::worker_thread::{self, Listeners, WorkerOptions};
+use crate::member::archive_thread::{self, ArchiveThread};
 use crate::member::background::{self, BackendThread};
 use crate::member::core::Core;
 use crate::member::housekeeping::Housekeeping;
@@ -20,7 +21,7 @@ use crate::member::outlook::{Files, Observer};
 use crate::member::peer_bridge::PeerBridge;
 use crate::start::client_port::PendingClientPort;
 use crate::start::ports::PortUrls;
-use crate::start::{StartError, clamp};
+use crate::start::{StartError, blocking, clamp};
 use kvorum_config::{AutoCompaction, Config};
 
 /// A running member. Dropping it completes the requests that it has accepted, and stops it; afterwards the same folder
@@ -33,6 +34,7 @@ pub struct Running {
     /// Ends first.
     log: Option<JoinHandle<()>>,
     threads: Vec<JoinHandle<()>>,
+    archive: Option<ArchiveThread>,
     /// Ends last: it commits to the database what the others applied.
     backend: Option<JoinHandle<()>>,
     last_commit: Arc<AtomicBool>,
@@ -50,6 +52,7 @@ impl Running {
             urls,
             log: None,
             threads: Vec::new(),
+            archive: None,
             backend: None,
             last_commit: Arc::default(),
             outlook: None,
@@ -85,6 +88,14 @@ impl Running {
         let thread = std::thread::Builder::new().name("outlook-files".to_owned());
         thread.spawn(move || files.run(&stop)).map_err(|error| StartError::new("cannot start a thread", error))?;
         self.start_thread("outlook", move |_| observer.run())
+    }
+
+    /// Starts the thread that writes the archive, if there is one.
+    pub(super) fn start_archive(&mut self) -> Result<(), StartError> {
+        let archiver = self.core.archive.as_ref().and_then(|tap| tap.archiver.get().cloned());
+        let started = archiver.map(ArchiveThread::start).transpose();
+        self.archive = started.map_err(|error| StartError::new("cannot start a thread", error))?;
+        Ok(())
     }
 
     /// Starts the threads that compact.
@@ -175,10 +186,18 @@ impl Running {
     pub fn stop(&mut self) {
         self.core.lifecycle.start_draining();
         self.core.lifecycle.wait_for_cleanups();
+        // The next leader may be stopping too.
+        self.flush_archive();
         membership_changes::transfer_leadership_before_stop(&self.core);
         membership_changes::wait_for_replies(&self.core);
         self.core.stop();
         self.join();
+    }
+
+    /// False if the archive may lack changes that this member has applied as the leader.
+    fn flush_archive(&self) -> bool {
+        let tap = self.archive.as_ref().and(self.core.archive.as_ref());
+        tap.is_none_or(|tap| blocking::wait_for(|| archive_thread::flush(tap)).unwrap_or(false))
     }
 
     fn join(&mut self) {
@@ -196,6 +215,13 @@ impl Running {
         }
         self.bridge.close();
         self.resources.defragmentation.join();
+        // Nothing more is applied, but the archiver may still need a commit.
+        if !self.flush_archive() {
+            tracing::warn!(
+                "stopped before the archive had all changes; the next leader that reaches the store adds them"
+            );
+        }
+        self.archive.take().into_iter().for_each(ArchiveThread::end);
         self.last_commit.store(true, Ordering::Release);
         self.core.backend.request_commit();
         if let Some(backend) = self.backend.take() {

@@ -77,6 +77,7 @@ impl HealthSource for Core {
         metrics.db_total_size_in_use_bytes.set(gauge(self.backend.in_use_bytes()));
         metrics.quota_backend_bytes.set(self.config.reported_quota);
         metrics.current_revision.set(self.reader.revision());
+        self.archive.iter().for_each(|archive| archive.refresh_metrics(metrics));
         metrics.auth_revision.set(gauge(self.reader.auth().revision()));
         metrics.compact_revision.set(self.reader.compact_revision());
         let operations = self.reader.operations();

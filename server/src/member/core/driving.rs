@@ -154,13 +154,18 @@ impl Core {
         }
         let (now, output) = (self.now(), &mut outputs.machine);
         let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
+        let mut fingerprints = Vec::new();
         let applied = machine.apply_each(now, &self.shared, amount, output, |machine, entry, output| {
             timing.note(machine.last_request(), &entry.data);
+            fingerprints.extend(self.archive.as_ref().map(|_| kvorum_archive::fingerprint(&entry.data)));
             if let Some(audit) = &self.audit {
                 audit.note(machine, entry, &output.events, timing.last());
             }
         });
         let progress = applied.map_err(|failure| failure.to_string())?;
+        if let Some(archive) = &self.archive {
+            archive.note(machine.writer().take_changes(), &fingerprints);
+        }
         let moment = self.now_microseconds();
         self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
         if !output.tokens.is_empty() {

@@ -9,7 +9,7 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap;
 
 use super::{Findings, Verdict};
-use crate::start::{descriptors, is_first_start};
+use crate::start::{archive, descriptors, is_first_start};
 use kvorum_auth::Authenticator;
 use kvorum_config::machine::{check_log_output, check_writable, folder_of};
 use kvorum_config::{Config, Notice};
@@ -53,6 +53,19 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
         findings.warn("--enable-pprof: there are CPU profiles and a list of threads, but no profiles of Go's runtime");
     }
     findings.confirm(format!("the settings of the member {} are valid", config.name));
+}
+
+pub(super) fn check_archive(config: &Config, findings: &mut Findings<'_>) {
+    let location = match archive::destination(config) {
+        Ok(Some(destination)) => destination.location,
+        Ok(None) => return,
+        Err(reason) => return findings.refuse(reason),
+    };
+    match location.folder().map(check_writable) {
+        None => findings.confirm(format!("there are credentials for {location}; it was not contacted")),
+        Some(Ok(())) => findings.confirm(format!("{location} is writable; all members must share this folder")),
+        Some(Err(reason)) => findings.warn(format!("--archive: {reason}")),
+    }
 }
 
 /// Only a first start reads the initial cluster.

@@ -1,0 +1,191 @@
+//! The thread that writes the archive while this member leads, and reads its end while it follows. A folder may block
+//! this thread forever, so it holds no lock of the member, and a stop waits for it only briefly.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Weak, mpsc};
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use kvorum_api::kvorumpb::incident;
+use kvorum_archive::location::Location;
+use kvorum_archive::{Archiver, Beginning, Cipher, Config, Event, Member, Objects, Origin};
+use kvorum_base::repeats::RepeatLimit;
+use kvorum_disk::LmdbBackend;
+use kvorum_store::{Backend, Reader};
+use tokio::sync::oneshot;
+
+use crate::member::archive_tap::{ArchiveTap, LAG_MAX};
+use crate::member::core::{Core, Waiter};
+use crate::member::diagnostics::unix_now;
+
+/// How long a flush may take, and how long if the store fails or lags already. A stop has two.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
+const TROUBLED_FLUSH_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// How long a stop waits for the thread afterwards. If the store blocks it, it ends when the store answers.
+const END_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How often a follower looks into a folder. That costs no fee, and members often do not share one by mistake.
+const FOLDER_LOOK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The store of an archive, and what the settings say about it.
+pub struct Destination {
+    pub location: Location,
+    pub objects: Arc<dyn Objects>,
+    pub cipher: Option<Arc<dyn Cipher>>,
+    pub retention: Option<Duration>,
+}
+
+impl Destination {
+    /// Gives the member its archiver. Must be called before the first entry is applied.
+    pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, origin: Option<Origin>) {
+        let tap = core.archive.as_ref().expect("a member with an archive has a tap");
+        core.machine().writer().record_changes();
+        let Self { location, objects, cipher, retention } = self;
+        let archive = location.to_string();
+        tracing::info!(archive, encrypted = cipher.is_some(), "archiving all changes while this member leads");
+        let mut config = Config { origin, retention, ..Config::new(core.config.cluster_id) };
+        if location.folder().is_some() {
+            config.look_interval = FOLDER_LOOK_INTERVAL;
+        }
+        let member = Arc::new(ArchivedMember {
+            core: Arc::downgrade(core),
+            backend: Arc::clone(backend),
+            reader: core.reader.clone(),
+            archive,
+            failure_lines: RepeatLimit::per_minute(3),
+            routine_lines: RepeatLimit::per_minute(10),
+        });
+        tap.archiver.get_or_init(|| Arc::new(Archiver::new(config, Arc::clone(&tap.tail), member, objects, cipher)));
+    }
+}
+
+pub struct ArchiveThread {
+    /// The thread ends when this is dropped.
+    stop: oneshot::Sender<()>,
+    /// Disconnected when the thread has ended.
+    ended: parking_lot::Mutex<mpsc::Receiver<()>>,
+}
+
+impl ArchiveThread {
+    pub fn start(archiver: Arc<Archiver>) -> std::io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_name("archive").build()?;
+        let ((stop, stopped), (running, ended)) = (oneshot::channel(), mpsc::channel());
+        let run = move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = archiver.run() => {}
+                    _ = stopped => {}
+                }
+            });
+            runtime.shutdown_background();
+            // The database is closed with its last user.
+            drop((archiver, running));
+        };
+        std::thread::Builder::new().name("archive".to_owned()).spawn(run)?;
+        Ok(Self { stop, ended: ended.into() })
+    }
+
+    pub fn end(self) {
+        drop(self.stop);
+        self.ended.into_inner().recv_timeout(END_TIME_MAX).ok();
+    }
+}
+
+/// If this member leads, waits until the archive has all that was applied. False if that takes too long. It does not
+/// touch the store, so it can run on another thread than the archiver.
+pub async fn flush(tap: &ArchiveTap) -> bool {
+    let (Some(archiver), status) = (tap.archiver.get(), tap.status()) else { return true };
+    let is_troubled = status.failure.is_some() || status.lag >= LAG_MAX;
+    let time_max = if is_troubled { TROUBLED_FLUSH_TIME_MAX } else { FLUSH_TIME_MAX };
+    tokio::time::timeout(time_max, archiver.flush()).await.is_ok()
+}
+
+struct ArchivedMember {
+    /// Weak, because the core owns the archiver.
+    core: Weak<Core>,
+    backend: Arc<LmdbBackend>,
+    reader: Reader,
+    /// The location, for the log.
+    archive: String,
+    failure_lines: RepeatLimit,
+    routine_lines: RepeatLimit,
+}
+
+impl Member for ArchivedMember {
+    fn leading_term(&self) -> Option<u64> {
+        self.core.upgrade().filter(|core| core.leader() == core.config.member_id).map(|core| core.term())
+    }
+
+    fn read_index(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async {
+            let (sender, confirmed) = oneshot::channel();
+            self.core.upgrade()?.read(Waiter::Read(sender));
+            confirmed.await.ok()?.ok()?;
+            Some(self.reader.applied_index())
+        })
+    }
+
+    fn backend(&self) -> &dyn Backend {
+        &*self.backend
+    }
+
+    fn request_commit(&self) {
+        if let Some(core) = self.core.upgrade() {
+            core.backend.request_commit();
+        }
+    }
+
+    fn reader(&self) -> Reader {
+        self.reader.clone()
+    }
+
+    fn now(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn random(&self) -> u64 {
+        RandomState::new().hash_one(SystemTime::now())
+    }
+
+    fn report(&self, event: Event) {
+        let Some(core) = self.core.upgrade() else { return };
+        let (archive, reason, now) = (&self.archive, event.to_string(), unix_now());
+        let incidents = &core.records.outlook.incidents;
+        match event {
+            Event::Failed { reason: error } => {
+                incidents.lock().add_refusals(incident::Kind::ArchiveFailure, now, 1, &error);
+                self.failure_lines.report(|repeated| {
+                    tracing::warn!(
+                        archive,
+                        error,
+                        repeated,
+                        "cannot use the archive; writes continue, and it is tried again"
+                    );
+                });
+            }
+            Event::Began { timeline, beginning: Beginning::Gap { .. } } => {
+                core.metrics.archive_gaps_total.increment();
+                incidents.lock().add(incident::Kind::ArchiveGap, (now, now), &reason);
+                tracing::warn!(
+                    archive,
+                    timeline,
+                    reason,
+                    "the archive continues after a gap, to which no restore is possible"
+                );
+            }
+            Event::Began { timeline, .. } if event.is_warning() => {
+                let hint = "expected after a restore by etcdutl; otherwise check whether the data directory is a copy";
+                tracing::warn!(archive, timeline, reason, hint, "began a new timeline in the archive");
+            }
+            Event::Began { timeline, .. } => {
+                tracing::info!(archive, timeline, reason, "began a new timeline in the archive")
+            }
+            _ => self.routine_lines.report(|repeated| tracing::info!(archive, repeated, "{reason}")),
+        }
+    }
+}
