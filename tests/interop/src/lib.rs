@@ -14,6 +14,7 @@
 //! | `KVORUM_MIXED_OPERATIONS`, `KVORUM_MIXED_SEED` | number of operations on a mixed cluster, and the seed | 1,500, 1 |
 //! | `KVORUM_FULL_SPEED_SECONDS`, `KVORUM_FULL_SPEED_SEED` | how long a mixed cluster runs at full speed, and the seed of its leader changes | two rounds, 1 |
 //! | `KVORUM_FORGET_ROUNDS`, `KVORUM_FORGET_SEED` | how often the disk loses unsynced writes, and the seed | 50, 1 |
+//! | `KVORUM_ARCHIVE_ROUNDS`, `KVORUM_ARCHIVE_SEED` | how often a cluster is destroyed and restored from its archive, and the first seed | 4, 1 |
 //! | `KVORUM_CAUSE_REPEATS` | how often each cause is planted that `kvorumctl why` must name | 1 |
 //! | `KVORUM_FAULT_SECONDS`, `KVORUM_FAULT_SEED` | how long faults are injected into clusters, and the seed | by profile |
 //!

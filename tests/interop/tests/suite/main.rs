@@ -34,6 +34,7 @@ mod kvorumctl;
 mod walks;
 
 // What operators do, and what happens to them.
+mod archive;
 mod book;
 mod causes;
 mod diagnosis;

@@ -1,0 +1,101 @@
+//! Members with `--archive`, and what `kvorumutl` restores from it.
+
+mod disasters;
+mod histories;
+mod load;
+mod troubles;
+
+use std::path::Path;
+use std::process::Command;
+
+use kvorum_api::etcdserverpb as pb;
+use kvorum_api::mvccpb::KeyValue;
+use kvorum_interop::http;
+use kvorum_testkit::client::whole_range;
+use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::wait::{eventually, until};
+use kvorum_testkit::{Client, Folder, run, tools};
+
+const NEW_TIMELINE: &str = "began a new timeline in the archive";
+
+/// The folder of an archive, behind a link that a test can break.
+struct Store(Folder);
+
+impl Store {
+    fn new() -> Store {
+        let store = Store(Folder::new());
+        std::fs::create_dir(store.0.join("volume")).expect("a folder");
+        store.set_reachable(true);
+        store
+    }
+
+    fn set_reachable(&self, is_reachable: bool) {
+        std::os::unix::fs::symlink(if is_reachable { "volume" } else { "missing" }, self.0.join("next"))
+            .expect("a link");
+        std::fs::rename(self.0.join("next"), self.0.join("mount")).expect("the link is replaced");
+    }
+
+    fn flag(&self) -> String {
+        format!("--archive={}", self.0.file("mount/archive"))
+    }
+
+    /// A member without an archive, restored to the latest point with its revisions and history as they were.
+    fn restore(&self, flags: &[&str]) -> Member {
+        let mut member = Member::prepare(&tools::kvorum(), &[]);
+        let mut restore = Command::new(tools::kvorumutl());
+        restore.args(["snapshot", "restore", "--at=latest", "--keep-revisions", &self.flag()]).args(flags);
+        tools::run(restore.arg("--data-dir").arg(member.folder().join("data"))).expect("the archive is restored");
+        member.restart().expect("the restored member starts");
+        member
+    }
+
+    async fn assert_restores(&self, flags: &[&str], expected: &Member) {
+        let restored = self.restore(flags);
+        assert_eq!(keys(&restored.client(), 0).await, keys(&expected.client(), 0).await);
+    }
+}
+
+fn start(flags: &[&str]) -> Member {
+    Member::start(&tools::kvorum(), flags).expect("the member starts")
+}
+
+async fn start_three(flags: &[&str]) -> Cluster {
+    Cluster::bootstrap(&[&Program::new("member", &tools::kvorum()); 3], flags).await
+}
+
+fn metric(member: &Member, series: &str) -> i64 {
+    let (_, page) = http::get(member.url(), "/metrics");
+    let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse::<f64>().ok());
+    value.unwrap_or_else(|| panic!("no metric {series}")) as i64
+}
+
+fn archived(member: &Member) -> i64 {
+    metric(member, "kvorum_archive_revision")
+}
+
+/// Puts a key, and waits until this member knows that the archive has it.
+async fn put_and_archive(member: &Member, key: &str) {
+    let revision = put(member, key).await;
+    eventually(|| archived(member) >= revision).await;
+}
+
+async fn put(member: &Member, key: &str) -> i64 {
+    let request = kvorum_testkit::client::put(key, "value");
+    until(async || member.client().try_put(request.clone()).await).await.expect("a put succeeds")
+}
+
+/// The current revision, and all keys at `revision`.
+async fn keys(client: &Client, revision: i64) -> (i64, Vec<KeyValue>) {
+    let read = until(async || client.kv().range(whole_range()).await).await.expect("the member answers").into_inner();
+    let at = client.kv().range(pb::RangeRequest { revision, ..whole_range() }).await.expect("the revision exists");
+    (read.header.expect("a header").revision, at.into_inner().kvs)
+}
+
+/// How many timelines these members have begun since their first start.
+fn timelines(members: &[Member]) -> usize {
+    members.iter().map(|member| member.log().matches(NEW_TIMELINE).count()).sum()
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    tools::run(Command::new("cp").arg("-R").args([from, to])).expect("the folder is copied");
+}
