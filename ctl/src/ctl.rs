@@ -29,7 +29,6 @@ mod move_leader;
 mod options;
 mod output;
 mod page;
-mod progress;
 mod put;
 mod role;
 mod session;

@@ -7,6 +7,7 @@
 pub mod command;
 pub mod ctl;
 pub mod print;
+mod progress;
 pub mod utl;
 
 use std::os::unix::ffi::OsStringExt as _;

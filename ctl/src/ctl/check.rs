@@ -11,11 +11,11 @@ use kvorum_client::{Client, Header as _};
 
 use super::global::Settings;
 use super::output::print_bytes;
-use super::progress::Progress;
 use super::session::error_text;
 use super::{page, session};
 use crate::command::{Action, Command, EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INVALID_INPUT};
 use crate::command::{Failure, Flag, Parsed};
+use crate::progress::Progress;
 use kvorum_base::golang;
 use kvorum_base::random::mix;
 

@@ -12,10 +12,10 @@ use kvorum_client::{Client, Error, ErrorKind};
 use super::endpoint::client_at;
 use super::global::Settings;
 use super::output::print_bytes;
-use super::progress::Progress;
 use super::session;
 use super::session::{error_text, failure, failure_saying, status_text};
 use crate::command::{Action, Command, EXIT_INTERRUPTED, Failure, Parsed};
+use crate::progress::Progress;
 use kvorum_base::{golang, units};
 
 /// A snapshot contains every key and the password hashes, so only its owner may read it.
