@@ -8,6 +8,7 @@ pub mod command;
 pub mod ctl;
 pub mod print;
 mod progress;
+mod runtime;
 pub mod utl;
 
 use std::os::unix::ffi::OsStringExt as _;

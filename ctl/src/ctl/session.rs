@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use kvorum_client::{Client, Error, ErrorKind};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::global::Settings;
 use super::hints;
 use super::output::Printer;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure, Parsed};
+pub use crate::runtime::{block_on, interrupted, terminated};
 
 /// What [`run`] passes to a command.
 pub struct Session {
@@ -39,46 +39,6 @@ pub fn run(parsed: &Parsed, work: impl AsyncFnOnce(Session) -> Result<(), Failur
 pub async fn log_in(client: &Client, dial_timeout: Duration) -> Result<(), Failure> {
     let connection = client.connection().with_timeout(dial_timeout);
     connection.log_in().await.map_err(|error| failure(EXIT_BAD_CONNECTION, &error))
-}
-
-/// Runs a future to completion, without waiting for its background tasks.
-///
-/// # Errors
-/// Those of the future.
-pub fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(EXIT_ERROR, format!("no runtime: {error}")))?;
-    let outcome = runtime.block_on(work);
-    // Do not wait for threads, because one may be blocked on standard input.
-    runtime.shutdown_background();
-    outcome
-}
-
-/// Returns a future that completes on SIGINT or SIGTERM. From now on, these signals do not end the process.
-///
-/// # Errors
-/// When the signal handlers cannot be installed.
-pub fn interrupted() -> Result<impl Future<Output = ()>, Failure> {
-    let listen = |kind| signal(kind).map_err(|error| Failure::new(EXIT_ERROR, error.to_string()));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-/// Returns a future that completes on SIGTERM, even if it arrives before the future is polled.
-///
-/// # Errors
-/// When the signal handler cannot be installed.
-pub fn terminated() -> Result<impl Future<Output = ()>, Failure> {
-    let terminate = signal(SignalKind::terminate()).map_err(|error| Failure::new(EXIT_ERROR, error.to_string()));
-    let mut terminate = terminate?;
-    Ok(async move {
-        terminate.recv().await;
-    })
 }
 
 const DEADLINE: &str = "context deadline exceeded";
