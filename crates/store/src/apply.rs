@@ -16,10 +16,12 @@ use kvorum_api::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetReq
 
 use crate::auth::{Access, AuthState, Caller, TokenChange};
 use crate::backend::{Bucket, CommitBatch, Operation};
+use crate::changes::Change;
 use crate::check;
 use crate::error::{ApplyError, ApplyFailure, ReadError};
 use crate::event::EventBatch;
 use crate::keyspace::{alarm as alarm_record, cluster, lease as lease_record, members, meta};
+use crate::kv::bulk::BulkLimits;
 use crate::kv::compaction::{CompactionStep, Compactions, HashJob};
 use crate::kv::pending::{EntryReads, PendingReply};
 use crate::kv::txn::{RequestError, check_put, check_range, prepare};
@@ -131,17 +133,20 @@ pub struct Writer {
     pub(crate) pauses: Pauses,
     /// An entry failed and may have made only part of its changes. They must not become durable.
     pub(crate) has_failed: bool,
+    /// `None` unless [`Self::record_changes`] was called.
+    pub(crate) changes: Option<Vec<Change>>,
 }
 
 /// When a large entry pauses to let other threads use the locks.
 pub(crate) struct Pauses {
     pub(crate) slice_keys: usize,
     pub(crate) pause: Box<dyn FnMut() + Send>,
+    pub(crate) bulk: BulkLimits,
 }
 
 impl Default for Pauses {
     fn default() -> Self {
-        Self { slice_keys: SLICE_KEYS, pause: Box::new(|| {}) }
+        Self { slice_keys: SLICE_KEYS, pause: Box::new(|| {}), bulk: BulkLimits::default() }
     }
 }
 
@@ -149,7 +154,12 @@ impl Writer {
     /// Calls `pause` each time an entry has changed `keys` keys, while no lock is held. Readers then continue at the
     /// last complete revision and see nothing of the entry.
     pub fn pause_every(&mut self, keys: usize, pause: Box<dyn FnMut() + Send>) {
-        self.pauses = Pauses { slice_keys: keys.max(1), pause };
+        (self.pauses.slice_keys, self.pauses.pause) = (keys.max(1), pause);
+    }
+
+    /// Changes when entries delete in bulk, so that tests reach that path with few keys. Members may differ in this.
+    pub fn set_bulk_limits(&mut self, limits: BulkLimits) {
+        self.pauses.bulk = BulkLimits { step_keys: limits.step_keys.max(1), ..limits };
     }
 
     /// Applies one entry. The outer error stops the member; the inner one is etcd's answer to the client.
@@ -161,6 +171,7 @@ impl Writer {
         effects: &mut Effects,
     ) -> Result<Result<Applied, ApplyError>, ApplyFailure> {
         assert!(!self.has_failed, "no entry may be applied after one that failed");
+        let first = self.uncommitted.operations.len();
         let mut reads = EntryReads::new(reply_to);
         let result = match self.dispatch(position, request, &mut reads, effects) {
             Ok(reply) if reads.deferred.is_empty() => {
@@ -177,13 +188,13 @@ impl Writer {
                 return Err(ApplyFailure { index: position.index, field, reason: error.to_string() });
             }
         };
-        self.advance(position);
+        self.advance(position, first);
         Ok(result)
     }
 
     /// Applies the empty entry with which a leader starts its term.
     pub fn apply_empty(&mut self, position: Position) {
-        self.advance(position);
+        self.advance(position, self.uncommitted.operations.len());
     }
 
     /// The store's revision; 1 when nothing was ever written.
@@ -209,6 +220,7 @@ impl Writer {
         change: MemberChange,
         conf_state_json: Vec<u8>,
     ) -> Result<(), ApplyError> {
+        let first = self.uncommitted.operations.len();
         let checked = self.check_member_change(&change);
         if checked.is_ok() {
             let id = change.id();
@@ -223,7 +235,7 @@ impl Writer {
             *self.shared.membership.write() = Arc::new(membership);
             self.set(Bucket::Meta, meta::CONF_STATE.into(), Some(conf_state_json.into()));
         }
-        self.advance(position);
+        self.advance(position, first);
         checked
     }
 
@@ -239,15 +251,17 @@ impl Writer {
             }
         }
         self.taken = self.applied;
-        let batch = CommitBatch {
-            sequence: self.uncommitted.sequence,
-            operations: std::mem::take(&mut self.uncommitted.operations),
-        };
+        let batch = CommitBatch { sequence: self.uncommitted.sequence, operations: self.uncommitted.take() };
         self.uncommitted.sequence += 1;
         Some(batch)
     }
 
-    /// Number of operations in the next commit so far.
+    /// About the bytes of keys and values in the next commit so far.
+    pub fn pending_bytes(&self) -> usize {
+        self.uncommitted.bytes
+    }
+
+    /// Number of operations in the next commit so far. One operation holds thousands of tombstones of a bulk deletion.
     pub fn pending_operations(&self) -> usize {
         self.uncommitted.operations.len()
     }
@@ -295,7 +309,8 @@ impl Writer {
         self.applied
     }
 
-    fn advance(&mut self, position: Position) {
+    /// Completes an entry, whose operations start at position `first` of the uncommitted ones.
+    fn advance(&mut self, position: Position, first: usize) {
         assert!(
             position.index > self.applied.index,
             "entry {} was applied after entry {}",
@@ -304,6 +319,7 @@ impl Writer {
         );
         self.applied = position;
         self.shared.publish_applied_index(position.index);
+        self.record_entry(first);
     }
 
     fn dispatch(
@@ -630,7 +646,7 @@ impl Writer {
     pub(crate) fn set(&mut self, bucket: Bucket, key: Box<[u8]>, value: Option<Box<[u8]>>) {
         let sequence = self.uncommitted.sequence;
         self.shared.records.write().set(bucket, key.clone(), value.clone(), sequence);
-        self.uncommitted.operations.push(match value {
+        self.uncommitted.push(match value {
             Some(value) => Operation::Put { bucket, key, value },
             None => Operation::Delete { bucket, key },
         });
