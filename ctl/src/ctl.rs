@@ -4,6 +4,7 @@
 //! flags and their environment variables only through [`global::Settings`].
 
 mod alarm;
+mod archive;
 mod auth;
 mod check;
 mod child;
@@ -86,6 +87,7 @@ pub static PROGRAM: Program = Program {
             why::COMMAND,
             top::COMMAND,
             console::COMMAND,
+            archive::COMMAND,
         ]),
         ..Command::EMPTY
     },
@@ -94,12 +96,12 @@ pub static PROGRAM: Program = Program {
         ("When something is slow or wrong:", &["why", "top", "console"]),
         ("Keys:", &["put", "get", "watch", "del", "txn", "lease"]),
         ("Cluster:", &["member", "endpoint", "move-leader", "alarm", "compaction", "defrag", "downgrade"]),
-        ("Backups and copies:", &["snapshot", "make-mirror"]),
+        ("Backups and copies:", &["snapshot", "archive", "make-mirror"]),
         ("Users and permissions:", &["auth", "user", "role"]),
         ("Locks and elections:", &["lock", "elect"]),
         ("Other:", &["check", "completion", "options", "version"]),
     ],
     common_flags: global::COMMON_FLAGS,
     footer: "Use \"kvorumctl options\" for the flags that every command accepts, such as --endpoints and --user.",
-    own_commands: &["why", "top", "console"],
+    own_commands: &["why", "top", "console", "archive"],
 };

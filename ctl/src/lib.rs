@@ -4,6 +4,7 @@
 //! [`command`] parses command lines and writes help, [`print`](mod@print) writes tables. [`ctl`] has the commands of
 //! `kvorumctl`, which asks a cluster, and [`utl`] those of `kvorumutl`, which works on the files of a stopped member.
 
+mod archive;
 pub mod command;
 pub mod ctl;
 pub mod print;

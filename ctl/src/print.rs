@@ -1,4 +1,17 @@
-//! Tables, formatted as etcd's tools print them.
+//! Standard output, and tables formatted as etcd's tools print them.
+
+use std::io::Write as _;
+
+use crate::command::{EXIT_IO, Failure};
+
+/// Writes to standard output and flushes it.
+///
+/// # Errors
+/// When standard output is closed; the failure has no message.
+pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
+    let mut output = std::io::stdout().lock();
+    output.write_all(bytes).and_then(|()| output.flush()).map_err(|_| Failure::silent(EXIT_IO))
+}
 
 /// A table for `-w table`: headers centred, in capitals and with spaces for underscores; cells right-aligned.
 pub fn table(headers: &[&str], rows: &[Vec<String>]) -> String {

@@ -1,10 +1,14 @@
-//! A progress bar on standard error, which is erased at the end. If standard error is not a terminal, nothing is written.
+//! A progress bar on standard error, which is erased at the end. If standard error is not a terminal, nothing is
+//! written, or a line now and then.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 /// The shortest time between two updates of the bar.
 const DRAW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time between two lines where there is no terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 const BAR_CELLS: u64 = 40;
 
@@ -14,11 +18,18 @@ pub struct Progress {
     /// Formats a count, for example as bytes.
     format_count: fn(u64) -> String,
     last_drawn: Option<Instant>,
+    next_line: Option<Instant>,
 }
 
 impl Progress {
     pub fn new(format_count: fn(u64) -> String) -> Self {
-        Self { is_shown: std::io::stderr().is_terminal(), format_count, last_drawn: None }
+        Self { is_shown: std::io::stderr().is_terminal(), format_count, last_drawn: None, next_line: None }
+    }
+
+    /// For a command that may run for minutes in a job, whose log is all that the operator sees.
+    pub fn with_lines(mut self) -> Self {
+        self.next_line = (!self.is_shown).then(|| Instant::now() + LINE_INTERVAL);
+        self
     }
 
     pub fn set(&mut self, done: u64, total: u64) {
@@ -27,6 +38,9 @@ impl Progress {
             self.last_drawn = Some(Instant::now());
             // The command must not fail because of its progress bar.
             let _ = write!(std::io::stderr(), "\r{}\x1b[K", line(done, total, self.format_count));
+        } else if self.next_line.is_some_and(|due| Instant::now() >= due) {
+            self.next_line = Some(Instant::now() + LINE_INTERVAL);
+            let _ = writeln!(std::io::stderr(), "{}", line(done, total, self.format_count));
         }
     }
 }

@@ -1,10 +1,14 @@
 //! The commands of `kvorumutl`.
 
+mod archive;
 mod directory;
 mod file_backend;
 mod hashkv;
+mod new_member;
 mod restore;
+mod restore_archive;
 mod snapshot;
+mod unfinished;
 
 use std::fmt::Display;
 use std::fs::{File, FileType};
@@ -48,9 +52,16 @@ pub static PROGRAM: Program = Program {
                         about: "Make a new data directory from a backup",
                         long: "Make a new data directory from a backup of Kvorum or etcd. Its member belongs to a new cluster. For\n\
                                a cluster of several members, run this once for each, with the same file and --initial-cluster\n\
-                               and its own --name, --initial-advertise-peer-urls and --data-dir.",
+                               and its own --name, --initial-advertise-peer-urls and --data-dir.\n\n\
+                               With --archive and --at in place of the file, it restores any moment of a continuous backup. It then\n\
+                               raises the revision above all in the archive and marks history as compacted, so that watchers begin\n\
+                               again, and prints the arguments that give the other members the same data.",
                         examples: &[
                             ("A single member", "kvorumutl snapshot restore backup.db --data-dir new-data"),
+                            (
+                                "From an archive, as it was ten minutes ago",
+                                "kvorumutl snapshot restore --archive /mnt/archive --at -10m --data-dir new-data",
+                            ),
                             (
                                 "The first of two members, a",
                                 "kvorumutl snapshot restore backup.db --data-dir a-data --name a \\\n  \
@@ -80,6 +91,7 @@ pub static PROGRAM: Program = Program {
                 ]),
                 ..Command::EMPTY
             },
+            archive::COMMAND,
             Command {
                 name: "defrag",
                 about: "Shrink the database file of a stopped member",
@@ -132,7 +144,7 @@ pub static PROGRAM: Program = Program {
     groups: &[],
     common_flags: &[],
     footer: "",
-    own_commands: &[],
+    own_commands: &["archive"],
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,6 +163,14 @@ fn output_format(parsed: &Parsed) -> Result<OutputFormat, Failure> {
         "fields" => Ok(OutputFormat::Fields),
         "protobuf" => Err(Failure::new(EXIT_BAD_FEATURE, "protobuf not supported as output format")),
         _ => Err(Failure::new(EXIT_BAD_FEATURE, "unsupported output format")),
+    }
+}
+
+/// For commands that have text for people and JSON for scripts.
+fn is_json(parsed: &Parsed) -> Result<bool, Failure> {
+    match output_format(parsed)? {
+        OutputFormat::Fields => Err(Failure::new(EXIT_BAD_FEATURE, "fields not supported as output format")),
+        format => Ok(format == OutputFormat::Json),
     }
 }
 

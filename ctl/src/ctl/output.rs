@@ -1,12 +1,11 @@
 //! Output formats. Each type of response implements [`Answer`], which has a method for each format. [`Printer`] calls the
 //! method for the format that `--write-out` selects.
 
-use std::io::Write as _;
-
 use kvorum_client::response::ResponseHeader;
 use kvorum_client::{KeyValue, MemberId};
 
-use crate::command::{EXIT_BAD_FEATURE, EXIT_IO, Failure};
+use crate::command::{EXIT_BAD_FEATURE, Failure};
+pub use crate::print::print_bytes;
 use kvorum_base::golang;
 
 /// `--write-out`.
@@ -109,15 +108,6 @@ impl Printer {
     pub fn print(&self, answer: &dyn Answer) -> Result<(), Failure> {
         print_bytes(&self.render(answer)?)
     }
-}
-
-/// Writes to standard output and flushes it.
-///
-/// # Errors
-/// When standard output is closed; the failure has no message.
-pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
-    let mut output = std::io::stdout().lock();
-    output.write_all(bytes).and_then(|()| output.flush()).map_err(|_| Failure::silent(EXIT_IO))
 }
 
 /// Lines of output. They are bytes, because keys and values need not be UTF-8.

@@ -1,47 +1,26 @@
-//! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd, or from the database
-//! of a stopped member.
-//!
-//! It verifies the snapshot, builds the new directory under a temporary name, and renames it at the end, followed by the log
-//! directory if that is separate. So a member cannot start on an incomplete restore. It never removes or overwrites the
-//! operator's files.
+//! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd, which it verifies, or
+//! from the database of a stopped member. With `--archive`, [`restore_archive`] takes over.
 
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::path::Path;
 
-use kvorum_api::raftpb::ConfState;
-use kvorum_base::{golang, ids, urls};
-use kvorum_cluster::addresses::SystemResolver;
-use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
+use kvorum_archive::Origin;
+use kvorum_base::golang;
 use kvorum_disk::bolt::{BoltError, snapshot};
 use kvorum_disk::database_file::{self, DatabaseFile, DatabaseFileError};
-use kvorum_disk::directory::{MemberPaths, StagedMember, is_vacant};
+use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::lmdb::{ExchangeError, LmdbOptions, import};
-use kvorum_disk::wal::WalSnapshot;
-use kvorum_disk::{
-    FileSystem, Generation, HardState, RealFileSystem, SnapDirectory, SnapshotFile, Wal, WalMetadata, WalOptions,
-    create_durable_directories,
-};
-use kvorum_node::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
-use kvorum_node::conf_state;
-use kvorum_store::keyspace::{members, meta};
-use kvorum_store::{Bucket, CommitBatch, Member, Membership, Operation, Revision, membership_v2_json};
+use kvorum_disk::{Generation, RealFileSystem};
+use kvorum_store::{Bucket, CommitBatch, Revision};
 
+use super::new_member::{
+    self, CLUSTER_TOKEN, DATA_DIRECTORY, INITIAL_CLUSTER, NAME, NewMember, PEER_URLS, WAL_DIRECTORY,
+};
+use super::restore_archive::{self, KEEP_REVISIONS, TO_SNAPSHOT};
 use super::{log_info, refuse_pipe, to_failure};
+use crate::archive::{ARCHIVE, AT, IDENTITY, INSTANCE_CREDENTIALS, TIMELINE};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Flag, Parsed};
 
-pub(super) const DATA_DIRECTORY: Flag = Flag::text("data-dir", "new data directory to write; without it, <name>.etcd");
-const WAL_DIRECTORY: Flag = Flag::text("wal-dir", "new log directory to write; without it, below --data-dir");
-const INITIAL_CLUSTER: Flag =
-    Flag::text("initial-cluster", "all members of the new cluster, name=peer URL, separated by commas")
-        .or("default=http://localhost:2380");
-const CLUSTER_TOKEN: Flag =
-    Flag::text("initial-cluster-token", "name of the new cluster; the same for all its members").or("etcd-cluster");
-const PEER_URLS: Flag =
-    Flag::text("initial-advertise-peer-urls", "this member's peer URLs, as in --initial-cluster, separated by commas")
-        .or("http://localhost:2380");
-const NAME: Flag = Flag::text("name", "name of this member, as in --initial-cluster").or("default");
 const SKIP_HASH: Flag =
     Flag::switch("skip-hash-check", "do not verify the checksum; needed for a file copied from a data directory");
 const MAP_SIZE: Flag =
@@ -64,9 +43,23 @@ pub(super) const FLAGS: &[Flag] = &[
     MAP_SIZE,
     BUMP_REVISION,
     MARK_COMPACTED,
+    ARCHIVE,
+    AT,
+    TIMELINE,
+    IDENTITY,
+    INSTANCE_CREDENTIALS,
+    KEEP_REVISIONS,
+    TO_SNAPSHOT,
 ];
 
 pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
+    if parsed.is_given(&ARCHIVE) {
+        return restore_archive::restore(parsed, chosen_bump(parsed)?);
+    }
+    let for_archives = [AT, TIMELINE, IDENTITY, INSTANCE_CREDENTIALS, KEEP_REVISIONS, TO_SNAPSHOT];
+    if let Some(flag) = for_archives.iter().find(|flag| parsed.is_given(flag)) {
+        return Err(Failure::usage(format!("--{} needs --archive", flag.name)));
+    }
     let [file] = &parsed.operands[..] else {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "snapshot restore requires exactly one argument"));
     };
@@ -75,241 +68,87 @@ pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
     if (bump > 0) != mark_compacted {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "--mark-compacted required if --revision-bump > 0"));
     }
-    let name = parsed.value(&NAME);
-    let data = match parsed.value(&DATA_DIRECTORY) {
-        "" => PathBuf::from(format!("{name}.etcd")),
-        path => PathBuf::from(path),
-    };
-    let wal = Some(parsed.value(&WAL_DIRECTORY)).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let initial_members = initial_members(parsed)?;
-    let request = Restore {
-        file: Path::new(file.os_text()),
-        skip_hash: parsed.is_set(&SKIP_HASH),
-        bump,
-        name,
-        initial_members,
-        data: &data,
-        wal: wal.as_deref(),
-    };
-    let paths = MemberPaths::new(&data, wal.as_deref());
+    let member = NewMember::read(parsed)?;
     let fields = [
         ("path", file.to_string()),
-        ("wal-dir", paths.wal.display().to_string()),
-        ("data-dir", data.display().to_string()),
+        ("wal-dir", member.paths().wal.display().to_string()),
+        ("data-dir", member.data.display().to_string()),
     ];
-    request.check_targets()?;
-    refuse_pipe(request.file)?;
+    let file = Path::new(file.os_text());
+    refuse_pipe(file)?;
     log_info("restoring snapshot", &fields);
-    request.run()?;
-    request.log_members();
+    let database = open_snapshot(file, parsed.is_set(&SKIP_HASH))?;
+    let staged = member.stage()?;
+    build(&member, &database, bump, staged.paths())?;
+    staged.finish().map_err(|error| to_failure(&error))?;
+    member.log_members();
     log_info("restored snapshot", &fields);
     Ok(String::new())
 }
 
-/// The members that the flags name, checked like those of a new cluster.
-fn initial_members(parsed: &Parsed) -> Result<Vec<Member>, Failure> {
-    let advertised = urls::parse_list(parsed.value(&PEER_URLS)).map_err(|error| to_failure(&error))?;
-    let cluster = InitialCluster {
-        name: parsed.value(&NAME).to_owned(),
-        data_dir: PathBuf::new(),
-        state: ClusterState::New,
-        members: parsed.value(&INITIAL_CLUSTER).to_owned(),
-        token: parsed.value(&CLUSTER_TOKEN).to_owned(),
-        advertised_peer_urls: advertised,
-        max_learners: 1,
-        // Unused: no other member is asked.
-        request_timeout: Duration::ZERO,
-    };
-    bootstrap::configured_members(&cluster, &SystemResolver)
-        .map(|configured| configured.members)
-        .map_err(|error| to_failure(&error))
+/// What to add to the revision of an archive's point, if the flags say so. A raised revision is always marked as compacted.
+fn chosen_bump(parsed: &Parsed) -> Result<Option<u64>, Failure> {
+    let bump = parsed.is_given(&BUMP_REVISION).then(|| parsed.count(&BUMP_REVISION));
+    let marks = parsed.is_set(&MARK_COMPACTED);
+    let keeps = parsed.is_set(&KEEP_REVISIONS) || bump == Some(0) || (parsed.is_given(&MARK_COMPACTED) && !marks);
+    if keeps && (marks || bump > Some(0)) {
+        let text = "use either --keep-revisions, or --bump-revision above 0, which also marks history as compacted";
+        return Err(Failure::usage(text));
+    }
+    Ok(if keeps { Some(0) } else { bump })
 }
 
-struct Restore<'a> {
-    file: &'a Path,
-    skip_hash: bool,
-    /// How much to add to the revision, which is then marked as compacted; 0 keeps the revision.
-    bump: u64,
-    name: &'a str,
-    /// Sorted by id.
-    initial_members: Vec<Member>,
-    data: &'a Path,
-    wal: Option<&'a Path>,
-}
-
-impl Restore<'_> {
-    fn check_targets(&self) -> Result<(), Failure> {
-        let wal = MemberPaths::new(self.data, self.wal).wal;
-        let data_in_use = || format!("data-dir {:?} not empty or could not be read", self.data.display().to_string());
-        let log_in_use =
-            || self.wal.map_or_else(data_in_use, |wal| format!("wal-dir {:?} exists", wal.display().to_string()));
-        for (path, other, message) in [(self.data, &*wal, data_in_use()), (&wal, self.data, log_in_use())] {
-            let detail = match is_vacant(path, Some(other)) {
-                Ok(true) => continue,
-                Ok(false) => format!(
-                    "A restore removes nothing. Move the contents of {} away, or name another directory.",
-                    path.display()
-                ),
-                Err(error) => error.to_string(),
-            };
-            return Err(Failure { detail, ..Failure::new(EXIT_ERROR, message) });
+/// The first line of each error is etcdutl's.
+fn open_snapshot(file: &Path, skip_hash: bool) -> Result<DatabaseFile, Failure> {
+    let file = database_file::locate(file).map_err(|error| to_failure(&error))?;
+    let path = file.display();
+    let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
+    let length = std::fs::metadata(&file).map_err(failed)?.len();
+    database_file::refuse_packed(&file).map_err(|error| to_failure(&error))?;
+    if !skip_hash {
+        if !snapshot::has_digest(length) {
+            let detail =
+                format!("{path} is cut off, or is no backup. For the database of a member, add --skip-hash-check.");
+            return Err(Failure { detail, ..to_failure("snapshot missing hash but --skip-hash-check=false") });
         }
-        Ok(())
-    }
-
-    /// One line for each member, with the fields that etcd logs when it adds one.
-    fn log_members(&self) {
-        let ids: Vec<u64> = self.initial_members.iter().map(|member| member.id).collect();
-        for member in &self.initial_members {
-            let fields = [
-                ("cluster-id", ids::to_hex(ids::cluster_id(&ids)).into()),
-                // As in etcdutl, which knows no local member here.
-                ("local-member-id", "0".into()),
-                ("added-peer-id", ids::to_hex(member.id).into()),
-                ("added-peer-peer-urls", member.peer_urls.clone().into()),
-                ("added-peer-is-learner", false.into()),
-            ];
-            log_info::<serde_json::Value>("added member", &fields);
-        }
-    }
-
-    fn run(&self) -> Result<(), Failure> {
-        let database = self.open_snapshot()?;
-        let staged = StagedMember::begin(self.data, self.wal).map_err(|error| to_failure(&error))?;
-        self.build(&database, staged.paths())?;
-        staged.finish().map_err(|error| to_failure(&error))
-    }
-
-    /// The first line of each error is etcdutl's.
-    fn open_snapshot(&self) -> Result<DatabaseFile, Failure> {
-        let file = database_file::locate(self.file).map_err(|error| to_failure(&error))?;
-        let path = file.display();
-        let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
-        let length = std::fs::metadata(&file).map_err(failed)?.len();
-        database_file::refuse_packed(&file).map_err(|error| to_failure(&error))?;
-        if !self.skip_hash {
-            if !snapshot::has_digest(length) {
-                let detail =
-                    format!("{path} is cut off, or is no backup. For the database of a member, add --skip-hash-check.");
-                return Err(Failure { detail, ..to_failure("snapshot missing hash but --skip-hash-check=false") });
-            }
-            snapshot::verify_digest(&RealFileSystem, &file).map_err(|error| match error {
-                BoltError::Checksum { reason, .. } => Failure {
-                    detail: format!("{path} is damaged or cut off: take another snapshot."),
-                    ..to_failure(&reason)
-                },
-                error => to_failure(&error),
-            })?;
-        }
-        DatabaseFile::open(&file).map_err(|error| match error {
-            DatabaseFileError::Invalid(_) => Failure {
-                detail: "The file is no snapshot, or damaged or cut off: take another one.".to_owned(),
-                ..to_failure(&error)
+        snapshot::verify_digest(&RealFileSystem, &file).map_err(|error| match error {
+            BoltError::Checksum { reason, .. } => Failure {
+                detail: format!("{path} is damaged or cut off: take another snapshot."),
+                ..to_failure(&reason)
             },
             error => to_failure(&error),
-        })
-    }
-
-    fn build(&self, database: &DatabaseFile, paths: &MemberPaths) -> Result<(), Failure> {
-        create_durable_directories(&RealFileSystem, &paths.snapshots()).map_err(|error| to_failure(&error))?;
-        kvorum_disk::format::write_if_missing(&RealFileSystem, &paths.member).map_err(|error| to_failure(&error))?;
-        let generation = import(database.records(), &paths.backend(), LmdbOptions::default()).map_err(|error| {
-            let advice = match error {
-                ExchangeError::Backend(_) => "check the free space of the data directory",
-                _ => "take another snapshot",
-            };
-            Failure::new(EXIT_ERROR, format!("{error}. Nothing was restored: {advice}"))
         })?;
-        let operations = self.new_cluster_operations(&generation)?;
-        generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
-        drop(generation);
-        self.write_log(paths)
     }
+    DatabaseFile::open(&file).map_err(|error| match error {
+        DatabaseFileError::Invalid(_) => Failure {
+            detail: "The file is no snapshot, or damaged or cut off: take another one.".to_owned(),
+            ..to_failure(&error)
+        },
+        error => to_failure(&error),
+    })
+}
 
-    /// The writes that turn the database into that of a new cluster: members, position in the new log, revision.
-    fn new_cluster_operations(&self, generation: &Generation) -> Result<Vec<Operation>, Failure> {
-        let mut operations = Vec::new();
-        for bucket in [Bucket::Members, Bucket::MembersRemoved] {
-            let read = generation.read(&mut |transaction| {
-                transaction.scan(bucket, &[], None, &mut |key, _| {
-                    operations.push(Operation::Delete { bucket, key: key.into() });
-                    ControlFlow::Continue(())
-                })
-            });
-            read.map_err(|error| to_failure(&error))?;
-        }
-        let mut put = |bucket, key: &[u8], value: Box<[u8]>| {
-            operations.push(Operation::Put { bucket, key: key.into(), value });
+/// `bump` is added to the revision, which is then marked as compacted; 0 keeps the revision.
+fn build(member: &NewMember, database: &DatabaseFile, bump: u64, paths: &MemberPaths) -> Result<(), Failure> {
+    let generation = import(database.records(), &paths.backend(), LmdbOptions::default()).map_err(|error| {
+        let advice = match error {
+            ExchangeError::Backend(_) => "check the free space of the data directory",
+            _ => "take another snapshot",
         };
-        for member in &self.initial_members {
-            put(Bucket::Members, &members::key(member.id), members::value(member));
-        }
-        put(Bucket::Meta, meta::CONSISTENT_INDEX, meta::number(self.initial_members.len() as u64));
-        put(Bucket::Meta, meta::TERM, meta::number(BOOTSTRAP_TERM));
-        put(Bucket::Meta, meta::CONF_STATE, conf_state::to_json(&self.conf_state()).into());
-        if self.bump > 0 {
-            self.bump_revision(generation, &mut operations)?;
-        }
-        Ok(operations)
-    }
-
-    /// Like etcdutl, adds an empty revision and schedules a compaction at it.
-    fn bump_revision(&self, generation: &Generation, operations: &mut Vec<Operation>) -> Result<(), Failure> {
-        let latest = latest_revision(generation).map_err(|error| to_failure(&error))?;
-        let bumped = i64::try_from(self.bump).ok().and_then(|bump| latest.checked_add(bump)).ok_or_else(|| {
-            Failure::new(EXIT_BAD_ARGUMENTS, format!("--bump-revision {}: revisions do not reach so far", self.bump))
-        })?;
+        Failure::new(EXIT_ERROR, format!("{error}. Nothing was restored: {advice}"))
+    })?;
+    let latest = latest_revision(&generation).map_err(|error| to_failure(&error))?;
+    if bump > 0 {
+        let bumped = new_member::add_to_revision(latest, bump)?;
         log_info(
             "bumping latest revision",
             &[("latest-revision", latest.to_string()), ("new-latest-revision", bumped.to_string())],
         );
-        let value = Vec::new().into();
-        operations.push(Operation::AppendRevision { revision: Revision::new(bumped, 0), tombstone: false, value });
-        let (key, value) = (meta::SCHEDULED_COMPACTION.into(), meta::compaction(bumped));
-        operations.push(Operation::Put { bucket: Bucket::Meta, key, value });
+        let operations = new_member::raise_revision(bumped);
+        generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
         log_info("marking revision compacted", &[("revision", bumped.to_string())]);
-        Ok(())
     }
-
-    fn conf_state(&self) -> ConfState {
-        let voters = self.initial_members.iter().map(|member| member.id).collect();
-        ConfState { voters, auto_leave: Some(false), ..ConfState::default() }
-    }
-
-    /// Writes the log of a new cluster: the committed entries that add its members, and a snapshot after them.
-    fn write_log(&self, paths: &MemberPaths) -> Result<(), Failure> {
-        let ids: Vec<u64> = self.initial_members.iter().map(|member| member.id).collect();
-        let own = self.initial_members.iter().find(|member| member.name == self.name);
-        let own = own.expect("`configured_members` rejects a name that is not in the cluster").id;
-        let members: Vec<BootstrapMember> = self
-            .initial_members
-            .iter()
-            .map(|Member { id, name, peer_urls, .. }| BootstrapMember {
-                id: *id,
-                name: name.clone(),
-                peer_urls: peer_urls.clone(),
-            })
-            .collect();
-        let entries = bootstrap_entries(&members);
-        let (index, term) = (ids.len() as u64, BOOTSTRAP_TERM);
-        let metadata = WalMetadata { node_id: own, cluster_id: ids::cluster_id(&ids) };
-        let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
-        let mut log = Wal::create(Arc::clone(&file_system), &paths.wal, metadata, WalOptions::default())
-            .map_err(|error| to_failure(&error))?;
-        let hard_state = HardState { term, vote: ids[0], commit: index };
-        let written = log.append(&entries, Some(&hard_state)).and_then(|_| log.sync());
-        written.map_err(|error| to_failure(&error))?;
-        let members_by_id = self.initial_members.iter().map(|member| (member.id, member.clone())).collect();
-        let membership = Membership { members: members_by_id, ..Membership::default() };
-        let snap = SnapDirectory::open(file_system, &paths.snapshots()).map_err(|error| to_failure(&error))?;
-        let conf_state = self.conf_state();
-        let data = membership_v2_json(&membership).into();
-        snap.save(&SnapshotFile { index, term, conf_state: conf_state.clone(), data })
-            .map_err(|error| to_failure(&error))?;
-        log.save_snapshot(&WalSnapshot { index, term, conf_state: Some(conf_state) })
-            .map_err(|error| to_failure(&error))?;
-        Ok(())
-    }
+    member.complete(generation, paths, Origin::Restored { timeline: None, revision: latest })
 }
 
 /// The latest main revision; 0 if there is none.

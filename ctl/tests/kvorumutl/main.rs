@@ -1,6 +1,7 @@
 //! Runs `kvorumutl` on data directories and snapshots, beside etcd's programs where they are installed.
 
 mod accounts;
+mod archive;
 mod bad_files;
 mod crashes;
 mod data_format;

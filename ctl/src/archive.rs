@@ -1,0 +1,227 @@
+//! What the commands of both tools that read an archive share: flags, the choice of a point, and errors that say which
+//! arguments to use instead. The format is in `kvorum-archive`.
+
+pub mod when;
+
+use std::time::SystemTime;
+
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+use kvorum_archive::encryption::{self, Identities, Recipients};
+use kvorum_archive::location::{Access, Location};
+use kvorum_archive::{Archive, At, Error, Fault, ObjectError, Point, Timeline};
+use kvorum_base::{golang, ids};
+use serde_json::{Value, json};
+
+use crate::command::{EXIT_ERROR, EXIT_INVALID_INPUT, Failure, Flag, Parsed};
+use when::When;
+
+pub const ARCHIVE: Flag = Flag::text("archive", "the folder or URL that the members have in their --archive");
+pub const IDENTITY: Flag = Flag {
+    value: Some("strings"),
+    ..Flag::text("archive-identity", "files with private keys of an encrypted archive, as age-keygen writes them")
+};
+pub const INSTANCE_CREDENTIALS: Flag =
+    Flag::switch("archive-instance-credentials", "use the cloud role of this machine, container or pod");
+pub const TIMELINE: Flag = Flag::count("timeline", "number of the timeline, from `kvorumutl archive list`");
+pub const AT: Flag = Flag::text("at", "the point: a time such as 14:05, an age such as -10m, a revision, or latest");
+
+/// An archive that the flags name.
+pub struct Source {
+    pub archive: Archive,
+    location: Location,
+}
+
+/// A point that the command line asks for.
+pub struct Wanted {
+    at: At,
+    timeline: Option<u32>,
+    /// Where it was asked for, so that advice names the same flags.
+    flags: (&'static Flag, &'static Flag),
+}
+
+impl Wanted {
+    pub fn read(parsed: &Parsed, at_flag: &'static Flag, timeline_flag: &'static Flag) -> Result<Self, Failure> {
+        let at = match read_when(parsed, at_flag)? {
+            When::Latest => At::Latest,
+            When::Revision(revision) => At::Revision(revision),
+            When::Entry(index) => At::Entry(index),
+            When::Time { time, .. } => At::Time(when::system_time(&time)),
+        };
+        Ok(Self { at, timeline: read_timeline(parsed, timeline_flag)?, flags: (at_flag, timeline_flag) })
+    }
+
+    /// The arguments that choose this point, however the archive grows.
+    pub fn arguments(&self, point: &Point) -> String {
+        arguments_with(point, self.flags)
+    }
+}
+
+impl Source {
+    pub fn open(parsed: &Parsed) -> Result<Self, Failure> {
+        let refused = |flag: &Flag, reason: String| Failure::usage(format!("--{}: {reason}", flag.name));
+        if parsed.value(&ARCHIVE).is_empty() {
+            return Err(Failure::usage(format!("--archive is required: {}", ARCHIVE.about)));
+        }
+        let location = Location::parse(parsed.value(&ARCHIVE)).map_err(|error| refused(&ARCHIVE, error.0))?;
+        let access = Access::from_environment(parsed.is_set(&INSTANCE_CREDENTIALS));
+        let objects = location.open(&access).map_err(|error| refused(&ARCHIVE, error.0))?;
+        let files: Vec<&str> = parsed.value(&IDENTITY).split(',').filter(|file| !file.is_empty()).collect();
+        let identities = Identities::load(&files).map_err(|error| refused(&IDENTITY, error.0))?;
+        let cipher = encryption::cipher(Recipients::default(), identities);
+        Ok(Self { archive: Archive::new(objects, cipher), location })
+    }
+
+    /// At least one.
+    pub async fn timelines(&self) -> Result<Vec<Timeline>, Failure> {
+        let timelines = self.archive.timelines().await.map_err(|error| self.failure(&error))?;
+        if timelines.is_empty() { Err(self.failure(&Error::Empty)) } else { Ok(timelines) }
+    }
+
+    /// Says on standard error which point it chose.
+    pub async fn choose(&self, wanted: &Wanted) -> Result<Point, Failure> {
+        self.choose_for(wanted, None).await
+    }
+
+    /// If several timelines could be meant, and this cluster wrote one of them, takes that.
+    pub async fn choose_for(&self, wanted: &Wanted, cluster_id: Option<u64>) -> Result<Point, Failure> {
+        let mut chosen = self.archive.choose(wanted.at, wanted.timeline).await;
+        if let Err(Error::SeveralTimelines(all)) = &chosen
+            && let [own] = all.iter().filter(|timeline| Some(timeline.cluster_id) == cluster_id).collect::<Vec<_>>()[..]
+        {
+            chosen = self.archive.choose(wanted.at, Some(own.number)).await;
+        }
+        let chosen = chosen.map_err(|error| self.failure_at(&error, wanted))?;
+        eprintln!("--{}: chose {}", wanted.flags.0.name, point_text(&chosen.point));
+        if let Some(doubt) = chosen.doubt {
+            eprintln!("Warning: {doubt}");
+        }
+        Ok(chosen.point)
+    }
+
+    pub fn failure(&self, error: &Error) -> Failure {
+        self.failure_with(error, (&AT, &TIMELINE))
+    }
+
+    pub fn failure_at(&self, error: &Error, wanted: &Wanted) -> Failure {
+        self.failure_with(error, wanted.flags)
+    }
+
+    fn failure_with(&self, error: &Error, flags: (&Flag, &Flag)) -> Failure {
+        let offer =
+            |what: &str, point: &Point| format!("{what} is {}:\n  {}", point_text(point), arguments_with(point, flags));
+        let (first, last) = ("The first point that can be restored", "The last point that can be restored");
+        let advice: Vec<String> = match error {
+            Error::Receiver(text) => return Failure::new(EXIT_ERROR, text),
+            Error::Object { error, last_good } => {
+                let remedy = remedy(&error.fault).map(str::to_owned);
+                let last = last_good.map(|point| offer(last, &point));
+                let none =
+                    || "No earlier point of this timeline is known to be sound: see `kvorumutl archive verify`.".into();
+                remedy.into_iter().chain(last.or_else(|| is_damage(error).then(none))).collect()
+            }
+            Error::OutOfRange { first: oldest, last: newest } => {
+                let ends = [(first, oldest), (last, newest)];
+                ends.iter().filter_map(|(what, point)| Some(offer(what, point.as_ref()?))).collect()
+            }
+            Error::Gap(gap) => {
+                vec![offer("The last point before the gap", &gap.after), offer("The first one after it", &gap.before)]
+            }
+            Error::SeveralTimelines(timelines) => {
+                let line = |it: &Timeline| format!("  --{} {}  {}", flags.1.name, it.number, timeline_text(it));
+                ["Add one of these:".to_owned()].into_iter().chain(timelines.iter().map(line)).collect()
+            }
+            Error::NoSuchTimeline(_) => vec!["`kvorumutl archive list` shows the timelines.".to_owned()],
+            Error::Empty => vec![format!("--archive must be {}.", ARCHIVE.about)],
+            Error::Store(_) | Error::DifferentTimelines => Vec::new(),
+        };
+        let exit_code = match error {
+            Error::Object { error, .. } if is_damage(error) => EXIT_INVALID_INPUT,
+            _ => EXIT_ERROR,
+        };
+        // The advice has the points, in this machine's time zone.
+        let text = match error {
+            Error::Object { error, .. } => error.to_string(),
+            Error::OutOfRange { .. } => "the archive does not have this point".to_owned(),
+            Error::Gap(_) => "this point lies in a gap, and was not archived".to_owned(),
+            _ => error.to_string(),
+        };
+        Failure::new(exit_code, golang::printable(&format!("{}: {text}", self.location))).with_detail(advice.join("\n"))
+    }
+}
+
+/// Whether the archive is at fault, and not what this program was given to read it.
+pub fn is_damage(error: &ObjectError) -> bool {
+    remedy(&error.fault).is_none()
+}
+
+pub fn remedy(fault: &Fault) -> Option<&'static str> {
+    match fault {
+        Fault::KeyNeeded | Fault::WrongKey(_) => Some(
+            "Give --archive-identity the file with the private key. If the keys were changed, give the old ones too.",
+        ),
+        Fault::Newer { .. } => Some("Use the tools of the release that wrote the archive."),
+        _ => None,
+    }
+}
+
+/// A full copy cannot be used, and an older one takes its place.
+pub fn warn_of_restart(error: &ObjectError) {
+    eprintln!("Warning: {}; starting again from an older full copy", golang::printable(&error.to_string()));
+}
+
+/// Says on standard error how it understood a time.
+pub fn read_when(parsed: &Parsed, flag: &Flag) -> Result<When, Failure> {
+    let (name, text) = (flag.name, parsed.value(flag));
+    if text.is_empty() {
+        return Err(Failure::usage(format!("--{name} is required: {}", flag.about)));
+    }
+    let when = When::parse(text, &ZonedDateTime::now());
+    let when = when.map_err(|advice| Failure::usage(format!("--{name} {}: {advice}", golang::quote(text))))?;
+    if let When::Time { time, is_zone_assumed } = &when {
+        let zone = time.time_zone().iana_name().map_or_else(|| time.strftime("%Z").to_string(), str::to_owned);
+        let assumed =
+            if *is_zone_assumed { format!(", assuming this machine's time zone, {zone}") } else { String::new() };
+        eprintln!("--{name}: {} is {}{assumed}", golang::printable(text), when::time_text(time));
+    }
+    Ok(when)
+}
+
+pub fn read_timeline(parsed: &Parsed, flag: &Flag) -> Result<Option<u32>, Failure> {
+    let too_large = |_| Failure::usage(format!("--{} must be the {}", flag.name, TIMELINE.about));
+    parsed.is_given(flag).then(|| u32::try_from(parsed.count(flag)).map_err(too_large)).transpose()
+}
+
+/// The arguments of `snapshot restore` that choose this point.
+pub fn arguments(point: &Point) -> String {
+    arguments_with(point, (&AT, &TIMELINE))
+}
+
+fn arguments_with(point: &Point, (at, timeline): (&Flag, &Flag)) -> String {
+    let position = if point.is_exact { format!("{}{}", when::ENTRY, point.index) } else { point.revision.to_string() };
+    format!("--{} {} --{} {position}", timeline.name, point.timeline, at.name)
+}
+
+/// In the time zone of this machine.
+pub fn time_text(time: SystemTime) -> String {
+    when::time_text(&Timestamp::try_from(time).unwrap_or(Timestamp::MAX).to_zoned_datetime(TimeZone::system()))
+}
+
+pub fn point_text(point: &Point) -> String {
+    format!("revision {} of {} on timeline {}", point.revision, time_text(point.time), point.timeline)
+}
+
+pub fn point_json(point: &Point) -> Value {
+    json!({
+        "timeline": point.timeline,
+        "entry": point.index,
+        "revision": point.revision,
+        "time": kvorum_base::calendar::utc_text(point.time),
+        "exact": point.is_exact,
+    })
+}
+
+fn timeline_text(timeline: &Timeline) -> String {
+    let end = timeline.last.map(|last| format!(", until revision {} of {}", last.revision, time_text(last.time)));
+    format!("cluster {}, {}{}", ids::to_hex(timeline.cluster_id), timeline.beginning, end.unwrap_or_default())
+}

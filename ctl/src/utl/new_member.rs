@@ -1,0 +1,226 @@
+//! Turns a restored database into the data directory of a member of a new cluster.
+//!
+//! The directory is built under a temporary name and renamed at the end, followed by the log directory if that is separate.
+//! So a member cannot start on an incomplete restore. It never removes or overwrites the operator's files.
+
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_api::raftpb::ConfState;
+use kvorum_archive::Origin;
+use kvorum_base::{ids, urls};
+use kvorum_cluster::addresses::SystemResolver;
+use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
+use kvorum_disk::directory::{MemberPaths, StagedMember, is_vacant};
+use kvorum_disk::file::sync_name;
+use kvorum_disk::wal::WalSnapshot;
+use kvorum_disk::{
+    DiskError, FileSystem, Generation, HardState, OpenMode, RealFileSystem, SnapDirectory, SnapshotFile, Wal,
+    WalMetadata, WalOptions, create_durable_directories,
+};
+use kvorum_node::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
+use kvorum_node::conf_state;
+use kvorum_store::keyspace::{members, meta};
+use kvorum_store::{Bucket, CommitBatch, Member, Membership, Operation, Revision, membership_v2_json};
+
+use super::{log_info, to_failure};
+use crate::command::{EXIT_ERROR, Failure, Flag, Parsed};
+
+pub(super) const DATA_DIRECTORY: Flag = Flag::text("data-dir", "new data directory to write; without it, <name>.etcd");
+pub(super) const WAL_DIRECTORY: Flag =
+    Flag::text("wal-dir", "new log directory to write; without it, below --data-dir");
+pub(super) const INITIAL_CLUSTER: Flag =
+    Flag::text("initial-cluster", "all members of the new cluster, name=peer URL, separated by commas")
+        .or("default=http://localhost:2380");
+pub(super) const CLUSTER_TOKEN: Flag =
+    Flag::text("initial-cluster-token", "name of the new cluster; the same for all its members").or("etcd-cluster");
+pub(super) const PEER_URLS: Flag =
+    Flag::text("initial-advertise-peer-urls", "this member's peer URLs, as in --initial-cluster, separated by commas")
+        .or("http://localhost:2380");
+pub(super) const NAME: Flag = Flag::text("name", "name of this member, as in --initial-cluster").or("default");
+
+pub(super) struct NewMember {
+    name: String,
+    /// Sorted by id.
+    initial_members: Vec<Member>,
+    pub(super) cluster_id: u64,
+    pub(super) data: PathBuf,
+    wal: Option<PathBuf>,
+}
+
+impl NewMember {
+    /// Fails if its directories are in use.
+    pub(super) fn read(parsed: &Parsed) -> Result<Self, Failure> {
+        let name = parsed.value(&NAME).to_owned();
+        let data = match parsed.value(&DATA_DIRECTORY) {
+            "" => PathBuf::from(format!("{name}.etcd")),
+            path => PathBuf::from(path),
+        };
+        let wal = Some(parsed.value(&WAL_DIRECTORY)).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let initial_members = initial_members(parsed)?;
+        let ids: Vec<u64> = initial_members.iter().map(|member| member.id).collect();
+        let member = Self { name, initial_members, cluster_id: ids::cluster_id(&ids), data, wal };
+        member.check_targets()?;
+        Ok(member)
+    }
+
+    pub(super) fn paths(&self) -> MemberPaths {
+        MemberPaths::new(&self.data, self.wal.as_deref())
+    }
+
+    /// The incomplete directories, ready for the database.
+    pub(super) fn stage(&self) -> Result<StagedMember, Failure> {
+        let staged = StagedMember::begin(&self.data, self.wal.as_deref()).map_err(|error| to_failure(&error))?;
+        let paths = staged.paths();
+        create_durable_directories(&RealFileSystem, &paths.snapshots()).map_err(|error| to_failure(&error))?;
+        kvorum_disk::format::write_if_missing(&RealFileSystem, &paths.member).map_err(|error| to_failure(&error))?;
+        Ok(staged)
+    }
+
+    /// Adds all but the database to the incomplete directories, and makes them durable.
+    pub(super) fn complete(&self, generation: Generation, paths: &MemberPaths, origin: Origin) -> Result<(), Failure> {
+        let operations = self.new_cluster_operations(&generation)?;
+        generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
+        let database = generation.path();
+        drop(generation);
+        let synced = RealFileSystem.open(&database, OpenMode::ReadWrite).and_then(|file| file.sync_all());
+        synced.map_err(|cause| to_failure(&DiskError::new("sync", &database, cause)))?;
+        sync_name(&RealFileSystem, &database).map_err(|error| to_failure(&error))?;
+        origin.write(&paths.member).map_err(|error| to_failure(&error))?;
+        self.write_log(paths)
+    }
+
+    fn check_targets(&self) -> Result<(), Failure> {
+        let wal = self.paths().wal;
+        let data_in_use = || format!("data-dir {:?} not empty or could not be read", self.data.display().to_string());
+        let log_in_use = || {
+            self.wal.as_ref().map_or_else(data_in_use, |wal| format!("wal-dir {:?} exists", wal.display().to_string()))
+        };
+        for (path, other, message) in [(&*self.data, &*wal, data_in_use()), (&wal, &self.data, log_in_use())] {
+            let detail = match is_vacant(path, Some(other)) {
+                Ok(true) => continue,
+                Ok(false) => format!(
+                    "A restore removes nothing. Move the contents of {} away, or name another directory.",
+                    path.display()
+                ),
+                Err(error) => error.to_string(),
+            };
+            return Err(Failure { detail, ..Failure::new(EXIT_ERROR, message) });
+        }
+        Ok(())
+    }
+
+    /// One line for each member, with the fields that etcd logs when it adds one.
+    pub(super) fn log_members(&self) {
+        for member in &self.initial_members {
+            let fields = [
+                ("cluster-id", ids::to_hex(self.cluster_id).into()),
+                // As in etcdutl, which knows no local member here.
+                ("local-member-id", "0".into()),
+                ("added-peer-id", ids::to_hex(member.id).into()),
+                ("added-peer-peer-urls", member.peer_urls.clone().into()),
+                ("added-peer-is-learner", false.into()),
+            ];
+            log_info::<serde_json::Value>("added member", &fields);
+        }
+    }
+
+    /// The writes that turn the database into that of a new cluster: members and position in the new log.
+    fn new_cluster_operations(&self, generation: &Generation) -> Result<Vec<Operation>, Failure> {
+        let mut operations = Vec::new();
+        for bucket in [Bucket::Members, Bucket::MembersRemoved] {
+            let read = generation.read(&mut |transaction| {
+                transaction.scan(bucket, &[], None, &mut |key, _| {
+                    operations.push(Operation::Delete { bucket, key: key.into() });
+                    ControlFlow::Continue(())
+                })
+            });
+            read.map_err(|error| to_failure(&error))?;
+        }
+        let mut put = |bucket, key: &[u8], value: Box<[u8]>| {
+            operations.push(Operation::Put { bucket, key: key.into(), value });
+        };
+        for member in &self.initial_members {
+            put(Bucket::Members, &members::key(member.id), members::value(member));
+        }
+        put(Bucket::Meta, meta::CONSISTENT_INDEX, meta::number(self.initial_members.len() as u64));
+        put(Bucket::Meta, meta::TERM, meta::number(BOOTSTRAP_TERM));
+        put(Bucket::Meta, meta::CONF_STATE, conf_state::to_json(&self.conf_state()).into());
+        Ok(operations)
+    }
+
+    fn conf_state(&self) -> ConfState {
+        let voters = self.initial_members.iter().map(|member| member.id).collect();
+        ConfState { voters, auto_leave: Some(false), ..ConfState::default() }
+    }
+
+    /// Writes the log of a new cluster: the committed entries that add its members, and a snapshot after them.
+    fn write_log(&self, paths: &MemberPaths) -> Result<(), Failure> {
+        let ids: Vec<u64> = self.initial_members.iter().map(|member| member.id).collect();
+        let own = self.initial_members.iter().find(|member| member.name == self.name);
+        let own = own.expect("`configured_members` rejects a name that is not in the cluster").id;
+        let members: Vec<BootstrapMember> = self
+            .initial_members
+            .iter()
+            .map(|Member { id, name, peer_urls, .. }| BootstrapMember {
+                id: *id,
+                name: name.clone(),
+                peer_urls: peer_urls.clone(),
+            })
+            .collect();
+        let entries = bootstrap_entries(&members);
+        let (index, term) = (ids.len() as u64, BOOTSTRAP_TERM);
+        let metadata = WalMetadata { node_id: own, cluster_id: self.cluster_id };
+        let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+        let mut log = Wal::create(Arc::clone(&file_system), &paths.wal, metadata, WalOptions::default())
+            .map_err(|error| to_failure(&error))?;
+        let hard_state = HardState { term, vote: ids[0], commit: index };
+        let written = log.append(&entries, Some(&hard_state)).and_then(|_| log.sync());
+        written.map_err(|error| to_failure(&error))?;
+        let members_by_id = self.initial_members.iter().map(|member| (member.id, member.clone())).collect();
+        let membership = Membership { members: members_by_id, ..Membership::default() };
+        let snap = SnapDirectory::open(file_system, &paths.snapshots()).map_err(|error| to_failure(&error))?;
+        let conf_state = self.conf_state();
+        let data = membership_v2_json(&membership).into();
+        snap.save(&SnapshotFile { index, term, conf_state: conf_state.clone(), data })
+            .map_err(|error| to_failure(&error))?;
+        log.save_snapshot(&WalSnapshot { index, term, conf_state: Some(conf_state) })
+            .map_err(|error| to_failure(&error))?;
+        Ok(())
+    }
+}
+
+/// The revision that `--bump-revision` leads to.
+pub(super) fn add_to_revision(revision: i64, bump: u64) -> Result<i64, Failure> {
+    let sum = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
+    sum.ok_or_else(|| Failure::usage(format!("--bump-revision {bump}: revisions do not reach so far")))
+}
+
+/// Like etcdutl, adds an empty revision and schedules a compaction at it.
+pub(super) fn raise_revision(main: i64) -> Vec<Operation> {
+    vec![
+        Operation::AppendRevision { revision: Revision::new(main, 0), tombstone: false, value: Vec::new().into() },
+        Operation::Put { bucket: Bucket::Meta, key: meta::SCHEDULED_COMPACTION.into(), value: meta::compaction(main) },
+    ]
+}
+
+/// The members that the flags name, checked like those of a new cluster.
+fn initial_members(parsed: &Parsed) -> Result<Vec<Member>, Failure> {
+    let advertised = urls::parse_list(parsed.value(&PEER_URLS)).map_err(|error| to_failure(&error))?;
+    let cluster = InitialCluster {
+        name: parsed.value(&NAME).to_owned(),
+        data_dir: PathBuf::new(),
+        state: ClusterState::New,
+        members: parsed.value(&INITIAL_CLUSTER).to_owned(),
+        token: parsed.value(&CLUSTER_TOKEN).to_owned(),
+        advertised_peer_urls: advertised,
+        max_learners: 1,
+        // Unused: no other member is asked.
+        request_timeout: Duration::ZERO,
+    };
+    bootstrap::configured_members(&cluster, &SystemResolver)
+        .map(|configured| configured.members)
+        .map_err(|error| to_failure(&error))
+}

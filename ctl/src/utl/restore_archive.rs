@@ -1,0 +1,185 @@
+//! `snapshot restore --archive`: makes a data directory or a snapshot file from a point of an archive.
+
+use std::path::Path;
+
+use kvorum_archive::{Origin, Point, Step};
+use kvorum_base::{golang, ids, units};
+use kvorum_disk::bolt::snapshot;
+use kvorum_disk::directory::{INCOMPLETE_SUFFIX, StagedMember};
+use kvorum_disk::file::sync_name;
+use kvorum_disk::{Generation, LmdbOptions, RealFileSystem};
+use kvorum_store::{CommitBatch, Operation};
+use serde_json::json;
+
+use super::new_member::{self, DATA_DIRECTORY, NewMember, WAL_DIRECTORY};
+use super::unfinished::Unfinished;
+use super::{is_json, to_failure};
+use crate::archive::{self, AT, Source, TIMELINE, Wanted};
+use crate::command::{EXIT_ERROR, Failure, Flag, Parsed};
+use crate::progress::Progress;
+use crate::runtime::block_on;
+
+pub(super) const KEEP_REVISIONS: Flag =
+    Flag::switch("keep-revisions", "with --archive: neither raise the revision nor mark history as compacted");
+pub(super) const TO_SNAPSHOT: Flag =
+    Flag::text("to-snapshot", "with --archive: write this snapshot file, for etcdutl too, and no data directory");
+
+/// The new revision is a multiple of this, and at least this far above the archive's highest: clients may have seen
+/// revisions that never reached the archive. A multiple stays the same while the archive grows.
+const REVISION_MARGIN: i64 = 1_000_000_000;
+
+/// `bump` is what the command line says to add to the revision.
+pub(super) fn restore(parsed: &Parsed, bump: Option<u64>) -> Result<String, Failure> {
+    if !parsed.operands.is_empty() {
+        let detail = "Put a time that contains a space in quotes.";
+        return Err(Failure::usage("snapshot restore takes either a file or --archive").with_detail(detail));
+    }
+    let is_json = is_json(parsed)?;
+    let file = Path::new(parsed.value(&TO_SNAPSHOT));
+    let member = if parsed.is_given(&TO_SNAPSHOT) {
+        check_file(parsed, file).map(|()| None)
+    } else {
+        NewMember::read(parsed).map(Some)
+    }?;
+    let (source, wanted) = (Source::open(parsed)?, Wanted::read(parsed, &AT, &TIMELINE)?);
+    block_on(async {
+        let point = source.choose(&wanted).await?;
+        let revision = match bump {
+            Some(bump) => new_member::add_to_revision(point.revision, bump)?,
+            None => raised_revision(&source).await?,
+        };
+        let restore = Restore { source: &source, point, revision };
+        let target = member.as_ref().map_or(file, |member| &member.data).display().to_string();
+        let cluster_id = match member {
+            Some(member) => Some(restore.write_member(member).await?),
+            None => restore.write_snapshot(file).await.map(|()| None)?,
+        };
+        Ok(if is_json { restore.json(cluster_id) } else { restore.text(&target, cluster_id) })
+    })
+}
+
+fn check_file(parsed: &Parsed, file: &Path) -> Result<(), Failure> {
+    if file.file_name().is_none() || parsed.is_given(&DATA_DIRECTORY) || parsed.is_given(&WAL_DIRECTORY) {
+        return Err(Failure::usage("--to-snapshot takes the name of a new file, and no --data-dir or --wal-dir"));
+    }
+    if file.symlink_metadata().is_ok() {
+        let detail = "A restore overwrites nothing. Move it away, or name another file.";
+        return Err(Failure::new(EXIT_ERROR, format!("{} exists", file.display())).with_detail(detail));
+    }
+    Ok(())
+}
+
+async fn raised_revision(source: &Source) -> Result<i64, Failure> {
+    let advice = "The highest revision of all timelines is unknown. Choose the new one with --bump-revision.";
+    let highest =
+        source.archive.highest_revision().await.map_err(|error| source.failure(&error).with_detail(advice))?;
+    let raised = (highest / REVISION_MARGIN + 2).checked_mul(REVISION_MARGIN);
+    raised.ok_or_else(|| to_failure("revisions cannot be raised any further: add --keep-revisions"))
+}
+
+struct Restore<'a> {
+    source: &'a Source,
+    point: Point,
+    /// That of the restored data.
+    revision: i64,
+}
+
+impl Restore<'_> {
+    /// Returns the id of the new cluster.
+    async fn write_member(&self, mut member: NewMember) -> Result<u64, Failure> {
+        let Point { timeline, index, revision, .. } = self.point;
+        // Members with different data would form one cluster and never notice. With different ids they refuse each other.
+        let history = [timeline.into(), index, revision.cast_unsigned(), self.revision.cast_unsigned()];
+        member.cluster_id = history.iter().fold(member.cluster_id, |id, &part| ids::cluster_id(&[id, part]));
+        let staged = member.stage()?;
+        let paths = staged.paths().clone();
+        let staged = Unfinished::new(staged)?;
+        let generation = self.write_database(&paths.backend()).await?;
+        member.complete(generation, &paths, Origin::Restored { timeline: Some(timeline), revision })?;
+        staged.finish(StagedMember::finish).map_err(|error| to_failure(&error))?;
+        Ok(member.cluster_id)
+    }
+
+    async fn write_snapshot(&self, file: &Path) -> Result<(), Failure> {
+        let failed = |error| to_failure(&format!("write {}: {}", file.display(), golang::io_error_text(&error)));
+        let parent = std::path::absolute(file).map_err(failed)?.with_file_name("");
+        let folder = tempfile::Builder::new().prefix("snapshot-").suffix(INCOMPLETE_SUFFIX).tempdir_in(parent);
+        let folder = folder.map_err(failed)?;
+        let (backend, part) =
+            (folder.path().join("backend"), tempfile::NamedTempFile::new_in(&folder).map_err(failed)?);
+        let folder = Unfinished::new(folder)?;
+        let generation = self.write_database(&backend).await?;
+        eprintln!("Writing {}", file.display());
+        generation.write_bolt(part.path(), false).map_err(|error| to_failure(&error))?;
+        snapshot::append_digest(&RealFileSystem, part.path()).map_err(|error| to_failure(&error))?;
+        folder.finish(|_folder| part.persist_noclobber(file)).map_err(|refused| failed(refused.error))?;
+        sync_name(&RealFileSystem, file).map_err(|error| to_failure(&error))
+    }
+
+    /// The database is not durable yet.
+    async fn write_database(&self, folder: &Path) -> Result<Generation, Failure> {
+        let open =
+            || Generation::open(folder, LmdbOptions { unsafe_no_fsync: true }).map_err(|error| error.to_string());
+        let commit = |generation: &Generation, operations: Vec<Operation>| {
+            let committed = generation.commit(&CommitBatch { sequence: 1, operations });
+            committed.map_err(|error| format!("{error}. Nothing was restored: check the free space"))
+        };
+        let mut generation = Some(open().map_err(|error| to_failure(&error))?);
+        let mut progress = Progress::new(units::size).with_lines();
+        let mut receive = |step| {
+            match step {
+                Step::Operations(operations) => commit(generation.as_ref().expect("it is open"), operations)?,
+                Step::Progress(done) => progress.set(done.done_bytes, done.total_bytes),
+                Step::Restart(error) => {
+                    archive::warn_of_restart(&error);
+                    // A process cannot open a folder twice.
+                    generation = None;
+                    std::fs::remove_dir_all(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+                    generation = Some(open()?);
+                }
+            }
+            Ok(())
+        };
+        self.source.archive.restore(&self.point, &mut receive).await.map_err(|error| self.source.failure(&error))?;
+        let generation = generation.expect("it is open");
+        if self.bump() > 0 {
+            commit(&generation, new_member::raise_revision(self.revision)).map_err(|error| to_failure(&error))?;
+        }
+        Ok(generation)
+    }
+
+    fn bump(&self) -> i64 {
+        self.revision - self.point.revision
+    }
+
+    /// They give the same data and revisions again.
+    fn arguments(&self) -> String {
+        let point = archive::arguments(&self.point);
+        if self.bump() > 0 {
+            format!("{point} --bump-revision {}", self.bump())
+        } else {
+            format!("{point} --keep-revisions")
+        }
+    }
+
+    fn text(&self, target: &str, cluster_id: Option<u64>) -> String {
+        let mut text = format!("Restored {} to {target}\n", archive::point_text(&self.point));
+        if self.bump() > 0 {
+            text += &format!("The revision is raised to {}, and history is marked as compacted.\n", self.revision);
+        }
+        if let Some(id) = cluster_id {
+            let (id, arguments) = (ids::to_hex(id), self.arguments());
+            text +=
+                &format!("Restore all other members of the new cluster {id} with these arguments:\n  {arguments}\n");
+        }
+        text
+    }
+
+    fn json(&self, cluster_id: Option<u64>) -> String {
+        let mut json = archive::point_json(&self.point);
+        json["newRevision"] = json!(self.revision);
+        json["clusterId"] = json!(cluster_id.map(ids::to_hex));
+        json["arguments"] = json!(self.arguments().split(' ').collect::<Vec<_>>());
+        format!("{json}\n")
+    }
+}

@@ -1,0 +1,141 @@
+//! The commands of both tools that read an archive, which a member process writes to a folder.
+
+mod damage;
+mod keys;
+mod restore;
+
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+
+use kvorum_testkit::process::Member;
+use kvorum_testkit::wait::eventually;
+use kvorum_testkit::{Folder, tools};
+use serde_json::Value;
+
+/// A member that archives, and a folder in which the tools run. The archive is `archive` in it.
+struct Site {
+    member: Member,
+    folder: Folder,
+}
+
+#[derive(Debug)]
+struct Outcome {
+    code: i32,
+    output: String,
+    errors: String,
+}
+
+impl From<Output> for Outcome {
+    fn from(output: Output) -> Self {
+        let text = |bytes| String::from_utf8(bytes).expect("the tools print text");
+        Self { code: output.status.code().unwrap_or(-1), output: text(output.stdout), errors: text(output.stderr) }
+    }
+}
+
+impl Outcome {
+    /// Checks the exit code, and that these texts were printed.
+    #[track_caller]
+    fn check(self, code: i32, texts: &[&str]) -> Self {
+        let has = |text: &&str| self.output.contains(text) || self.errors.contains(text);
+        assert!(self.code == code && texts.iter().all(has), "expected {code} and {texts:?}: {self:#?}");
+        self
+    }
+
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.output).unwrap_or_else(|error| panic!("{error}: {self:?}"))
+    }
+
+    /// The last line with arguments to paste.
+    fn offer(&self) -> &str {
+        let lines = self.output.lines().chain(self.errors.lines()).map(str::trim);
+        lines.rev().find(|line| line.starts_with("--timeline ")).unwrap_or_else(|| panic!("no arguments: {self:?}"))
+    }
+}
+
+impl Site {
+    /// Returns when the archive has its first full copy, so that every later point can be restored.
+    async fn start(flags: &[&str]) -> Self {
+        let folder = Folder::new();
+        let archive = format!("--archive={}", folder.file("archive"));
+        let member = Member::start(&tools::kvorum(), &[&[&*archive], flags].concat()).expect("the member must start");
+        let site = Self { member, folder };
+        site.wait_for(1, 1).await;
+        site
+    }
+
+    /// Waits until a timeline can be restored up to a revision.
+    async fn wait_for(&self, timeline: u32, revision: i64) {
+        eventually(|| {
+            let listed = self.run(&format!("kvorumutl archive list -w json --timeline {timeline}"));
+            let timeline = || listed.json()["timelines"][0].take();
+            listed.code == 0
+                && timeline()["first"].is_object()
+                && timeline()["last"]["revision"].as_i64() >= Some(revision)
+        })
+        .await;
+    }
+
+    /// Puts a key, and waits until the archive has it. Returns its revision.
+    async fn put_archived(&self, key: &str, value: &str) -> i64 {
+        let revision = self.member.client().put(key, value).await;
+        self.wait_for(1, revision).await;
+        revision
+    }
+
+    /// The words of `line` are separated by spaces. Commands that read an archive get this one, unless they name another.
+    fn command(&self, line: &str) -> Command {
+        let mut words = line.split_whitespace().map(|word| if word == "''" { "" } else { word });
+        let program = if words.next() == Some("kvorumctl") { tools::kvorumctl() } else { tools::kvorumutl() };
+        let mut command = Command::new(program);
+        command.args(words).current_dir(self.folder.path()).env_clear().env("TMPDIR", self.folder.path());
+        if (line.contains(" archive ") || line.contains(" --at ")) && !line.contains("--archive ") {
+            command.args(["--archive", &self.folder.file("archive")]);
+        }
+        command.env("KVORUMCTL_ENDPOINTS", self.member.url()).env("TZ", "UTC0");
+        command.env("KVORUMCTL_COMMAND_TIMEOUT", "150s").env("KVORUMCTL_DIAL_TIMEOUT", "150s");
+        command
+    }
+
+    fn run(&self, line: &str) -> Outcome {
+        self.command(line).output().expect("the tool runs").into()
+    }
+
+    #[track_caller]
+    fn output(&self, line: &str) -> String {
+        self.run(line).check(0, &[]).output
+    }
+
+    fn spawn(&self, line: &str) -> Child {
+        kvorum_testkit::process::let_children_be_interrupted();
+        let mut command = self.command(line);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool runs")
+    }
+
+    /// Restores a single member with these arguments, and starts it.
+    fn restored(&self, arguments: &str, flags: &[&str]) -> (Member, Outcome) {
+        let mut member = Member::prepare(&tools::kvorum(), flags);
+        let cluster = format!("default={}", member.peer_url());
+        let outcome = self.restore_for(&member, &cluster, arguments);
+        member.restart().expect("the restored member must start");
+        (member, outcome)
+    }
+
+    fn restore_for(&self, member: &Member, cluster: &str, arguments: &str) -> Outcome {
+        let (name, data, url) = (&member.name, member.folder().file("data"), member.peer_url());
+        let flags =
+            format!("--name {name} --data-dir {data} --initial-advertise-peer-urls {url} --initial-cluster {cluster}");
+        self.run(&format!("kvorumutl snapshot restore {arguments} {flags}")).check(0, &[])
+    }
+
+    /// What the tools have left in their folder.
+    fn files(&self) -> Vec<String> {
+        names_in(self.folder.path()).into_iter().filter(|name| name != "archive").collect()
+    }
+}
+
+fn names_in(folder: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").file_name());
+    let mut names: Vec<String> = entries.map(|name| name.into_string().expect("text")).collect();
+    names.sort();
+    names
+}
