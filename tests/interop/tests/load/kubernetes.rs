@@ -5,6 +5,7 @@
 //! `KVORUM_TEST_SERVER` selects the server: the same test passes on etcd 3.7.
 
 mod manifests;
+mod restore_keys;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

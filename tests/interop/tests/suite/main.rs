@@ -35,6 +35,7 @@ mod walks;
 
 // What operators do, and what happens to them.
 mod archive;
+mod archive_in_s3;
 mod book;
 mod causes;
 mod diagnosis;
