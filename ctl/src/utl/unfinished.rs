@@ -11,7 +11,10 @@ pub(super) struct Unfinished<T>(Arc<Mutex<Option<T>>>);
 impl<T: Send + 'static> Unfinished<T> {
     pub(super) fn new(files: T) -> Result<Self, Failure> {
         let runtime = runtime::new()?;
-        let interrupted = runtime.block_on(async { runtime::interrupted() })?;
+        let interrupted = {
+            let _context = runtime.enter();
+            runtime::interrupted()?
+        };
         let shared = Arc::new(Mutex::new(Some(files)));
         let unfinished = Self(Arc::clone(&shared));
         // On a thread of its own, because the command blocks on the disk.
