@@ -10,7 +10,7 @@ use kvorum_disk::{Generation, RealFileSystem, wal};
 use kvorum_store::keyspace::{members, meta};
 use kvorum_store::{Backend, Bucket, Effects, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
 
-use super::{log_warning, to_failure};
+use super::{log_info, log_warning, to_failure};
 use crate::command::Failure;
 
 /// Enough for transactions that are nested as deeply as etcd accepts.
@@ -49,6 +49,21 @@ pub(super) fn open_store(backend: Arc<dyn Backend>, entries: &[Entry]) -> Result
             .to_owned(),
         ..to_failure(&reason)
     })
+}
+
+/// Applies the entries to a database that is being restored.
+pub(super) fn commit_entries(database: Generation, entries: &[Entry]) -> Result<Generation, Failure> {
+    if entries.is_empty() {
+        return Ok(database);
+    }
+    let database = Arc::new(database);
+    let mut store = open_store(Arc::clone(&database) as _, entries)?;
+    let changes = store.take_commit().expect("entries were applied");
+    database.commit(&changes).map_err(|error| to_failure(&error))?;
+    let fields = [("entries", entries.len().to_string()), ("revision", store.revision().to_string())];
+    log_info("applied the entries that were only in the member's log", &fields);
+    drop(store);
+    Ok(Arc::into_inner(database).expect("the store is closed"))
 }
 
 fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {

@@ -39,6 +39,7 @@ use kvorum_store::{Caller, Header, Reader, RequestKind};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
+use crate::member::archive_tap::ArchiveTap;
 use crate::member::core::locks::{Rank, Ranked, RankedGuard};
 use crate::member::mailbox::Mailbox;
 use crate::member::outgoing::{Outgoing, Peers};
@@ -135,6 +136,7 @@ pub struct CoreParts {
     pub metrics: Arc<Metrics>,
     pub authenticator: Authenticator,
     pub audit: Option<Audit>,
+    pub archive: Option<ArchiveTap>,
 }
 
 pub struct Core {
@@ -145,6 +147,7 @@ pub struct Core {
     pub metrics: Arc<Metrics>,
     pub authenticator: Authenticator,
     pub audit: Option<Audit>,
+    pub archive: Option<ArchiveTap>,
     pub quota_alarm: Arc<QuotaAlarm>,
     pub locks: Locks,
     /// Shared between raft and the machine, outside their locks.
@@ -234,7 +237,7 @@ impl Drop for PanicGuard<'_> {
 impl Core {
     pub fn new(config: CoreConfig, replica: ReplicaParts, parts: CoreParts, workers: usize) -> Self {
         let ReplicaParts { raft, machine, shared, reader, wal, ids, .. } = replica;
-        let CoreParts { publisher, metrics, authenticator, audit } = parts;
+        let CoreParts { publisher, metrics, authenticator, audit, archive } = parts;
         let quota_alarm = Arc::new(QuotaAlarm::from_opened(&reader.alarms(), config.member_id));
         let schedule = CommitSchedule::new(config.backend_batch_interval, config.backend_batch_limit);
         Self {
@@ -245,6 +248,7 @@ impl Core {
             metrics,
             authenticator,
             audit,
+            archive,
             quota_alarm,
             locks: Locks {
                 log: Ranked::new(Rank::Log, wal),

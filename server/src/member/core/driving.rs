@@ -158,15 +158,20 @@ impl Core {
         let (now, output) = (self.now(), &mut outputs.machine);
         let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
         let (began, mut work) = (timing.last(), AppliedWork::default());
+        let mut fingerprints = Vec::new();
         let applied = machine.apply_each(now, &self.shared, amount, output, |machine, entry, output| {
             work.bytes += entry.data.len() as u64;
             work.is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
             timing.note(machine.last_request(), &entry.data);
+            fingerprints.extend(self.archive.as_ref().map(|_| kvorum_archive::fingerprint(&entry.data)));
             if let Some(audit) = &self.audit {
                 audit.note(machine, entry, &output.events, timing.last());
             }
         });
         let progress = applied.map_err(|failure| failure.to_string())?;
+        if let Some(archive) = &self.archive {
+            archive.note(machine.writer().take_changes(), &fingerprints);
+        }
         let moment = self.now_microseconds();
         self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
         if !output.tokens.is_empty() {

@@ -34,6 +34,8 @@ mod kvorumctl;
 mod walks;
 
 // What operators do, and what happens to them.
+mod archive;
+mod archive_in_s3;
 mod book;
 mod causes;
 mod diagnosis;
