@@ -16,16 +16,18 @@ struct Packed {
     count: usize,
     /// The stored records, one after another. Each is a `KeyValue` with only the key.
     records: Box<[u8]>,
+    /// Where the last record starts.
+    last_record: usize,
 }
 
 impl Tombstones {
-    pub(crate) fn new(first: Revision, count: usize, records: &[u8]) -> Self {
-        Self(Arc::new(Packed { first, count, records: records.into() }))
+    pub(crate) fn new(first: Revision, count: usize, records: &[u8], last_record: usize) -> Self {
+        Self(Arc::new(Packed { first, count, records: records.into(), last_record }))
     }
 
     /// Each revision with its stored record.
     pub fn iter(&self) -> impl Iterator<Item = (Revision, &[u8])> {
-        let Packed { first, count, records } = &*self.0;
+        let Packed { first, count, records, .. } = &*self.0;
         let mut rest = &records[..];
         (0..*count as i64).map(move |offset| {
             let (record, after) = rest.split_at(frame_len(key_of(rest).len()));
@@ -47,7 +49,7 @@ impl Tombstones {
     }
 
     pub(crate) fn last_key(&self) -> &[u8] {
-        self.keys().last().expect("there is at least one tombstone")
+        key_of(&self.0.records[self.0.last_record..])
     }
 
     pub(crate) fn last_revision(&self) -> Revision {

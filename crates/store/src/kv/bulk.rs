@@ -71,7 +71,7 @@ impl WriteSession<'_> {
             self.changes += deleted.count as i64;
             let moves = deleted.just_attached.drain(..).map(|(key, from)| LeaseMove { key, from, to: 0 });
             self.uncommitted.lease_changes.moves.extend(moves);
-            let tombstones = Tombstones::new(first, deleted.count, &deleted.records);
+            let tombstones = Tombstones::new(first, deleted.count, &deleted.records, deleted.last_record);
             OmittedDeletions::add(&mut self.omitted, &tombstones);
             let (leases, sequence) = (deleted.leases[..].into(), self.uncommitted.sequence);
             self.shared.overlay.write().push_bulk(BulkDeletion { tombstones: tombstones.clone(), leases, sequence });

@@ -23,6 +23,8 @@ pub(crate) struct DeletedKeys {
     pub(crate) count: usize,
     /// Their tombstones, one after another.
     pub(crate) records: Vec<u8>,
+    /// Where the last of them starts.
+    pub(crate) last_record: usize,
     /// The lease of each key, up to the last key that had one.
     pub(crate) leases: Vec<i64>,
     /// Keys that the same entry has put, with their leases. `leases` has 0 for them.
@@ -165,6 +167,7 @@ impl Index {
                     deleted.leases.resize(deleted.count, 0);
                     deleted.leases.push(lease);
                 }
+                deleted.last_record = deleted.records.len();
                 put_frame(1, entry.key(), &mut deleted.records);
                 self.value_bytes -= entry.value_bytes();
                 self.live_keys_so_far -= 1;

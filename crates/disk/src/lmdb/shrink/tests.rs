@@ -92,6 +92,49 @@ fn run(mut shrink: Shrink, backend: &LmdbBackend) {
 }
 
 #[test]
+fn packed_tombstones_are_stored_like_single_ones_also_during_a_shrink() {
+    use kvorum_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest};
+    use kvorum_store::{BulkLimits, Effects, Position, ReplyTo, StoreConfig};
+
+    let stored = |after_changes| {
+        let folder = tempfile::tempdir().unwrap();
+        let backend = open(folder.path());
+        let config = StoreConfig {
+            member_id: 1,
+            value_budget_bytes: 0,
+            quota_bytes: None,
+            lease_ttl_seconds_min: 1,
+            lease_checkpoint_persist: false,
+            learners_max: 1,
+        };
+        let (mut writer, _, _) = kvorum_store::open(config, backend.clone()).unwrap();
+        writer.set_bulk_limits(BulkLimits { after_changes, step_keys: 4 });
+        let puts = (0..10u8).map(|key| PutRequest { key: vec![key + 1].into(), ..Default::default() });
+        let puts = puts.map(|put| InternalRaftRequest { put: Some(put), ..Default::default() });
+        let delete = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+        let delete = InternalRaftRequest { delete_range: Some(delete), ..Default::default() };
+        for (index, request) in (1..).zip(puts.chain([delete])) {
+            writer
+                .apply(Position { index, term: 1 }, &request, ReplyTo::Nobody, &mut Effects::default())
+                .unwrap()
+                .unwrap();
+        }
+        let batch = writer.take_commit().unwrap();
+        let packed = batch.operations.iter().filter(|operation| matches!(operation, Operation::AppendTombstones(_)));
+        assert_eq!(packed.count(), if after_changes == 0 { 3 } else { 0 });
+
+        let mut shrink = Shrink::begin(&backend).unwrap();
+        while !shrink.step(SLICE_BYTES).unwrap() {}
+        backend.commit(&batch).unwrap();
+        let source = (content(&backend), backend.size_in_use_bytes());
+        run(shrink, &backend);
+        assert!(content(&backend) == source.0, "the copy has the same records");
+        source
+    };
+    assert!(stored(0) == stored(usize::MAX));
+}
+
+#[test]
 fn a_shrink_removes_free_pages() {
     let folder = tempfile::tempdir().unwrap();
     let backend = open(folder.path());
