@@ -4,6 +4,8 @@
 //! [`ApplyFailure`] and never skipped. Requests are checked in the order of etcd's appliers: corrupt alarm, space
 //! alarm, permissions, then the request itself; the quota is checked after the request was applied.
 
+pub(crate) mod changes;
+
 use std::sync::Arc;
 
 use kvorum_api::EtcdError;
@@ -14,17 +16,17 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 
+use self::changes::Change;
 use crate::auth::{Access, AuthState, Caller, TokenChange};
 use crate::backend::{Bucket, CommitBatch, Operation};
-use crate::changes::Change;
 use crate::check;
 use crate::error::{ApplyError, ApplyFailure, ReadError};
 use crate::event::EventBatch;
 use crate::keyspace::{alarm as alarm_record, cluster, lease as lease_record, members, meta};
-use crate::kv::bulk::BulkLimits;
 use crate::kv::compaction::{CompactionStep, Compactions, HashJob};
 use crate::kv::pending::{EntryReads, PendingReply};
 use crate::kv::txn::{RequestError, check_put, check_range, prepare};
+use crate::kv::write::bulk::BulkLimits;
 use crate::kv::write::{Uncommitted, WriteSession};
 use crate::lease::{LEASE_TTL_SECONDS_MAX, LeaseInfo};
 use crate::member::{Downgrade, MemberChange};

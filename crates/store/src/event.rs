@@ -2,7 +2,6 @@
 
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::{KvBytes, Revision};
-use crate::tombstones::Tombstones;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
@@ -60,17 +59,6 @@ pub struct OmittedDeletions {
     pub count: usize,
     pub lowest_key: Box<[u8]>,
     pub highest_key: Box<[u8]>,
-}
-
-impl OmittedDeletions {
-    pub(crate) fn add(omitted: &mut Option<Box<Self>>, tombstones: &Tombstones) {
-        let (mut count, mut lowest, mut highest) = (tombstones.count(), tombstones.first_key(), tombstones.last_key());
-        if let Some(before) = omitted {
-            (count, lowest, highest) =
-                (count + before.count, lowest.min(&before.lowest_key), highest.max(&before.highest_key));
-        }
-        *omitted = Some(Box::new(Self { count, lowest_key: lowest.into(), highest_key: highest.into() }));
-    }
 }
 
 /// The first byte of an encoded `KeyValue`: field 1, length-delimited.

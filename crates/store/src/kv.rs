@@ -3,7 +3,6 @@
 //! The index (key → revisions) is in memory. Current values are kept there too, as far as the memory budget allows; all
 //! others are read from the overlay of uncommitted changes or from the backend.
 
-pub(crate) mod bulk;
 pub(crate) mod compaction;
 pub(crate) mod compare;
 mod encoded_keys;

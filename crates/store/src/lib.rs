@@ -11,7 +11,6 @@
 pub mod apply;
 pub mod auth;
 pub mod backend;
-pub mod changes;
 pub mod check;
 pub mod event;
 pub mod keyspace;
@@ -36,10 +35,10 @@ mod shared;
 mod tombstones;
 mod untrusted;
 
+pub use apply::changes::{Change, EntryChanges};
 pub use apply::{Applied, Effects, LeaseChange, Position, ReplyTo, Writer};
 pub use auth::{AUTH_NAME_BYTES_MAX, Access, AuthState, Caller, Token, TokenChange};
 pub use backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
-pub use changes::{Change, EntryChanges};
 pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable_txn, put_cost, quota_cost,
     txn_cost,
@@ -50,7 +49,6 @@ pub use decode::{
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError};
 pub use event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
 pub use keyspace::membership_v2::membership_v2_json;
-pub use kv::bulk::BulkLimits;
 pub use kv::compaction::{CompactionStep, HashJob};
 pub use kv::folder::{Folder, FolderItem, FolderQuery};
 pub use kv::hash::{FinishedHash, HashKv};
@@ -60,6 +58,7 @@ pub use kv::measure::RangeMeasurement;
 pub use kv::pending::{PendingReply, ReplyPieces};
 pub use kv::range::{Progress, RangeCursor};
 pub use kv::usage::{PrefixUse, SpaceUse};
+pub use kv::write::bulk::BulkLimits;
 pub use lease::LeaseInfo;
 pub use member::{Downgrade, Member, MemberChange, Membership, members_from_json, members_to_json};
 pub use open::{Received, Restored, RestoredLease, StoreConfig, membership_of, open};

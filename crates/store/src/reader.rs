@@ -8,7 +8,6 @@ use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, RangeRequest, TxnRequest}
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
-use crate::kv::bulk::clean_up;
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
 use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv};
 use crate::kv::history::{History, history};
@@ -17,6 +16,7 @@ use crate::kv::overlay::Chunk;
 use crate::kv::pending::PendingReply;
 use crate::kv::range::RangeCursor;
 use crate::kv::usage::{SpaceUse, space_use};
+use crate::kv::write::bulk::clean_up;
 use crate::lease::LeaseInfo;
 use crate::member::Membership;
 use crate::operations::OperationCounts;

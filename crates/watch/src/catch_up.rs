@@ -5,6 +5,8 @@
 //! Groups take turns of one window each, so a group that is far behind does not delay the others. Between slices of a
 //! window the thread does other work.
 
+mod large;
+
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -17,7 +19,6 @@ use tokio::sync::Notify;
 use super::encode::EventRef;
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, needs_lookup};
 use super::hub::Inner;
-use super::large;
 use super::state::HubState;
 
 /// The delay before history is read again for a revision that it should already contain.

@@ -17,7 +17,6 @@ mod encode;
 mod history;
 mod hub;
 mod lagging;
-mod large;
 mod outbox;
 mod publisher;
 mod retries;

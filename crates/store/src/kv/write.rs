@@ -5,6 +5,8 @@
 //! because a large entry takes long. Everything that readers access must therefore be able to hold changes beyond
 //! the last complete revision.
 
+pub(crate) mod bulk;
+
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -34,7 +36,7 @@ pub(crate) struct Uncommitted {
     pub(crate) sequence: u64,
     scratch: Vec<u8>,
     /// The lease changes of the entry that is being applied. Kept here so that not every entry allocates.
-    pub(super) lease_changes: LeaseChanges,
+    lease_changes: LeaseChanges,
 }
 
 impl Uncommitted {
@@ -62,19 +64,19 @@ impl Uncommitted {
 pub(crate) struct WriteSession<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) index: RwLockWriteGuard<'a, Index>,
-    pub(super) uncommitted: &'a mut Uncommitted,
-    pub(super) pauses: &'a mut Pauses,
+    uncommitted: &'a mut Uncommitted,
+    pauses: &'a mut Pauses,
     /// Keys that may still be changed before the next pause.
     slice_left: usize,
     pub(crate) reads: &'a mut EntryReads,
     /// The revision before this session; all of its changes get the next one.
-    pub(super) begin: i64,
-    pub(super) changes: i64,
+    begin: i64,
+    changes: i64,
     pub(crate) operations: OperationCounts,
     events: Vec<Event>,
-    pub(super) omitted: Option<Box<OmittedDeletions>>,
+    omitted: Option<Box<OmittedDeletions>>,
     /// The lease that this entry revokes, 0 for none. Its keys stay attached until the session ends.
-    pub(super) revoked: i64,
+    revoked: i64,
 }
 
 impl<'a> WriteSession<'a> {

@@ -8,11 +8,11 @@ use std::ops::Bound;
 
 use parking_lot::RwLockWriteGuard;
 
-use super::index::{DeletedKeys, Interval, IntervalEnd};
-use super::overlay::BulkDeletion;
-use super::write::WriteSession;
+use super::WriteSession;
 use crate::backend::Operation;
 use crate::event::OmittedDeletions;
+use crate::kv::index::{DeletedKeys, Interval, IntervalEnd};
+use crate::kv::overlay::BulkDeletion;
 use crate::lease::LeaseMove;
 use crate::revision::Revision;
 use crate::shared::Shared;
@@ -72,13 +72,23 @@ impl WriteSession<'_> {
             let moves = deleted.just_attached.drain(..).map(|(key, from)| LeaseMove { key, from, to: 0 });
             self.uncommitted.lease_changes.moves.extend(moves);
             let tombstones = Tombstones::new(first, deleted.count, &deleted.records, deleted.last_record);
-            OmittedDeletions::add(&mut self.omitted, &tombstones);
+            self.omit_events(&tombstones);
             let (leases, sequence) = (deleted.leases[..].into(), self.uncommitted.sequence);
             self.shared.overlay.write().push_bulk(BulkDeletion { tombstones: tombstones.clone(), leases, sequence });
             self.uncommitted.push(Operation::AppendTombstones(tombstones));
         }
         self.spend(if resume.is_some() { usize::MAX } else { deleted.count });
         resume
+    }
+
+    fn omit_events(&mut self, tombstones: &Tombstones) {
+        let (mut count, mut lowest, mut highest) = (tombstones.count(), tombstones.first_key(), tombstones.last_key());
+        if let Some(before) = &self.omitted {
+            count += before.count;
+            (lowest, highest) = (lowest.min(&before.lowest_key), highest.max(&before.highest_key));
+        }
+        self.omitted =
+            Some(Box::new(OmittedDeletions { count, lowest_key: lowest.into(), highest_key: highest.into() }));
     }
 }
 

@@ -9,9 +9,9 @@ use std::ops::Range;
 use kvorum_store::watch::Deliveries;
 use kvorum_store::{Event, EventBatch, Previous};
 
-use super::encode::{EventRef, LargeResponse};
-use super::history::{HistoryFailure, HistorySource, PreviousRequest, needs_lookup};
-use super::hub::Inner;
+use crate::encode::{EventRef, LargeResponse};
+use crate::history::{HistoryFailure, HistorySource, PreviousRequest, needs_lookup};
+use crate::hub::Inner;
 
 /// Events that are matched at a time. Each may have many watchers.
 const MATCHED_EVENTS_MAX: usize = 64;
