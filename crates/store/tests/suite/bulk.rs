@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
-    DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 use kvorum_store::{Bucket, BulkLimits, Reply};
 
@@ -69,4 +70,24 @@ fn a_bulk_deletion_returns_all_previous_values() {
     let expected = reply(usize::MAX);
     assert!(matches!(&expected, Reply::DeleteRange { deleted: 5, previous } if previous.len() == 5));
     assert_eq!([reply(0), reply(2)], [expected.clone(), expected]);
+}
+
+/// etcd's check for overlapping writes misses a range that ends with a zero byte, so one entry can do both.
+#[test]
+fn only_puts_after_a_bulk_deletion_stay_attached_to_their_lease() {
+    let op = |request: InternalRaftRequest| RequestOp {
+        request: request.put.map(Request::RequestPut).or(request.delete_range.map(Request::RequestDeleteRange)),
+    };
+    let bulk = BulkLimits { after_changes: 0, step_keys: 2 };
+    let mut store = Harness::with_observer(config(u64::MAX), Commits::Manual, 1, bulk);
+    store.apply(grant(1)).expect("valid");
+    (0..3).for_each(|number| drop(store.apply(put(number, 1)).expect("valid")));
+    let success = [put(3, 1), delete_all(false), put(0, 1)].map(op).to_vec();
+    let txn = Some(TxnRequest { success, ..Default::default() });
+    store.apply(InternalRaftRequest { txn, ..Default::default() }).expect("valid");
+    store.apply(put(1, 1)).expect("valid");
+    let expected = [0, 1].map(|number| key(number).into_bytes().into_boxed_slice());
+    assert_eq!(store.reader.lease_keys(1), expected);
+    store.commit();
+    assert_eq!(store.reader.first_lease_keys(1, 9), (expected.to_vec(), 2));
 }
