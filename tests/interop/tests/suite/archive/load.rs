@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::random::Random;
 use kvorum_testkit::Client;
 use kvorum_testkit::client::put;
-use kvorum_testkit::wait::{POLL_INTERVAL, until};
+use kvorum_testkit::wait::POLL_INTERVAL;
 use pb::request_op::Request;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -171,9 +171,13 @@ fn ttl(lease: i64) -> i64 {
 async fn administer(client: Client, shared: Arc<Shared>) {
     for number in 0.. {
         let step = Step::of(number);
-        until(async || step.send(&client).await).await.expect("the step is made");
+        while step.send(&client).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         let done = put(STEP_KEY, (number + 1).to_string());
-        until(async || client.try_put(done.clone()).await).await.expect("the step is noted");
+        while client.try_put(done.clone()).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         if let Step::GrantLease(id) = step {
             shared.newest_lease.store(id, Ordering::Relaxed);
         }
