@@ -30,7 +30,7 @@ fn an_outage_and_the_gap_after_it_are_reported() {
         member.restart().expect("the member starts without its store");
 
         let summary = finding(&member, "archive-lags").await;
-        assert!(summary.contains("mount/archive"), "{summary}");
+        assert!(summary.contains("mount: it is a link to missing"), "{summary}");
         assert!(metric(&member, "kvorum_archive_lag_seconds") >= 10);
         let (failures, lines) =
             (metric(&member, "kvorum_archive_failures_total"), member.log().matches(FAILURE).count());
