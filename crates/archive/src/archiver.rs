@@ -110,7 +110,9 @@ impl Archiver {
         let context = &self.0;
         let (mut writer, first_view) = attach::attach(context, term).await?;
         let session = writer.session();
-        match select(pin!(writer.run()), pin!(upkeep::run(context, &session, first_view))).await {
+        // Before the writer runs, which moves the link beyond the view.
+        let first = first_view.zip(session.exchange.lock().link.clone());
+        match select(pin!(writer.run()), pin!(upkeep::run(context, &session, first))).await {
             Either::Left((stop, _)) => stop,
             Either::Right((never, _)) => match never {},
         }

@@ -51,6 +51,10 @@ impl Copies {
             }
             let name = names::manifest(copy);
             match Unreadable::split(Frame::<Manifest>::read(objects, &name).await)?.map(|frame| frame.header) {
+                // A restore reads on after the anchor, and would lack the entries between.
+                Ok(manifest) if manifest.index < manifest.anchor.end.index => {
+                    problems.push(Fault::damaged("its copy ends before its anchor").of(&name));
+                }
                 Ok(manifest) if is_at(&manifest, copy, folder.anchor, listing.timeline) => manifests.push(manifest),
                 Ok(_) => problems.push(Fault::Foreign.of(&name)),
                 Err(error) => problems.push(error),

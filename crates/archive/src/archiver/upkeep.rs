@@ -14,9 +14,8 @@ use crate::names::Listing;
 use crate::prune::prune;
 use crate::source::View;
 
-/// `first_view` is the backend at the first point of a timeline that has just begun.
-pub(super) async fn run(context: &Context, session: &Session, first_view: Option<View>) -> Infallible {
-    let first = first_view.zip(session.exchange.lock().link.clone());
+/// `first` is the backend and the segment at the first point of a timeline that has just begun.
+pub(super) async fn run(context: &Context, session: &Session, first: Option<(View, Link)>) -> Infallible {
     let mut upkeep = Upkeep { context, session, newest: None, tidied_at: None, hashed: (context.now(), 0) };
     let mut result = match first {
         Some((view, anchor)) => upkeep.copy(anchor, view).await,

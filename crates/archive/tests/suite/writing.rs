@@ -378,3 +378,20 @@ fn bodies_need_the_key_but_upkeep_does_not() {
     cluster.work(3);
     cluster.check_latest(1);
 }
+
+#[test]
+fn changes_during_the_first_copy_are_not_lost() {
+    // The first copy is read at each distance from a commit of the backend.
+    for delay in (0..100).step_by(20) {
+        let mut cluster = Cluster::new(1);
+        cluster.add(Arc::default());
+        cluster.run(delay);
+        cluster.elect(0);
+        for number in 0..100 {
+            cluster.put(&format!("key/{number}"), "value");
+            cluster.run(20);
+        }
+        cluster.check_latest(1);
+        assert_eq!(verify(&cluster.archive(), 1).problems, []);
+    }
+}
