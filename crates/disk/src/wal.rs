@@ -21,7 +21,7 @@ mod write;
 
 pub use error::{CorruptReason, WalOpenError};
 pub use kvorum_api::{HardState, LogEntry};
-pub use open::{Recovered, Repair, committed_entries, valid_snapshot_entries};
+pub use open::{Recovered, Repair, read_after, valid_snapshot_entries};
 pub use purge::purge;
 pub use read::{first_index, read_entries};
 pub use record::{WalMetadata, WalSnapshot};

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use kvorum_api::raftpb::{Entry, EntryType};
 use kvorum_disk::database_file::{DatabaseFile, Format};
 use kvorum_disk::{Generation, RealFileSystem, wal};
-use kvorum_store::keyspace::{members, meta};
-use kvorum_store::{Backend, Bucket, Effects, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
+use kvorum_store::keyspace::meta;
+use kvorum_store::{
+    Backend, Bucket, Effects, Membership, Position, ReplyTo, StoreConfig, Writer, decode_deep_request, membership_of,
+};
 
 use super::{log_warning, to_failure};
 use crate::command::Failure;
@@ -55,21 +57,28 @@ fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {
     let paths = [std::path::absolute(path), path.canonicalize()];
     let mut folders = paths.iter().flatten().filter_map(|path| Some(path.ancestors().nth(2)?.join("wal")));
     let folder = folders.find(|folder| folder.exists()).ok_or("there is no log beside the database's folder")?;
-    let fetch = |bucket, key: &[u8]| {
-        let mut found = None;
-        let read =
-            database.read(&mut |read| read.fetch(bucket, key, &mut |value| found = Some(value.to_vec())).map(drop));
-        read.map(|()| found).map_err(|error| error.to_string())
-    };
-    let index = fetch(Bucket::Meta, meta::CONSISTENT_INDEX)?.map_or(Ok(0), |value| meta::parse_number(&value))?;
-    let (owner, entries) =
-        wal::committed_entries(&RealFileSystem, &folder, index).map_err(|error| error.to_string())?;
-    let owner = members::key(owner.node_id);
-    let is_known = fetch(Bucket::Members, &owner)?.or(fetch(Bucket::MembersRemoved, &owner)?).is_some();
-    if !is_known && index > 0 && !entries.is_empty() {
+    let (mut index, mut membership) = (Ok(0), Ok(Membership::default()));
+    let read = database.read(&mut |transaction| {
+        membership = membership_of(transaction);
+        transaction
+            .fetch(Bucket::Meta, meta::CONSISTENT_INDEX, &mut |value| index = meta::parse_number(value))
+            .map(drop)
+    });
+    read.map_err(|error| error.to_string())?;
+    let (index, membership) = (index?, membership.map_err(|error| error.to_string())?);
+    let log = wal::read_after(&RealFileSystem, &folder, index).map_err(|error| error.to_string())?;
+    let owner = log.metadata.node_id;
+    let is_known = membership.members.contains_key(&owner) || membership.removed.contains(&owner);
+    if !is_known && index > 0 && !log.entries.is_empty() {
         return Err(format!("{} is the log of a member that the database does not list", folder.display()));
     }
-    Ok(entries)
+    // The only voter commits an entry by storing it.
+    let mut is_alone = membership.voters().map(|voter| voter.id).eq([owner]);
+    let is_committed = |entry: &Entry| {
+        is_alone &= entry.r#type() == EntryType::EntryNormal;
+        is_alone || entry.index() <= log.hard_state.commit
+    };
+    Ok(log.entries.into_iter().take_while(is_committed).collect())
 }
 
 fn apply(writer: &mut Writer, entry: &Entry) -> Result<(), String> {

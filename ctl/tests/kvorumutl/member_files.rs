@@ -75,8 +75,8 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     let (folder, data) = (Folder::new(), member.folder().join("data"));
     let log = data.join("member/wal");
     eventually(|| {
-        let read = kvorum_disk::wal::committed_entries(&kvorum_disk::RealFileSystem, &log, 0);
-        read.is_ok_and(|(_, entries)| entries.len() as u64 == status.raft_applied_index)
+        let read = kvorum_disk::wal::read_after(&kvorum_disk::RealFileSystem, &log, 0);
+        read.is_ok_and(|log| log.hard_state.commit == status.raft_applied_index)
     })
     .await;
     member.kill();

@@ -123,21 +123,16 @@ pub fn valid_snapshot_entries(
     Ok(reader.snapshots.into_iter().filter(|snapshot| snapshot.index <= commit).collect())
 }
 
-/// Returns the entries after `index` that the log knows to be committed, and whose log it is. Changes nothing and takes no
-/// lock.
-pub fn committed_entries(
-    file_system: &dyn FileSystem,
-    directory: &Path,
-    index: u64,
-) -> Result<(WalMetadata, Vec<raftpb::Entry>), WalOpenError> {
+/// Reads the entries after `index`, which is that of a database. Changes nothing and takes no lock.
+pub fn read_after(file_system: &dyn FileSystem, directory: &Path, index: u64) -> Result<Recovered, WalOpenError> {
     let mut reader = Reader::new(index);
     reader.read_segments(file_system, &select_segments(segment_files(file_system, directory)?, directory, index)?)?;
     // A snapshot may have replaced the entries before it, and no database is older than a snapshot in its own log.
     if reader.snapshots.iter().any(|snapshot| snapshot.index > index) {
         return Err(WalOpenError::NoSegmentFor { directory: directory.to_owned(), index });
     }
-    reader.entries.retain(|entry| entry.index() <= reader.hard_state.commit);
-    Ok((reader.metadata.expect("every segment that was read has metadata"), reader.entries))
+    let metadata = reader.metadata.expect("every segment that was read has metadata");
+    Ok(Recovered { metadata, hard_state: reader.hard_state, entries: reader.entries, repair: None })
 }
 
 pub(super) struct NamedSegment {

@@ -157,10 +157,9 @@ impl Core {
         }
         let (now, output) = (self.now(), &mut outputs.machine);
         let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
-        let (began, mut work) = (timing.last(), AppliedWork::default());
+        let (began, bytes_before, mut is_urgent) = (timing.last(), machine.writer().pending_bytes(), false);
         let applied = machine.apply_each(now, &self.shared, amount, output, |machine, entry, output| {
-            work.bytes += entry.data.len() as u64;
-            work.is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
+            is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
             timing.note(machine.last_request(), &entry.data);
             if let Some(audit) = &self.audit {
                 audit.note(machine, entry, &output.events, timing.last());
@@ -181,21 +180,19 @@ impl Core {
             self.publisher.permissions_changed();
         }
         if !output.events.is_empty() {
-            // A small entry can write much: it may delete a range, or keep a large value.
-            let changes = output.events.iter().flat_map(|batch| &batch.events);
-            work.bytes = work.bytes.max(changes.map(|event| event.kv.len() as u64).sum());
             self.publisher.publish(Arc::from(std::mem::take(&mut output.events)));
         }
-        let backlog = machine.writer().pending_operations();
+        let (operations, bytes) =
+            (machine.writer().pending_operations(), machine.writer().pending_bytes() - bytes_before);
         // Updated before the next commit can begin, because that one takes the whole backlog.
-        self.backend.note_backlog(backlog);
+        self.backend.note_backlog(operations);
         drop(machine);
-        let timing_end = timing.last();
-        timing.log_slow(moment, &self.records.timeline);
         // The quota is compared with the size after the last commit.
-        work.is_urgent |=
+        is_urgent |=
             !self.has_room(2 * UNCOMMITTED_BYTES_MAX) || self.backend.is_snapshot_due(self.reader.applied_index());
-        self.backend.note_applied(timing_end, AppliedWork { time: timing_end - began, operations: backlog, ..work });
+        let work = AppliedWork { bytes: bytes as u64, time: timing.last() - began, operations, is_urgent };
+        self.backend.note_applied(timing.last(), work);
+        timing.log_slow(moment, &self.records.timeline);
         if progress.raft_waits {
             self.step(&mut outputs.raft, |_, _, _| {})?;
         }

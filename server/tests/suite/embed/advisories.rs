@@ -371,8 +371,10 @@ fn etcd_metrics_have_no_label_of_clients_choice() {
         let member = start();
         let client = member.client();
         let http2 = Http2::connect(&client.address).await;
-        // Some series begin with the first request.
+        // Some series begin with the first request, or with the first measurement after the start.
         client.put("a", "1").await;
+        let reserves = &member.core().records.outlook.measured;
+        eventually(|| reserves.lock().reserves.iter().any(|reserve| reserve.name == "peer port")).await;
         let (_, _, before) = http1(&client.address, "GET", "/metrics").await;
         for number in 0..200 {
             let version = http::HeaderValue::from_str(&format!("chosen-{number}")).expect("a value");

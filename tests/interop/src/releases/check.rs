@@ -46,23 +46,34 @@ pub async fn assert_directory_opens(stored: &Path, server: &Path) {
 
 /// The snapshot restores to a whole store, which takes writes.
 pub async fn assert_snapshot_restores(stored: &Path, programs: &Programs) {
-    assert_restores(stored, programs, &[SNAPSHOT]).await;
+    assert_restores(stored, programs, &unpack(stored), &[SNAPSHOT]).await;
 }
 
-/// The database serves as a backup. It holds as much as the snapshot, which shows that only the log has the rest.
+/// The database serves as a backup. With the log it gives the last revision. Alone it holds as much as the snapshot, which
+/// shows that only the log has the rest.
 pub async fn assert_database_restores(stored: &Path, programs: &Programs) {
-    assert_restores(stored, programs, &["data/member/snap/db", "--skip-hash-check"]).await;
+    let (files, arguments) = (unpack(stored), ["data/member/snap/db", "--skip-hash-check"]);
+    let with_log = contents::of_snapshot(&restore(programs, &files, &arguments)).await;
+    let whole = fs::read_to_string(stored.join(DIRECTORY_CONTENTS)).expect("the description exists");
+    assert!(whole.contains(&with_log), "{with_log}\nis no part of\n{whole}");
+    fs::remove_dir_all(files.join("data/member/wal")).expect("the log exists");
+    assert_restores(stored, programs, &files, &arguments).await;
 }
 
-async fn assert_restores(stored: &Path, programs: &Programs, arguments: &[&str]) {
-    let (files, mut member) = (unpack(stored), Member::prepare(&programs.server, &[]));
+async fn assert_restores(stored: &Path, programs: &Programs, files: &Folder, arguments: &[&str]) {
+    let mut member = restore(programs, files, arguments);
+    assert_described(&contents::of_snapshot(&member).await, &stored.join(SNAPSHOT_CONTENTS));
+    assert_writing_continues(&mut member).await;
+}
+
+fn restore(programs: &Programs, files: &Folder, arguments: &[&str]) -> Member {
+    let mut member = Member::prepare(&programs.server, &[]);
     let mut restore = Command::new(&programs.utl);
-    restore.current_dir(&files).args(["snapshot", "restore"]).args(arguments);
+    restore.current_dir(files).args(["snapshot", "restore"]).args(arguments);
     restore.args(["--data-dir", &member.folder().file("data"), "--initial-advertise-peer-urls", member.peer_url()]);
     tools::run(restore.arg(format!("--initial-cluster=default={}", member.peer_url()))).expect("it is restored");
     member.restart().expect("the restored member starts");
-    assert_described(&contents::of_snapshot(&member).await, &stored.join(SNAPSHOT_CONTENTS));
-    assert_writing_continues(&mut member).await;
+    member
 }
 
 /// Puts a key, which must get the next revision and survive a crash. Returns that revision.
