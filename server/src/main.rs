@@ -25,8 +25,20 @@ use signals::StopRequests;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Runs before the allocator's own constructor, which already touches two huge pages.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code)]
+#[used]
+// SAFETY: the function makes two system calls and sets an atomic; it needs nothing that is initialized later.
+#[unsafe(link_section = ".init_array.00099")]
+static BEFORE_MAIN: extern "C" fn() = {
+    extern "C" fn postpone_huge_pages() {
+        huge_pages::postpone();
+    }
+    postpone_huge_pages
+};
+
 fn main() -> ExitCode {
-    huge_pages::postpone();
     save_address_space();
     log::report_panics();
     let code = run_command();

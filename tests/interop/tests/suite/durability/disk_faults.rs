@@ -66,7 +66,10 @@ async fn check_faults(calls: Calls, path: &str, strike: Strike, file: &str, caus
         let line = match machine.start(Some(&fault)) {
             Err(error) => {
                 assert!(error.contains("exit status: 1"), "{error}");
-                fatal(&machine, "failed to start")
+                // The first commit may fail after the start, but before the member has answered a client.
+                let log = machine.member.log();
+                let has_started = log.rfind("now serving") > log.rfind("starting an etcd server");
+                fatal(&machine, if has_started { "the member stopped" } else { "failed to start" })
             }
             Ok(()) => {
                 let work = machine.expected.work(machine.member.url(), &mut machine.random, usize::MAX);
