@@ -1,11 +1,11 @@
 //! When the program `kvorum` uses Linux's transparent huge pages. Its allocator asks for them, and they save page faults
 //! in a large store. But each takes 2 MiB however little of it is used, which doubles the memory of a small member. So
-//! they are off until the database is large. The settings of a program that embeds a member are never changed.
+//! they are off until the member is large. The settings of a program that embeds a member are never changed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// From this size in use on, huge pages are allowed.
-const DATABASE_BYTES_MIN: u64 = 32 * 1024 * 1024;
+/// From this much memory on, without mapped files, huge pages are allowed.
+const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
 static IS_POSTPONED: AtomicBool = AtomicBool::new(false);
 
@@ -21,10 +21,18 @@ pub fn allow() {
     }
 }
 
-pub(crate) fn note_database_size(in_use_bytes: u64) {
-    if in_use_bytes >= DATABASE_BYTES_MIN {
+/// Allows huge pages if the process is large, or will be once it has taken `expected_bytes` more.
+pub(crate) fn allow_if_large(expected_bytes: u64) {
+    if IS_POSTPONED.load(Ordering::Relaxed) && memory_bytes().unwrap_or(0) + expected_bytes >= MEMORY_BYTES_MIN {
         allow();
     }
+}
+
+fn memory_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let pages = |field| text.split(' ').nth(field)?.parse::<u64>().ok();
+    let (resident, of_files) = (pages(1)?, pages(2)?);
+    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
 /// Returns whether the setting has changed.

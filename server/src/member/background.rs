@@ -142,6 +142,7 @@ impl BackendThread {
         }
         self.core.backend.note_commit();
         drop(gate);
+        crate::huge_pages::allow_if_large(0);
         let is_due = self.core.backend.is_snapshot_due(committed.index());
         // The changes that forced the snapshot may already have been committed before the request for it arrived.
         let is_new = committed.index() > self.snapshots.newest;

@@ -89,7 +89,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
     let backend = open_backend(&config.member_dir().join("backend"), lmdb_options)?;
     check_stored_versions(&*backend.generation(), &backend.generation().path()).map_err(StartError)?;
-    crate::huge_pages::note_database_size(backend.size_in_use_bytes());
+    crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
     let backend = Arc::new(backend);
     defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
         .map_err(StartError)?;

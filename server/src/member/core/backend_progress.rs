@@ -64,7 +64,6 @@ impl BackendProgress {
     pub fn note_size(&self, size_bytes: u64, in_use_bytes: u64) {
         self.size_bytes.store(size_bytes, Ordering::Relaxed);
         self.in_use_bytes.store(in_use_bytes, Ordering::Relaxed);
-        crate::huge_pages::note_database_size(in_use_bytes);
     }
 
     /// Updates the number of applied operations that are not part of a commit yet.
