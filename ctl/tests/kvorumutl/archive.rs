@@ -53,13 +53,13 @@ impl Outcome {
 }
 
 impl Site {
-    /// Returns when the archive has its first full copy, so that every later point can be restored.
+    /// Returns when the archive has its first full copy, so that every later point can be restored and verified.
     async fn start(flags: &[&str]) -> Self {
         let folder = Folder::new();
         let archive = format!("--archive={}", folder.file("archive"));
         let member = Member::start(&tools::kvorum(), &[&[&*archive], flags].concat()).expect("the member must start");
         let site = Self { member, folder };
-        site.wait_for(1, 1).await;
+        eventually(|| site.run("kvorumutl archive verify").output.contains("equal the cluster's")).await;
         site
     }
 
