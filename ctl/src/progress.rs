@@ -38,7 +38,7 @@ impl Progress {
             self.last_drawn = Some(Instant::now());
             // The command must not fail because of its progress bar.
             let _ = write!(std::io::stderr(), "\r{}\x1b[K", line(done, total, self.format_count));
-        } else if self.next_line.is_some_and(|due| Instant::now() >= due) {
+        } else if done < total && self.next_line.is_some_and(|due| Instant::now() >= due) {
             self.next_line = Some(Instant::now() + LINE_INTERVAL);
             let _ = writeln!(std::io::stderr(), "{}", line(done, total, self.format_count));
         }
