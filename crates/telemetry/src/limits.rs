@@ -93,4 +93,4 @@ pub const INCIDENT_DETAIL_BYTES_MAX: usize = 300;
 pub const JUDGED_RESERVES_MAX: usize = 64;
 
 /// The size of the file of incidents, which has room for all of them.
-pub const INCIDENT_FILE_BYTES: usize = 48 * 1024;
+pub const INCIDENT_FILE_BYTES: usize = 64 * 1024;
