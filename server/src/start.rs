@@ -122,7 +122,8 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     core.backend.note_size(opened.backend.size_bytes(), opened.backend.size_in_use_bytes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
     if let Some(destination) = archive {
-        destination.attach(&core, &opened.backend, archive::origin(config, &core).map_err(StartError)?);
+        let origin = archive::origin(config, &core).map_err(StartError)?;
+        destination.attach(&core, &opened.backend, opened.snapshots.wal_directory.clone(), origin);
     }
     let resources = resources(config, &core, &opened.backend, &dialer)?;
     if opened.is_restart && config.feature_gates.initial_corrupt_check {

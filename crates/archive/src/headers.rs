@@ -1,7 +1,5 @@
 //! The readable headers of segments, and of the parts and the manifest of a full copy.
 
-use kvorum_base::random::mix;
-use kvorum_store::Revision;
 use serde::{Deserialize, Serialize};
 
 use crate::hashes::Hashes;
@@ -41,28 +39,8 @@ pub(crate) struct Segment {
 /// What lets a member prove that its history passes through the end of a segment.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Witness {
-    /// Index and fingerprint of the last entry that has data; `None` after a catch-up.
+    /// Index and fingerprint of the last entry that has data, or zeros; `None` if the writer did not have that entry.
     pub(crate) entry: Option<(u64, u32)>,
-    /// `sum` covers the revisions after this one, which no compaction had reached.
-    pub(crate) since: i64,
-    pub(crate) sum: u64,
-    /// The digest of the last record of the last revision.
-    pub(crate) last: u64,
-}
-
-impl Witness {
-    pub(crate) fn add(&mut self, revision: Revision, tombstone: bool, value: &[u8]) {
-        let place = mix(mix(revision.main as u64) ^ revision.sub as u64) ^ u64::from(tombstone);
-        self.last = mix(place.wrapping_add(crc32c::crc32c(value).into()));
-        if revision.main > self.since {
-            self.sum = self.sum.wrapping_add(self.last);
-        }
-    }
-
-    /// Begins the sum again after the revision, because a compaction removes records that it covers.
-    pub(crate) fn restart(&mut self, revision: i64) {
-        (self.since, self.sum) = (revision, 0);
-    }
 }
 
 /// A segment after which the chain can be read: the next one begins with a whole entry.

@@ -47,7 +47,7 @@ pub use cipher::Cipher;
 pub use error::Error;
 pub use fault::{Fault, ObjectError};
 pub use folder::Folder;
-pub use member::{Event, Member};
+pub use member::{Event, Member, read_logged};
 pub use memory::MemoryObjects;
 pub use objects::{Creation, Listed, OBJECT_BYTES_MAX, Objects, StoreError};
 pub use origin::Origin;

@@ -1,12 +1,15 @@
 //! What an archiver needs from its member, and what it tells it.
 
 use std::fmt;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
+use kvorum_disk::{FileSystem, wal};
 use kvorum_store::{Backend, Reader};
 
 use crate::point::Beginning;
+use crate::tail::fingerprint;
 
 pub trait Member: Send + Sync {
     /// The term in which the member believes that it leads. It may be wrong.
@@ -14,6 +17,9 @@ pub trait Member: Send + Sync {
 
     /// The index of a linearizable read that begins after this call, or a later applied one; `None` if the read fails.
     fn read_index(&self) -> BoxFuture<'_, Option<u64>>;
+
+    /// The term and [`fingerprint`] of an applied entry, if the log on disk still has it. See [`read_logged`].
+    fn logged(&self, index: u64) -> Option<(u64, u32)>;
 
     fn backend(&self) -> &dyn Backend;
 
@@ -29,6 +35,13 @@ pub trait Member: Send + Sync {
     fn random(&self) -> u64;
 
     fn report(&self, event: Event);
+}
+
+/// [`Member::logged`] from the folder of a write-ahead log. Entries of term 1 do not count: they only list the first
+/// members, and are the same after every restore.
+pub fn read_logged(file_system: &dyn FileSystem, folder: &Path, index: u64) -> Option<(u64, u32)> {
+    let entry = wal::read_entries(file_system, folder, index, index + 1, usize::MAX).ok()?.pop()?;
+    (entry.term() > 1).then(|| (entry.term(), fingerprint(entry.data())))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

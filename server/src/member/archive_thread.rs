@@ -2,6 +2,7 @@
 //! this thread forever, so it holds no lock of the member, and a stop waits for it only briefly.
 
 use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +11,7 @@ use kvorum_api::kvorumpb::incident;
 use kvorum_archive::location::Location;
 use kvorum_archive::{Archiver, Beginning, Cipher, Config, Event, Member, Objects, Origin};
 use kvorum_base::repeats::RepeatLimit;
-use kvorum_disk::LmdbBackend;
+use kvorum_disk::{LmdbBackend, RealFileSystem};
 use kvorum_store::{Backend, Reader};
 use tokio::sync::oneshot;
 
@@ -38,7 +39,7 @@ pub struct Destination {
 
 impl Destination {
     /// Gives the member its archiver. Must be called before the first entry is applied.
-    pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, origin: Option<Origin>) {
+    pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, log_folder: PathBuf, origin: Option<Origin>) {
         let tap = core.archive.as_ref().expect("a member with an archive has a tap");
         core.machine().writer().record_changes();
         let Self { location, objects, cipher, retention } = self;
@@ -51,6 +52,7 @@ impl Destination {
         let member = Arc::new(ArchivedMember {
             core: Arc::downgrade(core),
             backend: Arc::clone(backend),
+            log_folder,
             reader: core.reader.clone(),
             archive,
             failure_lines: RepeatLimit::per_minute(3),
@@ -105,6 +107,7 @@ struct ArchivedMember {
     /// Weak, because the core owns the archiver.
     core: Weak<Core>,
     backend: Arc<LmdbBackend>,
+    log_folder: PathBuf,
     reader: Reader,
     /// The location, for the log.
     archive: String,
@@ -124,6 +127,13 @@ impl Member for ArchivedMember {
             confirmed.await.ok()?.ok()?;
             Some(self.reader.applied_index())
         })
+    }
+
+    fn logged(&self, index: u64) -> Option<(u64, u32)> {
+        // The log may also hold an entry that a later leader has replaced.
+        let known = self.core.upgrade()?.raft().consensus().term_of_entry(index);
+        let logged = kvorum_archive::read_logged(&RealFileSystem, &self.log_folder, index);
+        logged.filter(|(term, _)| known.is_none_or(|known| known == *term))
     }
 
     fn backend(&self) -> &dyn Backend {

@@ -4,24 +4,22 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
-use kvorum_store::Revision;
-
-use super::context::{Context, PAUSE, Stop};
+use super::context::{Context, Stop};
 use super::segments::SegmentWriter;
 use crate::catalog::read_segment;
 use crate::fault::{Fault, Unreadable};
-use crate::headers::{Identity, Segment, Witness};
+use crate::headers::{Identity, Segment};
 use crate::member::Event;
 use crate::names::Listing;
 use crate::origin::Origin;
 use crate::point::{Beginning, Gap, Point};
 use crate::probe::probe;
-use crate::source::{self, View};
+use crate::source::View;
 
 enum Verdict {
     Same,
-    /// It may be this history, but the revisions after its end are compacted.
-    Compacted,
+    /// It may be this history, but the member lacks the entry that proves it, or the revisions after its end.
+    Gap,
     Different,
 }
 
@@ -49,7 +47,7 @@ pub(super) async fn attach(context: &Context, term: u64) -> Result<(SegmentWrite
 
     // A history also passes through the end of the timeline that it was restored from, so the furthest comes first.
     heads.sort_by_key(|(head, _)| Reverse((head.end.revision, head.end.index)));
-    let mut compacted: Option<&Segment> = None;
+    let mut before_gap: Option<&Segment> = None;
     for (head, hash) in &heads {
         match judge(context, head, index).await? {
             Verdict::Same => {
@@ -57,13 +55,13 @@ pub(super) async fn attach(context: &Context, term: u64) -> Result<(SegmentWrite
                 context.member.report(Event::Continued { timeline: head.end.timeline, revision: head.end.revision });
                 return Ok((SegmentWriter::after(context, term, head, hash.clone()), None));
             }
-            Verdict::Compacted => compacted = compacted.or(Some(head)),
+            Verdict::Gap => before_gap = before_gap.or(Some(head)),
             Verdict::Different => {}
         }
     }
 
     let is_origin_new = heads.iter().all(|(head, _)| head.timeline.origin != config.origin);
-    let beginning = match (compacted, config.origin.filter(|_| is_origin_new)) {
+    let beginning = match (before_gap, config.origin.filter(|_| is_origin_new)) {
         (Some(head), _) => Beginning::Gap { after: head.end },
         (None, Some(Origin::Restored { timeline, revision })) => Beginning::Restored { timeline, revision },
         (None, Some(Origin::Forced { .. })) => Beginning::Forced,
@@ -72,14 +70,11 @@ pub(super) async fn attach(context: &Context, term: u64) -> Result<(SegmentWrite
     };
     let view = context.view(index).await?;
     let timeline = listings.last().map_or(1, |listing| listing.timeline + 1);
-    let time = compacted.map_or(context.now(), |head| head.end.time.max(context.now()));
+    let time = before_gap.map_or(context.now(), |head| head.end.time.max(context.now()));
     let began = Point { timeline, index: view.index, term: view.term, revision: view.revision, time, is_exact: true };
-    let origin = compacted.map_or(config.origin, |head| head.timeline.origin);
+    let origin = before_gap.map_or(config.origin, |head| head.timeline.origin);
     let identity = Identity { id: context.member.random(), cluster_id: config.cluster_id, origin, beginning, began };
-    let (mut witness, _) = read_witness(context, view.compacted, view.revision).await?;
-    let applied = context.tail.slice(view.index).into_iter().next();
-    witness.entry = applied.filter(|applied| applied.fingerprint != 0).map(|applied| (view.index, applied.fingerprint));
-    let writer = SegmentWriter::begin(context, term, identity.clone(), witness).await?;
+    let writer = SegmentWriter::begin(context, term, identity.clone(), context.witness(view.index)).await?;
     announce(context, &identity, began);
     context.member.report(Event::Began { timeline, beginning });
     Ok((writer, Some(view)))
@@ -104,58 +99,23 @@ async fn judge(context: &Context, head: &Segment, index: u64) -> Result<Verdict,
     if end.index > index || (has_other_origin && matches!(origin, Some(Origin::Forced { .. }))) {
         return Ok(Verdict::Different);
     }
-    match judge_by_tail(context, head) {
-        Some(verdict) => Ok(verdict),
-        None if has_other_origin => Ok(Verdict::Different),
-        None => judge_by_backend(context, head, index).await,
-    }
-}
-
-/// An entry with the same request id, index and term is the same entry, and raft's logs agree up to it.
-fn judge_by_tail(context: &Context, head: &Segment) -> Option<Verdict> {
-    let end = &head.end;
-    let at = |index| context.tail.slice(index).into_iter().next();
-    let last = at(end.index).filter(|_| end.is_exact)?;
-    if (last.position.term, last.revision) != (end.term, end.revision) {
-        return Some(Verdict::Different);
-    }
-    let (index, fingerprint) = head.witness.entry?;
-    let mut is_same = at(index)?.fingerprint == fingerprint && index <= end.index;
-    for later in index..end.index {
-        is_same &= !at(later + 1)?.has_changes();
-    }
-    Some(if is_same { Verdict::Same } else { Verdict::Different })
-}
-
-/// The stored revisions up to the end must be those that were archived, as far as no compaction has removed them.
-async fn judge_by_backend(context: &Context, head: &Segment, index: u64) -> Result<Verdict, Stop> {
-    let (end, archived) = (&head.end, &head.witness);
-    let view = context.view(index).await?;
-    if view.term < end.term || view.revision < end.revision {
+    // An entry with the same request id, index and term is the same entry, and raft's logs agree up to it. Equal
+    // records would prove nothing about those that a compaction has removed, nor about leases and users.
+    let (term, witness) = (context.entry(end.index).map(|(term, _)| term), context.witness(end.index).entry);
+    let is_same = term.zip(witness).zip(head.witness.entry).map(|(own, archived)| own == (end.term, archived));
+    if is_same == Some(false) || (is_same.is_none() && has_other_origin) {
         return Ok(Verdict::Different);
     }
-    let (stored, compacted) = read_witness(context, archived.since.max(view.compacted), end.revision).await?;
-    // A compaction at the last revision may have removed its tombstones.
-    let is_last_same = stored.last == archived.last || (compacted == end.revision && stored.last == 0);
-    Ok(match compacted {
-        _ if compacted > end.revision => Verdict::Compacted,
-        _ if is_last_same && (compacted > archived.since || stored.sum == archived.sum) => Verdict::Same,
-        _ => Verdict::Different,
-    })
-}
-
-/// The witness of the stored revisions up to `revision`, and the compaction that had been scheduled when they were read.
-async fn read_witness(context: &Context, since: i64, revision: i64) -> Result<(Witness, i64), Stop> {
-    let mut witness = Witness { since, ..Witness::default() };
-    let mut from = Revision::new(since.saturating_add(1).min(revision).max(0), 0);
-    loop {
-        let add = |revision, tombstone, value: &[u8]| witness.add(revision, tombstone, value);
-        let until = Revision::after(revision);
-        let scanned = source::scan(context.member.backend(), from, until, context.config.object_bytes, add)?;
-        match scanned.next {
-            Some(next) => from = next,
-            None => return Ok((witness, scanned.compacted)),
-        }
-        context.member.sleep(PAUSE).await;
+    // Inside a catch-up, the revisions are ahead of the index.
+    let is_proven = is_same.is_some() && end.is_exact;
+    let next = context.tail.slice(end.index + 1);
+    if is_proven && next.first().is_some_and(|applied| applied.changes.is_some()) {
+        return Ok(Verdict::Same);
     }
+    let view = context.view(index).await?;
+    Ok(match is_proven {
+        _ if view.term < end.term || view.revision < end.revision => Verdict::Different,
+        true if view.compacted <= end.revision => Verdict::Same,
+        _ => Verdict::Gap,
+    })
 }

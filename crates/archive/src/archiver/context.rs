@@ -13,6 +13,7 @@ use kvorum_store::BackendError;
 use parking_lot::Mutex;
 
 use crate::cipher::Cipher;
+use crate::headers::Witness;
 use crate::member::{Event, Member};
 use crate::objects::{Creation, Listed, Objects, StoreError};
 use crate::origin::Origin;
@@ -252,6 +253,23 @@ impl Context {
             self.member.sleep(PAUSE * 10).await;
         }
         View::read(self.member.backend())
+    }
+
+    /// The term and fingerprint of an applied entry.
+    pub(super) fn entry(&self, index: u64) -> Option<(u64, u32)> {
+        let applied = self.tail.slice(index).into_iter().next();
+        applied.map(|applied| (applied.position.term, applied.fingerprint)).or_else(|| self.member.logged(index))
+    }
+
+    /// What identifies this member's history up to an applied entry.
+    pub(super) fn witness(&self, index: u64) -> Witness {
+        for index in (1..=index).rev() {
+            match self.entry(index) {
+                Some((_, 0)) => {}
+                found => return Witness { entry: found.map(|(_, fingerprint)| (index, fingerprint)) },
+            }
+        }
+        Witness { entry: Some((0, 0)) }
     }
 
     /// Repeats the request until the store answers. False if the name holds something else.

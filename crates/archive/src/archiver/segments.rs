@@ -4,8 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use kvorum_store::keyspace::meta;
-use kvorum_store::{Bucket, Operation, Revision};
+use kvorum_store::{Operation, Revision};
 
 use super::context::{Context, PAUSE, Stop, Task};
 use super::session::Session;
@@ -30,6 +29,8 @@ pub(super) struct SegmentWriter<'a> {
     written_at: SystemTime,
     /// When it was last seen that no other writer is ahead.
     looked_at: Option<SystemTime>,
+    /// The last segment at that time.
+    looked_sequence: u64,
 }
 
 impl<'a> SegmentWriter<'a> {
@@ -56,7 +57,8 @@ impl<'a> SegmentWriter<'a> {
     fn new(context: &'a Context, term: u64, next: Segment) -> Self {
         let session = Arc::new(Session { identity: next.timeline.clone(), term, exchange: Default::default() });
         let (witness, exact_index, written_at) = (next.witness, next.end.index, context.now());
-        Self { context, session, next, body: Vec::new(), witness, exact_index, written_at, looked_at: None }
+        let (body, looked_at, looked_sequence) = (Vec::new(), None, next.sequence);
+        Self { context, session, next, body, witness, exact_index, written_at, looked_at, looked_sequence }
     }
 
     pub(super) fn session(&self) -> Arc<Session> {
@@ -118,7 +120,6 @@ impl<'a> SegmentWriter<'a> {
         let view = context.view(index).await?;
         let before = self.next.end;
         let inexact = Point { time: context.now(), is_exact: false, ..before };
-        self.witness.entry = None;
         let (mut from, mut main) = (Some(Revision::after(before.revision)), before.revision);
         while let Some(first) = from.filter(|first| first.main <= view.revision) {
             let mut records = Vec::new();
@@ -141,15 +142,10 @@ impl<'a> SegmentWriter<'a> {
             from = scanned.next;
             context.member.sleep(PAUSE).await;
         }
-        // The scheduled compaction among the records may be an old one.
-        let mut witness = self.witness;
         for record in &view.records {
             self.add(record).await?;
         }
-        if view.compacted > witness.since {
-            witness.restart(view.revision);
-        }
-        (self.witness, self.exact_index) = (witness, view.index);
+        (self.witness, self.exact_index) = (context.witness(view.index), view.index);
         let end = Point { index: view.index, term: view.term, revision: view.revision, is_exact: true, ..inexact };
         self.end_entry(end, true, true).await?;
         context.member.report(Event::CaughtUp { from_revision: before.revision, to_revision: view.revision });
@@ -163,13 +159,6 @@ impl<'a> SegmentWriter<'a> {
 
     async fn add(&mut self, operation: &Operation) -> Result<(), Stop> {
         put_operation(operation, &mut self.body);
-        match operation {
-            Operation::AppendRevision { revision, tombstone, value } => self.witness.add(*revision, *tombstone, value),
-            Operation::Put { bucket: Bucket::Meta, key, .. } if **key == *meta::SCHEDULED_COMPACTION => {
-                self.witness.restart(self.next.end.revision);
-            }
-            _ => {}
-        }
         if self.body.len() >= self.context.config.object_bytes {
             self.write(false).await?;
         }
@@ -241,7 +230,11 @@ impl<'a> SegmentWriter<'a> {
         if listing.last_sequence() != Some(self.next.sequence) || listing.merged_of(self.next.sequence).is_some() {
             return Err(Stop::Outdated);
         }
-        self.looked_at = Some(now);
+        // A folder that was not mounted for a moment has taken some segments with it.
+        if listing.first_hole(self.looked_sequence.saturating_sub(1), self.next.sequence).is_some() {
+            self.session.exchange.lock().has_hole = true;
+        }
+        (self.looked_at, self.looked_sequence) = (Some(now), self.next.sequence);
         Ok(())
     }
 }

@@ -17,6 +17,8 @@ pub(super) struct Exchange {
     pub(super) link: Option<Link>,
     /// The chain must reach this index, even if nothing has changed.
     pub(super) wanted_index: u64,
+    /// A recent segment is missing, so the upkeep must look at once.
+    pub(super) has_hole: bool,
     /// To be written into the header of a segment.
     pub(super) hashes: Option<Hashes>,
 }

@@ -49,6 +49,9 @@ struct Upkeep<'a> {
 impl Upkeep<'_> {
     async fn step(&mut self, link: Link) -> Result<(), Stop> {
         let (context, config) = (self.context, &self.context.config);
+        if std::mem::take(&mut self.session.exchange.lock().has_hole) {
+            self.tidied_at = None;
+        }
         // Before the tidying, whose failure must not prevent a copy that is known to be due.
         if self.tidied_at.is_some() && self.is_copy_due(&link) {
             let view = context.view(link.end.index).await?;

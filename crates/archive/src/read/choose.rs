@@ -47,7 +47,7 @@ impl fmt::Display for Doubt {
             ),
             Self::OnlyKeysExact => formatter.write_str(
                 "this revision was archived after an outage: its keys are exact, but leases and users are those from \
-                 before the outage",
+                 before the outage. Keys with a later lease get it back with a TTL of 10 minutes",
             ),
         }
     }

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_store::keyspace::meta;
+use kvorum_store::keyspace::key_value::KeyValueParts;
+use kvorum_store::keyspace::{lease, meta};
 use kvorum_store::{Bucket, Operation, Revision};
 
 use super::{Archive, out_of_range, unreachable_point};
@@ -19,6 +20,9 @@ use crate::records::{Record, take_record};
 
 /// Operations are handed out in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;
+
+/// The TTL of a lease that a key inside a catch-up refers to, and whose grant was not archived.
+const UNKNOWN_TTL_SECONDS: i64 = 600;
 
 pub enum Step {
     /// To be committed in this order to a backend that was empty.
@@ -126,6 +130,9 @@ impl Archive {
                     _ => reached.index <= copy.index,
                 };
                 if !is_in_copy {
+                    if !point.is_exact && reached.index == point.index {
+                        database.add_unknown_lease(&operation);
+                    }
                     database.apply(operation)?;
                 }
             }
@@ -189,6 +196,15 @@ impl<'a> Database<'a> {
             revision => self.push(revision)?,
         }
         Ok(())
+    }
+
+    /// Without its lease, a key would never expire.
+    fn add_unknown_lease(&mut self, operation: &Operation) {
+        let Operation::AppendRevision { value, .. } = operation else { return };
+        if let Some(id) = KeyValueParts::parse(value).map(|parts| parts.lease).filter(|id| *id != 0) {
+            let record = self.records.entry((Bucket::Lease, lease::key(id)));
+            record.or_insert_with(|| lease::value(id, UNKNOWN_TTL_SECONDS, 0));
+        }
     }
 
     fn advance(&mut self, bytes: u64) -> Result<(), Error> {

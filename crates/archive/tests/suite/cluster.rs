@@ -119,6 +119,8 @@ pub struct Host {
     reader: Reader,
     random: Mutex<Random>,
     pub events: Mutex<Vec<Event>>,
+    /// The term and fingerprint of each entry that it has applied, also before a restart.
+    pub log: Mutex<BTreeMap<u64, (u64, u32)>>,
 }
 
 impl Member for Host {
@@ -129,6 +131,10 @@ impl Member for Host {
     fn read_index(&self) -> BoxFuture<'_, Option<u64>> {
         let is_current = self.term.load(Relaxed) == self.shared.term.load(Relaxed);
         std::future::ready(is_current.then(|| self.shared.index.load(Relaxed))).boxed()
+    }
+
+    fn logged(&self, index: u64) -> Option<(u64, u32)> {
+        self.log.lock().get(&index).copied()
     }
 
     fn backend(&self) -> &dyn Backend {
@@ -228,7 +234,8 @@ impl Cluster {
         let (mut writer, reader) = open(Arc::clone(&backend));
         writer.record_changes();
         let (shared, random) = (Arc::clone(&self.shared), Mutex::new(Random::new(self.random.number())));
-        let host = Arc::new(Host { shared, term: 0.into(), backend, reader, random, events: Mutex::default() });
+        let (events, log) = Default::default();
+        let host = Arc::new(Host { shared, term: 0.into(), backend, reader, random, events, log });
         let connection = Arc::new(Connection { objects: Arc::clone(&self.objects), ..Connection::default() });
         let tail = Arc::new(Tail::new(self.tail_bytes));
         let (config, cipher) = (self.config.clone(), self.cipher.clone());
@@ -241,7 +248,8 @@ impl Cluster {
     /// It loses its tail, and what it has not committed.
     pub fn restart(&mut self, node: usize) {
         self.add(Arc::new(self.nodes[node].host.backend.snapshot()));
-        self.nodes.swap_remove(node);
+        let stopped = self.nodes.swap_remove(node);
+        *self.nodes[node].host.log.lock() = stopped.host.log.lock().clone();
     }
 
     /// A paused leader does not learn of it.
@@ -388,6 +396,7 @@ impl Cluster {
                     }
                 }
                 let data = request.as_ref().map(Message::encode_to_vec).unwrap_or_default();
+                node.host.log.lock().insert(position.index, (*term, fingerprint(&data)));
                 for change in node.writer.take_changes() {
                     let Change::Entry(changes) = change else { panic!("no database is received") };
                     node.tail.record(changes, fingerprint(&data), now);

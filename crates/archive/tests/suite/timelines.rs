@@ -81,6 +81,7 @@ fn a_marked_cluster_begins_a_timeline_and_leaves_the_old_one_alone() {
         // A member that joins later has no mark.
         new.config.origin = None;
         new.add(Arc::new(new.nodes[0].host.backend.snapshot()));
+        new.work(2);
         for leader in [1, 0] {
             new.elect(leader);
             new.work(2);
@@ -141,5 +142,32 @@ fn the_mark_is_kept_in_the_member_directory() {
     for origin in [Origin::Restored { timeline: None, revision: 5 }, Origin::Forced { index: 1, term: 2 }] {
         origin.write(folder.path()).expect("written");
         assert_eq!(Origin::read(folder.path()).expect("read"), Some(origin));
+    }
+}
+
+/// The last record is the same, and a compaction has removed the one that differs from the history.
+#[test]
+fn the_same_recent_records_do_not_prove_the_same_history() {
+    for keeps_log in [false, true] {
+        let mut old = Cluster::new(8).start(1);
+        let mut new = old.fork(9);
+        for (cluster, value) in [(&mut old, "old"), (&mut new, "new")] {
+            if cluster.nodes.is_empty() {
+                cluster.add(Arc::default());
+                cluster.nodes[0].connection.is_down.store(true, Relaxed);
+            }
+            cluster.put("first", value);
+            cluster.put("last", "same");
+            cluster.run(2_000);
+        }
+        new.compact(new.current().revision - 1);
+        new.run(200);
+        new.restart(0);
+        if !keeps_log {
+            new.nodes[0].host.log.lock().clear();
+        }
+        new.elect(0);
+        new.check_latest(2);
+        old.check_latest(1);
     }
 }

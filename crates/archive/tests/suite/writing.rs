@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use kvorum_archive::{Archive, At, Beginning, Config, Doubt, Error, Event, Fault, MemoryObjects, Objects, Step};
 use kvorum_store::Operation;
 
@@ -394,4 +395,34 @@ fn changes_during_the_first_copy_are_not_lost() {
         cluster.check_latest(1);
         assert_eq!(verify(&cluster.archive(), 1).problems, []);
     }
+}
+
+/// As when a folder is unmounted for a moment.
+#[test]
+fn a_hole_in_the_chain_is_noticed_at_the_next_look() {
+    let config = Config { upkeep_interval: 60 * MINUTE, look_interval: Duration::from_secs(5), ..config() };
+    let mut cluster = Cluster { config, ..Cluster::new(12) }.start(1);
+    cluster.work(7);
+    ready(cluster.objects.remove(cluster.names("segments").last().expect("a segment"))).expect("removed");
+    cluster.work(20);
+    assert!(has_event(&cluster, 0, |event| event.to_string().contains("is missing; a new full copy follows")));
+    cluster.check_latest(1);
+}
+
+#[test]
+fn a_key_from_inside_a_catch_up_has_its_lease() {
+    let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(13) }.start(1);
+    cluster.nodes[0].connection.is_down.store(true, Relaxed);
+    cluster.work(3);
+    let lease_grant = Some(LeaseGrantRequest { id: 99, ttl: 10 });
+    cluster.propose(InternalRaftRequest { lease_grant, ..Default::default() });
+    let put = Some(PutRequest { key: "lock".into(), lease: 99, ..Default::default() });
+    cluster.propose(InternalRaftRequest { put, ..Default::default() });
+    let revision = cluster.current().revision;
+    cluster.work(8);
+    cluster.nodes[0].connection.is_down.store(false, Relaxed);
+    cluster.check_latest(1);
+    let point = cluster.check(At::Revision(revision), None).expect("its keys");
+    let restored = cluster.check_point(&cluster.archive(), &point).expect("its keys");
+    assert!(!point.is_exact && restored.leases.contains(&99), "{point:?} has the leases {:?}", restored.leases);
 }

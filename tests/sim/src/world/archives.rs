@@ -4,6 +4,7 @@
 mod store;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -11,10 +12,11 @@ use std::time::{Duration, SystemTime};
 
 use kvorum_archive::{Archive, Archiver, At, Beginning, Config, Error, Event, Member, Point, Tail};
 use kvorum_base::random::{Random, mix};
+use kvorum_disk::file::SimulatedFileSystem;
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Backend, Change, CommitBatch, Reader};
 
-use super::machine::{CALENDAR_START, CLUSTER_ID, Machine, stored_conf_state};
+use super::machine::{CALENDAR_START, CLUSTER_ID, LOG_FOLDER, Machine, stored_conf_state};
 use super::{Step, World, state};
 use crate::history::Violation;
 use store::{Boxed, Store, TIMEOUT_MILLISECONDS, ready};
@@ -52,6 +54,7 @@ struct Process {
 
 struct Host {
     store: Arc<Store>,
+    disk: SimulatedFileSystem,
     backend: Arc<MemoryBackend>,
     reader: Reader,
     random: Mutex<Random>,
@@ -99,11 +102,12 @@ impl Archives {
 impl World {
     pub(super) fn start_archiver(&mut self, machine: usize) {
         let Some(archives) = &mut self.archives else { return };
-        let Machine { backend, running, .. } = &mut self.machines[machine];
+        let Machine { disk, backend, running, .. } = &mut self.machines[machine];
         let running = running.as_mut().expect("it has just started");
         running.store.writer().record_changes();
         let host = Arc::new(Host {
             store: Arc::clone(&archives.store),
+            disk: disk.clone(),
             backend: Arc::clone(backend),
             reader: running.reader.clone(),
             random: Mutex::new(Random::new(archives.random.number())),
@@ -272,6 +276,10 @@ impl Member for Host {
             self.store.sleep(POLL_MILLISECONDS).await;
             Some(self.read_index.load(Relaxed)).filter(|index| *index != 0)
         })
+    }
+
+    fn logged(&self, index: u64) -> Option<(u64, u32)> {
+        kvorum_archive::read_logged(&self.disk, Path::new(LOG_FOLDER), index)
     }
 
     fn backend(&self) -> &dyn Backend {
