@@ -247,6 +247,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 if core.machine().writer().pending_operations() <= COMPACTION_BACKLOG_OPERATIONS_MAX {
                     break;
                 }
+                core.backend.request_commit();
             }
         }
         // After two more commits, everything that was removed is durable.

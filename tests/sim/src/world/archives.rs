@@ -5,7 +5,7 @@ mod store;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime};
@@ -62,6 +62,7 @@ struct Host {
     leading_term: AtomicU64,
     /// 0 unless it leads the highest term.
     read_index: AtomicU64,
+    wants_commit: AtomicBool,
     events: Mutex<Vec<Event>>,
 }
 
@@ -113,6 +114,7 @@ impl World {
             random: Mutex::new(Random::new(archives.random.number())),
             leading_term: AtomicU64::new(0),
             read_index: AtomicU64::new(0),
+            wants_commit: AtomicBool::new(false),
             events: Mutex::default(),
         });
         let tail = Arc::new(Tail::new(archives.tail_bytes));
@@ -149,6 +151,9 @@ impl World {
         host.read_index.store(if is_current { archives.applied_index } else { 0 }, Relaxed);
         assert_eq!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Pending);
         let events = std::mem::take(&mut *host.events.lock().expect("a panic ends the run"));
+        if host.wants_commit.swap(false, Relaxed) {
+            self.begin_commit(machine);
+        }
         if term != 0 && !is_current {
             self.count("archiver of a deposed leader runs");
         }
@@ -286,8 +291,9 @@ impl Member for Host {
         &*self.backend
     }
 
-    /// Simulated members commit often.
-    fn request_commit(&self) {}
+    fn request_commit(&self) {
+        self.wants_commit.store(true, Relaxed);
+    }
 
     fn reader(&self) -> Reader {
         self.reader.clone()

@@ -162,7 +162,6 @@ impl World {
         self.step_raft(machine, |raft, _, _| raft.handle_synced(&synced))
     }
 
-    /// Starts to commit applied entries to the backend; the commit ends some time later.
     pub(super) fn commit_due(&mut self, machine: usize) -> Result<(), Violation> {
         // A server commits seldom while it has little to do, and often under load.
         let again =
@@ -173,19 +172,24 @@ impl World {
             let recorded = durable::record_applied(&mut running.wal, running.reader.applied_index());
             let Some(()) = self.unless_disk_failed(machine, recorded) else { return Ok(()) };
         }
+        self.begin_commit(machine);
+        Ok(())
+    }
+
+    /// Starts to commit applied entries to the backend; the commit ends some time later.
+    pub(super) fn begin_commit(&mut self, machine: usize) {
         let running = self.running(machine);
         if running.is_committing || running.is_snapshotting {
-            return Ok(());
+            return;
         }
         let commit = running.store.take_commit();
         if commit.is_empty() {
-            return Ok(());
+            return;
         }
         let generation = running.generation;
         running.is_committing = true;
         let delay = if self.random.chance(50) { self.random.below(800) } else { self.random.below(15) };
         self.step_after(delay, machine, Step::Committed { generation, commit: Box::new(commit) });
-        Ok(())
     }
 
     pub(super) fn committed(&mut self, machine: usize, generation: u64, commit: Commit) -> Result<(), Violation> {
