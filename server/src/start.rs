@@ -269,6 +269,8 @@ fn core_config(config: &Config, member_id: u64, cluster_id: u64) -> CoreConfig {
         backend_batch_limit: clamp(config.store.backend_batch_limit).max(1),
         has_auto_compaction: config.store.auto_compaction != AutoCompaction::Off,
         is_forced: config.cluster.force_new_cluster,
+        advertised_peer_urls: config.listen.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
+        listen_peer_urls: config.listen.listen_peer_urls.iter().map(ToString::to_string).collect(),
         feature_gates: config.feature_gates.listed().collect(),
         stop_grpc_service_on_defrag: config.feature_gates.stop_grpc_service_on_defrag,
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),

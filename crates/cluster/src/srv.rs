@@ -8,13 +8,23 @@ use std::time::{Duration, Instant};
 use super::addresses::Resolve;
 use kvorum_base::urls::{Scheme, Url};
 
-/// How long resolving the hosts of all records may take. Further records count as unresolved.
+/// How long resolving the hosts of all records may take.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Why the records of a service give no members.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NoMembers {
+    /// None can be used, for this reason. Those of another service may be.
+    Unusable(String),
+    /// Some were not tried. The member must not start: it would found a cluster of part of the members.
+    TooSlow(String),
+}
 
 /// This member's name, and its advertised peer URLs by their addresses.
 pub struct OwnAddresses<'a> {
     name: &'a str,
     urls: HashMap<SocketAddr, &'a Url>,
+    time_max: Duration,
 }
 
 impl<'a> OwnAddresses<'a> {
@@ -22,7 +32,7 @@ impl<'a> OwnAddresses<'a> {
     pub fn resolve(name: &'a str, advertised: &'a [Url], resolver: &impl Resolve) -> Result<Self, String> {
         let with_host = advertised.iter().filter(|url| !url.host().is_empty());
         let urls = with_host.map(|url| Ok((resolver.resolve(&url.host_port(), Instant::now())?, url)));
-        Ok(Self { name, urls: urls.collect::<Result<_, String>>()? })
+        Ok(Self { name, urls: urls.collect::<Result<_, String>>()?, time_max: RESOLVE_TIME_MAX })
     }
 
     /// The members of one service, given as host and port, in the form of `--initial-cluster`. The record with an address
@@ -34,14 +44,17 @@ impl<'a> OwnAddresses<'a> {
         scheme: Scheme,
         records: &[(String, u16)],
         resolver: &impl Resolve,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, NoMembers> {
         let (mut members, mut unnamed) = (Vec::new(), 0);
         let mut last = "no such host".to_owned();
         let began = Instant::now();
         for (host, port) in records {
-            if began.elapsed() > RESOLVE_TIME_MAX {
-                last = format!("resolving the hosts of the records took longer than {RESOLVE_TIME_MAX:?}");
-                break;
+            if began.elapsed() > self.time_max {
+                return Err(NoMembers::TooSlow(format!(
+                    "resolving the hosts in the SRV records of _{service} took longer than {:?}, and {host} was not tried: \
+                     repair the name service, delete records of hosts that do not exist, or use --initial-cluster",
+                    self.time_max
+                )));
             }
             let address = match resolver.resolve(&format!("{host}:{port}"), Instant::now()) {
                 Ok(address) => address,
@@ -69,7 +82,7 @@ impl<'a> OwnAddresses<'a> {
                 None => members.push(format!("{name}={url}")),
             }
         }
-        if members.is_empty() { Err(last) } else { Ok(members) }
+        if members.is_empty() { Err(NoMembers::Unusable(last)) } else { Ok(members) }
     }
 }
 
@@ -88,7 +101,28 @@ mod tests {
     fn members(name: &str, advertised: &str, scheme: Scheme, hosts: &[&str]) -> Result<Vec<String>, String> {
         let advertised = [Url::parse(advertised).expect("a valid URL")];
         let records: Vec<(String, u16)> = hosts.iter().map(|host| ((*host).to_owned(), 2380)).collect();
-        OwnAddresses::resolve(name, &advertised, &NAMES)?.members("etcd-server", scheme, &records, &NAMES)
+        let found = OwnAddresses::resolve(name, &advertised, &NAMES)?.members("etcd-server", scheme, &records, &NAMES);
+        found.map_err(|error| match error {
+            NoMembers::Unusable(reason) => reason,
+            NoMembers::TooSlow(reason) => panic!("{reason}"),
+        })
+    }
+
+    #[test]
+    fn slow_names_are_an_error_and_not_a_smaller_cluster() {
+        const TIME_MAX: Duration = Duration::from_millis(50);
+        struct Slow;
+        impl Resolve for Slow {
+            fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, String> {
+                std::thread::sleep(TIME_MAX * 2);
+                NAMES.resolve(host_port, deadline)
+            }
+        }
+        let own = OwnAddresses { name: "me", urls: HashMap::new(), time_max: TIME_MAX };
+        let records = ["a.org", "b.org"].map(|host| (host.to_owned(), 2380));
+        let found = own.members("etcd-server", Scheme::Http, &records, &Slow);
+        let Err(NoMembers::TooSlow(reason)) = &found else { panic!("{found:?}") };
+        assert!(reason.contains("longer than 50ms") && reason.contains("--initial-cluster"), "{reason}");
     }
 
     #[test]

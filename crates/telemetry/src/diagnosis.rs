@@ -1,7 +1,8 @@
 //! Finds what is wrong in a cluster, from what its members tell about themselves, and says it in sentences for an operator. It
 //! asks nobody: the same answers always give the same diagnosis.
 //!
-//! [`contacts`] has the rules about who reaches and follows whom, [`strangers`] about members that do not belong here, [`states`]
+//! [`contacts`] has the rules about who reaches and follows whom, [`addresses`] about peer URLs,
+//! [`strangers`] about members that do not belong here, [`states`]
 //! about alarms, stalls and differences, [`failures`] about errors, and [`causes`] about what makes requests slow. A rule may
 //! suspect something that is only a consequence of what another rule found. Then only the other one is reported: see
 //! [`Suspicion::explains`]. [`checks`] lists what was looked at.
@@ -9,6 +10,7 @@
 //!
 //! Advice that destroys something is given only if the reports establish that it is needed and safe.
 
+mod addresses;
 mod causes;
 mod checks;
 mod cluster;
@@ -65,6 +67,8 @@ pub fn check(request: &ExamineRequest) -> Result<(), String> {
             report.members.len(),
             report.contacts.len(),
             report.settings.len(),
+            report.advertised_peer_urls.len(),
+            report.listen_peer_urls.len(),
             report.late_followers.len(),
             report.last_errors.len(),
             report.failed_calls.len() / 2,
@@ -111,7 +115,8 @@ fn findings(cluster: Cluster) -> Vec<Finding> {
     let explained: Vec<&str> = suspicions.iter().flat_map(|suspicion| suspicion.explains).copied().collect();
     suspicions.retain(|suspicion| !explained.contains(&suspicion.cause));
     suspicions.extend(failures::refusals(&cluster));
-    suspicions.sort_by_key(|suspicion| Reverse((suspicion.severity, suspicion.cost)));
+    // A busy processor accompanies many causes.
+    suspicions.sort_by_key(|one| Reverse((one.severity, one.cause != "busy-processor", one.cost)));
     suspicions.into_iter().map(Suspicion::into_finding).collect()
 }
 

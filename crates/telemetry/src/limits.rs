@@ -18,8 +18,8 @@ pub const COUNTED_NAMES_MAX: usize = 64;
 /// Names of one kind in the sums of several intervals.
 pub const SUMMED_NAMES_MAX: usize = 256;
 
-/// Counts of failed calls in the last minute, each for one error, client address and interval; further calls are counted
-/// without their address.
+/// Counts of failed calls in the last minute, each for one error, caller, method and interval; further calls are counted
+/// without caller and method.
 pub const COUNTED_FAILURES_MAX: usize = 1_024;
 
 /// Reports that a caller may bring to a diagnosis, silent endpoints, and members in each list of a report; a request with

@@ -2,6 +2,7 @@
 
 mod asking;
 mod outside;
+mod unexamined;
 
 use std::time::Duration;
 

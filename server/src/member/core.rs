@@ -107,6 +107,9 @@ pub struct CoreConfig {
     pub has_auto_compaction: bool,
     /// `--force-new-cluster`
     pub is_forced: bool,
+    /// As configured; the member list may have others.
+    pub advertised_peer_urls: Vec<String>,
+    pub listen_peer_urls: Vec<String>,
     /// Name, stage and state of each feature gate.
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,
     /// Whether the gRPC health service reports NOT_SERVING during a defragmentation.

@@ -85,6 +85,8 @@ pub async fn own(core: &Core) -> MemberReport {
         is_forced: core.config.is_forced,
         database_commits,
         database_commit_microseconds,
+        advertised_peer_urls: core.config.advertised_peer_urls.clone(),
+        listen_peer_urls: core.config.listen_peer_urls.clone(),
         ..MemberReport::default()
     };
     core.records.outlook.others.lock().fill(core.now(), &mut report);

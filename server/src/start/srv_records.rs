@@ -7,7 +7,7 @@ use super::blocking::wait_for;
 use kvorum_base::golang::quote;
 use kvorum_base::urls::Scheme;
 use kvorum_cluster::addresses::SystemResolver;
-use kvorum_cluster::srv::OwnAddresses;
+use kvorum_cluster::srv::{NoMembers, OwnAddresses};
 use kvorum_config::Config;
 use kvorum_net::dns::records::{record_name, service_name};
 use kvorum_net::dns::{LookupError, NameServers, Service};
@@ -22,13 +22,19 @@ pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {
     let own = OwnAddresses::resolve(&config.name, &config.listen.initial_advertise_peer_urls, &SystemResolver);
     for (scheme, records) in look_up(config).map_err(|error| failed(error.to_string()))? {
         let service = service_name("etcd-server", scheme == Scheme::Https, &config.discovery.srv_name);
-        let found = own.as_ref().map_err(Clone::clone).and_then(|own| {
-            let named = records.map_err(|error| error.to_string()).and_then(|records| {
+        let unusable = |reason: String| format!("error querying DNS SRV records for _{service} {reason}");
+        let found = match (&own, records) {
+            (Err(reason), _) => Err(reason.clone()),
+            (_, Err(error)) => Err(unusable(error.to_string())),
+            (Ok(own), Ok(records)) => {
                 let hosts: Vec<_> = records.into_iter().map(|record| (record.target, record.port)).collect();
-                own.members(&service, scheme, &hosts, &SystemResolver)
-            });
-            named.map_err(|reason| format!("error querying DNS SRV records for _{service} {reason}"))
-        });
+                match own.members(&service, scheme, &hosts, &SystemResolver) {
+                    Ok(named) => Ok(named),
+                    Err(NoMembers::Unusable(reason)) => Err(unusable(reason)),
+                    Err(NoMembers::TooSlow(reason)) => return Err(failed(reason)),
+                }
+            }
+        };
         let error = found.as_ref().err().cloned();
         members.extend(found.unwrap_or_default());
         log_found(config, scheme, &service, &members, error.as_deref());

@@ -728,6 +728,11 @@ pub struct MemberReport {
     pub database_commits: u64,
     #[prost(uint64, tag = "25")]
     pub database_commit_microseconds: u64,
+    /// Its --initial-advertise-peer-urls and --listen-peer-urls.
+    #[prost(string, repeated, tag = "26")]
+    pub advertised_peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "27")]
+    pub listen_peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,
@@ -768,6 +773,19 @@ pub struct FailedCalls {
     /// How long ago the last one failed.
     #[prost(uint64, tag = "4")]
     pub age_milliseconds: u64,
+    /// The time from the first to the last one.
+    #[prost(uint64, tag = "5")]
+    pub lasted_milliseconds: u64,
+    /// Who was logged in for most of those from `client`, and how many came from this user there.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub client_calls: u64,
+    /// The method with most of them, if that is known, and how many it had.
+    #[prost(string, tag = "8")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "9")]
+    pub method_calls: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

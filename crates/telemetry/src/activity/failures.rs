@@ -1,16 +1,18 @@
-//! The calls that failed in the last minute, by error and client address. Clients cannot choose the texts of the errors.
+//! The calls that failed in the last minute, by error and caller. Clients cannot choose the texts of the errors.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use kvorum_api::kvorumpb::FailedCalls;
 use kvorum_api::status::Status;
-use kvorum_api::{Code, EtcdError};
+use kvorum_api::{Code, EtcdError, GrpcMethod};
 
-use crate::limits::COUNTED_FAILURES_MAX;
+use crate::limits::{COUNTED_FAILURES_MAX, COUNTED_NAME_BYTES_MAX};
 
 /// Counted like the error of a call, although only the watch ends.
 pub const COMPACTED_WATCH: &str = "watch canceled: required revision has been compacted";
+/// Counted like an error, although the reply only has the TTL 0.
+pub const UNKNOWN_RENEWAL: &str = "renewal of an unknown lease";
 pub const MESSAGE_TOO_LARGE: &str = "grpc: received message larger than max";
 pub const CANCELED: &str = "context canceled";
 pub const UNIMPLEMENTED: &str = "unknown method";
@@ -21,9 +23,39 @@ pub const OTHER: &str = "another error";
 const STEP_MILLISECONDS: u64 = 5_000;
 const STEPS: u64 = 12;
 
-/// For each step, error and client: how many calls failed, and when the last one did.
+/// Who called what, as far as that is known.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Caller {
+    client: Option<IpAddr>,
+    user: Vec<u8>,
+    method: &'static str,
+}
+
+impl Caller {
+    /// `user` is one who has logged in: others must not choose what administrators see.
+    pub fn new(method: GrpcMethod, client: Option<IpAddr>, user: Option<&[u8]>) -> Self {
+        let user = user.unwrap_or_default();
+        Self { client, user: user[..user.len().min(COUNTED_NAME_BYTES_MAX)].to_vec(), method: method.path() }
+    }
+}
+
+/// How many calls failed, and when the first and the last one did.
+struct Count {
+    calls: u64,
+    first: u64,
+    last: u64,
+}
+
+/// By step, error and caller.
 #[derive(Default)]
-pub struct Failures(BTreeMap<(u64, &'static str, Option<IpAddr>), (u64, u64)>);
+pub struct Failures(BTreeMap<(u64, &'static str, Caller), Count>);
+
+/// The name with the most calls, and their number.
+fn most<N: Ord + Default>(counts: impl Iterator<Item = (N, u64)>) -> (N, u64) {
+    let mut sums: BTreeMap<N, u64> = BTreeMap::new();
+    counts.for_each(|(name, calls)| *sums.entry(name).or_default() += calls);
+    sums.into_iter().max_by_key(|(_, calls)| *calls).unwrap_or_default()
+}
 
 /// The text under which a status is counted.
 pub fn error_of(status: &Status) -> &'static str {
@@ -39,30 +71,39 @@ pub fn error_of(status: &Status) -> &'static str {
 
 impl Failures {
     /// `now` is in milliseconds since the member started.
-    pub fn add(&mut self, now: u64, error: &'static str, client: Option<IpAddr>, calls: u64) {
+    pub fn add(&mut self, now: u64, error: &'static str, caller: Caller, calls: u64) {
         self.forget(now);
-        let step = now / STEP_MILLISECONDS;
-        let has_room = self.0.len() < COUNTED_FAILURES_MAX || self.0.contains_key(&(step, error, client));
-        let (count, last) = self.0.entry((step, error, client.filter(|_| has_room))).or_default();
-        (*count, *last) = (*count + calls, now);
+        let mut key = (now / STEP_MILLISECONDS, error, caller);
+        if self.0.len() >= COUNTED_FAILURES_MAX && !self.0.contains_key(&key) {
+            key.2 = Caller::default();
+        }
+        let count = self.0.entry(key).or_insert(Count { calls: 0, first: now, last: now });
+        (count.calls, count.last) = (count.calls + calls, now);
     }
 
     /// Most frequent first.
     pub fn of_last_minute(&mut self, now: u64) -> Vec<FailedCalls> {
         self.forget(now);
-        let mut errors: BTreeMap<&str, (BTreeMap<Option<IpAddr>, u64>, u64)> = BTreeMap::new();
-        for ((_, error, client), (calls, at)) in &self.0 {
-            let (clients, last) = errors.entry(error).or_default();
-            *clients.entry(*client).or_default() += calls;
-            *last = (*last).max(*at);
+        let mut errors: BTreeMap<&str, Vec<(&Caller, &Count)>> = BTreeMap::new();
+        for ((_, error, caller), count) in &self.0 {
+            errors.entry(error).or_default().push((caller, count));
         }
-        let sum = |(error, (clients, last)): (&str, (BTreeMap<Option<IpAddr>, u64>, u64))| {
-            let most = clients.iter().max_by_key(|(_, calls)| **calls).and_then(|(client, _)| *client);
+        let sum = |(error, counts): (&str, Vec<(&Caller, &Count)>)| {
+            let ((client, user), client_calls) =
+                most(counts.iter().map(|(caller, count)| ((caller.client, &caller.user[..]), count.calls)));
+            let (method, method_calls) = most(counts.iter().map(|(caller, count)| (caller.method, count.calls)));
+            let first = counts.iter().map(|(_, count)| count.first).min().unwrap_or(now);
+            let last = counts.iter().map(|(_, count)| count.last).max().unwrap_or(now);
             FailedCalls {
                 error: error.to_owned(),
-                calls: clients.values().sum(),
-                client: most.map(|client| client.to_string()).unwrap_or_default(),
+                calls: counts.iter().map(|(_, count)| count.calls).sum(),
+                client: client.map(|client| client.to_string()).unwrap_or_default(),
                 age_milliseconds: now.saturating_sub(last),
+                lasted_milliseconds: last.saturating_sub(first),
+                user: String::from_utf8_lossy(user).into_owned(),
+                client_calls,
+                method: method.to_owned(),
+                method_calls,
             }
         };
         let mut failed: Vec<FailedCalls> = errors.into_iter().map(sum).collect();
@@ -83,12 +124,16 @@ mod tests {
 
     #[test]
     fn failures_are_summed_bounded_and_forgotten() {
-        let (mut failures, address) = (Failures::default(), |number: u32| Some(IpAddr::V4(number.into())));
+        let mut failures = Failures::default();
+        let address = |number: u32| Caller::new(GrpcMethod::Put, Some(IpAddr::V4(number.into())), Some(b"app"));
         failures.add(1_000, CANCELED, address(1), 1);
         failures.add(9_000, CANCELED, address(2), 3);
         (0..10_000).for_each(|number| failures.add(20_000, OTHER, address(number), 1));
         assert_eq!(failures.0.len(), COUNTED_FAILURES_MAX + 1);
         let failed = failures.of_last_minute(30_000);
+        let FailedCalls { user, client_calls, method, method_calls, lasted_milliseconds, .. } = &failed[1];
+        assert_eq!((&**user, *client_calls, *lasted_milliseconds), ("app", 3, 8_000));
+        assert_eq!((&**method, *method_calls), ("/etcdserverpb.KV/Put", 4));
         let failed: Vec<_> = failed.iter().map(|f| (&*f.error, f.calls, &*f.client, f.age_milliseconds)).collect();
         assert_eq!(failed, [(OTHER, 10_000, "", 10_000), (CANCELED, 4, "0.0.0.2", 21_000)]);
         assert_eq!(failures.of_last_minute(85_000), []);

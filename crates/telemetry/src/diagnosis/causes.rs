@@ -491,7 +491,7 @@ fn busy_processors(cluster: &Cluster) -> Vec<Suspicion> {
                  cause it. Reads can be spread over all members."
             )
         };
-        // What is wrong in the cluster itself comes first.
+        // A member whose own load is the reason comes first.
         let cost = if others > own { 0 } else { delayed };
         let explains = &["leader-changes", "lagging-member"];
         let cause = cause("busy-processor", cost, summary, advice);

@@ -57,6 +57,11 @@ pub fn is_down(member: &MemberActivity) -> bool {
     !member.unavailable.is_empty() && !member.has_no_diagnostics
 }
 
+/// Whether a member of another cluster answers at its peer URL.
+pub fn is_foreign(member: &MemberActivity) -> bool {
+    member.unavailable.contains("cluster ID mismatch")
+}
+
 impl<'a> Cluster<'a> {
     pub fn member(&self, id: u64) -> Option<&'a MemberActivity> {
         self.members.iter().find(|member| member.member_id == id)
@@ -79,6 +84,10 @@ impl<'a> Cluster<'a> {
 
     pub fn client_urls(&self, id: u64) -> &'a [String] {
         self.listing(id).map_or(&[], |member| &member.client_urls)
+    }
+
+    pub fn peer_urls(&self, id: u64) -> &'a [String] {
+        self.listing(id).map_or(&[], |member| &member.peer_urls)
     }
 
     /// What the caller found at the client URL of a member.

@@ -10,8 +10,9 @@ use kvorum_base::ids::to_hex;
 use kvorum_base::units::{count, time};
 
 use super::Suspicion;
+use super::addresses;
 use super::causes::slow_syncs;
-use super::cluster::{Cluster, is_down, listed, plain};
+use super::cluster::{Cluster, is_down, is_foreign, listed, plain};
 use super::states::state;
 
 /// Members find each other again within this time after a start, or after a connection has ended.
@@ -51,11 +52,23 @@ const CONSEQUENCES: &[&str] = &[
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     let mut found = Vec::new();
     let mut broken = broken_links(cluster);
+    let (mut moved, mut hints) = (Vec::new(), Vec::new());
+    for (member, report) in cluster.reporting() {
+        let id = member.member_id;
+        let callers = cluster.contacts().filter(|(_, contact)| contact.member_id == id).count();
+        if callers > 0 && broken.iter().filter(|link| link.contact.member_id == id).count() == callers {
+            match addresses::moved(cluster, id, report) {
+                Some(suspicion) => moved.push(suspicion),
+                None => hints.extend(addresses::listens_elsewhere(cluster, id, report)),
+            }
+        }
+    }
     match cluster.leader() {
         None => found.push(no_leader(cluster, &broken)),
         Some(leader) => {
             let down = cluster.members.iter().filter(|member| is_down(member));
             found.extend(down.map(|member| unreachable_member(cluster, member)));
+            broken.retain(|link| moved.iter().all(|moved| moved.member_id != link.contact.member_id));
             let cut_off: Vec<Suspicion> =
                 cluster.reporting().filter_map(|member| without_leader(cluster, member, leader, &broken)).collect();
             broken.retain(|link| cut_off.iter().all(|cut_off| !link.touches(cut_off.member_id)));
@@ -65,6 +78,12 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
             found.extend(late_followers(cluster, leader));
         }
     }
+    let is_about_links =
+        |one: &&mut Suspicion| ["no-leader", "member-without-leader", "broken-link"].contains(&one.cause);
+    if let Some(first) = found.iter_mut().find(is_about_links).filter(|_| !hints.is_empty()) {
+        first.advice = format!("{} {}", hints.join(" "), first.advice);
+    }
+    found.splice(..0, moved);
     found.extend(
         cluster.members.iter().filter(|member| is_down(member)).filter_map(|down| failed_member(cluster, down)),
     );
@@ -133,7 +152,8 @@ fn remedy(error: &str) -> &'static str {
          https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
     } else if has(&["cluster id mismatch"]) {
         "A member of another cluster answers at that peer URL: check which data directory it was started with. Both keep \
-         their data."
+         their data. If it was just added with `member add`, it has founded a cluster of its own: stop it, move its data \
+         directory aside, and start it with --initial-cluster-state=existing."
     } else if has(&["another member answers", "precondition failed"]) {
         "Compare the peer URLs in `kvorumctl member list` with the address and data directory of each member."
     } else if has(&["lookup"]) {
@@ -179,7 +199,7 @@ fn no_majority(cluster: &Cluster) -> (String, String) {
         voters - down.len(),
         reasons(cluster, &down)
     );
-    let remedies = if down.iter().all(|member| cluster.has_never_started(member.member_id)) {
+    let remedies = if down.iter().all(|member| cluster.has_never_started(member.member_id) && !is_foreign(member)) {
         "A member was added and has not started yet. Start it at exactly that peer URL, with \
          --initial-cluster-state=existing; the list of members can be corrected only after that."
             .to_owned()
@@ -237,7 +257,15 @@ fn unreachable_member(cluster: &Cluster, member: &MemberActivity) -> Suspicion {
     let (id, name, reason) = (member.member_id, cluster.name(member.member_id), &member.unavailable);
     let effect =
         if member.is_learner { "it is a learner, so writes do not need it".to_owned() } else { reserve(cluster) };
-    let suspicion = if cluster.has_never_started(id) {
+    let suspicion = if cluster.has_never_started(id) && is_foreign(member) {
+        let summary = format!(
+            "The member {name} was added, but what runs at its peer URL belongs to another cluster ({reason}); {effect}."
+        );
+        let advice = "It was started without --initial-cluster-state=existing, or on an old data directory, and that directory \
+                      keeps it in the other cluster. Unless the peer URL is wrong: stop it, move its data directory aside, and \
+                      start it with the settings that `member add` printed. What clients wrote to it is only in that directory.";
+        state(Severity::Warning, "unreachable-member", summary, advice)
+    } else if cluster.has_never_started(id) {
         let summary = format!("The member {name} was added, but has not started yet ({reason}); {effect}.");
         let advice = format!(
             "Start it with --initial-cluster-state=existing and the other settings that `member add` printed. It has never \

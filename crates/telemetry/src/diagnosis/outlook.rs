@@ -2,7 +2,7 @@
 //! metrics follow them too.
 
 use super::Suspicion;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, is_foreign};
 use super::states::state;
 use crate::outlook::Verdict;
 use crate::outlook::findings::{MemberOutlook, verdicts};
@@ -19,7 +19,18 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
             "archive-lags" => &["archive-not-written", "recent-archive-failures"],
             _ => &[],
         };
-        Suspicion { member_id, explains, ..state(severity, cause, summary, advice) }
+        // Members that work together are not the ones that went astray.
+        let advice = if cause == "recent-strangers" && cluster.answering().count() > 1 && cluster.leader().is_some() {
+            if cluster.members.iter().any(is_foreign) {
+                return None;
+            }
+            "The members of this cluster work together, so look at the caller: it has another data directory or \
+             --initial-cluster-token, or its cluster still lists this address."
+                .to_owned()
+        } else {
+            advice.to_owned()
+        };
+        Some(Suspicion { member_id, explains, ..state(severity, cause, summary, advice) })
     };
-    verdicts(&outlooks.collect::<Vec<_>>()).into_iter().map(suspicion).collect()
+    verdicts(&outlooks.collect::<Vec<_>>()).into_iter().filter_map(suspicion).collect()
 }

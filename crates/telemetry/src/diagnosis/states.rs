@@ -164,8 +164,30 @@ fn no_space(cluster: &Cluster) -> Vec<Suspicion> {
         });
         let name = cluster.name(id);
         let summary = format!("The alarm NOSPACE is raised for {name}{space}. Nothing can be written, only deleted.");
-        let advice = "Delete what is not needed, then run `kvorumctl compaction` with the current revision: the alarm ends by \
-                      itself. `kvorumctl endpoint status` names the largest prefixes. Or raise --quota-backend-bytes.";
+        let is_history = cluster.reporting().any(|(member, report)| {
+            let revisions = member.revision.saturating_sub(report.compact_revision).max(0).unsigned_abs();
+            !report.is_partial && revisions / 2 > report.keys
+        });
+        let mut advice = if is_history {
+            "Most revisions are history: run `kvorumctl compaction` with the current revision, and the alarm ends by itself. \
+             --auto-compaction-retention does that regularly. If it is not enough, delete what is not needed and compact again."
+        } else {
+            "Delete what is not needed, then run `kvorumctl compaction` with the current revision: the alarm ends by itself."
+        }
+        .to_owned();
+        advice += " `kvorumctl endpoint status` names the largest prefixes. Or raise --quota-backend-bytes";
+        let own = member.map_or(0, |member| member.db_size_quota);
+        let larger =
+            cluster.answering().filter(|other| own > 0 && (other.db_size_quota > own || other.db_size_quota < 0));
+        advice += &match larger.max_by_key(|other| other.db_size_quota) {
+            Some(other) => format!(
+                " on {name}: its quota of {} is smaller than that of {} ({}), and stops the whole cluster.",
+                bytes(own),
+                cluster.name(other.member_id),
+                if other.db_size_quota < 0 { "no limit".to_owned() } else { bytes(other.db_size_quota) }
+            ),
+            None => ".".to_owned(),
+        };
         let explains = &["database-nearly-full", "failing-requests", "free-space"];
         Suspicion { member_id: id, explains, ..state(Severity::Critical, "no-space", summary, advice) }
     };

@@ -1,5 +1,7 @@
-//! One test for each rule, with made-up reports. Those about who reaches whom are in [`partitions`].
+//! One test for each rule, with made-up reports. Those about who reaches whom are in [`partitions`], those about the
+//! errors of one client or method in [`failing`].
 
+mod failing;
 mod partitions;
 
 use kvorum_api::EtcdError;
@@ -277,7 +279,13 @@ fn members_that_lag_differ_or_learn() {
 #[test]
 fn failing_requests() {
     let failing = |error: EtcdError, calls: u64, age_milliseconds: u64| {
-        let failed = FailedCalls { error: error.text().to_owned(), calls, client: "10.0.0.9".into(), age_milliseconds };
+        let failed = FailedCalls {
+            error: error.text().to_owned(),
+            calls,
+            client: "10.0.0.9".into(),
+            age_milliseconds,
+            ..FailedCalls::default()
+        };
         findings_after(|reports| reports[1].failed_calls = vec![failed])
     };
     expect(
@@ -286,7 +294,7 @@ fn failing_requests() {
         &["18,000 of 180,000 requests", "request timed out"],
     );
     assert_eq!(failing(EtcdError::Timeout, 18_000, 40_000)[0].severity(), Severity::Notice);
-    assert_eq!([failing(EtcdError::LeaseNotFound, 50_000, 0), failing(EtcdError::InvalidAuthToken, 500, 0)], [[], []]);
+    assert_eq!([failing(EtcdError::LeaseNotFound, 5_000, 0), failing(EtcdError::InvalidAuthToken, 500, 0)], [[], []]);
     let words = ["Logins fail: 9,000 times in the last minute, on m2", "mostly from 10.0.0.9", "password"];
     expect(&failing(EtcdError::AuthFailed, 9_000, 0), "failing-requests", &words);
     let severities = [9_000, 20].map(|calls| failing(EtcdError::RequestTooLarge, calls, 0)[0].severity());
@@ -519,4 +527,32 @@ fn a_throttled_processor_and_a_clock_that_is_far_off() {
     members[1].links.iter_mut().for_each(|link| link.clock_behind_milliseconds = -90_000);
     (members[0].links[0].clock_behind_milliseconds, members[2].links[1].clock_behind_milliseconds) = (90_000, 90_000);
     assert_eq!(findings(&members, &[])[0].severity(), Severity::Warning);
+}
+
+#[test]
+fn a_full_database_of_history_is_compacted_first_and_a_smaller_quota_is_named() {
+    let advice = |keys, quota| {
+        let mut found = findings_after(|reports| {
+            reports[2].keys = keys;
+            let member = activity(&mut reports[2]);
+            (member.revision, member.db_size_quota) = (84, quota);
+            member.alarms = vec![AlarmMember { member_id: 3, alarm: AlarmType::Nospace.into() }];
+        });
+        found.remove(0).advice
+    };
+    let (history, data) = (advice(1, 8_000_000), advice(80, 2_000_000_000));
+    assert!(history.starts_with("Most revisions are history: run `kvorumctl compaction`"), "{history}");
+    assert!(history.contains("on m3: its quota of 8.0 MB is smaller than that of m2 (2.0 GB)"), "{history}");
+    assert!(data.starts_with("Delete") && !data.contains("smaller"), "{data}");
+}
+
+#[test]
+fn a_busy_processor_comes_after_other_warnings() {
+    let found = findings_after(|reports| {
+        let member = activity(&mut reports[0]);
+        delay(member);
+        (of(member).processor_wait_microseconds, member.db_size_in_use) = (50_000_000, 1_900_000_000);
+        member.prefixes.clear();
+    });
+    assert_eq!(found.iter().map(|one| &*one.cause).collect::<Vec<_>>(), ["database-nearly-full", "busy-processor"]);
 }

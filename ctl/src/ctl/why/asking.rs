@@ -17,6 +17,7 @@ use kvorum_client::transport::Http2;
 use kvorum_client::{Client, Connection, Diagnostics, Error, ErrorKind, Transport as _};
 
 use super::outside::{self, Ports, is_local};
+use super::unexamined;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 use crate::ctl::global::{Credentials, Settings, with_host};
 use crate::ctl::session;
@@ -42,19 +43,16 @@ pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
     let request = ExamineRequest { silent_endpoints, ..ExamineRequest::default() };
     let (answer, ports) = join(asking.survey.examine(request.clone()), asking.try_ports(&unanswered)).await;
     asking.ports = ports;
+    let answer = match answer {
+        Some(Err(error)) if !is_refusal(&error) && asking.ask_listed().await => {
+            asking.survey.examine(request.clone()).await
+        }
+        answer => answer,
+    };
     let mut answer = match answer {
         None => return asking.without_reports(&unanswered).await,
         Some(Err(error)) if is_refusal(&error) => return Err(failure(&error)),
-        Some(Err(error)) => {
-            let endpoint = asking.survey.reports().swap_remove(0).endpoint;
-            let reason = format!("it gave its own report, but then failed: {}", error.text());
-            return Ok(outside::without_reports(&[SilentEndpoint {
-                endpoint,
-                reason,
-                is_connected: true,
-                is_advertised: false,
-            }]));
-        }
+        Some(Err(error)) => return Ok(unexamined::diagnosis(&asking.survey.reports(), &error.text())),
         Some(Ok(answer)) => complete(&mut asking, answer, request, &unanswered).await,
     };
     let is_given = |url: &str| settings.endpoints.iter().any(|endpoint| is_same(endpoint, url));
@@ -206,6 +204,16 @@ impl Asking<'_> {
             Client::lazy(self.settings.config_at(std::slice::from_ref(&older.endpoint)).ok()?).ok()
         };
         unanswered.iter().filter(is_older).filter_map(client).collect()
+    }
+
+    /// Asks the other members that the reports list. Returns whether one of them answered.
+    async fn ask_listed(&mut self) -> bool {
+        let (settings, reports) = (self.settings, self.survey.reports());
+        let urls = reports.iter().take(1).flat_map(|report| &report.members).flat_map(|member| &member.client_urls);
+        let further =
+            urls.filter(|url| is_worth_asking(settings, url)).filter_map(|url| self.connect(url).ok()).collect();
+        self.survey.ask(further).await;
+        self.survey.reports().len() > reports.len()
     }
 
     /// A member of etcd knows the others, and one of them may run Kvorum.

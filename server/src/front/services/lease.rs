@@ -228,6 +228,9 @@ impl<'a> RenewalBatch<'a> {
         stream: &mut StreamResponder,
     ) -> bool {
         let received_bytes = self.received_bytes / self.ids.len().max(1) as u64;
+        if let unknown @ 1.. = ttls.iter().filter(|ttl| **ttl <= 0).count() {
+            replies.count_unknown_renewals(call, self.identity.as_ref(), unknown as u64);
+        }
         for (ids, ttls) in self.ids.chunks(RENEWALS_PER_GROUP).zip(ttls.chunks(RENEWALS_PER_GROUP)) {
             let mut frames = Vec::new();
             for (&id, &ttl) in ids.iter().zip(ttls) {

@@ -117,8 +117,9 @@ impl<'a> EndedCall<'a> {
         };
         let weight = thread.borrow_mut().count(&load, self.result.is_err());
         if let Err(status) = self.result {
-            let (error, client) = (failures::error_of(status), self.record.remote().map(|remote| remote.ip()));
-            self.core.records.activity.failures.lock().add(self.core.now(), error, client, 1);
+            let user = self.record.user.as_ref().map(|user| user.as_bytes());
+            let caller = failures::Caller::new(self.method, self.record.remote().map(|remote| remote.ip()), user);
+            self.core.records.activity.failures.lock().add(self.core.now(), failures::error_of(status), caller, 1);
         }
         if weight > 0 {
             // Callers without an account must not choose what administrators see.

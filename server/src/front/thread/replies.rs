@@ -125,10 +125,23 @@ impl Replies {
         }
     }
 
+    /// Counts renewals of leases that do not exist.
+    pub fn count_unknown_renewals(&self, call: &Call, identity: Option<&Identity>, renewals: u64) {
+        let user = identity.map(|identity| identity.user.as_bytes());
+        let caller = failures::Caller::new(call.method, call.client.map(|client| client.ip()), user);
+        self.core.records.activity.failures.lock().add(self.core.now(), failures::UNKNOWN_RENEWAL, caller, renewals);
+    }
+
     /// Adds what this thread has counted, and the watchers that lag, to the member's records.
     pub fn collect_activity(&self, hub: &WatchHub) {
         if let watchers @ 1.. = hub.take_compacted() {
-            self.core.records.activity.failures.lock().add(self.core.now(), failures::COMPACTED_WATCH, None, watchers);
+            let caller = failures::Caller::default();
+            self.core.records.activity.failures.lock().add(
+                self.core.now(),
+                failures::COMPACTED_WATCH,
+                caller,
+                watchers,
+            );
         }
         let lagging = hub.lagging(LAGGING_WATCHERS_MAX).into_iter().map(|watcher| LaggingWatcher {
             client: watcher.client.map(|client| client.to_string()).unwrap_or_default(),

@@ -1,6 +1,6 @@
 //! Members that are down, cut off, or do not belong to the cluster.
 
-use kvorum_api::kvorumpb::{LastError, LateFollower};
+use kvorum_api::kvorumpb::{Incident, LastError, LateFollower, Outlook, incident};
 
 use super::*;
 
@@ -289,4 +289,46 @@ fn a_member_that_does_not_serve_yet() {
     };
     expect(&after(60), "member-not-serving", &["m3 runs, but serves no clients"]);
     assert_eq!(after(4), []);
+}
+
+#[test]
+fn a_member_at_another_peer_url_is_told_from_a_firewall() {
+    const LISTED: &str = "http://10.0.0.3:2380";
+    let at = |advertised: &str, listen: &str, cuts: &[(u64, u64)]| {
+        let mut reports = cluster(&[1, 1, 1], cuts);
+        reports.iter_mut().for_each(|report| report.members[2].peer_urls = vec![LISTED.to_owned()]);
+        reports[2].advertised_peer_urls = vec![advertised.to_owned()];
+        reports[2].listen_peer_urls = vec![listen.to_owned()];
+        found(reports)
+    };
+    let (cuts, any, default) = ([(1, 3), (2, 3)], "http://0.0.0.0:2380", "http://localhost:2380");
+    for new in ["http://10.0.0.33:2380", "https://10.0.0.3:2380", "http://10.0.0.3:2390"] {
+        let update = format!("member update 3 --peer-urls={new}`");
+        for advertised in [new, default] {
+            assert_eq!(at(advertised, new, &[]), []);
+            let found = at(advertised, new, &cuts);
+            expect(&found[..1], "wrong-peer-url", &[LISTED, &update]);
+            assert!(found.iter().all(|finding| !finding.advice.contains("firewall")), "{found:?}");
+        }
+        assert!(at(LISTED, new, &cuts)[0].advice.starts_with(&format!("m3 listens on {new}, but the member list has")));
+    }
+    assert_eq!(at("http://10.0.0.33:2380", any, &cuts)[0].cause, "wrong-peer-url");
+    for (advertised, listen) in [(LISTED, any), (default, any), ("http://10.0.0.33:2380", LISTED)] {
+        assert!(at(advertised, listen, &cuts).iter().all(|finding| !finding.advice.contains("member update")));
+    }
+}
+
+#[test]
+fn an_added_member_that_founded_its_own_cluster_is_the_only_suspect() {
+    let mut reports = cluster(&[1, 1, 1], &[]);
+    for report in &mut reports {
+        report.members[2] = Member { id: 3, ..Member::default() };
+        let incidents = vec![Incident { kind: incident::Kind::Stranger.into(), count: 9, ..Incident::default() }];
+        report.outlook = Some(Outlook { incidents, ..Outlook::default() });
+    }
+    let mut repaired = reports.clone();
+    silence(&mut reports, &[3], "http://m3:2380: cluster ID mismatch");
+    expect(&found(reports), "unreachable-member", &["another cluster", "move its data directory aside"]);
+    repaired[1..].iter_mut().for_each(|report| report.outlook = None);
+    expect(&found(repaired), "recent-strangers", &["look at the caller"]);
 }

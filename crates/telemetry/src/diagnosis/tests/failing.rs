@@ -1,0 +1,68 @@
+//! Errors that one client or method keeps getting, in a cluster with many other requests.
+
+use super::*;
+use crate::activity::failures::{CANCELED, OTHER, UNIMPLEMENTED, UNKNOWN_RENEWAL};
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+/// 100 failures within ten seconds, of so many calls of their client and of their method.
+fn failing(error: &str, (of_client, of_method): (u64, u64), change: impl FnOnce(&mut FailedCalls)) -> Vec<Finding> {
+    let mut failed = FailedCalls {
+        error: error.to_owned(),
+        calls: 100,
+        client: "10.0.0.9".to_owned(),
+        client_calls: 100,
+        method: PUT.to_owned(),
+        method_calls: 100,
+        lasted_milliseconds: 10_000,
+        ..FailedCalls::default()
+    };
+    change(&mut failed);
+    findings_after(|reports| {
+        activity(&mut reports[1]).clients.push(usage("10.0.0.9", of_client, 0, 0));
+        activity(&mut reports[1]).methods.push(usage(&failed.method, of_method, 0, 0));
+        reports[1].failed_calls = vec![failed];
+    })
+}
+
+#[test]
+fn every_error_is_reported_if_a_client_or_method_mostly_gets_it() {
+    let errors = EtcdError::ALL.iter().map(|error| error.text());
+    for error in errors.chain([UNKNOWN_RENEWAL, CANCELED, UNIMPLEMENTED, OTHER]) {
+        for calls in [(110, 50_000), (50_000, 110)] {
+            expect(&failing(error, calls, |_| ()), "failing-requests", &[error, "10.0.0.9", "in Put"]);
+        }
+        let rare = failing(error, (50_000, 50_000), |_| ());
+        assert!(rare.iter().all(|finding| finding.severity() == Severity::Notice), "{rare:?}");
+    }
+}
+
+#[test]
+fn lost_leases_are_a_warning_only_if_they_are_used_again_and_again() {
+    for error in [EtcdError::LeaseNotFound.text(), UNKNOWN_RENEWAL] {
+        let found = failing(error, (110, 110), |_| ());
+        expect(&found, "failing-requests", &["grant a new one"]);
+        assert_eq!(found[0].severity(), Severity::Warning);
+        assert_eq!(failing(error, (5_000, 5_000), |_| ()), []);
+        assert_eq!(failing(error, (9, 9), |one| (one.calls, one.client_calls, one.method_calls) = (9, 9, 9)), []);
+        assert_eq!(failing(error, (110, 110), |one| one.lasted_milliseconds = 200)[0].severity(), Severity::Notice);
+    }
+    let revoking = |one: &mut FailedCalls| one.method = "/etcdserverpb.Lease/LeaseRevoke".to_owned();
+    assert_eq!(failing(EtcdError::LeaseNotFound.text(), (110, 110), revoking)[0].severity(), Severity::Notice);
+}
+
+#[test]
+fn a_denied_user_is_named_and_not_told_to_log_in() {
+    let found = failing(EtcdError::PermissionDenied.text(), (110, 110), |one| one.user = "app".to_owned());
+    assert!(!expect(&found, "failing-requests", &["the user app from 10.0.0.9", "user get"]).contains("log in"));
+    expect(&failing(EtcdError::UserEmpty.text(), (110, 110), |_| ()), "failing-requests", &["log in"]);
+}
+
+#[test]
+fn failures_that_have_stopped_get_their_age_and_no_remedy() {
+    for (error, age, words) in [(EtcdError::AuthFailed, 40_000, "40 s ago"), (EtcdError::NoSpace, 12_000, "12 s ago")] {
+        let found = failing(error.text(), (110, 110), |one| one.age_milliseconds = age);
+        assert!(!expect(&found, "failing-requests", &[words, "have stopped"]).contains("--"));
+        assert_eq!(found[0].severity(), Severity::Notice);
+    }
+}
