@@ -152,8 +152,8 @@ fn remedy(error: &str) -> &'static str {
          https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
     } else if has(&["cluster id mismatch"]) {
         "A member of another cluster answers at that peer URL: check which data directory it was started with. Both keep \
-         their data. If it was just added with `member add`, it has founded a cluster of its own: stop it, move its data \
-         directory aside, and start it with --initial-cluster-state=existing."
+         their data. If one of them was just added with `member add`, it has founded a cluster of its own: stop only that new \
+         member, move its data directory aside, and start it with --initial-cluster-state=existing."
     } else if has(&["another member answers", "precondition failed"]) {
         "Compare the peer URLs in `kvorumctl member list` with the address and data directory of each member."
     } else if has(&["lookup"]) {
