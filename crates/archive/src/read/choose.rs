@@ -95,6 +95,13 @@ impl Archive {
                 }
                 match Unreadable::split(chain.next().await)? {
                     Ok(Some(entry)) if at.includes(&entry.point) => point = entry.point,
+                    // The newest segment is never removed, so later ones may be lost with it.
+                    Ok(None)
+                        if !at.is_met_by(&point) && copies.listing.last_sequence() < Some(copy.anchor.sequence) =>
+                    {
+                        let missing = Fault::Missing.of(&names::segment(point.timeline, copy.anchor.sequence));
+                        return Err(self.explain(missing, point).await);
+                    }
                     Ok(next) => break next,
                     Err(_) if at.is_met_by(&point) => break None,
                     Err(error) => return Err(self.explain(error, point).await),

@@ -426,3 +426,12 @@ fn a_key_from_inside_a_catch_up_has_its_lease() {
     let restored = cluster.check_point(&cluster.archive(), &point).expect("its keys");
     assert!(!point.is_exact && restored.leases.contains(&99), "{point:?} has the leases {:?}", restored.leases);
 }
+
+#[test]
+fn a_copy_without_any_segment_is_not_the_latest_point() {
+    let mut cluster = Cluster::new(14).start(1);
+    cluster.work(2);
+    cluster.names("segments").iter().for_each(|name| ready(cluster.objects.remove(name)).expect("removed"));
+    let refused = cluster.check(At::Latest, None);
+    assert!(matches!(&refused, Err(Error::Object { last_good: Some(_), .. })), "{refused:?}");
+}
