@@ -21,13 +21,14 @@ use crate::lease::LeaseInfo;
 use crate::member::Membership;
 use crate::operations::OperationCounts;
 use crate::revision::{KvBytes, Revision};
-use crate::shared::Shared;
+use crate::shared::{Pin, Shared};
 use crate::version::{FIRST_STORAGE_VERSION, Version};
 
 /// A view of the store. Methods that may read the backend say so; they are not for threads that serve connections.
 #[derive(Clone)]
 pub struct Reader {
     shared: Arc<Shared>,
+    pin: Option<Arc<Pin>>,
 }
 
 /// Sizes of the data in memory.
@@ -44,7 +45,16 @@ pub struct Statistics {
 
 impl Reader {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+        Self { shared, pin: None }
+    }
+
+    /// A reader whose [`Self::history`] and [`Self::value_before`] ignore compactions above `revision`. These wait for
+    /// it and its clones, for a bounded time; after that it is an ordinary reader.
+    ///
+    /// The caller must hold the writer, and no step of such a compaction may have run.
+    #[must_use]
+    pub fn pinned(&self, revision: i64) -> Self {
+        Self { shared: self.shared.clone(), pin: Some(Arc::new(Pin::hold(&self.shared, revision))) }
     }
 
     /// The store's revision; 1 when nothing was ever written.
@@ -104,7 +114,7 @@ impl Reader {
     /// The events from revision `from` on: at most `limit_revisions` complete revisions, and not much more than 4 MiB.
     /// May read the backend.
     pub fn history(&self, from: i64, limit_revisions: usize) -> Result<History, HistoryError> {
-        history(&self.shared, from, limit_revisions)
+        history(&self.shared, self.pin.as_deref(), from, limit_revisions)
     }
 
     /// The value of a key just before `revision`; `None` if the key did not exist or that revision is compacted. May
@@ -112,7 +122,7 @@ impl Reader {
     pub fn value_before(&self, key: &[u8], revision: i64) -> Result<Option<KvBytes>, ReadError> {
         let found = {
             let index = self.shared.index.read();
-            if revision - 1 < self.shared.compact_revision() {
+            if revision - 1 < self.shared.compact_revision_for(self.pin.as_deref()) {
                 return Ok(None);
             }
             let Some(entry) = index.entry(key) else { return Ok(None) };

@@ -50,8 +50,9 @@ pub(crate) struct Pins {
 }
 
 impl Pins {
-    pub(crate) fn lowest(&self) -> Option<i64> {
-        self.held.keys().next().copied()
+    /// The lowest pin that is still honoured.
+    pub(crate) fn lowest(&self, purged_revision: i64) -> Option<i64> {
+        self.held.range(purged_revision..).next().map(|(revision, _)| *revision)
     }
 }
 
@@ -62,7 +63,7 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Must be called under the index lock, so that no compaction happens in between.
+    /// Must be called under the index lock or while holding the writer, so that no compaction happens in between.
     pub(crate) fn hold(shared: &Arc<Shared>, revision: i64) -> Self {
         *shared.pins.lock().held.entry(revision).or_default() += 1;
         Self { shared: shared.clone(), revision }
@@ -145,6 +146,12 @@ impl Shared {
 
     pub(crate) fn publish_compact_revision(&self, revision: i64) {
         self.compact_revision.store(revision, Ordering::Release);
+    }
+
+    /// The compact revision for a reader with this pin: later compactions do not count while the pin is honoured.
+    pub(crate) fn compact_revision_for(&self, pin: Option<&Pin>) -> i64 {
+        let honoured = pin.filter(|pin| pin.revision >= self.purged_revision());
+        self.compact_revision().min(honoured.map_or(i64::MAX, |pin| pin.revision))
     }
 
     pub(crate) fn purged_revision(&self) -> i64 {

@@ -96,7 +96,7 @@ impl CatchUp {
     async fn advance(&mut self, group: usize) {
         let position = self.inner.state.borrow().groups[group].position;
         if position <= self.inner.state.borrow().delivered {
-            let window = match self.read(position).await {
+            let window = match self.read(group, position).await {
                 Ok(window) => window,
                 Err(failure) => return self.handle_failure(group, &failure),
             };
@@ -104,7 +104,7 @@ impl CatchUp {
                 self.inner.state.borrow_mut().queue_group(group);
                 return tokio::time::sleep(RETRY_DELAY).await;
             }
-            self.prefetch(window.next);
+            self.prefetch(group, window.next);
             match self.deliver_window(group, &window).await {
                 Ok(group) => self.release(group),
                 Err((group, failure)) => self.handle_failure(group, &failure),
@@ -114,7 +114,12 @@ impl CatchUp {
         self.release(group);
     }
 
-    async fn read(&mut self, position: i64) -> Result<HistoryWindow, HistoryFailure> {
+    async fn read(&mut self, group: usize, position: i64) -> Result<HistoryWindow, HistoryFailure> {
+        let pin = self.inner.state.borrow().pin_of(group);
+        if let Some(pin) = pin {
+            self.prefetched = None;
+            return pin.source.history(position, self.revisions_max()).await;
+        }
         let reading = match self.prefetched.take() {
             Some((from, reading)) if from == position => reading,
             _ => self.history.history(position, self.revisions_max()),
@@ -122,10 +127,10 @@ impl CatchUp {
         reading.await
     }
 
-    fn prefetch(&mut self, next: i64) {
+    fn prefetch(&mut self, group: usize, next: i64) {
         let state = self.inner.state.borrow();
         // If there are other groups, the next turn is theirs.
-        if next <= state.delivered && state.by_position.is_empty() {
+        if next <= state.delivered && state.by_position.is_empty() && state.pin_of(group).is_none() {
             drop(state);
             self.prefetched = Some((next, self.history.history(next, self.revisions_max())));
         }
@@ -154,12 +159,9 @@ impl CatchUp {
             HistoryFailure::Compacted(compact_revision) => {
                 state.cancel_compacted(group, *compact_revision);
                 // Other groups below the compacted revision need no read to find this out.
-                while let Some(entry) = state.by_position.first_entry() {
-                    if entry.key() >= compact_revision {
-                        break;
-                    }
-                    let late = entry.remove();
-                    state.cancel_compacted(late, *compact_revision);
+                let late: Vec<usize> = state.by_position.range(..*compact_revision).map(|(_, late)| *late).collect();
+                for late in late {
+                    state.cancel_unpinned(late, *compact_revision);
                 }
             }
         }
@@ -174,9 +176,15 @@ impl CatchUp {
     ) -> Result<usize, (usize, HistoryFailure)> {
         let mut start = 0;
         loop {
+            self.inner.state.borrow_mut().cancel_unpinned(group, window.compact_revision);
+            let pin = self.inner.state.borrow().pin_of(group);
             let slice = self.plan(group, window, start);
+            let history: &dyn HistorySource = match &pin {
+                Some(pin) => &*pin.source,
+                None => &*self.history,
+            };
             if slice.is_large {
-                let delivered = large::deliver(&self.inner, &*self.history, group, &window.batches[start]).await;
+                let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
                 delivered.map_err(|failure| (group, failure))?;
             }
             let requests = self.previous_requests(window);
@@ -184,7 +192,7 @@ impl CatchUp {
                 PreviousValues::new()
             } else {
                 let (places, requests): (Vec<(u32, u32)>, Vec<PreviousRequest>) = requests.into_iter().unzip();
-                let values = match self.history.previous_values(requests).await {
+                let values = match history.previous_values(requests).await {
                     Ok(values) => values,
                     Err(failure) => return Err((group, failure)),
                 };

@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use kvorum_store::{Event, EventBatch, KvBytes, Previous, Revision};
 
@@ -17,6 +18,15 @@ pub struct HistoryWindow {
     /// The first revision that is not covered: the current revision plus one if everything was read. Always above the
     /// requested revision if that has been published.
     pub next: i64,
+    /// The store's compact revision before the read. Only a pinned source returns batches below it.
+    pub compact_revision: i64,
+}
+
+/// History that outlasts compactions for a bounded time; see [`kvorum_store::Reader::pinned`].
+#[derive(Clone)]
+pub(super) struct PinnedHistory {
+    pub(super) revision: i64,
+    pub(super) source: Arc<dyn HistorySource + Send + Sync>,
 }
 
 /// Requests the value of a key before a change.

@@ -21,6 +21,7 @@ mod outbox;
 mod publisher;
 mod retries;
 mod state;
+mod store_history;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ pub use lagging::LaggingWatcher;
 pub use outbox::{Outbox, OutboxReceiver};
 pub use publisher::{WatchPublisher, WatchStatistics};
 pub use retries::{RETRY_INTERVAL, Retries};
+pub use store_history::StoreHistory;
 pub use stream::{StreamEnd, reason, serve_stream};
 
 use std::sync::Arc;

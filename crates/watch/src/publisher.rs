@@ -9,11 +9,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-use kvorum_store::EventBatch;
+use kvorum_store::{EventBatch, Previous, Reader};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
+use super::history::PinnedHistory;
 use super::hub::WatchHub;
+use super::store_history::StoreHistory;
 use super::{HeaderSource, HistorySource, WatchConfig, WatchPermits};
 
 /// Statistics of Watch over all threads.
@@ -53,9 +55,17 @@ impl ThreadCounters {
     }
 }
 
+/// Batches that were published together.
+#[derive(Clone)]
+pub(super) struct Published {
+    pub(super) batches: Arc<[EventBatch]>,
+    /// Where synced watchers find what the batches lack.
+    pub(super) pin: Option<PinnedHistory>,
+}
+
 #[derive(Default)]
 struct QueueState {
-    batches: VecDeque<Arc<[EventBatch]>>,
+    batches: VecDeque<Published>,
     batch_count: usize,
     bytes: usize,
     /// The last revision that was dropped, if any was.
@@ -75,12 +85,13 @@ pub(super) struct ThreadQueue {
 
 /// The content of a thread's queue.
 pub(super) struct Taken {
-    pub(super) batches: VecDeque<Arc<[EventBatch]>>,
+    pub(super) batches: VecDeque<Published>,
     pub(super) dropped_up_to: Option<i64>,
 }
 
 impl ThreadQueue {
-    fn push(&self, batches: &Arc<[EventBatch]>, bytes: usize) {
+    fn push(&self, published: &Published, bytes: usize) {
+        let batches = &published.batches;
         let Some(last) = batches.last() else { return };
         let mut state = self.state.lock();
         if state.dropped_up_to.is_none()
@@ -91,7 +102,7 @@ impl ThreadQueue {
         } else if let Some(dropped) = &mut state.dropped_up_to {
             *dropped = last.revision;
         } else {
-            state.batches.push_back(Arc::clone(batches));
+            state.batches.push_back(published.clone());
             state.batch_count += batches.len();
             state.bytes += bytes;
         }
@@ -158,6 +169,25 @@ impl WatchPublisher {
     /// batches are visible to the store's readers and before any client is answered because of them. This ensures that
     /// a watch created after such an answer starts at its revision or later.
     pub fn publish(&self, batches: Arc<[EventBatch]>) {
+        self.push(&Published { batches, pin: None });
+    }
+
+    /// Like [`Self::publish`], and keeps compactions from taking what synced watchers must read from history: omitted
+    /// deletions, and previous values that are not in memory. The caller must have held the store's writer since it
+    /// applied the batches.
+    pub fn publish_pinned(&self, batches: Arc<[EventBatch]>, reader: &Reader) {
+        let is_incomplete = |batch: &&EventBatch| {
+            batch.omitted.is_some() || batch.events.iter().any(|event| matches!(event.previous, Previous::Stored(_)))
+        };
+        let pin = batches.iter().find(is_incomplete).map(|batch| {
+            let revision = batch.revision - 1;
+            PinnedHistory { revision, source: Arc::new(StoreHistory(reader.pinned(revision))) }
+        });
+        self.push(&Published { batches, pin });
+    }
+
+    fn push(&self, published: &Published) {
+        let batches = &published.batches;
         let Some(last) = batches.last() else { return };
         // Store the revision first, then read `active`; a thread does this in reverse order when it starts. So either
         // the thread sees this revision, or this call sees the thread. If both happen, the thread ignores the batches
@@ -166,8 +196,8 @@ impl WatchPublisher {
         let mut bytes = None;
         for thread in self.shared.threads.read().iter() {
             if thread.active.load(Ordering::SeqCst) {
-                let bytes = *bytes.get_or_insert_with(|| memory_bytes(&batches));
-                thread.push(&batches, bytes);
+                let bytes = *bytes.get_or_insert_with(|| memory_bytes(batches));
+                thread.push(published, bytes);
             }
         }
     }
@@ -234,7 +264,7 @@ impl WatchPublisher {
 /// The bytes of memory that published batches keep in use.
 fn memory_bytes(batches: &[EventBatch]) -> usize {
     let previous = |event: &kvorum_store::Event| match &event.previous {
-        kvorum_store::Previous::Known(kv) => kv.len(),
+        Previous::Known(kv) => kv.len(),
         _ => 0,
     };
     batches

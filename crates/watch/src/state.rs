@@ -19,8 +19,9 @@ use slab::Slab;
 
 use super::catch_up::CatchUpSignal;
 use super::encode::{EventRef, LargeResponse, ResponseShape, append_control, append_events, header, header_field};
+use super::history::PinnedHistory;
 use super::outbox::OutboxHandle;
-use super::publisher::{PublisherShared, ThreadQueue};
+use super::publisher::{Published, PublisherShared, ThreadQueue};
 use super::{HeaderSource, WatchConfig, WatchPermits};
 
 /// Watchers that need the same revision next.
@@ -107,7 +108,9 @@ pub(super) struct HubState {
     /// Watchers that compactions have canceled, since this was last taken.
     pub(super) compacted: u64,
     active: bool,
-    backlog: VecDeque<Arc<[EventBatch]>>,
+    /// The watchers that are unsynced only because a batch was incomplete, until they are synced again.
+    pins: BTreeMap<u32, PinnedHistory>,
+    backlog: VecDeque<Published>,
     /// How many batches of the backlog's first entry have been delivered.
     backlog_offset: usize,
     deliveries: Deliveries,
@@ -142,6 +145,7 @@ impl HubState {
             synced,
             delivered,
             active: false,
+            pins: BTreeMap::new(),
             backlog: VecDeque::new(),
             backlog_offset: 0,
             compacted: 0,
@@ -166,13 +170,13 @@ impl HubState {
         self.check_permissions();
         let (mut deliveries, mut bytes) = (0, 0);
         loop {
-            while let Some(front) = self.backlog.front().map(Arc::clone) {
-                while let Some(batch) = front.get(self.backlog_offset) {
+            while let Some(front) = self.backlog.front().cloned() {
+                while let Some(batch) = front.batches.get(self.backlog_offset) {
                     if deliveries >= deliveries_max || bytes >= bytes_max {
                         return true;
                     }
                     self.backlog_offset += 1;
-                    let (more_deliveries, more_bytes) = self.deliver_live(batch);
+                    let (more_deliveries, more_bytes) = self.deliver_live(batch, front.pin.as_ref());
                     deliveries += more_deliveries;
                     bytes += more_bytes;
                 }
@@ -208,7 +212,7 @@ impl HubState {
     }
 
     /// Delivers one batch to the synced watchers. Returns the number of events delivered and of bytes appended.
-    fn deliver_live(&mut self, batch: &EventBatch) -> (usize, usize) {
+    fn deliver_live(&mut self, batch: &EventBatch, pin: Option<&PinnedHistory>) -> (usize, usize) {
         if batch.revision <= self.delivered {
             return (0, 0);
         }
@@ -221,7 +225,7 @@ impl HubState {
             let watches =
                 self.groups[self.synced].registry.watches().filter(|watch| watch.needs(batch.revision, omitted));
             for watcher in watches.map(|watch| watch.watcher).collect::<Vec<u32>>() {
-                self.unsync(watcher, batch.revision);
+                self.unsync(watcher, batch.revision, pin);
             }
         }
         let mut deliveries = std::mem::take(&mut self.deliveries);
@@ -257,7 +261,7 @@ impl HubState {
                 events.push(EventRef { event, previous });
             }
             if missing {
-                self.unsync(group[0].watcher, batch.revision);
+                self.unsync(group[0].watcher, batch.revision, pin);
                 continue;
             }
             appended += watcher.append_events(&stream.outbox, &field, self.config.fragment_bytes, &events);
@@ -302,9 +306,19 @@ impl HubState {
         }
     }
 
-    fn unsync(&mut self, watcher: u32, position: i64) {
+    fn unsync(&mut self, watcher: u32, position: i64, pin: Option<&PinnedHistory>) {
         let watch = self.take(watcher);
         self.add_unsynced(watch, position);
+        self.pins.extend(pin.map(|pin| (watcher, pin.clone())));
+    }
+
+    /// The newest pin among the watchers of a group: the last one that compactions stop waiting for.
+    pub(super) fn pin_of(&self, group: usize) -> Option<PinnedHistory> {
+        if self.pins.is_empty() {
+            return None;
+        }
+        let pins = self.groups[group].registry.watches().filter_map(|watch| self.pins.get(&watch.watcher));
+        pins.max_by_key(|pin| pin.revision).cloned()
     }
 
     /// Parks a watcher until its stream has room; then it continues with this revision.
@@ -360,6 +374,7 @@ impl HubState {
         assert_eq!(self.groups[group].position, self.delivered + 1, "only watchers that have caught up become synced");
         for _ in 0..self.config.limits.moves_per_turn {
             let Some(watch) = self.groups[group].registry.pop() else { break };
+            self.pins.remove(&watch.watcher);
             let synced = self.synced;
             self.insert_into_group(watch, synced);
         }
@@ -494,6 +509,7 @@ impl HubState {
 
     fn remove_watcher(&mut self, watcher: u32) {
         self.take(watcher);
+        self.pins.remove(&watcher);
         self.key_bytes -= self.watchers.remove(watcher as usize).key_bytes();
     }
 
@@ -521,9 +537,26 @@ impl HubState {
         self.after_removal();
     }
 
+    /// Cancels the watchers of a group that need a compacted revision and have no pin.
+    pub(super) fn cancel_unpinned(&mut self, group: usize, compact_revision: i64) {
+        let position = self.groups[group].position;
+        if position >= compact_revision {
+            return;
+        }
+        let watchers = self.groups[group].registry.watches().map(|watch| watch.watcher);
+        let unpinned: Vec<u32> = watchers.filter(|watcher| !self.pins.contains_key(watcher)).collect();
+        let late = self.groups.insert(Group { position, registry: Registry::new() });
+        for watcher in unpinned {
+            let watch = self.take(watcher);
+            self.insert_into_group(watch, late);
+        }
+        self.cancel_compacted(late, compact_revision);
+    }
+
     /// Cancels the watchers of a group whose history was compacted, except those that start later.
     pub(super) fn cancel_compacted(&mut self, group: usize, compact_revision: i64) {
         while let Some(watch) = self.groups[group].registry.pop() {
+            self.pins.remove(&watch.watcher);
             // A watcher that starts in the future can be in this group if the queue overflowed and all watchers became
             // unsynced.
             let begins = watch.minimum_revision;

@@ -5,6 +5,7 @@
 
 mod chance;
 mod large;
+mod pins;
 mod rules;
 mod streams;
 mod world;

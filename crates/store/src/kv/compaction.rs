@@ -219,7 +219,7 @@ impl Compactions {
             }
             Phase::Drop { next_key, dropped, hash } => {
                 let mut index = shared.index.write();
-                if shared.pins.lock().lowest().is_some_and(|pin| pin < target) {
+                if shared.pins.lock().lowest(shared.purged_revision()).is_some_and(|pin| pin < target) {
                     compaction.blocked_steps += 1;
                     if compaction.blocked_steps < BLOCKED_STEPS_MAX {
                         return Ok((Blocked, None));

@@ -9,7 +9,7 @@ use crate::error::HistoryError;
 use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::{KvBytes, Revision};
-use crate::shared::Shared;
+use crate::shared::{Pin, Shared};
 
 /// Records read in one backend transaction.
 const STEP_RECORDS: usize = 1000;
@@ -25,9 +25,14 @@ pub struct History {
     pub next: i64,
 }
 
-pub(crate) fn history(shared: &Shared, from: i64, limit_revisions: usize) -> Result<History, HistoryError> {
+pub(crate) fn history(
+    shared: &Shared,
+    pin: Option<&Pin>,
+    from: i64,
+    limit_revisions: usize,
+) -> Result<History, HistoryError> {
     let current = shared.revision();
-    check_not_compacted(shared, from)?;
+    check_not_compacted(shared, pin, from)?;
     let mut history = History { batches: Vec::new(), next: from.max(1) };
     let mut bytes = 0;
     let mut full = false;
@@ -58,13 +63,16 @@ pub(crate) fn history(shared: &Shared, from: i64, limit_revisions: usize) -> Res
     }
     find_previous(shared, &mut history);
     // A compaction in the meantime may have removed revisions that belong in this history.
-    check_not_compacted(shared, from)?;
+    check_not_compacted(shared, pin, from)?;
     Ok(history)
 }
 
-fn check_not_compacted(shared: &Shared, from: i64) -> Result<(), HistoryError> {
-    let compact_revision = shared.compact_revision();
-    if from < compact_revision { Err(HistoryError::Compacted(compact_revision)) } else { Ok(()) }
+fn check_not_compacted(shared: &Shared, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {
+    if from < shared.compact_revision_for(pin) {
+        Err(HistoryError::Compacted(shared.compact_revision()))
+    } else {
+        Ok(())
+    }
 }
 
 fn event(revision: Revision, tombstone: bool, stored: &Stored<'_>) -> Event {

@@ -130,7 +130,7 @@ impl HistorySource for History {
                 event.previous = Previous::None;
             }
             let next = batches.last().map_or(store.revision() + 1, |batch| batch.revision + 1);
-            Ok(HistoryWindow { batches, next })
+            Ok(HistoryWindow { batches, next, compact_revision: store.compact_revision })
         })
     }
 
@@ -179,9 +179,13 @@ impl WatchPermits for Permits {
 impl World {
     pub(super) fn new(config: WatchConfig) -> Self {
         let store = Arc::new(Mutex::new(Store { previous_known: true, ..Store::default() }));
+        Self::with_history(config, Rc::new(History(Arc::clone(&store))), store)
+    }
+
+    pub(super) fn with_history(config: WatchConfig, history: Rc<dyn HistorySource>, store: Arc<Mutex<Store>>) -> Self {
         let publisher = WatchPublisher::new(1);
         let permits = Rc::new(Permits::default());
-        let hub = publisher.attach(config, Rc::new(Header), Rc::new(History(Arc::clone(&store))), permits.clone());
+        let hub = publisher.attach(config, Rc::new(Header), history, permits.clone());
         for task in hub.tasks() {
             tokio::task::spawn_local(task);
         }

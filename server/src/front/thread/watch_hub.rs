@@ -3,12 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kvorum_store::event::key_of;
-use kvorum_store::{Access, HistoryError, KvBytes, ReadError, Reader};
-use kvorum_watch::{
-    HeaderSource, HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, WatchConfig, WatchHub,
-    WatchPermits,
-};
+use kvorum_store::{Access, Reader};
+use kvorum_watch::{HeaderSource, StoreHistory, WatchConfig, WatchHub, WatchPermits};
 
 use crate::member::core::Core;
 
@@ -49,38 +45,4 @@ impl HeaderSource for CoreHeader {
         self.0.panic_points.strike(crate::member::panic_points::PanicPoint::WatchHeader);
         self.0.term()
     }
-}
-
-/// Reads the store's history on the thread's reader pool.
-struct StoreHistory(Reader);
-
-impl HistorySource for StoreHistory {
-    fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
-        let reader = self.0.clone();
-        read(move || match reader.history(from, revisions_max) {
-            Ok(history) => Ok(HistoryWindow { batches: history.batches, next: history.next }),
-            Err(HistoryError::Compacted(revision)) => Err(HistoryFailure::Compacted(revision)),
-            Err(HistoryError::Backend(error)) => Err(HistoryFailure::Backend(error.to_string())),
-        })
-    }
-
-    fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>> {
-        let reader = self.0.clone();
-        read(move || requests.iter().map(|request| previous_value(&reader, request)).collect())
-    }
-}
-
-fn previous_value(reader: &Reader, request: &PreviousRequest) -> Result<Option<KvBytes>, HistoryFailure> {
-    // Not read through `request.stored`: etcd omits values from before the compaction, even if they still exist.
-    match reader.value_before(key_of(&request.kv), request.revision) {
-        Ok(value) => Ok(value),
-        // etcd omits `prev_kv` if it is compacted.
-        Err(ReadError::Compacted | ReadError::FutureRevision) => Ok(None),
-        Err(ReadError::Backend(error)) => Err(HistoryFailure::Backend(error.to_string())),
-    }
-}
-
-fn read<T: Send + 'static>(work: impl FnOnce() -> Result<T, HistoryFailure> + Send + 'static) -> HistoryFuture<T> {
-    let task = tokio::task::spawn_blocking(work);
-    Box::pin(async move { task.await.map_err(|error| HistoryFailure::Backend(error.to_string()))? })
 }

@@ -185,7 +185,7 @@ impl Core {
             self.publisher.permissions_changed();
         }
         if !output.events.is_empty() {
-            self.publisher.publish(Arc::from(std::mem::take(&mut output.events)));
+            self.publisher.publish_pinned(Arc::from(std::mem::take(&mut output.events)), &self.reader);
         }
         let (operations, bytes) =
             (machine.writer().pending_operations(), machine.writer().pending_bytes() - bytes_before);

@@ -1,0 +1,147 @@
+//! Compactions right after batches that lack events or previous values, with a real store.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kvorum_api::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    WatchCreateRequest,
+};
+use kvorum_store::memory::MemoryBackend;
+use kvorum_store::{Backend, BulkLimits, CompactionStep, Effects, Position, ReplyTo, StoreConfig, Writer};
+
+use super::super::{StoreHistory, WatchConfig, WatchLimits};
+use super::world::*;
+
+const KEYS: usize = 20;
+
+struct Member {
+    world: World,
+    writer: Writer,
+    backend: Arc<MemoryBackend>,
+}
+
+impl Member {
+    /// Has `KEYS` keys, all attached to lease 1.
+    fn new(after_changes: usize, value_budget_bytes: u64, limits: WatchLimits) -> Self {
+        let config = StoreConfig {
+            member_id: 1,
+            value_budget_bytes,
+            quota_bytes: None,
+            lease_ttl_seconds_min: 2,
+            lease_checkpoint_persist: false,
+            learners_max: 1,
+        };
+        let backend = Arc::new(MemoryBackend::new());
+        let (mut writer, reader, _) = kvorum_store::open(config, backend.clone()).unwrap();
+        writer.set_bulk_limits(BulkLimits { after_changes, step_keys: 4 });
+        let config = WatchConfig { limits, ..WatchConfig::default() };
+        let world = World::with_history(config, Rc::new(StoreHistory(reader)), Arc::default());
+        let mut member = Self { world, writer, backend };
+        let lease_grant = Some(LeaseGrantRequest { id: 1, ttl: 60 });
+        member.apply(&InternalRaftRequest { lease_grant, ..Default::default() });
+        (0..KEYS).for_each(|number| member.put(&format!("{number:02}"), 1));
+        member
+    }
+
+    fn apply(&mut self, request: &InternalRaftRequest) {
+        let (reader, mut effects) = (self.writer.reader(), Effects::default());
+        let position = Position { index: reader.applied_index() + 1, term: 1 };
+        self.writer.apply(position, request, ReplyTo::Nobody, &mut effects).unwrap().unwrap();
+        self.world.publisher.publish_pinned(effects.events.into(), &reader);
+        self.commit();
+    }
+
+    fn commit(&mut self) {
+        if let Some(batch) = self.writer.take_commit() {
+            self.backend.commit(&batch).unwrap();
+            self.writer.reader().committed(batch.sequence);
+        }
+    }
+
+    fn put(&mut self, key: &str, lease: i64) {
+        let put = PutRequest { key: key.to_owned().into(), value: "value".into(), lease, ..Default::default() };
+        self.apply(&InternalRaftRequest { put: Some(put), ..Default::default() });
+    }
+
+    /// Compacts at the current revision, and returns it.
+    fn compact(&mut self) -> i64 {
+        let revision = self.writer.reader().revision();
+        let compaction = Some(CompactionRequest { revision, physical: false });
+        self.apply(&InternalRaftRequest { compaction, ..Default::default() });
+        revision
+    }
+
+    /// Whether the compaction finishes within this many steps.
+    fn finishes_compaction(&mut self, steps: usize) -> bool {
+        let finished = (0..steps).any(|_| self.writer.compaction_step(1000).unwrap() == CompactionStep::Finished);
+        self.commit();
+        finished
+    }
+}
+
+fn delete_all() -> InternalRaftRequest {
+    let delete = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+    InternalRaftRequest { delete_range: Some(delete), ..Default::default() }
+}
+
+async fn synced_watchers_lose_nothing(mut member: Member, deletion: &InternalRaftRequest, puts: usize) {
+    let (mut synced, mut late) = (member.world.client(), member.world.client());
+    synced.watched(WatchCreateRequest { prev_kv: true, ..all_keys() }).await;
+    member.apply(deletion);
+    let start_revision = member.writer.reader().revision();
+    (0..puts).for_each(|_| member.put("other", 0));
+    let compacted = member.compact();
+    member.finishes_compaction(10);
+    late.watch(WatchCreateRequest { start_revision, ..all_keys() });
+
+    let mut events = Vec::new();
+    while events.len() < KEYS + puts {
+        let response = synced.next().await;
+        assert!(!response.canceled, "{response:?}");
+        events.extend(response.events);
+    }
+    for (number, event) in events[..KEYS].iter().enumerate() {
+        let previous = event.prev_kv.as_ref().expect("a previous value");
+        assert_eq!((&previous.key[..], &previous.value[..]), (format!("{number:02}").as_bytes(), &b"value"[..]));
+    }
+    assert!(late.next().await.created);
+    assert_eq!(late.next().await.compact_revision, if puts == 0 { 0 } else { compacted });
+    synced.silent().await;
+    assert!(member.finishes_compaction(10), "synced watchers hold no pin");
+}
+
+#[test]
+fn a_compaction_takes_nothing_from_synced_watchers() {
+    run(|| async {
+        let revoke = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 1 }), ..Default::default() };
+        for deletion in [delete_all(), revoke] {
+            for (after_changes, value_budget_bytes) in [(5, u64::MAX), (usize::MAX, 0)] {
+                for (deliveries_per_turn, puts) in [(1000, 0), (1000, 3), (4, 0), (4, 3)] {
+                    let limits = WatchLimits { deliveries_per_turn, history_revisions: 1, ..WatchLimits::default() };
+                    let member = Member::new(after_changes, value_budget_bytes, limits);
+                    synced_watchers_lose_nothing(member, &deletion, puts).await;
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_pin_delays_one_compaction_for_a_bounded_time() {
+    run(|| async {
+        let mut member = Member::new(5, u64::MAX, WatchLimits::default());
+        let mut client = member.world.client();
+        client.watched(all_keys()).await;
+        member.apply(&delete_all());
+        member.put("other", 0);
+        member.compact();
+        assert!(!member.finishes_compaction(900));
+        assert!(member.finishes_compaction(200));
+        member.put("other", 0);
+        let compacted = member.compact();
+        assert!(member.finishes_compaction(10));
+        let response = client.next().await;
+        assert_eq!((response.canceled, response.compact_revision, response.events.len()), (true, compacted, 0));
+    });
+}
