@@ -52,7 +52,7 @@ pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
     let mut answer = match answer {
         None => return asking.without_reports(&unanswered).await,
         Some(Err(error)) if is_refusal(&error) => return Err(failure(&error)),
-        Some(Err(error)) => return Ok(unexamined::diagnosis(&asking.survey.reports(), &error.text())),
+        Some(Err(error)) => return Ok(unexamined::diagnosis(&asking.survey.reports(), error.text())),
         Some(Ok(answer)) => complete(&mut asking, answer, request, &unanswered).await,
     };
     let is_given = |url: &str| settings.endpoints.iter().any(|endpoint| is_same(endpoint, url));
