@@ -6,7 +6,7 @@
 //! about alarms, stalls and differences, [`failures`] about errors, and [`causes`] about what makes requests slow. A rule may
 //! suspect something that is only a consequence of what another rule found. Then only the other one is reported: see
 //! [`Suspicion::explains`]. [`checks`] lists what was looked at.
-//! [`outlook`] adds what runs out or expires, and the last hour.
+//! [`outlook`] adds what runs out or expires, and the last hour; [`pauses`] adds processes that did not run.
 //!
 //! Advice that destroys something is given only if the reports establish that it is needed and safe.
 
@@ -17,6 +17,7 @@ mod cluster;
 mod contacts;
 mod failures;
 mod outlook;
+mod pauses;
 mod states;
 mod strangers;
 #[cfg(test)]
@@ -110,6 +111,7 @@ fn findings(cluster: Cluster) -> Vec<Finding> {
     suspicions.extend(contacts::suspicions(&cluster));
     suspicions.extend(states::suspicions(&cluster));
     suspicions.extend(failures::others(&cluster));
+    suspicions.extend(pauses::suspicions(&cluster));
     suspicions.extend(causes::suspicions(&cluster));
     suspicions.extend(outlook::suspicions(&cluster));
     let explained: Vec<&str> = suspicions.iter().flat_map(|suspicion| suspicion.explains).copied().collect();

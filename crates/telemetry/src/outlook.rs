@@ -5,6 +5,7 @@
 //!   are not the member's own counters, and [`forecast`] adds the time left and writes the log.
 //! - [`incidents`]: the list of the last hour and its sentences; [`journal`] keeps it across restarts.
 //! - [`findings`]: both, for all members of a cluster.
+//! - [`pauses`]: when its process did not run in the last minute.
 //! - [`others`]: what the member has noticed about the other members.
 //!
 //! Only [`system`], [`certificates`] and [`journal`] touch files, and never while they hold a lock that a reader needs.
@@ -15,6 +16,7 @@ pub mod forecast;
 pub mod incidents;
 pub mod journal;
 pub mod others;
+pub mod pauses;
 pub mod reserves;
 pub mod system;
 #[cfg(test)]
@@ -51,6 +53,7 @@ pub struct OutlookRecords {
     pub measured: Mutex<Measured>,
     pub incidents: Mutex<Incidents>,
     pub others: Mutex<others::Others>,
+    pub pauses: Mutex<pauses::Pauses>,
     /// Bytes of unread replies and incomplete requests, by connection thread.
     buffered: Vec<AtomicU64>,
 }
@@ -58,7 +61,13 @@ pub struct OutlookRecords {
 impl OutlookRecords {
     pub fn new(threads: usize) -> Self {
         let buffered = (0..threads).map(|_| AtomicU64::default()).collect();
-        Self { measured: Mutex::default(), incidents: Mutex::default(), others: Mutex::default(), buffered }
+        Self {
+            measured: Mutex::default(),
+            incidents: Mutex::default(),
+            others: Mutex::default(),
+            pauses: Mutex::default(),
+            buffered,
+        }
     }
 
     /// `now` is in milliseconds since 1970.

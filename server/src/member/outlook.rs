@@ -18,6 +18,7 @@ use kvorum_telemetry::outlook::certificates::SecurePorts;
 use kvorum_telemetry::outlook::forecast::Forecast;
 use kvorum_telemetry::outlook::journal::Journal;
 use kvorum_telemetry::outlook::others::Follower;
+use kvorum_telemetry::outlook::pauses::BEAT;
 use kvorum_telemetry::outlook::reserves::{self, reserve};
 use kvorum_telemetry::outlook::system::System;
 use kvorum_telemetry::outlook::{Measured, OutlookRecords, label};
@@ -35,7 +36,7 @@ pub const MEASURING_INTERVAL: Duration = Duration::from_secs(2);
 /// Older measurements are reported as unchecked.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Shorter pauses of the process, and shorter commits of the database, are no incidents.
+/// Shorter pauses of the process, and shorter commits of the database, are no incidents of the last hour.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const COMMIT_STALL_MIN: Duration = Duration::from_secs(10);
 
@@ -116,7 +117,17 @@ impl Observer {
         let mut stop = self.core.lifecycle.watch_stop();
         runtime.expect("without I/O it opens nothing").block_on(async {
             let (mut ticked, mut judged) = (Instant::now(), Instant::now());
-            while tokio::time::timeout(TICK, stop.wait_for(|stopping| *stopping)).await.is_err() {
+            loop {
+                // Only the sleep is timed: the work below may wait for a lock.
+                let asleep = Instant::now();
+                if tokio::time::timeout(BEAT, stop.wait_for(|stopping| *stopping)).await.is_ok() {
+                    break;
+                }
+                let overslept = asleep.elapsed().saturating_sub(BEAT);
+                self.files.records.pauses.lock().note(unix_now(), overslept, self.core.config.election_timeout);
+                if ticked.elapsed() < TICK {
+                    continue;
+                }
                 let late = std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK);
                 if late >= PAUSE_MIN {
                     self.note_pause(late);

@@ -90,6 +90,7 @@ pub async fn own(core: &Core) -> MemberReport {
         ..MemberReport::default()
     };
     core.records.outlook.others.lock().fill(core.now(), &mut report);
+    core.records.outlook.pauses.lock().fill(report.outlook.get_or_insert_default());
     report
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use kvorum_api::kvorumpb::{MemberReport, Severity};
 use kvorum_base::ids::to_hex;
-use kvorum_base::urls::Url;
+use kvorum_base::urls::{Scheme, Url};
 
 use super::Suspicion;
 use super::cluster::{Cluster, plain};
@@ -51,7 +51,10 @@ pub fn moved(cluster: &Cluster, id: u64, report: &MemberReport) -> Option<Suspic
     if new.is_none() && listed.iter().any(|url| may_arrive(url, &listeners)) {
         return None;
     }
-    let new = new.or_else(|| listeners.iter().find(is_usable)).map_or("URL".to_owned(), |url| plain(url.as_str()));
+    let new = new.or_else(|| listeners.iter().find(is_usable));
+    let drops_tls =
+        new.is_some_and(|url| url.scheme() == Scheme::Http) && listed.iter().any(|url| url.scheme() == Scheme::Https);
+    let new = new.map_or("URL".to_owned(), |url| plain(url.as_str()));
     let (name, listed) = (cluster.name(id), joined(cluster.peer_urls(id)));
     let summary = format!(
         "The other members cannot reach {name} at {listed}, its peer URL in the member list. It advertises {} and listens on {}.",
@@ -59,7 +62,7 @@ pub fn moved(cluster: &Cluster, id: u64, report: &MemberReport) -> Option<Suspic
         joined(&report.listen_peer_urls)
     );
     let update = format!("`kvorumctl member update {} --peer-urls={new}`", to_hex(id));
-    let advice = match cluster.leader() {
+    let mut advice = match cluster.leader() {
         Some(_) => format!(
             "The flags do not change the member list. If {name} is meant to be at the new URL, run {update}. Otherwise start it \
              at {listed}, and check the network to it."
@@ -69,6 +72,12 @@ pub fn moved(cluster: &Cluster, id: u64, report: &MemberReport) -> Option<Suspic
              in the list, then move one member at a time."
         ),
     };
+    if drops_tls {
+        advice += &format!(
+            " That update drops TLS for {name}: what the others send to it is not encrypted. To keep TLS, start it with its \
+             peer certificate and the URL in the list."
+        );
+    }
     let explains = &["leader-changes", "failing-requests", "slow-network", "lagging-member", "flapping-member"];
     Some(Suspicion { member_id: id, explains, ..state(Severity::Warning, "wrong-peer-url", summary, advice) })
 }

@@ -8,8 +8,8 @@ use kvorum_api::kvorumpb::{
 use kvorum_base::golang::quote;
 use kvorum_base::units::{count, size, time};
 
-use super::Suspicion;
 use super::cluster::{Cluster, ip_of, plain, stage_time_of, who};
+use super::{Suspicion, pauses};
 
 /// A sync of the log should take less than 10 ms; an average above this is felt by clients. Few syncs say little, unless
 /// they took long together: those of a start create files.
@@ -17,6 +17,9 @@ const SLOW_SYNC_MICROSECONDS: u64 = 25_000;
 const SLOW_RECENT_SYNC_MICROSECONDS: u64 = 75_000;
 const SYNCS_MIN: u64 = 15;
 const FEW_SYNCS_MICROSECONDS_MIN: u64 = 1_000_000;
+
+/// This long after a single pause, the last syncs of a member that writes are later ones.
+const RECENT_SYNCS_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Commits take longer under load, so they are compared with those of the fastest member.
 const SLOW_COMMIT_MICROSECONDS: u64 = 150_000;
@@ -39,6 +42,14 @@ const HUGE_DELETE_KEYS: u64 = 10_000;
 
 /// Huge ranges are reported from this share of all bytes sent on.
 const RANGES_PERCENT: u64 = 50;
+
+/// The methods that read ranges.
+const READING_METHODS: [&str; 3] = ["/Range", "/RangeStream", "/Txn"];
+
+/// So many watchers on a member may be a leak, if there are so many for each connection. A Kubernetes API server with its
+/// watch cache has about one for each type of resource.
+const MANY_WATCHERS: u64 = 20_000;
+const MANY_WATCHERS_PER_CONNECTION: u64 = 200;
 
 /// A watcher does not keep up if it is behind by this many revisions, and by more than there are requests in a second.
 const BEHIND_REVISIONS_MIN: u64 = 50;
@@ -82,6 +93,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     found.extend(huge_ranges(cluster));
     found.extend(huge_deletes(cluster));
     found.extend(slow_watchers(cluster));
+    found.extend(cluster.answering().filter_map(|member| many_watchers(cluster, member)));
     found.extend(too_many_leases(cluster));
     found.extend(slow_compactions(cluster));
     found.extend(expensive_logins(cluster));
@@ -108,16 +120,19 @@ fn measured(condition: &Condition) -> u64 {
 pub fn slow_syncs((member, report): (&MemberActivity, &MemberReport)) -> Option<String> {
     let condition = member.condition?;
     let (syncs, total) = (condition.log_syncs, condition.log_sync_microseconds);
-    let (average, is_long) = (total.checked_div(syncs)?, total >= FEW_SYNCS_MICROSECONDS_MIN);
-    if average >= SLOW_SYNC_MICROSECONDS && (syncs >= SYNCS_MIN || is_long) {
+    let (recent, paused) = (report.recent_sync_microseconds, pauses::of_report(report));
+    let has_stayed_slow =
+        !pauses::are_repeated(paused) && paused.age >= RECENT_SYNCS_AGE_MAX && recent >= SLOW_SYNC_MICROSECONDS;
+    let running = if has_stayed_slow { total } else { total.saturating_sub(paused.microseconds_max()) };
+    let (average, is_long) = (total.checked_div(syncs)?, running >= FEW_SYNCS_MICROSECONDS_MIN);
+    if running / syncs >= SLOW_SYNC_MICROSECONDS && (syncs >= SYNCS_MIN || is_long) {
         return Some(format!(
             "a sync of its log took {} on average in the last minute ({} syncs)",
             took(average),
             count(syncs)
         ));
     }
-    let recent = report.recent_sync_microseconds;
-    (is_long && recent >= SLOW_RECENT_SYNC_MICROSECONDS)
+    (is_long && recent >= SLOW_RECENT_SYNC_MICROSECONDS && (paused.count == 0 || has_stayed_slow))
         .then(|| format!("the last syncs of its log took {} on average", took(recent)))
 }
 
@@ -158,8 +173,10 @@ fn slow_database_disks(cluster: &Cluster) -> Vec<Suspicion> {
     let fastest = cluster.reporting().filter_map(|(_, report)| average(report)).min();
     let suspicion = |(member, report): (&MemberActivity, &MemberReport)| {
         let (own, fastest) = (average(report)?, fastest?);
-        let is_slow = own >= SLOW_COMMIT_MICROSECONDS.max(fastest.saturating_mul(SLOWER_THAN_OTHERS))
-            && report.database_commit_microseconds >= COMMITS_MICROSECONDS_MIN;
+        let running = report.database_commit_microseconds.saturating_sub(pauses::of_report(report).microseconds_max());
+        let is_slow = running / report.database_commits
+            >= SLOW_COMMIT_MICROSECONDS.max(fastest.saturating_mul(SLOWER_THAN_OTHERS))
+            && running >= COMMITS_MICROSECONDS_MIN;
         let summary = format!(
             "The disk of {} is slow: a commit of its database took {} on average in the last minute, and {} on another member.",
             cluster.name(member.member_id),
@@ -176,8 +193,11 @@ fn slow_database_disks(cluster: &Cluster) -> Vec<Suspicion> {
 
 /// Probes go over both directions of a connection, so a slow member is slow from and to all others.
 fn slow_network(cluster: &Cluster) -> Option<Suspicion> {
+    let is_paused = |member: &&MemberActivity| pauses::spoil_round_trips(pauses::of_member(cluster, member.member_id));
+    let paused: Vec<u64> = cluster.answering().filter(is_paused).map(|member| member.member_id).collect();
     let links = || {
         let links = cluster.answering().flat_map(|member| member.links.iter().map(|link| (member.member_id, link)));
+        let links = links.filter(|(from, link)| !paused.contains(from) && !paused.contains(&link.member_id));
         links.filter(|(_, link)| link.is_connected && link.round_trip_microseconds > 0)
     };
     // A delay in one direction appears in the probes of both members, or only in those of one if a proxy causes it.
@@ -249,8 +269,11 @@ fn lossy_network(cluster: &Cluster) -> Option<Suspicion> {
     let probes_of = |id: u64| {
         let contacts = cluster.contacts().filter(|(from, to)| [*from, to.member_id].contains(&id));
         let contacts = contacts.filter(|(from, to)| is_calm(*from) && is_calm(to.member_id));
-        contacts.fold((0, 0), |(delayed, all), (_, to)| {
-            (delayed + u64::from(to.delayed_probes), all + u64::from(to.probes))
+        contacts.fold((0, 0), |(delayed, all), (from, to)| {
+            // A pause at either end delays the probe that is under way.
+            let paused =
+                pauses::of_member(cluster, from).count.saturating_add(pauses::of_member(cluster, to.member_id).count);
+            (delayed + u64::from(to.delayed_probes).saturating_sub(paused), all + u64::from(to.probes))
         })
     };
     let ((delayed, all), id) =
@@ -274,11 +297,14 @@ fn huge_ranges(cluster: &Cluster) -> Option<Suspicion> {
     let is_huge = |request: &&SlowRequest| request.method.ends_with("/Range") && request.sent_bytes >= HUGE_REPLY_BYTES;
     let clients = cluster.usage(|member| &member.clients);
     let sent = cluster.sum(|interval| interval.sent_bytes);
-    let average = |client: &Usage| client.sent_bytes / client.calls.max(1);
     let client = clients.iter().max_by_key(|client| client.sent_bytes)?;
+    // What a client gets also includes events and snapshots.
+    let methods = cluster.usage(|member| &member.methods);
+    let reading = methods.iter().filter(|method| READING_METHODS.iter().any(|name| method.name.ends_with(name)));
+    let read = client.sent_bytes.min(reading.map(|method| method.sent_bytes).sum());
     let example = cluster.slow_requests.iter().filter(is_huge).find(|request| ip_of(&request.client) == client.name);
-    let is_much = client.sent_bytes * 100 >= sent * RANGES_PERCENT && client.sent_bytes > HUGE_REPLY_BYTES;
-    if !is_much || (average(client) < HUGE_REPLY_BYTES && example.is_none()) {
+    let is_much = read * 100 >= sent * RANGES_PERCENT && read > HUGE_REPLY_BYTES;
+    if !is_much || (read / client.calls.max(1) < HUGE_REPLY_BYTES && example.is_none()) {
         return None;
     }
     let user = example.map_or("", |example| &*example.user);
@@ -293,7 +319,7 @@ fn huge_ranges(cluster: &Cluster) -> Option<Suspicion> {
     let summary = format!(
         "Huge ranges: {} read {} in {} requests of the last minute{keys}.",
         who(user, &client.name),
-        size(client.sent_bytes),
+        size(read),
         count(client.calls)
     );
     let advice = "Let this client read in pages (`limit`, then from the last key on), only the keys (`keys_only`) or only their \
@@ -358,6 +384,27 @@ fn keys(key: &[u8], range_end: &[u8]) -> String {
         ([0], _) => format!("all keys from {}", quote(key)),
         _ => format!("{} to {}", quote(key), quote(range_end)),
     }
+}
+
+/// A notice, because a report tells neither whether the number grows nor whether the watchers are needed.
+fn many_watchers(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion> {
+    let per_connection = member.watchers / member.connections.max(1);
+    if member.watchers < MANY_WATCHERS || per_connection < MANY_WATCHERS_PER_CONNECTION {
+        return None;
+    }
+    let summary = format!(
+        "{} has {} watchers, {} for each client connection on average: a client may leak them.",
+        cluster.name(member.member_id),
+        count(member.watchers),
+        count(per_connection)
+    );
+    let advice = "If etcd_debugging_mvcc_watcher_total keeps growing, a client does not cancel the watches that it has finished \
+                  with. `kvorumctl top` shows the active clients. One watch of a prefix can replace many of single keys.";
+    Some(Suspicion {
+        severity: Severity::Notice,
+        member_id: member.member_id,
+        ..cause("many-watchers", 0, summary, advice)
+    })
 }
 
 fn too_many_leases(cluster: &Cluster) -> Option<Suspicion> {

@@ -12,7 +12,7 @@ const CHECKS: &[(&str, bool)] = &[
     ("stalled and slow disks", false),
     ("disk space, memory, descriptors, threads, connections and certificates", false),
     ("incidents of the last hour", false),
-    ("processors", false),
+    ("processors, and pauses of the processes", false),
     ("failed requests", false),
     ("the load from ranges, deletes, watchers, leases, logins and compactions", false),
 ];

@@ -279,10 +279,11 @@ fn endless_history(cluster: &Cluster) -> Option<Suspicion> {
         return None;
     }
     let summary = format!(
-        "The history {}: {} revisions are kept for {} keys, in {}. It grows until the quota is reached.",
+        "The history {}: {} revisions are kept for {} {}, in {}. It grows until the quota is reached.",
         if report.compact_revision > 0 { "was not compacted for long" } else { "was never compacted" },
         count(revisions),
         count(report.keys),
+        if report.keys == 1 { "key" } else { "keys" },
         bytes(member.db_size_in_use)
     );
     let advice = "Decide how much history the clients need, and set that on all members, such as --auto-compaction-retention=1h.";

@@ -1,7 +1,8 @@
 //! One test for each rule, with made-up reports. Those about who reaches whom are in [`partitions`], those about the
-//! errors of one client or method in [`failing`].
+//! errors of one client or method in [`failing`], causes that look like others in [`lookalikes`].
 
 mod failing;
+mod lookalikes;
 mod partitions;
 
 use kvorum_api::EtcdError;
@@ -348,6 +349,7 @@ fn huge_ranges() {
     let words = ["the user alice from 10.0.0.9 read 4.0 GB in 100 requests", r#"key:"/logs/""#, "40 MB", "limit"];
     let add = |members: &mut Vec<MemberActivity>| {
         members[0].clients.push(usage("10.0.0.9", 100, 4_000_000_000, 90_000_000));
+        members[0].methods = vec![usage("/etcdserverpb.KV/Range", 100, 4_000_000_000, 90_000_000)];
         members[0].intervals[0].sent_bytes = 4_000_000_000;
         of(&mut members[0]).processor_wait_microseconds = 60_000_000;
     };

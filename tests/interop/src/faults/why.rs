@@ -166,7 +166,12 @@ impl Injected {
         let cut = self.cut.iter().find(|(one, other)| !is_named(&CUTS, one) && !is_named(&CUTS, other));
         let stalled = self.stalled.iter().find(|member| !is_named(&["stalled-disk", "unreachable-member"], member));
         let slow = self.slow.iter().filter(is_written).find(|member| !is_named(&["slow-disk"], member));
-        let delayed = self.delayed.iter().find(|(.., delay)| *delay >= SLOW && is_connected && !has("slow-network"));
+        // Round trips to a member that is stopped again and again say nothing about the network.
+        let is_measured =
+            |one: &usize, other: &usize| !is_named(&["paused-member"], one) && !is_named(&["paused-member"], other);
+        let delayed = self.delayed.iter().find(|(one, other, delay)| {
+            *delay >= SLOW && is_connected && is_measured(one, other) && !has("slow-network")
+        });
         (absent.or(cut.map(|pair| format!("{pair:?} are cut"))))
             .or(stalled.map(|member| format!("the disk of m{member} is stalled")))
             .or(slow.map(|member| format!("the disk of m{member} is slow")))
