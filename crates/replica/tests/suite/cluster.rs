@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
 use kvorum_node::bootstrap::BootstrapMember;
-use kvorum_node::{HardState, Persist, RequestIds, Start};
+use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start};
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_replica::{ApplyAmount, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed};
 use kvorum_store::Caller;
@@ -33,6 +33,8 @@ pub struct Cluster {
     /// Members whose clock does not tick.
     pub paused: Vec<u64>,
     pub durable: BTreeMap<u64, HardState>,
+    /// What was written, by member and index.
+    logs: BTreeMap<(u64, u64), LogEntry>,
     answers: Vec<Option<Answer>>,
     ids: RequestIds,
 }
@@ -52,6 +54,7 @@ impl Cluster {
             stalled_stores: Vec::new(),
             paused: Vec::new(),
             durable: BTreeMap::new(),
+            logs: BTreeMap::new(),
             answers: Vec::new(),
             ids: RequestIds::new(99, 1),
         };
@@ -146,7 +149,7 @@ impl Cluster {
     pub fn settle(&mut self) {
         loop {
             for id in 1..=self.members.len() as u64 {
-                while self.write(id) | self.apply(id) {}
+                while self.write(id) | self.apply(id) | self.read_log(id) {}
             }
             let Some(next) = self.network.iter().position(|(from, message)| !(self.holds)(*from, message)) else {
                 return;
@@ -163,8 +166,17 @@ impl Cluster {
             return false;
         }
         let write = member.writes.remove(0);
+        self.logs.extend(write.persist().entries.iter().map(|entry| ((id, entry.index), entry.clone())));
         self.durable.extend(write.persist().hard_state.map(|state| (id, state)));
         self.step(id, false, |raft, _| raft.consensus_mut().handle_persisted(write.persist().number));
+        true
+    }
+
+    /// Supplies the entries that a peer lacks and that have left memory.
+    fn read_log(&mut self, id: u64) -> bool {
+        let Some((low, high)) = self.members[&id].raft.consensus().wanted_entries() else { return false };
+        let entries: Vec<LogEntry> = self.logs.range((id, low)..(id, high)).map(|(_, entry)| entry.clone()).collect();
+        self.step(id, false, |raft, _| raft.consensus_mut().provide_entries(low, &entries));
         true
     }
 
