@@ -172,9 +172,11 @@ impl Cluster {
         true
     }
 
-    /// Supplies the entries that a peer lacks and that have left memory.
+    /// Supplies the entries that a peer lacks and that have left memory, unless the disk stalls.
     fn read_log(&mut self, id: u64) -> bool {
-        let Some((low, high)) = self.members[&id].raft.consensus().wanted_entries() else { return false };
+        let member = &self.members[&id];
+        let wanted = member.raft.consensus().wanted_entries().filter(|_| member.writes.is_empty());
+        let Some((low, high)) = wanted else { return false };
         let entries: Vec<LogEntry> = self.logs.range((id, low)..(id, high)).map(|(_, entry)| entry.clone()).collect();
         self.step(id, false, |raft, _| raft.consensus_mut().provide_entries(low, &entries));
         true
