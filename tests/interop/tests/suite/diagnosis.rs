@@ -36,8 +36,8 @@ async fn expect_with(flags: &[&str], endpoints: &[&str], cause: &str, words: &[&
     let found = until(async || {
         let output = kvorumctl(endpoints, &[flags, &["why", "-w", "json"]].concat()).await;
         let text = String::from_utf8_lossy(&output.stdout);
-        let is_about_it = ["failed-member", "forced-new-cluster"].contains(&cause);
-        assert!(is_about_it || (!text.contains("force-new-cluster") && !text.contains("member remove")), "{text}");
+        assert!(cause == "forced-new-cluster" || !text.contains("force-new-cluster"), "{text}");
+        assert!(["failed-member", "forced-new-cluster"].contains(&cause) || !text.contains("member remove"), "{text}");
         let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         let has_words = |finding: &Value| words.iter().all(|word| finding["summary"].to_string().contains(word));
         let mut findings = answer["findings"].as_array().into_iter().flatten();
