@@ -1,13 +1,16 @@
 //! A cause is planted in real processes, and `kvorumctl why` must name it first. `KVORUM_CAUSE_REPEATS` plants each cause that
 //! often and prints how often it was named.
 
+use std::io::{BufReader, Write as _};
+use std::net::TcpStream;
 use std::process::Command;
 
 use futures_util::future::join_all;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::cluster::{Cluster, Setup};
-use kvorum_testkit::client::{put, watch_all, whole_range};
+use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
+use kvorum_testkit::frames::*;
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::profile::Profile;
@@ -15,6 +18,7 @@ use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{Client, Folder, tools};
 use pb::request_op::Request;
+use prost::Message as _;
 use serde_json::Value;
 use tonic::Status;
 
@@ -68,7 +72,8 @@ fn start(flags: &[&str]) -> Member {
 /// A member that may use only one processor.
 fn start_on_one_processor() -> Option<Member> {
     let taskset = tools::or_skip(tools::program("taskset"))?;
-    let mut member = Member::prepare(&tools::kvorum(), &[ANY_DISK]);
+    // Otherwise a long load gets a notice about its history.
+    let mut member = Member::prepare(&tools::kvorum(), &[ANY_DISK, "--auto-compaction-retention=1h"]);
     let allowed = std::fs::read_to_string("/proc/self/status").expect("Linux");
     let allowed = allowed.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).expect("a list").trim();
     let first = allowed.split([',', '-']).next().expect("one processor");
@@ -79,28 +84,70 @@ fn start_on_one_processor() -> Option<Member> {
 }
 
 /// Sends requests over several connections, each `times` times.
-async fn from_many(member: &Member, times: usize, send: impl AsyncFn(Client, usize)) {
-    // So many requests wait for each other even on a fast processor.
+async fn from_many(member: &Member, times: usize, send: impl AsyncFn(Client)) {
     const CONNECTIONS: usize = 200;
-    join_all((0..CONNECTIONS).map(async |connection| {
+    join_all((0..CONNECTIONS).map(async |_| {
         let client = Client::new(member.url());
-        for time in 0..times {
-            send(client.clone(), connection * times + time).await;
+        for _ in 0..times {
+            send(client.clone()).await;
         }
     }))
     .await;
 }
 
-/// Repeats a load until there is a diagnosis: a fast machine is not busy for long.
-async fn diagnosis_under(member: &Member, load: impl AsyncFn()) -> Value {
+/// Makes 20,000 calls of the KV service, given as method and message. They are raw frames in bursts: a client library needs
+/// about as much processor time as the member, which would then be idle half of the time.
+fn flood(address: &str, call: impl Fn(usize) -> (&'static str, Vec<u8>) + Sync) {
+    const CONNECTIONS: usize = 20;
+    const BURSTS: usize = 10;
+    const BURST_CALLS: usize = 100;
+    let send = |connection: usize| {
+        let mut socket = TcpStream::connect(address).expect("the member listens");
+        let mut replies = BufReader::new(socket.try_clone().expect("a descriptor"));
+        let window = frame(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
+        let mut output = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &window].concat();
+        for burst in 0..BURSTS {
+            for number in burst * BURST_CALLS..(burst + 1) * BURST_CALLS {
+                let (method, message) = call(connection * BURSTS * BURST_CALLS + number);
+                let (path, stream) = (format!("/etcdserverpb.KV/{method}"), 2 * number as u32 + 1);
+                // HPACK: POST, http, the path, the content type.
+                let head = [&[0x83, 0x86, 0x04, path.len() as u8], path.as_bytes(), b"\x0f\x10\x10application/grpc"];
+                put_frame(&mut output, HEADERS, END_HEADERS, stream, &head.concat());
+                put_frame(
+                    &mut output,
+                    DATA,
+                    END_STREAM,
+                    stream,
+                    &[&[0, 0, 0, 0, message.len() as u8], &*message].concat(),
+                );
+            }
+            socket.write_all(&std::mem::take(&mut output)).expect("the member reads");
+            let (mut ended, mut answered) = (0, 0);
+            while ended < BURST_CALLS {
+                let reply = read_frame(&mut replies).expect("the member answers");
+                ended += usize::from(reply.kind == HEADERS && reply.flags & END_STREAM != 0);
+                answered += usize::from(reply.kind == DATA);
+                if (reply.kind, reply.flags) == (SETTINGS, 0) {
+                    put_frame(&mut output, SETTINGS, ACK, 0, &[]);
+                }
+            }
+            assert_eq!(answered, BURST_CALLS, "a call failed");
+        }
+    };
+    std::thread::scope(|scope| (0..CONNECTIONS).for_each(|connection| drop(scope.spawn(move || send(connection)))));
+}
+
+/// Repeats a flood until there is a diagnosis: a fast machine is not busy for long.
+async fn diagnosis_under(member: &Member, call: impl Fn(usize) -> (&'static str, Vec<u8>) + Sync) -> Value {
+    let mut diagnosis = Value::Null;
     for _ in 0..20 {
-        load().await;
-        let diagnosis = why(member.url()).await;
+        flood(member.url().trim_start_matches("http://"), &call);
+        diagnosis = why(member.url()).await;
         if diagnosis["findings"][0].is_object() {
-            return diagnosis;
+            break;
         }
     }
-    Value::Null
+    diagnosis
 }
 
 /// Writes keys `<prefix>0`, `<prefix>1`, … in large transactions.
@@ -172,14 +219,11 @@ async fn a_hot_key() {
     let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
     is_named("hot-prefix", &["/config/leader"], async || {
         let Some(member) = start_on_one_processor() else { return Value::Null };
-        let load = async || {
-            from_many(&member, 100, async |client, number| match number % 2 {
-                0 => _ = client.put("/config/leader", b"1").await,
-                _ => _ = client.get("/config/leader").await,
-            })
-            .await;
+        let call = |number: usize| match number % 2 {
+            0 => ("Put", put("/config/leader", b"1").encode_to_vec()),
+            _ => ("Range", key_range("/config/leader").encode_to_vec()),
         };
-        diagnosis_under(&member, load).await
+        diagnosis_under(&member, call).await
     })
     .await;
 }
@@ -189,13 +233,8 @@ async fn a_busy_processor() {
     let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
     is_named("busy-processor", &["processor of default is busy"], async || {
         let Some(member) = start_on_one_processor() else { return Value::Null };
-        let load = async || {
-            from_many(&member, 100, async |client, number| {
-                client.put(&format!("/application{number}/key"), b"1").await;
-            })
-            .await;
-        };
-        diagnosis_under(&member, load).await
+        diagnosis_under(&member, |number| ("Put", put(&format!("/application{number}/key"), b"1").encode_to_vec()))
+            .await
     })
     .await;
 }
@@ -254,7 +293,7 @@ async fn a_slow_watcher() {
 async fn too_many_leases() {
     is_named("too-many-leases", &["clients created"], async || {
         let member = start(&[]);
-        from_many(&member, 25, async |client, _| _ = client.grant(600).await).await;
+        from_many(&member, 25, async |client| _ = client.grant(600).await).await;
         why(member.url()).await
     })
     .await;
