@@ -26,7 +26,7 @@ impl View {
         in_transaction(backend, |transaction| {
             let Position { index, compacted } = Position::within(transaction)?;
             let term = fetch(transaction, meta::TERM, meta::parse_number)?.unwrap_or(0);
-            let revision = last_revision(transaction)?.max(compacted).max(1);
+            let revision = transaction.last_revision()?.max(compacted).max(1);
             let mut records = Vec::new();
             for bucket in Bucket::ALL.into_iter().filter(|bucket| *bucket != Bucket::Key) {
                 transaction.scan(bucket, &[], None, &mut |key, value| {
@@ -114,22 +114,4 @@ fn fetch<T>(
     let mut parsed = None;
     transaction.fetch(Bucket::Meta, key, &mut |value| parsed = Some(parse(value)))?;
     parsed.transpose().map_err(|reason| BackendError(format!("{}: {reason}", key.escape_ascii())))
-}
-
-/// A binary search, because a backend cannot look up its last key.
-fn last_revision(transaction: &dyn ReadTransaction) -> Result<i64, BackendError> {
-    let (mut low, mut high) = (0, i64::MAX);
-    while low < high {
-        let middle = low + (high - low) / 2 + 1;
-        let mut found = None;
-        transaction.scan(Bucket::Key, &Revision::new(middle, 0).to_key(), None, &mut |key, _| {
-            found = Revision::from_key(key).map(|(revision, _)| revision.main.max(middle));
-            ControlFlow::Break(())
-        })?;
-        match found {
-            Some(main) => low = main,
-            None => high = middle - 1,
-        }
-    }
-    Ok(low)
 }

@@ -138,6 +138,24 @@ pub trait ReadTransaction {
         until: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), BackendError>;
+
+    /// The last main revision in [`Bucket::Key`]; 0 if there is none. A binary search, because scans only run forward.
+    fn last_revision(&self) -> Result<i64, BackendError> {
+        let (mut low, mut high) = (0, i64::MAX);
+        while low < high {
+            let middle = low + (high - low) / 2 + 1;
+            let mut found = None;
+            self.scan(Bucket::Key, &Revision::new(middle, 0).to_key(), None, &mut |key, _| {
+                found = Revision::from_key(key).map(|(revision, _)| revision.main.max(middle));
+                ControlFlow::Break(())
+            })?;
+            match found {
+                Some(main) => low = main,
+                None => high = middle - 1,
+            }
+        }
+        Ok(low)
+    }
 }
 
 /// Durable storage. Many threads read while one commits.

@@ -1,18 +1,17 @@
 //! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd, which it verifies, or
 //! from the database of a stopped member. With `--archive`, [`restore_archive`] takes over.
 
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use kvorum_api::raftpb::Entry;
 use kvorum_archive::Origin;
 use kvorum_base::golang;
+use kvorum_disk::RealFileSystem;
 use kvorum_disk::bolt::{BoltError, snapshot};
 use kvorum_disk::database_file::{self, DatabaseFile, DatabaseFileError};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::lmdb::{ExchangeError, LmdbOptions, import};
-use kvorum_disk::{Generation, RealFileSystem};
-use kvorum_store::{Bucket, CommitBatch, Revision};
+use kvorum_store::CommitBatch;
 
 use super::new_member::{
     self, CLUSTER_TOKEN, DATA_DIRECTORY, INITIAL_CLUSTER, NAME, NewMember, PEER_URLS, WAL_DIRECTORY,
@@ -146,7 +145,9 @@ fn build(
         Failure::new(EXIT_ERROR, format!("{error}. Nothing was restored: {advice}"))
     })?;
     let generation = replay::commit_entries(generation, entries)?;
-    let latest = latest_revision(&generation).map_err(|error| to_failure(&error))?;
+    let mut latest = 0;
+    let read = generation.read(&mut |transaction| transaction.last_revision().map(|last| latest = last));
+    read.map_err(|error| to_failure(&error))?;
     if bump > 0 {
         let bumped = new_member::add_to_revision(latest, bump)?;
         log_info(
@@ -158,25 +159,4 @@ fn build(
         log_info("marking revision compacted", &[("revision", bumped.to_string())]);
     }
     member.complete(generation, paths, Origin::Restored { timeline: None, revision: latest })
-}
-
-/// The latest main revision; 0 if there is none.
-fn latest_revision(generation: &Generation) -> Result<i64, kvorum_store::BackendError> {
-    // A binary search, because the backend cannot look up the last key.
-    let (mut low, mut high) = (0_i64, i64::MAX);
-    while low < high {
-        let middle = low + (high - low) / 2 + 1;
-        let mut found = None;
-        generation.read(&mut |transaction| {
-            transaction.scan(Bucket::Key, &Revision::new(middle, 0).to_key(), None, &mut |key, _| {
-                found = Revision::from_key(key).map(|(revision, _)| revision.main);
-                ControlFlow::Break(())
-            })
-        })?;
-        match found {
-            Some(main) => low = main,
-            None => high = middle - 1,
-        }
-    }
-    Ok(low)
 }
