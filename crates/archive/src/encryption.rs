@@ -185,7 +185,9 @@ fn unusable(place: &str, problem: &str) -> KeyError {
 fn key_lines(file: &Path) -> Result<Vec<(String, String)>, KeyError> {
     let name = file.display().to_string();
     if is_private(&name) {
-        return Err(KeyError("a private key was given instead of the path of its file".to_owned()));
+        return Err(KeyError(
+            "a private key was given instead of the path of its file: save it in a file, and give that".to_owned(),
+        ));
     }
     let mut content = Vec::new();
     std::fs::File::open(file)

@@ -107,7 +107,10 @@ impl HttpService for Transport {
         let wanted = Origin::of(&request.uri().to_string());
         let Some(place) = self.0.origins.iter().position(|(origin, _)| Some(origin) == wanted.as_ref()) else {
             let host = request.uri().host().unwrap_or_default();
-            return Err(failure(FINAL, format!("refused to contact {host}, which was not configured")));
+            return Err(failure(
+                FINAL,
+                format!("refused to contact {host}, which was not configured: check the archive's endpoint and region"),
+            ));
         };
         let ((origin, trust), is_store) = (&self.0.origins[place], place == 0);
         let uri = std::mem::take(request.uri_mut()).into_parts();
