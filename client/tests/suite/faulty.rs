@@ -26,19 +26,23 @@ pub fn losing_answers(config: Config, is_lost: impl Fn(&CallHead) -> bool + Send
 
 /// Damages the streams of the method with this name.
 pub fn damaging_streams(config: Config, method: &'static str, fault: Fault) -> Client {
-    let transport =
-        Faulty { inner: Http2::start(&config).unwrap(), is_lost: Box::new(|_| false), streams: Some((method, fault)) };
-    Client::over(&Connection::over(transport, config))
+    Client::over(&Connection::over(Faulty::damaging(&config, method, fault), config))
 }
 
 fn broken() -> Failure {
     Failure::new(Code::Unavailable, "the connection was lost", Sent::Maybe)
 }
 
-struct Faulty {
+pub struct Faulty {
     inner: Http2,
     is_lost: Box<dyn Fn(&CallHead) -> bool + Send + Sync>,
     streams: Option<(&'static str, Fault)>,
+}
+
+impl Faulty {
+    pub fn damaging(config: &Config, method: &'static str, fault: Fault) -> Self {
+        Self { inner: Http2::start(config).unwrap(), is_lost: Box::new(|_| false), streams: Some((method, fault)) }
+    }
 }
 
 impl Transport for Faulty {

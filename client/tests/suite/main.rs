@@ -17,6 +17,7 @@ mod first_steps;
 mod helpers;
 mod histories;
 mod lease;
+mod limits;
 mod maintenance;
 mod naming;
 mod ordering;

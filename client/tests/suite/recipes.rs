@@ -6,7 +6,7 @@ mod kills;
 mod locks;
 mod queues;
 mod sessions;
-mod tampering;
+pub mod tampering;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

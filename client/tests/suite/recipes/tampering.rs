@@ -59,11 +59,13 @@ impl Tamperer {
 }
 
 impl Transport for Tamperer {
-    fn unary(&self, head: CallHead, message: Bytes) -> Call {
+    fn unary(&self, mut head: CallHead, message: Bytes) -> Call {
         let transport = Arc::clone(&self.transport);
+        let mut plan = self.plan.lock();
+        // A delayed request arrives however late it is.
+        head.deadline.take_if(|_| plan.fault == Some((0, Fault::DelayRequest)));
         let call: Call = Box::pin(async move { transport.unary(head, message).await });
         let broken = Err(Failure::new(Code::Unavailable, "the connection broke", Sent::Maybe));
-        let mut plan = self.plan.lock();
         match plan.fault.take() {
             None => return call,
             Some((calls_before @ 1.., fault)) => {

@@ -383,3 +383,20 @@ fn rsa_keys_of_a_handshake_have_at_most_8192_bits() {
     });
     assert_eq!(is_accepted, [true, false]);
 }
+
+#[test]
+fn a_port_remembers_the_64_presented_certificates_that_end_first() {
+    let pki = TestPki::new();
+    let lifetimes = Lifetimes::new(pki.options());
+    for client in 1..=65 {
+        let common_name = format!("client{client}").leak();
+        let issued =
+            pki.authority.issue(CertificateSpec { common_name, years: (2000, 2900 - client), ..Default::default() });
+        let der = &crate::pem::blocks(issued.certificate.as_bytes())[0].content;
+        lifetimes.note_presented(&crate::certificate::Certificate::parse(der).expect("a certificate"), &[]);
+        let mut presented = lifetimes.list(0).expect("the files are valid");
+        presented.retain(|lifetime| matches!(lifetime.origin, Origin::Presented(_)));
+        let has_first = presented.iter().any(|lifetime| lifetime.description.contains("\"client1\""));
+        assert_eq!((presented.len() as i32, has_first), (client.min(64), client <= 64));
+    }
+}

@@ -310,3 +310,12 @@ fn the_file_has_room_for_all_incidents() {
     Journal::open(folder.path(), (u64::MAX, u64::MAX), now, &mut restored);
     assert_eq!(restored.list().len(), incidents::kinds().count() * INCIDENTS_PER_KIND_MAX);
 }
+
+#[test]
+fn only_64_reserves_of_a_member_are_judged() {
+    let disk = |free: i64| disk_space("--data-dir", (100 * GB - free) as u64, free as u64, 0);
+    for (healthy, findings) in [(63, 1), (64, 0)] {
+        let reserves = [vec![disk(50 * GB); healthy], vec![disk(0)]].concat();
+        assert_eq!(said(&[Outlook { reserves, ..Outlook::default() }]).len(), findings);
+    }
+}
