@@ -271,6 +271,9 @@ impl Consensus {
             return Ok(());
         }
         let message = to_raft_message(message, kind);
+        if self.takes_back_confirmed(&message) {
+            return Ok(());
+        }
         if kind == MessageType::MsgHeartbeatResponse {
             self.handle_heartbeat_response(&message);
         }
@@ -285,6 +288,17 @@ impl Consensus {
         }
         self.follow_term_and_role();
         Ok(())
+    }
+
+    /// Whether a follower rejects an append for lack of entries that it has confirmed. The message is outdated, or the follower
+    /// has lost data. The raft crate would send those entries again, and hide the loss that the next heartbeat reveals.
+    fn takes_back_confirmed(&self, message: &Message) -> bool {
+        let raft = &self.raw.raft;
+        let is_rejection = message.msg_type == MessageType::MsgAppendResponse && message.reject;
+        let is_current = self.role() == Role::Leader && message.term == raft.term;
+        is_rejection
+            && is_current
+            && raft.prs().get(message.from).is_some_and(|peer| message.reject_hint < peer.matched)
     }
 
     /// An append that only raises the commit index is not answered if the answer would repeat the last one. If that one

@@ -368,6 +368,22 @@ fn a_new_commit_index_alone_is_answered_only_if_it_is_repeated() {
 }
 
 #[test]
+fn a_member_that_lost_confirmed_entries_does_not_get_them_again() {
+    let mut cluster = Cluster::new();
+    cluster.propose(1, 5);
+    cluster.members[2] = Cluster::new().members.remove(2);
+    // An append reaches it before a heartbeat does.
+    cluster.member(1).report_unreachable(3);
+    cluster.propose(1, 1);
+    assert_eq!(cluster.member(3).last_index(), 4);
+    cluster.member(1).tick();
+    settle(cluster.member(1));
+    let heartbeat = cluster.member(1).take_messages().into_iter().find(|message| message.to() == 3);
+    let refusal = cluster.member(3).handle_message(heartbeat.expect("a heartbeat"));
+    assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::Here { confirmed: 9, last: 4 })));
+}
+
+#[test]
 fn old_entries_stay_in_memory_only_while_a_peer_lacks_them() {
     let mut cluster = Cluster::new();
     let pass_time = |cluster: &mut Cluster, ticking: &[u64]| {
