@@ -18,7 +18,7 @@ use super::endpoint::Endpoint;
 use super::http2::HttpConnection;
 use super::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent, Transport};
 use crate::backoff::{Backoff, random};
-use crate::config::Config;
+use crate::config::{Config, Credentials};
 use crate::error::{Code, Error, EtcdError};
 use crate::{method, runtime};
 
@@ -445,7 +445,7 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
                 let began = Instant::now();
                 // A single endpoint cannot disagree with others.
                 let is_alone = keeper.pool.upgrade().is_none_or(|pool| pool.slots.read().len() < 2);
-                let membership = if is_alone { Membership::Unknown } else { query_cluster(&connection).await };
+                let membership = if is_alone { Membership::Unknown } else { query_cluster(&connection, &config).await };
                 {
                     let Some((pool, slot)) = keeper.upgrade() else { return };
                     slot.set_connected(Arc::clone(&connection), membership);
@@ -476,10 +476,14 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
 }
 
 /// Asks a member which cluster it belongs to. With authentication enabled, listing members requires a login, but the
-/// status of authentication does not.
-async fn query_cluster(connection: &HttpConnection) -> Membership {
+/// status of authentication does not. A client with credentials asks for that first, so that members count no refused call.
+async fn query_cluster(connection: &HttpConnection, config: &Config) -> Membership {
     let deadline = Instant::now() + CLUSTER_QUERY_TIMEOUT;
-    for method in [method::MEMBER_LIST, method::AUTH_STATUS] {
+    let mut methods = [method::MEMBER_LIST, method::AUTH_STATUS];
+    if !matches!(config.credentials, Credentials::None) {
+        methods.reverse();
+    }
+    for method in methods {
         let (path, call_deadline) = (method.path, Some(deadline));
         let head = CallHead {
             path,
@@ -491,7 +495,8 @@ async fn query_cluster(connection: &HttpConnection) -> Membership {
         };
         match tokio::time::timeout_at(deadline, connection.unary(&head, Bytes::new())).await {
             Ok(Ok(answer)) => return cluster_of(&answer).map_or(Membership::Unknown, Membership::Cluster),
-            Ok(Err(failure)) if failure.text == EtcdError::UserEmpty.text() => {}
+            // etcd 3.4 has no status of authentication.
+            Ok(Err(failure)) if failure.text == EtcdError::UserEmpty.text() || failure.code == Code::Unimplemented => {}
             _ => break,
         }
     }
