@@ -214,9 +214,7 @@ impl Decoder {
                 self.entries = Some(entries);
                 return Ok(None);
             };
-            let entry = Entry::decode(&self.buffer[LENGTH_BYTES..LENGTH_BYTES + length]);
-            entries.decoded.push(entry.map_err(|error| FramingError::Malformed(error.to_string()))?);
-            self.buffer.advance(LENGTH_BYTES + length);
+            entries.decoded.push(self.decode(LENGTH_BYTES, length)?);
             entries.missing -= 1;
             entries.bytes += length + ENTRY_OVERHEAD_BYTES;
         }
@@ -243,10 +241,14 @@ impl Decoder {
     /// Decodes a length and its message, after `skipped` bytes.
     fn next_message(&mut self, skipped: usize) -> Result<Option<Message>, FramingError> {
         let Some(length) = self.complete_length(skipped, PEER_MESSAGE_BYTES_MAX)? else { return Ok(None) };
-        let start = skipped + LENGTH_BYTES;
-        let message = Message::decode(&self.buffer[start..start + length]);
-        self.buffer.advance(start + length);
-        message.map(Some).map_err(|error| FramingError::Malformed(error.to_string()))
+        self.decode(skipped + LENGTH_BYTES, length).map(Some)
+    }
+
+    /// Entries that arrive together share their memory. Copies would lie between the values of the store, which have about the
+    /// same size, and leave its pages half empty when they are freed.
+    fn decode<M: prost::Message + Default>(&mut self, skipped: usize, length: usize) -> Result<M, FramingError> {
+        self.buffer.advance(skipped);
+        M::decode(self.buffer.split_to(length).freeze()).map_err(|error| FramingError::Malformed(error.to_string()))
     }
 
     /// The length at `offset`, if that many bytes have arrived after it.

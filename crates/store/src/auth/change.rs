@@ -281,7 +281,9 @@ impl Writer {
         match permissions.get_mut(position) {
             Some(old) if old.key == new.key && old.range_end == new.range_end => old.perm_type = new.perm_type,
             _ => {
-                permissions.push(new.clone());
+                // Copied, since the request shares its memory with other entries of the log.
+                let (key, range_end) = (new.key.to_vec().into(), new.range_end.to_vec().into());
+                permissions.push(kvorum_api::authpb::Permission { perm_type: new.perm_type, key, range_end });
                 go_sort(permissions, |left, right| left.key < right.key);
             }
         }
