@@ -51,6 +51,9 @@ pub const SPLIT_REPLY_BYTES_MIN: usize = 16 * 1024;
 /// Watchers that lag behind which a connection thread reports.
 pub const LAGGING_WATCHERS_MAX: usize = 64;
 
+/// A thread with this many watchers tells the diagnosis which connection has most of them.
+pub const NAMED_WATCHERS_MIN: usize = 10_000;
+
 /// How much of a traced call's request is kept, to name its keys.
 pub const TRACED_REQUEST_BYTES_MAX: usize = 1024;
 

@@ -19,7 +19,7 @@ pub use usage::{CallNames, Load};
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvorum_api::kvorumpb::{Interval, LaggingWatcher, MemberActivity, Period, Stage, StageTime};
+use kvorum_api::kvorumpb::{Interval, LaggingWatcher, MemberActivity, Period, Stage, StageTime, WatchingClient};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -101,6 +101,8 @@ pub struct Activity {
     pub failures: Mutex<failures::Failures>,
     /// Watchers that lag behind, by connection thread.
     lagging: Mutex<Vec<Vec<LaggingWatcher>>>,
+    /// The connection with most watchers, by connection thread.
+    most_watching: Mutex<Vec<Option<WatchingClient>>>,
     /// Open client connections.
     connections: AtomicU64,
     /// How often [`Self::gather`] was called, and how many of these calls each thread has served.
@@ -116,6 +118,7 @@ impl Activity {
             slowest: Mutex::default(),
             failures: Mutex::default(),
             lagging: Mutex::new(vec![Vec::new(); threads]),
+            most_watching: Mutex::new(vec![None; threads]),
             connections: AtomicU64::new(0),
             wanted: watch::Sender::new(0),
             served: watch::Sender::new(vec![0; threads]),
@@ -153,6 +156,15 @@ impl Activity {
         lagging.sort_by_key(|watcher| std::cmp::Reverse(watcher.behind));
         lagging.truncate(limit);
         answer.lagging_watchers = lagging;
+    }
+
+    pub fn note_most_watching(&self, thread: usize, mut client: Option<WatchingClient>) {
+        client.iter_mut().for_each(|client| client.newest_key.truncate(crate::limits::COUNTED_NAME_BYTES_MAX));
+        self.most_watching.lock()[thread] = client;
+    }
+
+    pub fn most_watching(&self) -> Option<WatchingClient> {
+        self.most_watching.lock().iter().flatten().max_by_key(|client| client.watchers).cloned()
     }
 
     /// Counts a connection as open until the result is dropped.

@@ -2,8 +2,8 @@
 //! asks nobody: the same answers always give the same diagnosis.
 //!
 //! [`contacts`] has the rules about who reaches and follows whom, [`addresses`] about peer URLs,
-//! [`strangers`] about members that do not belong here, [`states`]
-//! about alarms, stalls and differences, [`failures`] about errors, and [`causes`] about what makes requests slow. A rule may
+//! [`strangers`] about members that do not belong here, [`differences`] about different data, [`states`]
+//! about alarms, stalls and settings, [`failures`] about errors, and [`causes`] about what makes requests slow. A rule may
 //! suspect something that is only a consequence of what another rule found. Then only the other one is reported: see
 //! [`Suspicion::explains`]. [`checks`] lists what was looked at.
 //! [`outlook`] adds what runs out or expires, and the last hour; [`pauses`] adds processes that did not run.
@@ -15,6 +15,7 @@ mod causes;
 mod checks;
 mod cluster;
 mod contacts;
+mod differences;
 mod failures;
 mod outlook;
 mod pauses;
@@ -109,6 +110,7 @@ pub fn examine(id: u64, reports: Vec<MemberReport>, silent_endpoints: &[SilentEn
 fn findings(cluster: Cluster) -> Vec<Finding> {
     let mut suspicions = strangers::suspicions(&cluster);
     suspicions.extend(contacts::suspicions(&cluster));
+    suspicions.extend(differences::suspicions(&cluster));
     suspicions.extend(states::suspicions(&cluster));
     suspicions.extend(failures::others(&cluster));
     suspicions.extend(pauses::suspicions(&cluster));

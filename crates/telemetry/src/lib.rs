@@ -23,3 +23,9 @@ pub mod rotating_file;
 pub mod slow_requests;
 pub mod timeline;
 pub mod traces;
+
+/// Milliseconds since 1970.
+pub fn unix_now() -> i64 {
+    let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX)
+}

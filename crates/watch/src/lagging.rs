@@ -1,10 +1,11 @@
-//! Which watchers lag behind, for operators.
+//! For operators: which watchers lag behind, and who has most.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::hub::WatchHub;
-use super::state::HubState;
+use super::state::{HubState, StreamState, WatchEntry};
 
 /// Groups and streams that one call of [`WatchHub::lagging`] looks at, so that it takes no longer than a fraction of a
 /// millisecond.
@@ -23,7 +24,37 @@ pub struct LaggingWatcher {
     pub behind: i64,
 }
 
+/// The watchers of one connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatchingClient {
+    pub client: Option<SocketAddr>,
+    pub watchers: usize,
+    /// The user and the key of its watch with the highest id.
+    pub user: Option<Arc<str>>,
+    pub newest_key: Arc<[u8]>,
+}
+
 impl WatchHub {
+    /// The connection of this thread with most watchers, if the thread has at least `watchers_min`. With very many streams, it
+    /// may be missed.
+    pub fn most_watching(&self, watchers_min: usize) -> Option<WatchingClient> {
+        let state = self.inner.state.borrow();
+        if state.watchers.len() < watchers_min {
+            return None;
+        }
+        let mut clients: HashMap<Option<SocketAddr>, (usize, &StreamState)> = HashMap::new();
+        for (_, stream) in state.streams.iter().take(EXAMINED_MAX).filter(|(_, stream)| !stream.watches.is_empty()) {
+            let known = clients.entry(stream.outbox.client()).or_insert((0, stream));
+            *known = (known.0 + stream.watches.len(), stream);
+        }
+        let (client, (watchers, stream)) = clients.into_iter().max_by_key(|(_, (watchers, _))| *watchers)?;
+        let newest = stream.watches.values().rev().take(EXAMINED_MAX).find_map(|entry| match entry {
+            WatchEntry::Live(watcher) => Some(&state.watchers[*watcher as usize]),
+            WatchEntry::Compacted => None,
+        })?;
+        Some(WatchingClient { client, watchers, user: newest.user.clone(), newest_key: Arc::clone(&newest.key) })
+    }
+
     /// Watchers of this thread that lag behind, furthest first. With very many streams, some may be missing.
     pub fn lagging(&self, limit: usize) -> Vec<LaggingWatcher> {
         self.inner.state.borrow().lagging(limit)

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use crate::member::archive_tap::{ArchiveTap, LAG_MAX};
 use crate::member::core::{Core, Waiter};
-use crate::member::diagnostics::unix_now;
+use kvorum_telemetry::unix_now;
 
 /// How long a flush may take, and how long if the store fails or lags already. A stop has two.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);

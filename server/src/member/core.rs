@@ -352,6 +352,11 @@ impl Core {
         self.locks.machine.lock()
     }
 
+    /// Locks the store's writer if nobody uses it.
+    pub fn idle_machine(&self) -> Option<RankedGuard<'_, Machine<Waiter>>> {
+        self.locks.machine.try_lock()
+    }
+
     /// Assigns an id to a request and encodes it. The request belongs to no user, so it gets no permissions.
     pub fn number(&self, request: InternalRaftRequest) -> (u64, Bytes) {
         requests::number(&self.ids, Caller::NOBODY, request)

@@ -3,7 +3,7 @@
 
 use std::fmt::{Display, Formatter};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
@@ -21,6 +21,7 @@ use prost::Message;
 use crate::member::core::Core;
 use kvorum_base::KVORUM_VERSION;
 use kvorum_telemetry::condition::{READING_INTERVAL, Reading};
+use kvorum_telemetry::unix_now;
 
 /// How long another member may take to answer.
 pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
@@ -64,12 +65,6 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
     };
     core.records.activity.fill(core.now(), unix_now(), request.period(), list_limit(request.limit), &mut answer);
     answer
-}
-
-/// Milliseconds since 1970.
-pub fn unix_now() -> i64 {
-    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Reads the counters for [`condition`] again and again, until the task is dropped.

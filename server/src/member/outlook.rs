@@ -18,7 +18,6 @@ use kvorum_telemetry::outlook::certificates::SecurePorts;
 use kvorum_telemetry::outlook::forecast::Forecast;
 use kvorum_telemetry::outlook::journal::Journal;
 use kvorum_telemetry::outlook::others::Follower;
-use kvorum_telemetry::outlook::pauses::BEAT;
 use kvorum_telemetry::outlook::reserves::{self, reserve};
 use kvorum_telemetry::outlook::system::System;
 use kvorum_telemetry::outlook::{Measured, OutlookRecords, label};
@@ -26,8 +25,8 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
 use crate::member::core::Core;
-use crate::member::diagnostics::unix_now;
 use crate::member::peer_bridge::PeerBridge;
+use kvorum_telemetry::unix_now;
 
 /// How often states are observed, and reserves measured.
 const TICK: Duration = Duration::from_secs(1);
@@ -118,15 +117,8 @@ impl Observer {
         runtime.expect("without I/O it opens nothing").block_on(async {
             let (mut ticked, mut judged) = (Instant::now(), Instant::now());
             loop {
-                // Only the sleep is timed: the work below may wait for a lock.
-                let asleep = Instant::now();
-                if tokio::time::timeout(BEAT, stop.wait_for(|stopping| *stopping)).await.is_ok() {
+                if tokio::time::timeout(TICK, stop.wait_for(|stopping| *stopping)).await.is_ok() {
                     break;
-                }
-                let overslept = asleep.elapsed().saturating_sub(BEAT);
-                self.files.records.pauses.lock().note(unix_now(), overslept, self.core.config.election_timeout);
-                if ticked.elapsed() < TICK {
-                    continue;
                 }
                 let late = std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK);
                 if late >= PAUSE_MIN {

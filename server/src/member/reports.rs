@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all, select_ok};
 use kvorum_api::etcdserverpb;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, Contact, LastError, MemberReport, ReportRequest, ReportResponse,
+    ActivityRequest, ActivityResponse, Contact, LastError, MemberReport, Position, ReportRequest, ReportResponse,
     SlowRequestsRequest, SlowRequestsResponse, Stall,
 };
 use kvorum_base::ids::to_hex;
@@ -27,6 +27,8 @@ const RELAY_DELAY: Duration = Duration::from_millis(300);
 const DISCONNECTIONS_AGE_MAX: Duration = Duration::from_secs(300);
 const PROBES_AGE_MAX: Duration = Duration::from_secs(60);
 
+const POSITION_ATTEMPTS_MAX: usize = 20;
+
 const SLOW_REQUESTS: SlowRequestsRequest = SlowRequestsRequest {
     limit: SLOW_REQUESTS_MAX,
     only_this_member: true,
@@ -44,6 +46,7 @@ struct RelayRequest {
 /// What this member knows by itself.
 pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
+    let position = position(core).await;
     let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
     activity.leader = leader;
     let listed = |member: &Member| etcdserverpb::Member {
@@ -75,7 +78,7 @@ pub async fn own(core: &Core) -> MemberReport {
             format!("--auto-compaction-retention={}", if core.config.has_auto_compaction { "(set)" } else { "0" }),
             format!("--auth-token={}", core.authenticator.describe_tokens()),
         ],
-        outlook: Some(core.records.outlook.report(diagnostics::unix_now())),
+        outlook: Some(core.records.outlook.report(kvorum_telemetry::unix_now())),
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.has_auto_compaction,
@@ -87,11 +90,24 @@ pub async fn own(core: &Core) -> MemberReport {
         database_commit_microseconds,
         advertised_peer_urls: core.config.advertised_peer_urls.clone(),
         listen_peer_urls: core.config.listen_peer_urls.clone(),
+        position,
+        most_watching: core.records.activity.most_watching(),
         ..MemberReport::default()
     };
     core.records.outlook.others.lock().fill(core.now(), &mut report);
     core.records.outlook.pauses.lock().fill(report.outlook.get_or_insert_default());
     report
+}
+
+/// Index and revision belong together only between two entries. A report must not wait for a long one.
+async fn position(core: &Core) -> Option<Position> {
+    for _ in 0..POSITION_ATTEMPTS_MAX {
+        if let Some(_machine) = core.idle_machine() {
+            return Some(Position { index: core.reader.applied_index(), revision: core.reader.revision() });
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    None
 }
 
 /// 0 while authentication is disabled.

@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 
 use crate::front::worker_thread::WorkerOptions;
 use crate::member::core::Core;
-use crate::member::diagnostics::unix_now;
 use crate::member::outlook::{DATA_DISK, Files, Limits, Observer, Seen};
 use crate::member::peer_bridge::PeerBridge;
+use kvorum_telemetry::unix_now;
 
 /// Reads the incidents of earlier runs, and records that this one has begun.
 pub fn observer(

@@ -733,9 +733,35 @@ pub struct MemberReport {
     pub advertised_peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "27")]
     pub listen_peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Missing if the member was applying entries all the time.
+    #[prost(message, optional, tag = "28")]
+    pub position: ::core::option::Option<Position>,
+    /// The connection with most watchers, if it has many.
+    #[prost(message, optional, tag = "29")]
+    pub most_watching: ::core::option::Option<WatchingClient>,
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,
+}
+/// The last entry that a member has applied, and the revision after it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Position {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchingClient {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub watchers: u64,
+    /// The beginning of the key of its watch with the highest id.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub newest_key: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LateFollower {
@@ -776,7 +802,7 @@ pub struct FailedCalls {
     /// The time from the first to the last one.
     #[prost(uint64, tag = "5")]
     pub lasted_milliseconds: u64,
-    /// Who was logged in for most of those from `client`, and how many came from this user there.
+    /// Who was logged in, or tried to, for most of those from `client`, and how many came from this user there.
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
     #[prost(uint64, tag = "7")]

@@ -32,7 +32,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// `user` is one who has logged in: others must not choose what administrators see.
+    /// `user` is one who exists: strangers must not choose what administrators see.
     pub fn new(method: GrpcMethod, client: Option<IpAddr>, user: Option<&[u8]>) -> Self {
         let user = user.unwrap_or_default();
         Self { client, user: user[..user.len().min(COUNTED_NAME_BYTES_MAX)].to_vec(), method: method.path() }

@@ -93,7 +93,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     found.extend(huge_ranges(cluster));
     found.extend(huge_deletes(cluster));
     found.extend(slow_watchers(cluster));
-    found.extend(cluster.answering().filter_map(|member| many_watchers(cluster, member)));
+    found.extend(cluster.reporting().filter_map(|member| many_watchers(cluster, member)));
     found.extend(too_many_leases(cluster));
     found.extend(slow_compactions(cluster));
     found.extend(expensive_logins(cluster));
@@ -146,10 +146,11 @@ fn slow_disks(cluster: &Cluster) -> Vec<Suspicion> {
         let (syncs, condition) = (slow_syncs((member, report))?, member.condition?);
         let name = cluster.name(member.member_id);
         let cost = stage_time_of(member, &[Stage::Disk]);
-        let summary = format!(
-            "The disk of {name} is slow: {syncs}; less than 10 ms is normal. Requests waited {} for it.",
-            took(cost)
-        );
+        let mut summary = format!("The disk of {name} is slow: {syncs}; less than 10 ms is normal.");
+        // Writes need only a majority of the disks.
+        if cost >= SLOW_SYNC_MICROSECONDS {
+            summary += &format!(" Requests waited {} for it.", took(cost));
+        }
         let mut advice =
             "Look for what else uses this disk (`iostat -x 1`): backups, log files, other programs, or a limit of \
                           the cloud provider. A disk of its own for the log helps: --wal-dir."
@@ -387,19 +388,24 @@ fn keys(key: &[u8], range_end: &[u8]) -> String {
 }
 
 /// A notice, because a report tells neither whether the number grows nor whether the watchers are needed.
-fn many_watchers(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion> {
+fn many_watchers(cluster: &Cluster, (member, report): (&MemberActivity, &MemberReport)) -> Option<Suspicion> {
     let per_connection = member.watchers / member.connections.max(1);
-    if member.watchers < MANY_WATCHERS || per_connection < MANY_WATCHERS_PER_CONNECTION {
+    let most = report.most_watching.as_ref().filter(|most| most.watchers >= member.watchers / 2);
+    if member.watchers < MANY_WATCHERS || (per_connection < MANY_WATCHERS_PER_CONNECTION && most.is_none()) {
         return None;
     }
-    let summary = format!(
-        "{} has {} watchers, {} for each client connection on average: a client may leak them.",
-        cluster.name(member.member_id),
-        count(member.watchers),
-        count(per_connection)
-    );
+    let whose = match most {
+        Some(most) => format!(
+            "{} of them for {}, which may leak them. Its newest is for {}",
+            count(most.watchers),
+            who(&most.user, &most.client),
+            quote(&*most.newest_key)
+        ),
+        None => format!("{} for each client connection on average: a client may leak them", count(per_connection)),
+    };
+    let summary = format!("{} has {} watchers, {whose}.", cluster.name(member.member_id), count(member.watchers));
     let advice = "If etcd_debugging_mvcc_watcher_total keeps growing, a client does not cancel the watches that it has finished \
-                  with. `kvorumctl top` shows the active clients. One watch of a prefix can replace many of single keys.";
+                  with. One watch of a prefix can replace many of single keys.";
     Some(Suspicion {
         severity: Severity::Notice,
         member_id: member.member_id,

@@ -6,7 +6,7 @@ use super::cluster::{Cluster, is_down, plain};
 const CHECKS: &[(&str, bool)] = &[
     ("the leader", false),
     ("the connections between the members, in both directions", true),
-    ("lag, versions, settings and clocks of the members", true),
+    ("lag, revisions, versions, settings and clocks of the members", true),
     ("alarms, quota and history", false),
     ("the audit file and the archive", false),
     ("stalled and slow disks", false),
@@ -48,7 +48,7 @@ pub fn not_checked(cluster: &Cluster) -> Vec<String> {
     }
     if cluster.members.len() > 1 {
         gaps.push(
-            "whether the members have the same data right now (`kvorumctl endpoint hashkv --cluster`)".to_owned(),
+            "whether the members have the same keys and values (`kvorumctl endpoint hashkv --cluster`)".to_owned(),
         );
     }
     gaps.push("whether the advertised client URLs work (`kvorumctl endpoint health --cluster`)".to_owned());

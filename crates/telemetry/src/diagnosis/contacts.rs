@@ -130,7 +130,8 @@ fn describe(cluster: &Cluster, links: &[&BrokenLink]) -> (String, String) {
         format!("{} cannot reach {others} ({})", cluster.name(alike[0].from), alike[0].contact.failure)
     };
     let clauses: Vec<String> = links.chunk_by(is_alike).map(clause).collect();
-    (clauses.join("; "), remedies(links.iter().map(|link| &*link.contact.failure)).replace(START_IT, ""))
+    let remedies = remedies(links.iter().map(|link| &*link.contact.failure));
+    (clauses.join("; "), remedies.replace(START_IT, "").replace(IS_IT_UP, ""))
 }
 
 /// What to do about connections to a peer port that fail with these errors.
@@ -141,8 +142,9 @@ fn remedies<'a>(errors: impl Iterator<Item = &'a str>) -> String {
     remedies.join(" ")
 }
 
-/// The part of a remedy that does not apply to a member which answers.
+/// The parts of remedies that do not apply to a member which answers.
 const START_IT: &str = "Start the member if it does not run; its log says why it stopped. ";
+const IS_IT_UP: &str = "that the machines are up and the processes not paused, and ";
 
 fn remedy(error: &str) -> &'static str {
     let error = error.to_lowercase();
@@ -286,7 +288,10 @@ fn unreachable_member(cluster: &Cluster, member: &MemberActivity) -> Suspicion {
         if let Some(ends @ DISCONNECTIONS_MIN..) = contacts().map(|contact| contact.disconnections).max() {
             summary += &format!(" It comes and goes: its connections ended {ends} times in the last five minutes.");
         }
-        state(Severity::Warning, "unreachable-member", summary, remedy(reason))
+        let has_failed = !runs && reason.contains("refused") && cluster.last_error(id).is_some();
+        let advice =
+            if has_failed { "Start it again once the cause of its last error is removed." } else { remedy(reason) };
+        state(Severity::Warning, "unreachable-member", summary, advice)
     };
     Suspicion { member_id: id, explains: if member.is_learner { &[] } else { CONSEQUENCES }, ..suspicion }
 }
@@ -412,7 +417,13 @@ fn common_member(pairs: &[(u64, u64)]) -> u64 {
 
 fn broken_link(cluster: &Cluster, broken: &[BrokenLink]) -> Option<Suspicion> {
     broken.first()?;
-    let (links, advice) = describe(cluster, &broken.iter().collect::<Vec<_>>());
+    let (links, mut advice) = describe(cluster, &broken.iter().collect::<Vec<_>>());
+    let target = broken[0].contact.member_id;
+    let urls = cluster.reports.iter().flat_map(|report| &report.members).find(|member| member.id == target);
+    let urls: Vec<String> = urls.iter().flat_map(|member| &member.peer_urls).map(|url| plain(url)).collect();
+    if !urls.is_empty() && broken.iter().all(|link| link.contact.member_id == target) {
+        advice = format!("Only connections to {} fail, at {}. {advice}", cluster.name(target), listed(&urls));
+    }
     let summary = format!("{links}. There is a leader, but requests or the next election may need these connections.");
     let pairs: Vec<(u64, u64)> = broken.iter().map(|link| (link.from, link.contact.member_id)).collect();
     let explains = &["leader-changes", "failing-requests", "slow-network", "lagging-member", "flapping-member"];

@@ -61,7 +61,8 @@ const REFUSALS: &[Refusal] = &[
         calls_min: 5,
         percent_min: 0,
         what: "Logins fail",
-        advice: "A client has a wrong or old password, or somebody guesses passwords. --audit-log records the user names.",
+        advice: "A client has a wrong or old password, or somebody guesses passwords. The lines \"invalid authentication was \
+                 requested\" in the log have the names of unknown users too.",
     },
     Refusal {
         errors: &[E::PermissionDenied.text()],

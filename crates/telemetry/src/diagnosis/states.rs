@@ -42,7 +42,6 @@ const HISTORY_PERCENT: i64 = 25;
 
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     let mut found = stalls(cluster);
-    found.extend(corrupt(cluster));
     found.extend(no_space(cluster));
     found.extend(cluster.answering().filter_map(|member| failing_audit(cluster, member)));
     found.extend(nearly_full(cluster));
@@ -116,7 +115,7 @@ fn failing_audit(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion
 }
 
 /// Names of the members with this alarm, as any member knows them.
-fn alarmed(cluster: &Cluster, kind: AlarmType) -> Vec<u64> {
+pub fn alarmed(cluster: &Cluster, kind: AlarmType) -> Vec<u64> {
     let alarms = cluster.answering().flat_map(|member| &member.alarms);
     let mut members: Vec<u64> = alarms.filter(|alarm| alarm.alarm() == kind).map(|alarm| alarm.member_id).collect();
     members.sort_unstable();
@@ -124,38 +123,8 @@ fn alarmed(cluster: &Cluster, kind: AlarmType) -> Vec<u64> {
     members
 }
 
-fn corrupt(cluster: &Cluster) -> Vec<Suspicion> {
-    let suspects = alarmed(cluster, AlarmType::Corrupt);
-    let suspicion = |id: u64| {
-        // Without a majority that agrees, no single member is blamed.
-        let which = match id {
-            0 => "the members differ from each other".to_owned(),
-            id => format!("{} differ from those of the other members", cluster.name(id)),
-        };
-        let summary = format!("The alarm CORRUPT is raised: the data of {which}.");
-        let others = cluster.voters().filter(|member| member.member_id != id && !is_down(member));
-        let is_dispensable = cluster.leader().is_some() && others.count() >= cluster.majority().max(2);
-        let compare = "`kvorumctl endpoint hashkv --cluster --rev N` compares the members at a revision that all have.";
-        let advice = match cluster.member(id) {
-            Some(_) if is_dispensable && suspects.len() == 1 => format!(
-                "{compare} If it confirms that only {} differs, remove it from the cluster, move its data directory away, and \
-                 add it again. Then run `kvorumctl alarm disarm`.",
-                cluster.name(id)
-            ),
-            None if id != 0 => {
-                format!("That member has left the cluster. {compare} If they agree, run `kvorumctl alarm disarm`.")
-            }
-            _ => format!(
-                "It is not known which data are right: save a snapshot of each member, and keep all of them. {compare}"
-            ),
-        };
-        let state = state(Severity::Critical, "corrupt", summary, advice);
-        Suspicion { member_id: id, explains: &["failing-requests"], ..state }
-    };
-    suspects.iter().copied().map(suspicion).collect()
-}
-
-fn no_space(cluster: &Cluster) -> Vec<Suspicion> {
+fn no_space(cluster: &Cluster) -> Option<Suspicion> {
+    let full = alarmed(cluster, AlarmType::Nospace);
     let suspicion = |id: u64| {
         let member = cluster.answering().find(|member| member.member_id == id);
         let space = member.map_or(String::new(), |member| {
@@ -163,7 +132,12 @@ fn no_space(cluster: &Cluster) -> Vec<Suspicion> {
             format!(": its data use {used} of {quota}")
         });
         let name = cluster.name(id);
-        let summary = format!("The alarm NOSPACE is raised for {name}{space}. Nothing can be written, only deleted.");
+        let mut summary =
+            format!("The alarm NOSPACE is raised for {name}{space}. Nothing can be written, only deleted.");
+        if full.len() > 1 {
+            summary +=
+                &format!(" This also concerns {}.", cluster.names(full.iter().copied().filter(|other| *other != id)));
+        }
         let is_history = cluster.reporting().any(|(member, report)| {
             let revisions = member.revision.saturating_sub(report.compact_revision).max(0).unsigned_abs();
             !report.is_partial && revisions / 2 > report.keys
@@ -191,7 +165,8 @@ fn no_space(cluster: &Cluster) -> Vec<Suspicion> {
         let explains = &["database-nearly-full", "failing-requests", "free-space"];
         Suspicion { member_id: id, explains, ..state(Severity::Critical, "no-space", summary, advice) }
     };
-    alarmed(cluster, AlarmType::Nospace).into_iter().map(suspicion).collect()
+    let quota = |id: &u64| cluster.member(*id).map(|member| member.db_size_quota).filter(|quota| *quota > 0);
+    full.iter().copied().min_by_key(|id| (quota(id).unwrap_or(i64::MAX), cluster.name(*id))).map(suspicion)
 }
 
 fn bytes(number: i64) -> String {

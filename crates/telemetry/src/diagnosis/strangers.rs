@@ -23,8 +23,8 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
             listed(&foreign.iter().map(described).collect::<Vec<_>>()),
             to_hex(cluster.id)
         );
-        let advice = "Correct the endpoints. If they are right, that member was started with another data directory or \
-                      --initial-cluster; `kvorumctl endpoint status` shows all of them.";
+        let advice = "Keep clients away from the other cluster. Unless the endpoint is wrong, that member was restored alone, or started \
+                      with another data directory or --initial-cluster; `kvorumctl endpoint status` shows all of them.";
         found.push(state(Severity::Warning, "other-cluster", summary, advice));
     }
     for report in removed {

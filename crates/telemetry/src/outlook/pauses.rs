@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvorum_api::kvorumpb::{Incident, Outlook, incident::Kind};
 
-/// A thread sleeps this long at a time, and notes how late it wakes. A pause may be longer than that delay by up to this time.
+/// A thread sleeps at most this long at a time, and notes how late it wakes. A pause may be longer than that delay by up to this time.
 pub const BEAT: Duration = Duration::from_millis(200);
 
 /// Shorter delays occur on any busy machine.

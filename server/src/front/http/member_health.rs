@@ -8,7 +8,7 @@ use super::pages::HealthSource;
 use super::variables;
 use crate::front::thread::linearize;
 use crate::member::core::Core;
-use crate::member::diagnostics::unix_now;
+use kvorum_telemetry::unix_now;
 
 impl HealthSource for Core {
     fn has_leader(&self) -> bool {

@@ -21,7 +21,7 @@ use kvorum_telemetry::traces::{TracedCall, is_described};
 use crate::front::transport::CallRecord;
 use crate::limits::TRACED_REQUEST_BYTES_MAX;
 use crate::member::core::Core;
-use crate::member::diagnostics::unix_now;
+use kvorum_telemetry::unix_now;
 
 /// Faster requests are not among the slowest of the day.
 const REMEMBERED_TIME_MIN: Duration = Duration::from_millis(10);
@@ -106,6 +106,12 @@ impl<'a> EndedCall<'a> {
         });
     }
 
+    /// The user that a login names, if there is one: strangers must not choose what administrators see.
+    fn known_login(&self) -> Option<String> {
+        let name = (self.method == GrpcMethod::Authenticate).then(|| self.record.login_name()).flatten()?;
+        self.core.reader.auth().password_hash(&name).is_ok().then_some(name)
+    }
+
     /// Counts the call in the records of its thread and, if it was slow, of the member.
     pub fn count(&self, thread: &RefCell<ThreadActivity>) {
         let took = if waits_for_others(self.method) { Duration::ZERO } else { self.took };
@@ -117,7 +123,8 @@ impl<'a> EndedCall<'a> {
         };
         let weight = thread.borrow_mut().count(&load, self.result.is_err());
         if let Err(status) = self.result {
-            let user = self.record.user.as_ref().map(|user| user.as_bytes());
+            let login = self.known_login();
+            let user = self.record.user.as_deref().or(login.as_deref()).map(str::as_bytes);
             let caller = failures::Caller::new(self.method, self.record.remote().map(|remote| remote.ip()), user);
             self.core.records.activity.failures.lock().add(self.core.now(), failures::error_of(status), caller, 1);
         }

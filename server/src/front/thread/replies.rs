@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::kvorumpb::LaggingWatcher;
+use kvorum_api::kvorumpb::{LaggingWatcher, WatchingClient};
 use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
 use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures};
@@ -19,7 +19,7 @@ use super::ended_call::EndedCall;
 use crate::front::transport::{
     BufferedBytes, Call, CallRecord, HEAD_BYTES, Responder, Slice, Status, StreamMeter, StreamResponder, add_wait,
 };
-use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD};
+use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use crate::member::core::Core;
 
 pub struct Replies {
@@ -150,6 +150,13 @@ impl Replies {
             range_end: watcher.range_end.into(),
             behind: watcher.behind,
         });
+        let most = hub.most_watching(NAMED_WATCHERS_MIN).map(|most| WatchingClient {
+            client: most.client.map(|client| client.to_string()).unwrap_or_default(),
+            user: most.user.as_deref().unwrap_or_default().to_owned(),
+            watchers: most.watchers as u64,
+            newest_key: Bytes::from_owner(most.newest_key),
+        });
+        self.core.records.activity.note_most_watching(self.worker, most);
         let counted = &mut self.activity.borrow_mut();
         self.core.records.activity.collect(self.core.now(), self.worker, counted, lagging.collect());
     }

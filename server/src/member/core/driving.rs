@@ -21,8 +21,10 @@ use super::{Core, Waiter};
 use crate::limits::UNCOMMITTED_BYTES_MAX;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_telemetry::outlook::pauses::BEAT;
 use kvorum_telemetry::slow_requests::ApplyTiming;
 use kvorum_telemetry::timeline::Stage;
+use kvorum_telemetry::unix_now;
 
 /// How long the log thread and the apply thread sleep if nothing wakes them.
 const IDLE_TIME: Duration = Duration::from_secs(1);
@@ -292,13 +294,24 @@ impl Core {
         while !self.is_stopping() {
             #[cfg(test)]
             self.panic_points.strike(crate::member::panic_points::PanicPoint::RaftThread);
-            self.clock.tick.wait(next_tick.saturating_duration_since(Instant::now()));
+            self.sleep_and_note_pause(next_tick);
             let late = Instant::now().checked_duration_since(next_tick);
             let Some(late) = late else { continue };
             self.note_late_heartbeats(late);
             next_tick = (next_tick + self.config.heartbeat_interval).max(Instant::now());
             self.tick();
             self.records.turns.count(CountedThread::Raft);
+        }
+    }
+
+    /// Waking much too late means that the process did not run. Only the sleep is timed: a tick may wait for a lock.
+    fn sleep_and_note_pause(&self, until: Instant) {
+        let asleep = Instant::now();
+        let time = until.saturating_duration_since(asleep).min(BEAT);
+        self.clock.tick.wait(time);
+        let overslept = asleep.elapsed().saturating_sub(time);
+        if overslept >= BEAT {
+            self.records.outlook.pauses.lock().note(unix_now(), overslept, self.config.election_timeout);
         }
     }
 

@@ -190,6 +190,7 @@ impl Injected {
             "member-without-leader" => !is_about(&|member| self.is_cut_off(member) || self.stalled.contains(&member)),
             "stalled-disk" => !is_about(&|member| self.stalled.contains(&member)),
             "corrupt"
+            | "different-data"
             | "split-cluster"
             | "other-cluster"
             | "removed-member"

@@ -268,3 +268,59 @@ async fn a_wrong_client_url_a_wiped_member_and_a_forced_one() {
     cluster.members[1].restart().expect("the member starts");
     expect(&[&urls[1]], "forced-new-cluster", &["while 1 of its former members still ran"]).await;
 }
+
+/// The restored member gets the cluster's id. After a change of the leader, nobody knows what it had confirmed.
+#[tokio::test]
+async fn a_member_that_was_restored_alone_has_different_data() {
+    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[]).await;
+    let (urls, folder) = (cluster.urls(), Folder::new());
+    cluster.client(0).put("a", b"1").await;
+    let backup = folder.join("backup.db").display().to_string();
+    assert!(kvorumctl(&[&urls[0]], &["snapshot", "save", &backup]).await.status.success());
+    cluster.members.iter_mut().for_each(Member::kill);
+    let (restored, data) = (&cluster.members[2], cluster.members[2].folder().join("data"));
+    std::fs::remove_dir_all(&data).expect("it exists");
+    let all: Vec<String> = cluster.members.iter().map(|one| format!("{}={}", one.name, one.peer_url())).collect();
+    let mut restore = Command::new(tools::kvorumutl());
+    restore.args(["snapshot", "restore", &backup, "--name", &restored.name, "--initial-cluster", &all.join(",")]);
+    restore.args(["--initial-advertise-peer-urls", restored.peer_url(), "--data-dir"]).arg(data);
+    tools::run(&mut restore).expect("a restore");
+    cluster.members.iter_mut().for_each(|member| member.launch().expect("the member starts"));
+    expect(&[&urls[0]], "different-data", &["The data of m-3 differ"]).await;
+}
+
+#[tokio::test]
+async fn logins_are_no_failures_and_failed_ones_name_known_users() {
+    let cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4"]).await;
+    let urls = cluster.urls();
+    let run = async |line: &str| {
+        let arguments: Vec<&str> = line.split(' ').chain(["--command-timeout=60s"]).collect();
+        kvorumctl(&[&urls[0], &urls[1]], &arguments).await.status.success()
+    };
+    for line in ["user add root:a", "user add app:b", "user grant-role root root", "auth enable"] {
+        assert!(run(line).await, "{line}");
+    }
+    for _ in 0..12 {
+        assert!(run("--user=root:a get a").await && !run("--user=stranger:b get a").await);
+    }
+    let answer = expect_with(&["--user=root:a"], &[&urls[0]], "failing-requests", &["Logins fail"]).await.to_string();
+    assert!(!answer.contains("do not log in") && !answer.contains("stranger"), "{answer}");
+    for _ in 0..30 {
+        assert!(!run("--user=app:old get a").await);
+    }
+    expect_with(&["--user=root:a"], &[&urls[0]], "failing-requests", &["Logins fail", "the user app from"]).await;
+}
+
+#[tokio::test]
+async fn the_client_with_most_watchers_is_named() {
+    let member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
+    let mut watches = member.client().watch_stream().await;
+    for thousand in 0..20 {
+        let key = |number| format!("/leaked/{thousand}/{number}").into();
+        (0..1_000).for_each(|number| watches.create(pb::WatchCreateRequest { key: key(number), ..Default::default() }));
+        for _ in 0..1_000 {
+            assert!(watches.next().await.created);
+        }
+    }
+    expect(&[member.url()], "many-watchers", &["20,000 of them", "the client 127.0.0.1:", "/leaked/19/999"]).await;
+}

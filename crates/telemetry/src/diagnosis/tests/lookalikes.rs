@@ -103,3 +103,25 @@ fn one_key_is_singular() {
     let found = findings_after(|reports| (activity(&mut reports[0]).revision, reports[0].keys) = (500_000, 1));
     expect(&found, "history-not-compacted", &["for 1 key, in"]);
 }
+
+#[test]
+fn revisions_that_one_log_cannot_explain() {
+    let at = |positions: [(u64, i64); 3], last_term: u64| {
+        findings_after(|reports| {
+            for (report, (index, revision)) in reports.iter_mut().zip(positions) {
+                report.position = Some(kvorum_api::kvorumpb::Position { index, revision });
+            }
+            reports[2].term = last_term;
+        })
+    };
+    assert_eq!([at([(100, 50), (110, 50), (120, 60)], 4), at([(100, 50), (100, 50), (100, 53)], 3)], [[], []]);
+    for odd in [(100, 51), (100, 49), (110, 61), (90, 51), (110, 49)] {
+        let found = at([(100, 50), (100, 50), odd], 4);
+        expect(&found, "different-data", &["data of m3 differ", "m1 has revision 50 after entry 100", "add it again"]);
+        assert_eq!((found[0].severity(), found[0].member_id), (Severity::Critical, 3));
+    }
+    // In the second case, either of the first two may be right.
+    for unclear in [[(100, 50), (100, 51), (100, 52)], [(100, 50), (100, 51), (110, 55)]] {
+        expect(&at(unclear, 4), "different-data", &["differ from each other", "keep all of them"]);
+    }
+}
