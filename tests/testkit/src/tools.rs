@@ -242,11 +242,8 @@ fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> 
         return Ok(binary);
     }
     // Builds take turns, so that shared libraries are compiled once. Only Kubernetes is not waited for, because it takes long.
-    // The lock ends with the file.
-    let lock = target_folder().join(if module == KUBERNETES_MODULE { "kubernetes.lock" } else { "go.lock" });
-    let lock = std::fs::create_dir_all(&folder).and_then(|()| std::fs::File::create(lock));
-    let lock = lock.expect("the target folder is writable");
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("the file can be locked");
+    let _turn = take_turn(if module == KUBERNETES_MODULE { "kubernetes.lock" } else { "go.lock" });
+    std::fs::create_dir_all(&folder).expect("the target folder is writable");
     if is_built() {
         return Ok(binary);
     }
@@ -264,6 +261,13 @@ fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> 
     run(&mut build).expect("the Go programs of the tests must build");
     std::fs::write(stamp, package).expect("the target folder is writable");
     Ok(binary)
+}
+
+/// Waits for other tests, also in other processes, until they drop the result of a call with the same name.
+fn take_turn(name: &str) -> std::fs::File {
+    let lock = std::fs::File::create(target_folder().join(name)).expect("the target folder is writable");
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("the file can be locked");
+    lock
 }
 
 /// When a file, or anything in a folder, was last modified; None if it does not exist.
@@ -288,7 +292,7 @@ pub fn browser() -> Result<Browser, String> {
     let (node, npm) = (program("node")?, program("npm")?);
     let modules = target_folder().join("browser");
     let packages = std::fs::read(workspace_root().join("tests/clients/browser/package.json")).expect("it is committed");
-    let installed = modules.join("installed.json");
+    let (installed, _turn) = (modules.join("installed.json"), take_turn("browser.lock"));
     if std::fs::read(&installed).ok().as_deref() != Some(&packages[..]) {
         let copied =
             std::fs::create_dir_all(&modules).and_then(|()| std::fs::write(modules.join("package.json"), &packages));
