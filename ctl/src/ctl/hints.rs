@@ -31,8 +31,8 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
              answer; the others' logs say why they do not"
         }
         EtcdError::Unhealthy => {
-            "members can be added or removed only while all are connected to each other: see `endpoint health --cluster`, and try \
-             again a few seconds after all are healthy"
+            "a member can be added only while all are connected, and removed only if a connected majority remains: see `endpoint \
+             health --cluster`, and try again in a few seconds. Remove a member that is gone for good before adding its replacement"
         }
         EtcdError::MemberNotEnoughStarted => {
             "a majority of the members would not be running: start those that `member list` shows as unstarted, or remove them"

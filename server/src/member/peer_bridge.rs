@@ -304,7 +304,7 @@ impl PeerEvents for PeerBridge {
     fn is_removed(&self, member_id: u64) -> bool {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
         // The transport asks this only about callers.
-        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(member_id)).is_some()
+        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id)).is_some()
     }
 
     fn unreachable(&self, member_id: u64) {

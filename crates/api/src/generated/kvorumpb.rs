@@ -739,9 +739,22 @@ pub struct MemberReport {
     /// The connection with most watchers, if it has many.
     #[prost(message, optional, tag = "29")]
     pub most_watching: ::core::option::Option<WatchingClient>,
+    /// The removed member that has called last, if that was within a minute.
+    #[prost(message, optional, tag = "30")]
+    pub removed_caller: ::core::option::Option<RemovedCaller>,
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedCaller {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The time from its first call to its last one, and since then.
+    #[prost(uint64, tag = "2")]
+    pub lasted_milliseconds: u64,
+    #[prost(uint64, tag = "3")]
+    pub age_milliseconds: u64,
 }
 /// The last entry that a member has applied, and the revision after it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -16,6 +16,11 @@ pub const UNKNOWN_RENEWAL: &str = "renewal of an unknown lease";
 pub const MESSAGE_TOO_LARGE: &str = "grpc: received message larger than max";
 pub const CANCELED: &str = "context canceled";
 pub const UNIMPLEMENTED: &str = "unknown method";
+/// HTTP requests that never become calls.
+pub const API_V2: &str = "404 for /v2";
+pub const GATEWAY_OFF: &str = "404 for /v3";
+pub const UNKNOWN_ROUTE: &str = "404 for an unknown route of the API";
+pub const REFUSED_HTTP: &str = "refused for its origin, host or certificate";
 /// Any error whose text may contain parts of the request.
 pub const OTHER: &str = "another error";
 
@@ -32,6 +37,11 @@ pub struct Caller {
 }
 
 impl Caller {
+    /// Of an HTTP request that is no call.
+    pub fn of_address(client: Option<IpAddr>) -> Self {
+        Self { client, ..Self::default() }
+    }
+
     /// `user` is one who exists: strangers must not choose what administrators see.
     pub fn new(method: GrpcMethod, client: Option<IpAddr>, user: Option<&[u8]>) -> Self {
         let user = user.unwrap_or_default();

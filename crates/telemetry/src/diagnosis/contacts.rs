@@ -149,7 +149,7 @@ const IS_IT_UP: &str = "that the machines are up and the processes not paused, a
 fn remedy(error: &str) -> &'static str {
     let error = error.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
-    if has(&["certificate", "fatal alert", "tls", "plain http", "corrupt message"]) {
+    if has(&["certificate", "fatal alert", "tls", "plain http", "invalid http version", "corrupt message"]) {
         "TLS between the members fails: check --peer-cert-file, --peer-trusted-ca-file, --peer-crl-file, allowed names, \
          https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
     } else if has(&["cluster id mismatch"]) {
@@ -459,8 +459,8 @@ fn unreachable_endpoints(cluster: &Cluster) -> Option<Suspicion> {
     };
     let endpoints: Vec<String> = failed().map(described).collect();
     let summary = format!("There is no connection to {}.", listed(&endpoints));
-    let advice = "Compare the endpoints with the client URLs in `kvorumctl member list`, and check --listen-client-urls, the \
-                  firewall and the certificate of that member's client port.";
+    let advice = "Compare the endpoints with the client URLs in `kvorumctl member list`: a member that was removed stops. Otherwise \
+                  check --listen-client-urls, the firewall and the certificate of that member's client port.";
     // It may only have been slower than the others.
     let is_certain = failed().any(|silent| !silent.reason.starts_with("no answer"));
     let severity = if is_certain { Severity::Warning } else { Severity::Notice };

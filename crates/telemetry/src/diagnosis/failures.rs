@@ -7,9 +7,12 @@ use kvorum_api::kvorumpb::{FailedCalls, MemberActivity, Severity, Usage};
 use kvorum_base::units::{count, time};
 
 use super::Suspicion;
-use super::cluster::{Cluster, plain, who};
+use super::cluster::{Cluster, is_down, plain, who};
 use super::states::state;
-use crate::activity::failures::{CANCELED, COMPACTED_WATCH, MESSAGE_TOO_LARGE, UNIMPLEMENTED, UNKNOWN_RENEWAL};
+use crate::activity::failures::{
+    API_V2, CANCELED, COMPACTED_WATCH, GATEWAY_OFF, MESSAGE_TOO_LARGE, REFUSED_HTTP, UNIMPLEMENTED, UNKNOWN_RENEWAL,
+    UNKNOWN_ROUTE,
+};
 
 /// Failures are a warning from this share of the requests on, and only if there are several.
 const FAILURES_PERCENT: u64 = 5;
@@ -53,6 +56,11 @@ struct Refusal {
 /// Errors that are normal in small numbers.
 const fn ordinary(errors: &'static [&'static str], what: &'static str, advice: &'static str) -> Refusal {
     Refusal { errors, calls_min: FAILURES_MIN, percent_min: LARGE_PERCENT, what, advice }
+}
+
+/// Such a client gets nothing done, however many requests others send.
+const fn over_http(errors: &'static [&'static str], what: &'static str, advice: &'static str) -> Refusal {
+    Refusal { errors, calls_min: 5, percent_min: 0, what, advice }
 }
 
 const REFUSALS: &[Refusal] = &[
@@ -117,6 +125,27 @@ const REFUSALS: &[Refusal] = &[
         advice: "Let clients pause before they try again, read their replies, and keep their tokens. `kvorumctl top` shows who \
                  sends the requests.",
     },
+    over_http(
+        &[API_V2],
+        "Clients use etcd's API v2",
+        "Only v3 is served, as by etcd 3.6 and later: switch the client to it (`etcd3:` in Patroni, ETCDCTL_API=3).",
+    ),
+    over_http(
+        &[GATEWAY_OFF],
+        "Clients call the JSON gateway, which is off",
+        "Set --enable-grpc-gateway=true on these members, or let the client use gRPC.",
+    ),
+    over_http(
+        &[UNKNOWN_ROUTE],
+        "Clients call routes that the JSON gateway does not have",
+        "The routes begin with /v3/, such as /v3/kv/range: correct the client's prefix, or update it.",
+    ),
+    over_http(
+        &[REFUSED_HTTP],
+        "HTTP requests are refused",
+        "The reply has the reason. Web pages need their origin in --cors, host names a place in --host-whitelist; with \
+         authentication, a client certificate for the JSON gateway must have no common name.",
+    ),
     // Clients with several endpoints try the next one.
     Refusal {
         errors: &[E::NotSupportedForLearner.text()],
@@ -314,7 +343,25 @@ impl<'a> Failed<'a> {
 
 /// Failures that no other finding explains, whatever else is wrong.
 pub fn refusals(cluster: &Cluster) -> Vec<Suspicion> {
-    REFUSALS.iter().filter_map(|known| refusal(cluster, known)).collect()
+    let blocked = blocked_addition(cluster);
+    let is_said = |known: &Refusal| blocked.is_some() && known.errors.contains(&E::Unhealthy.text());
+    let others: Vec<_> =
+        REFUSALS.iter().filter(|known| !is_said(known)).filter_map(|known| refusal(cluster, known)).collect();
+    blocked.into_iter().chain(others).collect()
+}
+
+/// Waiting does not help an operator who replaces a dead machine. The leader has every committed write.
+fn blocked_addition(cluster: &Cluster) -> Option<Suspicion> {
+    let is_addition =
+        |failed: &FailedCalls| failed.error == E::Unhealthy.text() && failed.method.ends_with("/MemberAdd");
+    let failed = Failed::find(cluster, is_addition).filter(|_| cluster.leader().is_some())?;
+    let down = cluster.names(cluster.voters().filter(|member| is_down(member)).map(|member| member.member_id));
+    let summary = format!("No member can be added without {down}. It was refused with {}.", failed.details());
+    let advice = format!(
+        "Bring back {down}. To replace a member that is gone for good, change the order: first take it out of the member list, \
+         then add the new one."
+    );
+    (!down.is_empty()).then(|| state(Severity::Notice, "failing-requests", summary, advice))
 }
 
 fn refusal(cluster: &Cluster, refusal: &Refusal) -> Option<Suspicion> {

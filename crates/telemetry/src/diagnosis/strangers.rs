@@ -1,12 +1,18 @@
 //! Reports that do not belong to the cluster: the caller's endpoints lead to another cluster, to a member that was removed,
 //! or to two halves that have each become a cluster.
 
+use std::time::Duration;
+
 use kvorum_api::kvorumpb::{MemberActivity, MemberReport, Severity};
 use kvorum_base::ids::to_hex;
+use kvorum_base::units::time;
 
 use super::Suspicion;
 use super::cluster::{Cluster, listed, plain};
 use super::states::state;
+
+/// A member that is removed while it runs calls for a moment, until it learns of that.
+const CALLING_MILLISECONDS_MIN: u64 = 5_000;
 
 pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     let strangers = cluster.strangers.iter().filter(|report| !report.endpoint.is_empty());
@@ -14,6 +20,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
         strangers.partition(|report| report.cluster_id == cluster.id);
     let mut found = Vec::from_iter(split(cluster));
     found.extend(cluster.reporting().filter_map(|member| forced(cluster, member)));
+    found.extend(restarting_after_removal(cluster).filter(|_| removed.is_empty()));
     if !foreign.is_empty() {
         let described =
             |report: &&MemberReport| format!("{} to {}", plain(&report.endpoint), to_hex(report.cluster_id));
@@ -34,6 +41,23 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
         found.push(state(Severity::Warning, "removed-member", summary, advice));
     }
     found
+}
+
+fn restarting_after_removal(cluster: &Cluster) -> Option<Suspicion> {
+    let callers =
+        cluster.reporting().filter(|(_, report)| !report.is_forced).filter_map(|(_, report)| report.removed_caller);
+    let caller = callers
+        .filter(|caller| caller.lasted_milliseconds >= CALLING_MILLISECONDS_MIN)
+        .min_by_key(|caller| (caller.age_milliseconds, caller.member_id))?;
+    let summary = format!(
+        "The member {} was removed from the cluster, but is started again with its old data. It last called {} ago.",
+        to_hex(caller.member_id),
+        time(Duration::from_millis(caller.age_milliseconds.max(1000)))
+    );
+    let advice = "It stops each time: turn it off, and take it out of the clients' endpoints. The line \"rejected stream from remote \
+                  peer because it was removed\" in the log has its address. To use that machine again, run `kvorumctl member \
+                  add`, and start it with another --data-dir.";
+    Some(state(Severity::Warning, "removed-member", summary, advice))
 }
 
 /// Former members that call one which was forced into a new cluster are told that they were removed, and stop.

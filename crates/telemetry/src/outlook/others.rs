@@ -1,8 +1,8 @@
 //! What a member has noticed about the other members, for its report. Times are milliseconds on the member's clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use kvorum_api::kvorumpb::{LastError, LateFollower, MemberReport};
+use kvorum_api::kvorumpb::{LastError, LateFollower, MemberReport, RemovedCaller};
 
 /// Longer errors of other members are cut.
 pub const LAST_ERROR_CHARACTERS_MAX: usize = 1_000;
@@ -10,12 +10,16 @@ pub const LAST_ERROR_CHARACTERS_MAX: usize = 1_000;
 /// Removed members are counted for this long after the start.
 const REMOVED_CALLERS_MILLISECONDS: u64 = 3_600_000;
 
+/// And one is named for this long after its last call.
+const LAST_CALL_MILLISECONDS_MAX: u64 = 60_000;
+
 #[derive(Default)]
 pub struct Others {
     followers: Vec<Observed>,
     /// With their time.
     last_errors: BTreeMap<u64, (String, u64)>,
-    removed_callers: BTreeSet<u64>,
+    /// With the times of their first and last call.
+    removed_callers: BTreeMap<u64, (u64, u64)>,
 }
 
 struct Observed {
@@ -59,8 +63,8 @@ impl Others {
     }
 
     /// The id must be that of a removed member.
-    pub fn note_removed_caller(&mut self, member_id: u64) {
-        self.removed_callers.insert(member_id);
+    pub fn note_removed_caller(&mut self, now: u64, member_id: u64) {
+        self.removed_callers.entry(member_id).or_insert((now, now)).1 = now;
     }
 
     /// The report must have its member list.
@@ -74,6 +78,13 @@ impl Others {
         report.last_errors = self.last_errors.iter().map(last_error).collect();
         report.late_followers =
             self.followers.iter().map(|observed| observed.late).filter(|late| late.milliseconds > 0).collect();
+        let caller = |(id, (first, last)): (&u64, &(u64, u64))| RemovedCaller {
+            member_id: *id,
+            lasted_milliseconds: last.saturating_sub(*first),
+            age_milliseconds: now.saturating_sub(*last),
+        };
+        let latest = self.removed_callers.iter().map(caller).min_by_key(|caller| caller.age_milliseconds);
+        report.removed_caller = latest.filter(|caller| caller.age_milliseconds < LAST_CALL_MILLISECONDS_MAX);
         if now < REMOVED_CALLERS_MILLISECONDS {
             report.removed_callers = u32::try_from(self.removed_callers.len()).unwrap_or(u32::MAX);
         }

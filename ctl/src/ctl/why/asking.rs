@@ -30,7 +30,24 @@ const CONNECTING: &str = "connecting";
 const CONNECTED: &str = "cluster ";
 const NO_ANSWER: &str = "no answer";
 
+/// How long a member that stops or starts may answer at only one of its ports.
+const RESTART_TIME: Duration = Duration::from_secs(1);
+
+/// A client URL is blamed only if it fails twice.
 pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
+    let first = examine_once(settings).await?;
+    let is_about_url = |finding: &Finding| finding.cause == outside::WRONG_CLIENT_URL;
+    if !first.findings.iter().any(is_about_url) {
+        return Ok(first);
+    }
+    tokio::time::sleep(RESTART_TIME).await;
+    let mut second = examine_once(settings).await?;
+    let was_found = |id: u64| first.findings.iter().any(|finding| is_about_url(finding) && finding.member_id == id);
+    second.findings.retain(|finding| !is_about_url(finding) || was_found(finding.member_id));
+    Ok(second)
+}
+
+async fn examine_once(settings: &Settings) -> Result<ExamineResponse, Failure> {
     // Reports what is wrong with the flags.
     settings.config()?;
     let mut asking = Asking { settings, survey: Survey::default(), transports: HashMap::new(), ports: Ports::new() };

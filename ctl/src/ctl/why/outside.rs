@@ -10,6 +10,7 @@ use kvorum_base::urls::Url;
 use kvorum_client::diagnostics::{ExamineResponse, Finding, MemberView, Severity};
 
 pub const NO_REPORT: &str = "no-report";
+pub const WRONG_CLIENT_URL: &str = "wrong-client-url";
 
 /// The reason for an attempt to connect that gets no reply at all.
 pub const DROPPED: &str = "the attempt to connect timed out";
@@ -151,8 +152,9 @@ pub fn add_client_urls(answer: &mut ExamineResponse, ports: &Ports, is_given: im
                 .push(format!("the client URL of {name}, {url}, which this machine cannot reach ({reason})"));
             continue;
         }
+        let said = reason.trim_end_matches('?');
         let summary =
-            format!("{name} runs, but its advertised client URL {url} does not work from this machine: {reason}.");
+            format!("{name} runs, but its advertised client URL {url} does not work from this machine: {said}.");
         let advice = match reason {
             DROPPED => {
                 "A firewall drops the packets to its client port, or --advertise-client-urls has a wrong address."
@@ -167,7 +169,7 @@ pub fn add_client_urls(answer: &mut ExamineResponse, ports: &Ports, is_given: im
         let advice = format!("{advice} Clients that take their endpoints from the member list cannot use {name}.");
         answer
             .findings
-            .push(Finding { member_id: member.member_id, ..finding(severity, "wrong-client-url", summary, &advice) });
+            .push(Finding { member_id: member.member_id, ..finding(severity, WRONG_CLIENT_URL, summary, &advice) });
     }
     answer.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity()));
 }

@@ -9,6 +9,7 @@ use kvorum_api::GrpcMethod;
 use kvorum_auth::Credentials;
 use kvorum_gateway::routes;
 use kvorum_net::pages::failure;
+use kvorum_telemetry::activity::failures;
 
 use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
@@ -49,6 +50,12 @@ impl HttpContext {
             Admission::Unlisted(page) => Err(page.refuse(NOT_LISTED)),
         }
     }
+}
+
+/// For the diagnosis. Calls count their own failures.
+pub fn count_failure(context: &HttpContext, error: &'static str) {
+    let (core, client) = (&context.dispatcher.context.core, context.info.remote.map(|remote| remote.ip()));
+    core.records.activity.failures.lock().add(core.now(), error, failures::Caller::of_address(client), 1);
 }
 
 /// The response to a request that this connection may not make. A call of the gateway must also pass

@@ -60,6 +60,7 @@ pub async fn serve(
 ) -> Response<ResponseBody> {
     let Some(method) = routes::find(path).and_then(GrpcMethod::from_path) else {
         discard(body);
+        super::context::count_failure(context, kvorum_telemetry::activity::failures::UNKNOWN_ROUTE);
         return failure(context, &Status::new(Code::NotFound, "Not Found"), false);
     };
     if head.method != Method::POST {

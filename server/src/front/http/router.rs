@@ -7,9 +7,10 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use kvorum_api::EtcdError;
 use kvorum_net::pages::{failure, redirect_to_clean_path};
+use kvorum_telemetry::activity::failures;
 
 use super::body::{RequestBody, ResponseBody, discard};
-use super::context::{HttpContext, gateway_route, refuse};
+use super::context::{HttpContext, count_failure, gateway_route, refuse};
 use super::{gateway, pages};
 use crate::front::transport::{PortContent, allow_origin};
 
@@ -21,6 +22,7 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
     let admission = context.admission(head);
     if let Some(refused) = refuse(context, head, admission) {
         discard(body);
+        count_failure(context, failures::REFUSED_HTTP);
         return refused;
     }
     let route = gateway_route(head.uri.path());
@@ -37,6 +39,7 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
             None => pages::respond_to_metrics_port(core, &core.metrics, &head.method, target(head)).await,
         });
     }
+    let is_call = route.is_some();
     let mut response = match (redirect, route) {
         _ if head.method == Method::OPTIONS => {
             discard(body);
@@ -70,6 +73,16 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
             whole(pages::respond(core, &core.metrics, &head.method, target(head)).await)
         }
     };
+    match (response.status(), head.uri.path().split('/').nth(1).unwrap_or_default()) {
+        (StatusCode::NOT_FOUND, "v2") => count_failure(context, failures::API_V2),
+        (StatusCode::NOT_FOUND, _) if is_call && config.gateway_calls.is_none() => {
+            count_failure(context, failures::GATEWAY_OFF);
+        }
+        (StatusCode::NOT_FOUND, first) if !is_call && first.starts_with("v3") => {
+            count_failure(context, failures::UNKNOWN_ROUTE);
+        }
+        _ => {}
+    }
     if let Some(origin) = config.access.allowed_origin(&head.headers) {
         allow_origin(response.headers_mut(), origin);
     }

@@ -324,3 +324,24 @@ async fn the_client_with_most_watchers_is_named() {
     }
     expect(&[member.url()], "many-watchers", &["20,000 of them", "the client 127.0.0.1:", "/leaked/19/999"]).await;
 }
+
+#[tokio::test]
+async fn http_requests_that_become_no_calls_are_named() {
+    for (flag, path, words) in [
+        ("--enable-grpc-gateway=true", "/v2/machines", "API v2"),
+        ("--enable-grpc-gateway=false", "/v3/kv/range", "gateway, which is off"),
+        ("--enable-grpc-gateway=true", "/v3/kv/unknown", "routes that the JSON gateway does not have"),
+        ("--enable-grpc-gateway=true", "/v3alpha/kv/range", "routes that the JSON gateway does not have"),
+        ("--host-whitelist=other.example", "/v3/kv/range", "HTTP requests are refused"),
+    ] {
+        let member = Member::start(&tools::kvorum(), &[flag]).expect("the member starts");
+        for _ in 0..5 {
+            let mut socket = TcpStream::connect(member.url().trim_start_matches("http://")).expect("it listens");
+            let request =
+                format!("POST {path} HTTP/1.1\r\nHost: member\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+            socket.write_all(request.as_bytes()).expect("it reads");
+            std::io::copy(&mut socket, &mut std::io::sink()).expect("it answers");
+        }
+        expect(&[member.url()], "failing-requests", &[words, "5 times", "127.0.0.1"]).await;
+    }
+}

@@ -66,3 +66,30 @@ fn failures_that_have_stopped_get_their_age_and_no_remedy() {
         assert_eq!(found[0].severity(), Severity::Notice);
     }
 }
+
+#[test]
+fn a_member_that_does_not_answer_blocks_an_addition() {
+    let refused = |is_down: bool| {
+        findings_after(|reports| {
+            let (error, method) =
+                (EtcdError::Unhealthy.text().to_owned(), "/etcdserverpb.Cluster/MemberAdd".to_owned());
+            reports[0].failed_calls = vec![FailedCalls { error, method, calls: 1, ..FailedCalls::default() }];
+            if is_down {
+                activity(&mut reports[2]).unavailable = "no answer in 2 s".to_owned();
+            }
+        })
+    };
+    expect(&refused(true)[1..], "failing-requests", &["No member can be added without m3", "gone for good"]);
+    assert_eq!(refused(false), []);
+}
+
+#[test]
+fn only_a_removed_member_that_keeps_calling_is_reported() {
+    let calling = |lasted_milliseconds| {
+        let caller =
+            kvorum_api::kvorumpb::RemovedCaller { member_id: 0xab, lasted_milliseconds, age_milliseconds: 2_000 };
+        findings_after(|reports| reports[1].removed_caller = Some(caller))
+    };
+    expect(&calling(5_000), "removed-member", &["ab was removed", "2.0 s ago", "member add"]);
+    assert_eq!(calling(4_999), []);
+}
