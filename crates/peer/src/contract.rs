@@ -43,6 +43,9 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// Whether the member was permanently removed from the cluster.
     fn is_removed(&self, member_id: u64) -> bool;
 
+    /// A client has sent its request to the peer port.
+    fn misdirected_client(&self, _address: Option<std::net::IpAddr>) {}
+
     /// Messages to the member were lost (raft's `ReportUnreachable`).
     fn unreachable(&self, member_id: u64);
 

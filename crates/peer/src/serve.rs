@@ -132,9 +132,12 @@ pub(crate) async fn accept(
 }
 
 async fn serve(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, stream: TcpStream) {
-    let head_time = shared.config.head_time;
+    let (head_time, address) = (shared.config.head_time, stream.peer_addr().ok().map(|address| address.ip()));
     let Some(stream) = timed::accepted(stream, tls.as_deref(), shared.config.write_timeout).await else { return };
-    let service = service_fn(move |request| {
+    let service = service_fn(|request: Request<Incoming>| {
+        if ["/v2", "/v3"].iter().any(|api| request.uri().path().starts_with(api)) {
+            shared.events.misdirected_client(address);
+        }
         let shared = Arc::clone(&shared);
         async move { Ok::<_, Infallible>(respond(&shared, request).await) }
     });
@@ -143,8 +146,10 @@ async fn serve(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, stream: TcpSt
         .header_read_timeout(head_time)
         .max_header_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
-    // An error here concerns only this connection.
-    drop(connection.await);
+    // An error here concerns only this connection. No member speaks HTTP/2, but every gRPC client does.
+    if connection.await.is_err_and(|error| error.is_parse_version_h2()) {
+        shared.events.misdirected_client(address);
+    }
 }
 
 async fn respond(shared: &Arc<Shared>, mut request: Request<Incoming>) -> Reply {

@@ -19,7 +19,9 @@ pub use usage::{CallNames, Load};
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvorum_api::kvorumpb::{Interval, LaggingWatcher, MemberActivity, Period, Stage, StageTime, WatchingClient};
+use kvorum_api::kvorumpb::{
+    FutureWatcher, Interval, LaggingWatcher, MemberActivity, MemberReport, Period, Stage, StageTime, WatchingClient,
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -101,8 +103,8 @@ pub struct Activity {
     pub failures: Mutex<failures::Failures>,
     /// Watchers that lag behind, by connection thread.
     lagging: Mutex<Vec<Vec<LaggingWatcher>>>,
-    /// The connection with most watchers, by connection thread.
-    most_watching: Mutex<Vec<Option<WatchingClient>>>,
+    /// The connection with most watchers, and the watcher that is furthest ahead, by connection thread.
+    notable: Mutex<Vec<(Option<WatchingClient>, Option<FutureWatcher>)>>,
     /// Open client connections.
     connections: AtomicU64,
     /// How often [`Self::gather`] was called, and how many of these calls each thread has served.
@@ -118,7 +120,7 @@ impl Activity {
             slowest: Mutex::default(),
             failures: Mutex::default(),
             lagging: Mutex::new(vec![Vec::new(); threads]),
-            most_watching: Mutex::new(vec![None; threads]),
+            notable: Mutex::new(vec![(None, None); threads]),
             connections: AtomicU64::new(0),
             wanted: watch::Sender::new(0),
             served: watch::Sender::new(vec![0; threads]),
@@ -158,13 +160,18 @@ impl Activity {
         answer.lagging_watchers = lagging;
     }
 
-    pub fn note_most_watching(&self, thread: usize, mut client: Option<WatchingClient>) {
-        client.iter_mut().for_each(|client| client.newest_key.truncate(crate::limits::COUNTED_NAME_BYTES_MAX));
-        self.most_watching.lock()[thread] = client;
+    pub fn note_watchers(&self, thread: usize, mut most: Option<WatchingClient>, mut ahead: Option<FutureWatcher>) {
+        let keys = most.iter_mut().map(|most| &mut most.newest_key).chain(ahead.iter_mut().map(|ahead| &mut ahead.key));
+        keys.for_each(|key| key.truncate(crate::limits::COUNTED_NAME_BYTES_MAX));
+        self.notable.lock()[thread] = (most, ahead);
     }
 
-    pub fn most_watching(&self) -> Option<WatchingClient> {
-        self.most_watching.lock().iter().flatten().max_by_key(|client| client.watchers).cloned()
+    /// Adds the most notable of what the threads have told [`Self::note_watchers`].
+    pub fn fill_watchers(&self, report: &mut MemberReport) {
+        let notable = self.notable.lock();
+        report.most_watching = notable.iter().flat_map(|(most, _)| most).max_by_key(|most| most.watchers).cloned();
+        report.furthest_ahead =
+            notable.iter().flat_map(|(_, ahead)| ahead).max_by_key(|ahead| ahead.start_revision).cloned();
     }
 
     /// Counts a connection as open until the result is dropped.

@@ -92,7 +92,13 @@ impl Readings {
 
 impl Reading {
     /// What the counters are, at this time on the member's clock. The pair is the work of the password threads.
-    pub fn now(at_milliseconds: u64, metrics: &Metrics, (logins, login_microseconds): (u64, u64)) -> Self {
+    /// etcd's metric of leader changes is of no use here: it also counts each time that the same leader is found again.
+    pub fn now(
+        at_milliseconds: u64,
+        metrics: &Metrics,
+        (logins, login_microseconds): (u64, u64),
+        leader_changes: u64,
+    ) -> Self {
         Self {
             at_milliseconds,
             processor: ProcessorTime {
@@ -111,7 +117,7 @@ impl Reading {
             compaction_steps: metrics.compaction_pause_milliseconds.count(),
             // Millionths of a millisecond.
             compaction_microseconds: metrics.compaction_pause_milliseconds.sum_millionths() / 1000,
-            leader_changes: metrics.leader_changes_seen_total.value(),
+            leader_changes,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! For operators: which watchers lag behind, and who has most.
+//! For operators: which watchers lag behind or wait for the future, and who has most.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -34,7 +34,29 @@ pub struct WatchingClient {
     pub newest_key: Arc<[u8]>,
 }
 
+/// A watcher whose first revision is beyond the next one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FutureWatcher {
+    pub client: Option<SocketAddr>,
+    pub user: Option<Arc<str>>,
+    pub key: Arc<[u8]>,
+    pub start_revision: i64,
+}
+
 impl WatchHub {
+    /// The watcher of this thread that begins last, if that is in the future. With very many watchers, it may be missed.
+    pub fn furthest_ahead(&self) -> Option<FutureWatcher> {
+        let state = self.inner.state.borrow();
+        let watchers = state.watchers.iter().take(EXAMINED_MAX).map(|(_, watcher)| watcher);
+        let last = watchers.max_by_key(|watcher| watcher.start_revision)?;
+        (last.start_revision > state.delivered + 1).then(|| FutureWatcher {
+            client: state.streams[last.stream].outbox.client(),
+            user: last.user.clone(),
+            key: Arc::clone(&last.key),
+            start_revision: last.start_revision,
+        })
+    }
+
     /// The connection of this thread with most watchers, if the thread has at least `watchers_min`. With very many streams, it
     /// may be missed.
     pub fn most_watching(&self, watchers_min: usize) -> Option<WatchingClient> {

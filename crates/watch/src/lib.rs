@@ -28,7 +28,7 @@ mod tests;
 
 pub use history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
 pub use hub::WatchHub;
-pub use lagging::{LaggingWatcher, WatchingClient};
+pub use lagging::{FutureWatcher, LaggingWatcher, WatchingClient};
 pub use outbox::{Outbox, OutboxReceiver};
 pub use publisher::{WatchPublisher, WatchStatistics};
 pub use retries::{RETRY_INTERVAL, Retries};

@@ -46,7 +46,7 @@ pub(super) struct Watcher {
     pub(super) stream: usize,
     watch_id: i64,
     /// As requested by the client; no progress is reported before this revision is reached.
-    start_revision: i64,
+    pub(super) start_revision: i64,
     wants_previous: bool,
     wants_fragments: bool,
     /// `None` if the watcher did not request progress notifications; otherwise whether it gets one at the next tick.

@@ -24,7 +24,7 @@ use kvorum_net::tls::Accepted;
 use tokio::net::TcpStream;
 
 use crate::front::dispatch::{Dispatcher, is_diagnosis};
-use crate::front::http::context::HttpContext;
+use crate::front::http::context::{HttpContext, count_failure};
 use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
@@ -158,6 +158,7 @@ async fn serve_http2(http: HttpContext, stream: Stream) {
     })
     .await;
     if end == CloseReason::TooManyPings {
+        count_failure(&connection_context.http, kvorum_telemetry::activity::failures::TOO_MANY_PINGS);
         flusher.send_go_away().await;
     } else if stopping {
         flusher.wait_for_client().await;

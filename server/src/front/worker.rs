@@ -99,6 +99,7 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>) {
 async fn report_when_wanted(context: Rc<CallContext>, hub: Rc<WatchHub>) {
     let mut wanted = context.core.records.activity.wanted();
     while wanted.changed().await.is_ok() {
+        context.replies.collect_watchers(&hub);
         context.replies.collect_activity(&hub);
     }
 }

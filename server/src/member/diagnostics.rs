@@ -76,7 +76,7 @@ pub async fn watch_condition(core: &Core) {
 }
 
 fn read_counters(core: &Core) -> Reading {
-    Reading::now(core.now(), &core.metrics, core.authenticator.passwords.work_done())
+    Reading::now(core.now(), &core.metrics, core.authenticator.passwords.work_done(), core.status.elections())
 }
 
 /// The last minute, and what is going on now.

@@ -15,6 +15,7 @@ use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
 use kvorum_node::{DataLoss, LogEntry};
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Member, ReadError, check_untrusted};
+use kvorum_telemetry::activity::failures;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
@@ -305,6 +306,13 @@ impl PeerEvents for PeerBridge {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
         // The transport asks this only about callers.
         core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id)).is_some()
+    }
+
+    fn misdirected_client(&self, address: Option<std::net::IpAddr>) {
+        if let Some(core) = self.core.upgrade() {
+            let caller = failures::Caller::of_address(address);
+            core.records.activity.failures.lock().add(core.now(), failures::AT_PEER_PORT, caller, 1);
+        }
     }
 
     fn unreachable(&self, member_id: u64) {

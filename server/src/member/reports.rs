@@ -91,9 +91,9 @@ pub async fn own(core: &Core) -> MemberReport {
         advertised_peer_urls: core.config.advertised_peer_urls.clone(),
         listen_peer_urls: core.config.listen_peer_urls.clone(),
         position,
-        most_watching: core.records.activity.most_watching(),
         ..MemberReport::default()
     };
+    core.records.activity.fill_watchers(&mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
     core.records.outlook.pauses.lock().fill(report.outlook.get_or_insert_default());
     report

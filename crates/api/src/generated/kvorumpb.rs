@@ -742,9 +742,24 @@ pub struct MemberReport {
     /// The removed member that has called last, if that was within a minute.
     #[prost(message, optional, tag = "30")]
     pub removed_caller: ::core::option::Option<RemovedCaller>,
+    /// Of the watchers that begin in the future, the one that begins last.
+    #[prost(message, optional, tag = "31")]
+    pub furthest_ahead: ::core::option::Option<FutureWatcher>,
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FutureWatcher {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    /// The beginning of its key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "4")]
+    pub start_revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedCaller {

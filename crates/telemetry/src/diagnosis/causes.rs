@@ -54,6 +54,10 @@ const MANY_WATCHERS_PER_CONNECTION: u64 = 200;
 /// A watcher does not keep up if it is behind by this many revisions, and by more than there are requests in a second.
 const BEHIND_REVISIONS_MIN: u64 = 50;
 
+/// A watcher waits for the future if it is ahead by this many revisions, and by the requests of so many seconds.
+const AHEAD_REVISIONS_MIN: u64 = 10;
+const AHEAD_SECONDS_MIN: u64 = 3;
+
 /// Each lease costs memory, renewals and an expiry.
 const LEASES_MAX: u64 = 100_000;
 const LEASES_PER_SECOND_MAX: u64 = 100;
@@ -94,6 +98,7 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
     found.extend(huge_deletes(cluster));
     found.extend(slow_watchers(cluster));
     found.extend(cluster.reporting().filter_map(|member| many_watchers(cluster, member)));
+    found.extend(future_watcher(cluster));
     found.extend(too_many_leases(cluster));
     found.extend(slow_compactions(cluster));
     found.extend(expensive_logins(cluster));
@@ -413,6 +418,33 @@ fn many_watchers(cluster: &Cluster, (member, report): (&MemberActivity, &MemberR
     })
 }
 
+/// A notice, because a program may wait for such a revision on purpose.
+fn future_watcher(cluster: &Cluster) -> Option<Suspicion> {
+    let revision = cluster.answering().map(|member| member.revision).max()?;
+    let waiting = cluster.reporting().filter_map(|(member, report)| Some((member, report.furthest_ahead.as_ref()?)));
+    let (member, watcher) = waiting.max_by_key(|(member, watcher)| (watcher.start_revision, member.member_id))?;
+    // The reports are not from one moment, and a member that does not answer may be further.
+    let tolerance = AHEAD_REVISIONS_MIN + AHEAD_SECONDS_MIN * cluster.calls_per_second();
+    let is_ahead = watcher.start_revision > revision.saturating_add_unsigned(tolerance);
+    let has_leaders_report = cluster.answering().any(|member| Some(member.member_id) == cluster.leader());
+    let summary = format!(
+        "A watcher of {} on {} gets no events before revision {}, but the cluster is at {}. It belongs to {}.",
+        quote(&*watcher.key),
+        cluster.name(member.member_id),
+        count(watcher.start_revision.unsigned_abs()),
+        count(revision.unsigned_abs()),
+        who(&watcher.user, &watcher.client)
+    );
+    let advice = "Unless that is intended, the client has its revision from before a restore, or from another cluster: restart such \
+                  clients, so that they read their keys again. A restore with --bump-revision and --mark-compacted prevents this.";
+    let suspicion = cause("future-watcher", 0, summary, advice);
+    (is_ahead && has_leaders_report).then_some(Suspicion {
+        severity: Severity::Notice,
+        member_id: member.member_id,
+        ..suspicion
+    })
+}
+
 fn too_many_leases(cluster: &Cluster) -> Option<Suspicion> {
     let leases = cluster.answering().map(|member| member.leases).max()?;
     let rate = |(_, condition): (_, &Condition)| condition.leases_granted * 1_000_000 / measured(condition);
@@ -427,9 +459,9 @@ fn too_many_leases(cluster: &Cluster) -> Option<Suspicion> {
     let clients = cluster.usage(|member| &member.clients);
     let client = clients.iter().max_by_key(|client| client.calls).filter(|_| per_second >= LEASES_PER_SECOND_MAX);
     let summary = format!(
-        "Too many leases: there are {}, and in the last minute clients created {per_second} per second and {} expired{}.",
-        count(leases),
+        "Too many leases: in the last minute clients created {per_second} per second and {} expired; now there are {}{}.",
         count(expired),
+        count(leases),
         client.map_or(String::new(), |client| format!("; most requests came from {}", plain(&client.name)))
     );
     let advice = "Let each client create one lease when it starts, renew it, and attach all its keys to it, instead of one lease \

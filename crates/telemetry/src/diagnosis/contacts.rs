@@ -59,6 +59,9 @@ pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
         if callers > 0 && broken.iter().filter(|link| link.contact.member_id == id).count() == callers {
             match addresses::moved(cluster, id, report) {
                 Some(suspicion) => moved.push(suspicion),
+                None if broken
+                    .iter()
+                    .any(|link| link.contact.member_id == id && link.contact.failure.contains("lookup")) => {}
                 None => hints.extend(addresses::listens_elsewhere(cluster, id, report)),
             }
         }

@@ -10,8 +10,8 @@ use super::Suspicion;
 use super::cluster::{Cluster, is_down, plain, who};
 use super::states::state;
 use crate::activity::failures::{
-    API_V2, CANCELED, COMPACTED_WATCH, GATEWAY_OFF, MESSAGE_TOO_LARGE, REFUSED_HTTP, UNIMPLEMENTED, UNKNOWN_RENEWAL,
-    UNKNOWN_ROUTE,
+    API_V2, AT_PEER_PORT, CANCELED, COMPACTED_WATCH, GATEWAY_OFF, MESSAGE_TOO_LARGE, REFUSED_HTTP, TOO_MANY_PINGS,
+    UNIMPLEMENTED, UNKNOWN_RENEWAL, UNKNOWN_ROUTE,
 };
 
 /// Failures are a warning from this share of the requests on, and only if there are several.
@@ -140,6 +140,19 @@ const REFUSALS: &[Refusal] = &[
         "Clients call routes that the JSON gateway does not have",
         "The routes begin with /v3/, such as /v3/kv/range: correct the client's prefix, or update it.",
     ),
+    over_http(
+        &[AT_PEER_PORT],
+        "Clients use the peer port",
+        "Give them the client URLs in `kvorumctl member list`: by default, port 2379 instead of 2380.",
+    ),
+    Refusal {
+        errors: &[TOO_MANY_PINGS],
+        calls_min: 3,
+        percent_min: 0,
+        what: "Connections are closed because clients ping too often",
+        advice: "Their watches and keep-alives end with them. Raise the client's keepalive time above --grpc-keepalive-min-time, \
+                 or lower that, and let it ping only while it has calls.",
+    },
     over_http(
         &[REFUSED_HTTP],
         "HTTP requests are refused",

@@ -321,10 +321,9 @@ fn settings(cluster: &Cluster) -> Option<Suspicion> {
     (differences.len() > 1).then(|| state(severity, "different-settings", summary, advice))
 }
 
-/// Members on different machines that all advertise the default.
+/// Members on different machines that all advertise the default host.
 fn local_client_urls(cluster: &Cluster) -> Option<Suspicion> {
-    let is_local =
-        |url: &&String| ["//localhost:2379", "//127.0.0.1:2379", "//0.0.0.0:"].iter().any(|host| url.contains(host));
+    let is_local = |url: &&String| ["//localhost:", "//127.0.0.1:", "//0.0.0.0:"].iter().any(|host| url.contains(host));
     let urls = |member: &MemberActivity| cluster.client_urls(member.member_id);
     let is_shared = |url: &String| cluster.members.iter().filter(|member| urls(member).contains(url)).count() > 1;
     let has_one = |member: &&MemberActivity| urls(member).first().filter(is_local).is_some_and(is_shared);

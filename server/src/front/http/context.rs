@@ -52,7 +52,7 @@ impl HttpContext {
     }
 }
 
-/// For the diagnosis. Calls count their own failures.
+/// Counts a failure of this connection for the diagnosis. Calls count their own.
 pub fn count_failure(context: &HttpContext, error: &'static str) {
     let (core, client) = (&context.dispatcher.context.core, context.info.remote.map(|remote| remote.ip()));
     core.records.activity.failures.lock().add(core.now(), error, failures::Caller::of_address(client), 1);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::kvorumpb::{LaggingWatcher, WatchingClient};
+use kvorum_api::kvorumpb::{FutureWatcher, LaggingWatcher, WatchingClient};
 use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
 use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures};
@@ -132,6 +132,23 @@ impl Replies {
         self.core.records.activity.failures.lock().add(self.core.now(), failures::UNKNOWN_RENEWAL, caller, renewals);
     }
 
+    /// Tells the member's records which watchers of this thread stand out. That takes a search, so it is done only on request.
+    pub fn collect_watchers(&self, hub: &WatchHub) {
+        let most = hub.most_watching(NAMED_WATCHERS_MIN).map(|most| WatchingClient {
+            client: most.client.map(|client| client.to_string()).unwrap_or_default(),
+            user: most.user.as_deref().unwrap_or_default().to_owned(),
+            watchers: most.watchers as u64,
+            newest_key: Bytes::from_owner(most.newest_key),
+        });
+        let ahead = hub.furthest_ahead().map(|ahead| FutureWatcher {
+            client: ahead.client.map(|client| client.to_string()).unwrap_or_default(),
+            user: ahead.user.as_deref().unwrap_or_default().to_owned(),
+            key: Bytes::from_owner(ahead.key),
+            start_revision: ahead.start_revision,
+        });
+        self.core.records.activity.note_watchers(self.worker, most, ahead);
+    }
+
     /// Adds what this thread has counted, and the watchers that lag, to the member's records.
     pub fn collect_activity(&self, hub: &WatchHub) {
         if let watchers @ 1.. = hub.take_compacted() {
@@ -150,13 +167,6 @@ impl Replies {
             range_end: watcher.range_end.into(),
             behind: watcher.behind,
         });
-        let most = hub.most_watching(NAMED_WATCHERS_MIN).map(|most| WatchingClient {
-            client: most.client.map(|client| client.to_string()).unwrap_or_default(),
-            user: most.user.as_deref().unwrap_or_default().to_owned(),
-            watchers: most.watchers as u64,
-            newest_key: Bytes::from_owner(most.newest_key),
-        });
-        self.core.records.activity.note_most_watching(self.worker, most);
         let counted = &mut self.activity.borrow_mut();
         self.core.records.activity.collect(self.core.now(), self.worker, counted, lagging.collect());
     }

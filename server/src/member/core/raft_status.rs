@@ -26,6 +26,9 @@ pub struct RaftStatus {
     pub transfers: RecentEvents,
     /// The term of the latest one.
     transfer_term: AtomicU64,
+    /// The last term whose leader was seen, and how many such terms there were.
+    led_term: AtomicU64,
+    elections: AtomicU64,
     unplanned_elections: AtomicU64,
 }
 
@@ -42,6 +45,8 @@ impl Default for RaftStatus {
             leader_lost_milliseconds: AtomicU64::new(0),
             transfers: RecentEvents::default(),
             transfer_term: AtomicU64::new(0),
+            led_term: AtomicU64::new(0),
+            elections: AtomicU64::new(0),
             unplanned_elections: AtomicU64::new(0),
         }
     }
@@ -110,11 +115,19 @@ impl RaftStatus {
         self.transfer_term.store(term, Ordering::Relaxed);
     }
 
-    /// Notes that this member has learnt the leader of a term.
+    /// Notes that this member has learnt the leader of a term. To find the same one again is no election.
     pub fn note_election(&self, term: u64) {
+        if self.led_term.swap(term, Ordering::Relaxed) == term {
+            return;
+        }
+        self.elections.fetch_add(1, Ordering::Relaxed);
         if term != self.transfer_term.load(Ordering::Relaxed) {
             self.unplanned_elections.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    pub fn elections(&self) -> u64 {
+        self.elections.load(Ordering::Relaxed)
     }
 
     /// How many leaders this member has seen that were not handed their office.
@@ -128,5 +141,15 @@ impl RaftStatus {
 
     pub fn leader_elected_milliseconds(&self) -> u64 {
         self.leader_elected_milliseconds.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_leader_that_is_found_again_was_not_elected_again() {
+        let status = super::RaftStatus::default();
+        [2, 2, 2, 3, 3].into_iter().for_each(|term| status.note_election(term));
+        assert_eq!((status.elections(), status.unplanned_elections()), (2, 2));
     }
 }

@@ -11,6 +11,7 @@ use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::cluster::{Cluster, Setup};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::client::put;
+use kvorum_testkit::frames::{PING, PREFACE, SETTINGS, frame};
 use kvorum_testkit::network::{Flow, Network, Traffic};
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{self, Member, Program, Proxy, Signal};
@@ -344,4 +345,26 @@ async fn http_requests_that_become_no_calls_are_named() {
         }
         expect(&[member.url()], "failing-requests", &[words, "5 times", "127.0.0.1"]).await;
     }
+}
+
+#[tokio::test]
+async fn clients_that_get_no_error_of_a_call_are_named() {
+    let member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
+    let send = |url: &str, bytes: &[u8]| {
+        let mut socket = TcpStream::connect(url.trim_start_matches("http://")).expect("it listens");
+        socket.write_all(bytes).expect("it reads");
+        // The member may reset the connection.
+        drop(std::io::copy(&mut socket, &mut std::io::sink()));
+    };
+    let pings = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frame(PING, 0, 0, &[0; 8]).repeat(10)].concat();
+    for _ in 0..3 {
+        send(member.url(), &pings);
+        send(member.peer_url(), PREFACE);
+        send(member.peer_url(), b"GET /v3/kv/range HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n");
+    }
+    let early = pb::WatchCreateRequest { key: "a".into(), start_revision: 5_000, ..Default::default() };
+    let _watch = member.client().watch(early).await;
+    expect(&[member.url()], "failing-requests", &["ping too often: 3 times", "127.0.0.1"]).await;
+    expect(&[member.url()], "failing-requests", &["peer port: 6 times", "127.0.0.1"]).await;
+    expect(&[member.url()], "future-watcher", &["before revision 5,000, but the cluster is at 1"]).await;
 }
