@@ -26,20 +26,17 @@ use signals::StopRequests;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs before the allocator's own constructor, which reads its settings and already touches two huge pages.
+/// Runs before the allocator's own constructor, which already touches two huge pages.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 #[used]
-// SAFETY: the function calls only the C library and sets an atomic; it needs nothing that is initialized later.
+// SAFETY: the function makes two system calls and sets an atomic; it needs nothing that is initialized later.
 #[unsafe(link_section = ".init_array.00099")]
 static BEFORE_MAIN: extern "C" fn() = {
-    extern "C" fn prepare_allocator() {
+    extern "C" fn postpone_huge_pages() {
         huge_pages::postpone();
-        // Milliseconds until freed memory goes back to the system. With mimalloc's 1,000, a busy member has twice its data.
-        // SAFETY: the texts end with a zero, and no other thread runs yet. A value that the operator has set is kept.
-        unsafe { libc::setenv(c"MIMALLOC_PURGE_DELAY".as_ptr(), c"100".as_ptr(), 0) };
     }
-    prepare_allocator
+    postpone_huge_pages
 };
 
 fn main() -> ExitCode {
