@@ -106,6 +106,9 @@ impl Cluster {
             until(async || self.client(through).cluster().member_promote(pb::MemberPromoteRequest { id }).await);
         let members = promoted.await.expect("a learner that caught up is promoted").into_inner().members;
         assert!(members.iter().any(|member| member.id == id && !member.is_learner));
+        // Until it has applied that, it ignores an order to take over, and etcd's MoveLeader then waits forever.
+        let list = pb::MemberListRequest { linearizable: true };
+        until(async || self.client(index).cluster().member_list(list).await).await.expect("it serves as a voter");
     }
 
     /// Removes the member at `index`, waits until its process exits by itself, and returns it.
