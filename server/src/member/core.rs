@@ -50,6 +50,7 @@ use kvorum_auth::{Authenticator, Identity};
 use kvorum_base::ids::to_hex;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_telemetry::activity::Activity;
+use kvorum_telemetry::activity::failures;
 use kvorum_telemetry::audit::{Audit, Requester};
 use kvorum_telemetry::condition::Readings;
 use kvorum_telemetry::metrics::{Metrics, RequestType, is_proposal_failure};
@@ -350,6 +351,11 @@ impl Core {
     /// Locks the store's writer. This may wait for as long as a large entry takes to apply.
     pub fn machine(&self) -> RankedGuard<'_, Machine<Waiter>> {
         self.locks.machine.lock()
+    }
+
+    /// Counts failed requests for the diagnosis.
+    pub fn count_failures(&self, error: &'static str, caller: failures::Caller, count: u64) {
+        self.records.activity.failures.lock().add(self.now(), error, caller, count);
     }
 
     /// Locks the store's writer if nobody uses it.

@@ -311,7 +311,7 @@ impl PeerEvents for PeerBridge {
     fn misdirected_client(&self, address: Option<std::net::IpAddr>) {
         if let Some(core) = self.core.upgrade() {
             let caller = failures::Caller::of_address(address);
-            core.records.activity.failures.lock().add(core.now(), failures::AT_PEER_PORT, caller, 1);
+            core.count_failures(failures::AT_PEER_PORT, caller, 1);
         }
     }
 

@@ -422,8 +422,7 @@ fn broken_link(cluster: &Cluster, broken: &[BrokenLink]) -> Option<Suspicion> {
     broken.first()?;
     let (links, mut advice) = describe(cluster, &broken.iter().collect::<Vec<_>>());
     let target = broken[0].contact.member_id;
-    let urls = cluster.reports.iter().flat_map(|report| &report.members).find(|member| member.id == target);
-    let urls: Vec<String> = urls.iter().flat_map(|member| &member.peer_urls).map(|url| plain(url)).collect();
+    let urls: Vec<String> = cluster.peer_urls(target).iter().map(|url| plain(url)).collect();
     if !urls.is_empty() && broken.iter().all(|link| link.contact.member_id == target) {
         advice = format!("Only connections to {} fail, at {}. {advice}", cluster.name(target), listed(&urls));
     }

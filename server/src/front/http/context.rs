@@ -55,7 +55,7 @@ impl HttpContext {
 /// Counts a failure of this connection for the diagnosis. Calls count their own.
 pub fn count_failure(context: &HttpContext, error: &'static str) {
     let (core, client) = (&context.dispatcher.context.core, context.info.remote.map(|remote| remote.ip()));
-    core.records.activity.failures.lock().add(core.now(), error, failures::Caller::of_address(client), 1);
+    core.count_failures(error, failures::Caller::of_address(client), 1);
 }
 
 /// The response to a request that this connection may not make. A call of the gateway must also pass

@@ -126,7 +126,7 @@ impl<'a> EndedCall<'a> {
             let login = self.known_login();
             let user = self.record.user.as_deref().or(login.as_deref()).map(str::as_bytes);
             let caller = failures::Caller::new(self.method, self.record.remote().map(|remote| remote.ip()), user);
-            self.core.records.activity.failures.lock().add(self.core.now(), failures::error_of(status), caller, 1);
+            self.core.count_failures(failures::error_of(status), caller, 1);
         }
         if weight > 0 {
             // Callers without an account must not choose what administrators see.

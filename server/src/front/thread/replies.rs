@@ -129,7 +129,7 @@ impl Replies {
     pub fn count_unknown_renewals(&self, call: &Call, identity: Option<&Identity>, renewals: u64) {
         let user = identity.map(|identity| identity.user.as_bytes());
         let caller = failures::Caller::new(call.method, call.client.map(|client| client.ip()), user);
-        self.core.records.activity.failures.lock().add(self.core.now(), failures::UNKNOWN_RENEWAL, caller, renewals);
+        self.core.count_failures(failures::UNKNOWN_RENEWAL, caller, renewals);
     }
 
     /// Tells the member's records which watchers of this thread stand out. That takes a search, so it is done only on request.
@@ -153,12 +153,7 @@ impl Replies {
     pub fn collect_activity(&self, hub: &WatchHub) {
         if let watchers @ 1.. = hub.take_compacted() {
             let caller = failures::Caller::default();
-            self.core.records.activity.failures.lock().add(
-                self.core.now(),
-                failures::COMPACTED_WATCH,
-                caller,
-                watchers,
-            );
+            self.core.count_failures(failures::COMPACTED_WATCH, caller, watchers);
         }
         let lagging = hub.lagging(LAGGING_WATCHERS_MAX).into_iter().map(|watcher| LaggingWatcher {
             client: watcher.client.map(|client| client.to_string()).unwrap_or_default(),
