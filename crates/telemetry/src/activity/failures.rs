@@ -20,7 +20,7 @@ pub const UNIMPLEMENTED: &str = "unknown method";
 pub const API_V2: &str = "404 for /v2";
 pub const GATEWAY_OFF: &str = "404 for /v3";
 pub const UNKNOWN_ROUTE: &str = "404 for an unknown route of the API";
-pub const REFUSED_HTTP: &str = "refused for its origin, host or certificate";
+pub const REFUSED_HTTP: &str = "Origin, Host or client certificate not allowed";
 pub const AT_PEER_PORT: &str = "a client's request at the peer port";
 /// Ends a whole connection.
 pub const TOO_MANY_PINGS: &str = "GOAWAY too_many_pings";

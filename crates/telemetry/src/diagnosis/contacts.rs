@@ -292,8 +292,11 @@ fn unreachable_member(cluster: &Cluster, member: &MemberActivity) -> Suspicion {
             summary += &format!(" It comes and goes: its connections ended {ends} times in the last five minutes.");
         }
         let has_failed = !runs && reason.contains("refused") && cluster.last_error(id).is_some();
-        let advice =
-            if has_failed { "Start it again once the cause of its last error is removed." } else { remedy(reason) };
+        let advice = if has_failed {
+            "The finding failed-member has the error with which it stopped. Fix that, then start it again."
+        } else {
+            remedy(reason)
+        };
         state(Severity::Warning, "unreachable-member", summary, advice)
     };
     Suspicion { member_id: id, explains: if member.is_learner { &[] } else { CONSEQUENCES }, ..suspicion }

@@ -156,8 +156,8 @@ const REFUSALS: &[Refusal] = &[
     over_http(
         &[REFUSED_HTTP],
         "HTTP requests are refused",
-        "The reply has the reason. Web pages need their origin in --cors, host names a place in --host-whitelist; with \
-         authentication, a client certificate for the JSON gateway must have no common name.",
+        "The reply that the client gets says which it is. Add a web page's origin to --cors, or the host name to --host-whitelist. \
+         With authentication, a client certificate for the JSON gateway must have no common name.",
     ),
     // Clients with several endpoints try the next one.
     Refusal {
@@ -369,7 +369,10 @@ fn blocked_addition(cluster: &Cluster) -> Option<Suspicion> {
         |failed: &FailedCalls| failed.error == E::Unhealthy.text() && failed.method.ends_with("/MemberAdd");
     let failed = Failed::find(cluster, is_addition).filter(|_| cluster.leader().is_some())?;
     let down = cluster.names(cluster.voters().filter(|member| is_down(member)).map(|member| member.member_id));
-    let summary = format!("No member can be added without {down}. It was refused with {}.", failed.details());
+    let summary = format!(
+        "No member can be added without {down}: all voting members must answer. `member add` was refused with {}.",
+        failed.details()
+    );
     let advice = format!(
         "Bring back {down}. To replace a member that is gone for good, change the order: first take it out of the member list, \
          then add the new one."
