@@ -5,7 +5,7 @@ use kvorum_interop::year::Programs;
 
 fn releases() -> Vec<Release> {
     let all = Release::all();
-    assert!(all.iter().map(|release| &release.commit).take(2).eq(["f1c0894", "966bc37"]), "{all:?}");
+    assert!(all.iter().map(|release| &release.commit).take(3).eq(["f1c0894", "966bc37", "49e52aa5"]), "{all:?}");
     assert!(all.iter().map(|release| release.number).eq(1..=all.len()), "the data of a release are missing: {all:?}");
     all
 }
@@ -32,5 +32,13 @@ async fn the_snapshot_of_each_release_restores() {
 async fn the_database_of_each_release_serves_as_a_backup() {
     for release in releases() {
         check::assert_database_restores(&release.folder(), &programs()).await;
+    }
+}
+
+#[tokio::test]
+async fn the_archives_of_each_release_are_verified_and_restored() {
+    // The first two releases write no archives.
+    for release in &releases()[2..] {
+        check::assert_archives_restore(&release.folder(), &programs()).await;
     }
 }

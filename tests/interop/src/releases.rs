@@ -15,8 +15,8 @@ use kvorum_testkit::tools;
 
 pub use store::store;
 
-/// The archive with the data directory `data`, [`SNAPSHOT`], and [`AUDIT_FILE`] if the release has `--audit-log`.
-const ARCHIVE: &str = "files.tar.gz";
+/// The packed data directory `data`, [`SNAPSHOT`], and [`AUDIT_FILE`] if the release has `--audit-log`.
+const FILES: &str = "files.tar.gz";
 const SNAPSHOT: &str = "snapshot.db";
 const AUDIT_FILE: &str = "audit.log";
 
@@ -24,6 +24,15 @@ const AUDIT_FILE: &str = "audit.log";
 const DIRECTORY_CONTENTS: &str = "directory.txt";
 const SNAPSHOT_CONTENTS: &str = "snapshot.txt";
 const AUDIT_CONTENTS: &str = "audit.txt";
+
+/// The packed folders of two archives, if the release has `--archive`. The plain one ends where [`SNAPSHOT`] was saved.
+/// The encrypted one begins there, and ends with the data directory.
+const ARCHIVES: &str = "archives.tar.gz";
+const PLAIN_ARCHIVE: &str = "plain";
+const ENCRYPTED_ARCHIVE: &str = "encrypted";
+
+/// The public key of [`archive_key`].
+const ARCHIVE_RECIPIENT: &str = "age1ydemh2v022ymgjqv26269qt8afk09n2gkn5gq072mt73ezfyq5ksjq5p66";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release {
@@ -65,4 +74,8 @@ impl Release {
 
 fn list() -> PathBuf {
     tools::workspace_root().join("tests/interop/releases")
+}
+
+fn archive_key() -> PathBuf {
+    list().join("archive_key.txt")
 }

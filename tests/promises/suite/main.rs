@@ -15,6 +15,7 @@
 #[macro_use]
 mod forms;
 mod lists;
+mod release_49e52aa5;
 mod release_966bc37;
 mod release_f1c0894_client;
 mod release_f1c0894_server;
@@ -34,4 +35,9 @@ fn an_embedded_member_of_f1c0894_works() {
 #[test]
 fn a_program_of_966bc37_works() {
     run(async { release_966bc37::run(Folder::new().path()).await.expect("the program succeeds") });
+}
+
+#[test]
+fn a_program_of_49e52aa5_works() {
+    run(async { release_49e52aa5::run(Folder::new().path()).await.expect("the program succeeds") });
 }

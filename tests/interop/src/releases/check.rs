@@ -15,12 +15,15 @@ use kvorum_testkit::{Folder, tools};
 use serde_json::Value;
 
 use super::contents::{self, Session, answer, log_in};
-use super::{ARCHIVE, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, SNAPSHOT, SNAPSHOT_CONTENTS};
+use super::{
+    ARCHIVES, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, ENCRYPTED_ARCHIVE, FILES, PLAIN_ARCHIVE, SNAPSHOT,
+    SNAPSHOT_CONTENTS, archive_key,
+};
 use crate::year::Programs;
 
 /// The data directory is whole, the member takes writes, and continues and searches its audit file.
 pub async fn assert_directory_opens(stored: &Path, server: &Path) {
-    let (mut member, _) = prepare(unpack(stored), server);
+    let (mut member, _) = prepare(unpack(&stored.join(FILES)), server);
     let audit_file = member.folder().join(AUDIT_FILE);
     let audited = fs::read_to_string(&audit_file).ok();
     // The first start applies the end of the log, the second finds it in the database.
@@ -46,18 +49,39 @@ pub async fn assert_directory_opens(stored: &Path, server: &Path) {
 
 /// The snapshot restores to a whole store, which takes writes.
 pub async fn assert_snapshot_restores(stored: &Path, programs: &Programs) {
-    assert_restores(stored, programs, &unpack(stored), &[SNAPSHOT]).await;
+    assert_restores(stored, programs, &unpack(&stored.join(FILES)), &[SNAPSHOT]).await;
 }
 
 /// The database serves as a backup. With the log it gives the last revision. Alone it holds as much as the snapshot, which
 /// shows that only the log has the rest.
 pub async fn assert_database_restores(stored: &Path, programs: &Programs) {
-    let (files, arguments) = (unpack(stored), ["data/member/snap/db", "--skip-hash-check"]);
+    let (files, arguments) = (unpack(&stored.join(FILES)), ["data/member/snap/db", "--skip-hash-check"]);
     let with_log = contents::of_snapshot(&restore(programs, &files, &arguments)).await;
     let whole = fs::read_to_string(stored.join(DIRECTORY_CONTENTS)).expect("the description exists");
     assert!(whole.contains(&with_log), "{with_log}\nis no part of\n{whole}");
     fs::remove_dir_all(files.join("data/member/wal")).expect("the log exists");
     assert_restores(stored, programs, &files, &arguments).await;
+}
+
+/// Both archives pass `verify`, and restore to what the member held at their ends.
+pub async fn assert_archives_restore(stored: &Path, programs: &Programs) {
+    let archives = unpack(&stored.join(ARCHIVES));
+    let identity = format!("--archive-identity={}", archive_key().display());
+    let verify = |arguments: &[&str]| {
+        tools::run(Command::new(&programs.utl).current_dir(&archives).args(["archive", "verify"]).args(arguments))
+    };
+    verify(&["--archive", ENCRYPTED_ARCHIVE]).expect_err("the archive is encrypted");
+    for (archive, description) in [
+        (&["--archive", PLAIN_ARCHIVE][..], SNAPSHOT_CONTENTS),
+        (&["--archive", ENCRYPTED_ARCHIVE, &identity], DIRECTORY_CONTENTS),
+    ] {
+        verify(archive).expect("the archive is verified");
+        let mut member = restore(programs, &archives, &[archive, &["--at=latest", "--keep-revisions"]].concat());
+        let described = fs::read_to_string(stored.join(description)).expect("the description exists");
+        let expected: Vec<&str> = described.lines().skip_while(|line| line.starts_with("member ")).collect();
+        assert_eq!(Vec::from_iter(contents::of_snapshot(&member).await.lines()), expected);
+        assert_writing_continues(&mut member).await;
+    }
 }
 
 async fn assert_restores(stored: &Path, programs: &Programs, files: &Folder, arguments: &[&str]) {
@@ -95,9 +119,10 @@ fn assert_described(found: &str, description: &Path) {
     assert!(found == expected, "{}: expected and found {first:#?} in\n{found}", description.display());
 }
 
-fn unpack(stored: &Path) -> Folder {
-    let (folder, archive) = (Folder::new(), File::open(stored.join(ARCHIVE)).expect("the archive exists"));
-    tar::Archive::new(GzDecoder::new(archive)).unpack(&folder).expect("the archive is whole");
+fn unpack(packed: &Path) -> Folder {
+    let folder = Folder::new();
+    let packed = File::open(packed).expect("the packed files exist");
+    tar::Archive::new(GzDecoder::new(packed)).unpack(&folder).expect("the packed files are whole");
     folder
 }
 

@@ -11,6 +11,7 @@ use kvorum_api::authpb::{Permission, UserAddOptions};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::Member;
+use kvorum_testkit::wait::eventually;
 use kvorum_testkit::{Folder, tools};
 use pb::alarm_request::AlarmAction;
 use pb::auth_client::AuthClient;
@@ -21,7 +22,11 @@ use pb::request_op::Request::{RequestDeleteRange, RequestPut};
 
 use super::check::{prepare, set_alarm};
 use super::contents::{self, Session, answer, log_in, password};
-use super::{ARCHIVE, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, SNAPSHOT, SNAPSHOT_CONTENTS};
+use super::{
+    ARCHIVE_RECIPIENT, ARCHIVES, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, ENCRYPTED_ARCHIVE, FILES,
+    PLAIN_ARCHIVE, SNAPSHOT, SNAPSHOT_CONTENTS,
+};
+use crate::http;
 use crate::year::Programs;
 
 /// Several snapshot files, and several segments of the log.
@@ -33,48 +38,64 @@ const NO_COMMITS: [&str; 1] = ["--backend-batch-interval=1h"];
 /// The first release cannot store a name that is longer than LMDB's keys.
 const LONG_NAME_BYTES: usize = 3_000;
 
-/// Writes the archive and the descriptions of its contents into `target`.
+/// Writes the packed files and the descriptions of their contents into `target`.
 ///
 /// # Panics
 /// If a step fails.
 pub async fn store(programs: &Programs, target: &Path) {
     let help = tools::run(Command::new(&programs.server).arg("--help")).expect("the server runs");
     let is_first_release = !help.contains("--audit-log");
+    let archives = help.contains("--archive").then(Folder::new);
     let folder = Folder::new();
     if !is_first_release {
         fs::write(folder.join(AUDIT_FILE), "").expect("the folder is writable");
     }
     let (mut member, flags) = prepare(folder, &programs.server);
-    let start = |member: &mut Member, more: &[&str]| {
-        member.set_flags(flags.iter().cloned().chain(more.iter().map(ToString::to_string)).collect());
+    let start = async |member: &mut Member, more: &[&str], archive: &[String]| {
+        member.set_flags(flags.iter().chain(archive).cloned().chain(more.iter().map(ToString::to_string)).collect());
         member.restart().expect("the member starts");
+        // What follows is archived as changes, and no full copy commits it to the database.
+        eventually(|| archive.is_empty() || has_archived(member)).await;
     };
     let describe = |name, text| fs::write(target.join(name), text).expect("the target is writable");
     fs::create_dir_all(target).expect("the target is writable");
 
-    start(&mut member, &SMALL_FILES);
+    let archive_flag = |name| archives.as_ref().map(|archives| format!("--archive={}", archives.file(name)));
+    let plain = Vec::from_iter(archive_flag(PLAIN_ARCHIVE));
+    let recipient = format!("--archive-recipient={ARCHIVE_RECIPIENT}");
+    let encrypted = archive_flag(ENCRYPTED_ARCHIVE).map_or(Vec::new(), |archive| vec![archive, recipient]);
+
+    start(&mut member, &SMALL_FILES, &plain).await;
     add_members(&member).await;
     add_accounts(&member, if is_first_release { 100 } else { LONG_NAME_BYTES }).await;
     write_history(&member).await;
     member.stop();
 
-    start(&mut member, &NO_COMMITS);
+    start(&mut member, &NO_COMMITS, &encrypted).await;
     describe(SNAPSHOT_CONTENTS, contents::of_snapshot(&member).await);
     let mut save = Command::new(&programs.ctl);
     save.args(["--endpoints", member.url(), "--user=root", "--password", &password("root"), "snapshot", "save"]);
     tools::run(save.arg(member.folder().join(SNAPSHOT)).env_clear()).expect("a snapshot is saved");
     let acknowledged = write_log_tail(&member).await;
     member.kill();
-    pack(member.folder(), &target.join(ARCHIVE)).expect("the archive is written");
+    pack(member.folder(), &["data", SNAPSHOT, AUDIT_FILE], &target.join(FILES)).expect("the target is writable");
 
-    start(&mut member, &[]);
+    start(&mut member, &[], &encrypted).await;
     assert_eq!(contents::revisions(&log_in(&member, "root").await).await.1, acknowledged);
     describe(DIRECTORY_CONTENTS, contents::of_directory(&member).await);
+    member.stop();
+    if let Some(archives) = &archives {
+        pack(archives, &[PLAIN_ARCHIVE, ENCRYPTED_ARCHIVE], &target.join(ARCHIVES)).expect("the target is writable");
+    }
     if !is_first_release {
-        member.stop();
-        start(&mut member, &[]);
+        start(&mut member, &[], &[]).await;
         describe(AUDIT_CONTENTS, contents::of_audit_file(&member).await);
     }
+}
+
+fn has_archived(member: &Member) -> bool {
+    let (_, metrics) = http::get(member.url(), "/metrics");
+    metrics.lines().any(|line| line.strip_prefix("kvorum_archive_revision ").is_some_and(|revision| revision != "0"))
 }
 
 /// Leaves a removed member and a learner. Whoever opens the data calls the learner, so its port is 0, where nobody listens.
@@ -149,7 +170,7 @@ async fn write_log_tail(member: &Member) -> i64 {
     last.header.expect("a header").revision
 }
 
-/// Longer than a page, with other bytes on each, and small in the archive.
+/// Longer than a page, with other bytes on each, and small when packed.
 fn large_value(length: usize) -> Vec<u8> {
     (0..=250).cycle().take(length).collect()
 }
@@ -171,14 +192,18 @@ async fn grant(root: &Session, id: i64, hours: i64, keys: &[&str]) {
     }
 }
 
-/// The archive names no owner and no time.
-fn pack(folder: &Path, archive: &Path) -> std::io::Result<()> {
-    let mut builder = tar::Builder::new(GzEncoder::new(File::create(archive)?, Compression::best()));
+/// Packs those of these files and folders that exist. The result names no owner and no time.
+fn pack(folder: &Path, names: &[&str], packed: &Path) -> std::io::Result<()> {
+    let mut builder = tar::Builder::new(GzEncoder::new(File::create(packed)?, Compression::best()));
     builder.mode(tar::HeaderMode::Deterministic);
     builder.sparse(false);
-    builder.append_dir_all("data", folder.join("data"))?;
-    for name in [SNAPSHOT, AUDIT_FILE].into_iter().filter(|name| folder.join(name).exists()) {
-        builder.append_path_with_name(folder.join(name), name)?;
+    for name in names {
+        let path = folder.join(name);
+        if path.is_dir() {
+            builder.append_dir_all(name, path)?;
+        } else if path.exists() {
+            builder.append_path_with_name(path, name)?;
+        }
     }
     builder.into_inner()?.finish().map(drop)
 }

@@ -29,7 +29,7 @@ async fn an_operators_year_loses_nothing() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
-/// Holds as long as both have the same data format.
+/// Holds as long as both have the same formats of data and archives.
 #[tokio::test]
 async fn the_previous_release_opens_what_this_one_stores() {
     let Some(()) = tools::only_if_thorough("it builds the previous release") else { return };
@@ -39,4 +39,5 @@ async fn the_previous_release_opens_what_this_one_stores() {
     releases::store(&Programs::of_workspace().expect("the programs of the workspace are built"), &stored).await;
     check::assert_directory_opens(&stored, &previous.server).await;
     check::assert_snapshot_restores(&stored, &previous).await;
+    check::assert_archives_restore(&stored, &previous).await;
 }
