@@ -2,7 +2,7 @@
 //! neither client connections nor the configuration. In reading order:
 //!
 //! - [`core`]: proposes, writes the log, applies entries and delivers replies.
-//! - [`background`]: commits of the backend, snapshots, compaction; [`defragmentation`],
+//! - [`background`]: commits of the backend and snapshots; [`compaction`], [`defragmentation`],
 //!   [`quota_alarm`] and [`quota_recovery`], [`database_copies`] for operators, and [`housekeeping`], most of which
 //!   only the leader does.
 //! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
@@ -16,6 +16,7 @@
 pub mod archive_tap;
 pub mod archive_thread;
 pub mod background;
+pub mod compaction;
 pub mod core;
 pub mod corruption;
 pub mod data_loss;

@@ -14,7 +14,8 @@ use crate::front::accepting::Listeners;
 use crate::front::resources::Resources;
 use crate::front::worker_thread::{self, WorkerOptions};
 use crate::member::archive_thread::{self, ArchiveThread};
-use crate::member::background::{self, BackendThread};
+use crate::member::background::BackendThread;
+use crate::member::compaction;
 use crate::member::core::Core;
 use crate::member::housekeeping::Housekeeping;
 use crate::member::membership_changes;
@@ -103,10 +104,10 @@ impl Running {
     pub(super) fn start_compactions(&mut self, config: &Config) -> Result<(), StartError> {
         let (limit, pause) =
             (clamp(config.store.compaction_batch_limit).max(1), config.store.compaction_sleep_interval);
-        self.start_thread("compaction", move |core| background::run_compactions(core, limit, pause))?;
+        self.start_thread("compaction", move |core| compaction::run_compactions(core, limit, pause))?;
         match config.store.auto_compaction {
             AutoCompaction::Off => Ok(()),
-            mode => self.start_thread("auto-compaction", move |core| background::run_auto_compaction(core, mode)),
+            mode => self.start_thread("auto-compaction", move |core| compaction::run_auto_compaction(core, mode)),
         }
     }
 

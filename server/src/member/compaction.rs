@@ -1,0 +1,169 @@
+//! The threads of a member that compact: compaction in steps, and automatic compaction. Each ends when the member stops.
+//! Neither holds a lock of the member during a disk call.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
+use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
+use kvorum_store::{BackendError, CompactionStep};
+
+use crate::member::core::commit_schedule::AppliedWork;
+use crate::member::core::lifecycle::Lifecycle;
+use crate::member::core::{Core, Waiter};
+
+/// A compaction pauses while more operations than this wait for the backend.
+const COMPACTION_BACKLOG_OPERATIONS_MAX: usize = 20_000;
+
+/// Steps that leave no work for the backend take only a fraction of a millisecond, so this many of them share one
+/// pause.
+const QUICK_STEPS_PER_PAUSE: u32 = 4;
+
+/// A configured batch is split into this many steps, each with its share of the pause, because every step holds the
+/// store's lock.
+const STEPS_PER_BATCH: usize = 8;
+
+/// How long the compaction thread sleeps if it has no work.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+
+/// Runs scheduled compactions in steps, with pauses in which other threads can use the store.
+pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
+    let (batch_limit, pause) = (batch_limit.div_ceil(STEPS_PER_BATCH), pause / STEPS_PER_BATCH as u32);
+    loop {
+        core.backend.wait_for_compaction_work(IDLE_TIME);
+        if core.is_stopping() {
+            return;
+        }
+        #[cfg(test)]
+        core.panic_points.strike(crate::member::panic_points::PanicPoint::CompactionThread);
+        let scheduled = core.backend.compactions_scheduled();
+        let began = Instant::now();
+        let mut pauses = 0u32;
+        loop {
+            if let Err(error) = hash_for_compaction(core, batch_limit, pause) {
+                return core.fail(error.to_string());
+            }
+            if core.is_stopping() {
+                return;
+            }
+            let step_began = Instant::now();
+            let step = core.machine().writer().compaction_step(batch_limit);
+            if matches!(step, Ok(CompactionStep::Removed | CompactionStep::Finished)) {
+                let took = step_began.elapsed();
+                core.backend.note_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
+                core.metrics.compaction_pause_milliseconds.observe(took.as_secs_f64() * 1_000.0);
+                core.records
+                    .timeline
+                    .note_background(core.now_microseconds(), took, || "a compaction held the store".to_owned());
+            }
+            match step {
+                Ok(CompactionStep::Finished) => break,
+                Ok(CompactionStep::Quick) => {
+                    if !sleep_unless_stopped(&core.lifecycle, pause / QUICK_STEPS_PER_PAUSE) {
+                        return;
+                    }
+                    continue;
+                }
+                Ok(CompactionStep::Removed | CompactionStep::Blocked) => {}
+                Err(error) => return core.fail(error.to_string()),
+            }
+            loop {
+                if !sleep_unless_stopped(&core.lifecycle, pause) {
+                    return;
+                }
+                pauses += 1;
+                if core.machine().writer().pending_operations() <= COMPACTION_BACKLOG_OPERATIONS_MAX {
+                    break;
+                }
+                core.backend.request_commit();
+            }
+        }
+        // After two more commits, everything that was removed is durable.
+        if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
+            return;
+        }
+        if scheduled > core.backend.compactions_finished() {
+            core.backend.finish_compactions(scheduled);
+            let milliseconds = began.elapsed().as_secs_f64() * 1_000.0;
+            core.metrics.compaction_total_milliseconds.observe(milliseconds);
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
+            core.metrics.compaction_last.set(i64::try_from(now).unwrap_or(0));
+            tracing::info!(
+                compact_revision = core.reader.compact_revision(),
+                took_milliseconds = milliseconds,
+                pauses,
+                "finished scheduled compaction"
+            );
+        }
+    }
+}
+
+/// Computes the hash of the store that some compactions begin with. Holds no lock while it reads the backend, so pages
+/// that are not in memory delay no other thread.
+fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Result<(), BackendError> {
+    let job = core.machine().writer().take_hash_job();
+    let Some(mut job) = job else { return Ok(()) };
+    while job.step(batch_limit)? {
+        if !sleep_unless_stopped(&core.lifecycle, pause / QUICK_STEPS_PER_PAUSE) {
+            return Ok(());
+        }
+    }
+    core.machine().writer().finish_hash_job(&job);
+    Ok(())
+}
+
+/// Compacts automatically while this member leads, as `--auto-compaction-mode` and `--auto-compaction-retention`
+/// configure, until the member stops.
+pub fn run_auto_compaction(core: &Core, mode: AutoCompaction) {
+    let began = Instant::now();
+    let Some(mut compactor) = AutoCompactor::new(mode, core.reader.revision()) else { return };
+    while sleep_unless_stopped(&core.lifecycle, compactor.interval()) {
+        if core.leader() != core.config.member_id {
+            compactor.sample(core.reader.revision());
+        } else if let Some(target) = compactor.due(began.elapsed(), core.reader.revision())
+            && compact(core, target)
+        {
+            compactor.completed(began.elapsed(), target);
+        }
+    }
+}
+
+/// Proposes a compaction and waits for it. Returns true if the history is compacted, by this or by an earlier request.
+fn compact(core: &Core, revision: i64) -> bool {
+    tracing::info!(revision, "starting auto compaction");
+    let request = InternalRaftRequest {
+        compaction: Some(CompactionRequest { revision, physical: false }),
+        ..InternalRaftRequest::default()
+    };
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    core.propose_own(request, Waiter::Channel(sender));
+    match receiver.blocking_recv() {
+        Ok((Ok(_) | Err(EtcdError::Compacted), _)) => {
+            tracing::info!(revision, "completed auto compaction");
+            true
+        }
+        Ok((Err(error), _)) => {
+            tracing::warn!(revision, error = %error, "failed auto compaction");
+            false
+        }
+        Err(_) => false,
+    }
+}
+
+/// Returns false if the member stopped first.
+fn sleep_unless_stopped(lifecycle: &Lifecycle, time: Duration) -> bool {
+    let until = Instant::now() + time;
+    loop {
+        if lifecycle.is_stopping() {
+            return false;
+        }
+        let left = until.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return true;
+        }
+        std::thread::sleep(left.min(STOP_CHECK));
+    }
+}
+
+/// How often sleeping threads check whether the member is stopping.
+const STOP_CHECK: Duration = Duration::from_millis(100);
