@@ -212,7 +212,14 @@ impl Membership {
                 Some(member) if !member.is_learner => Err(EtcdError::MemberNotLearner),
                 Some(_) => Ok(()),
             },
-            MemberChange::Remove { .. } => known.map(drop).ok_or(EtcdError::MemberNotFound),
+            MemberChange::Remove { .. } => match known {
+                None => Err(EtcdError::MemberNotFound),
+                // etcd's raft panics instead, so no member ever continues after this change.
+                Some(member) if !member.is_learner && self.voters().count() == 1 => {
+                    Err(EtcdError::MemberNotEnoughStarted)
+                }
+                Some(_) => Ok(()),
+            },
             MemberChange::Update { peer_urls, .. } => {
                 known.ok_or(EtcdError::MemberNotFound)?;
                 self.check_peer_urls(peer_urls, Some(id))
@@ -280,6 +287,7 @@ mod tests {
         assert_eq!(change(add(2, "http://a", false)), Err(EtcdError::PeerURLExist));
         assert_eq!(change(add(2, "http://b", true)), Ok(()));
         assert_eq!(change(add(3, "http://c", true)), Err(EtcdError::TooManyLearners));
+        assert_eq!(change(MemberChange::Remove { id: 1 }), Err(EtcdError::MemberNotEnoughStarted));
         assert_eq!(change(MemberChange::Promote { id: 1 }), Err(EtcdError::MemberNotLearner));
         assert_eq!(change(MemberChange::Promote { id: 4 }), Err(EtcdError::MemberNotFound));
         assert_eq!(change(MemberChange::Promote { id: 2 }), Ok(()));
