@@ -9,6 +9,7 @@
 //! Opening a log verifies every checksum from the chosen snapshot on, repairs a torn tail as etcd does, and rejects any
 //! other damage, naming file and offset.
 
+mod entry_reader;
 mod error;
 mod open;
 mod purge;
@@ -19,10 +20,11 @@ mod scan;
 mod tests;
 mod write;
 
+pub use entry_reader::EntryReader;
 pub use error::{CorruptReason, WalOpenError};
 pub use kvorum_api::{HardState, LogEntry};
 pub use open::{Recovered, Repair, read_after, valid_snapshot_entries};
-pub use purge::purge;
+pub use purge::{bytes_from, purge, purge_before};
 pub use read::{first_index, read_entries};
 pub use record::{WalMetadata, WalSnapshot};
 pub use write::{Appended, Wal, WalOptions, WalStatistics};

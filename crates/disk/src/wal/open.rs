@@ -137,7 +137,7 @@ pub fn read_after(file_system: &dyn FileSystem, directory: &Path, index: u64) ->
 
 pub(super) struct NamedSegment {
     pub(super) path: PathBuf,
-    sequence: u64,
+    pub(super) sequence: u64,
     pub(super) first_index: u64,
 }
 

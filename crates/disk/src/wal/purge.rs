@@ -9,14 +9,23 @@ use crate::{DiskError, FileSystem, OpenMode};
 /// locks of the segments it needs, see [`Wal::release_to`](super::Wal::release_to). Zero keeps all, like etcd's
 /// `--max-wals`. Returns the removed files. Does not access the `Wal`, so it may run on any thread.
 pub fn purge(file_system: &dyn FileSystem, directory: &Path, segments_max: usize) -> Result<Vec<PathBuf>, DiskError> {
+    purge_before(file_system, directory, segments_max, u64::MAX)
+}
+
+/// Like [`purge`], but also keeps the segments with the entries from `index` on.
+pub fn purge_before(
+    file_system: &dyn FileSystem,
+    directory: &Path,
+    segments_max: usize,
+    index: u64,
+) -> Result<Vec<PathBuf>, DiskError> {
     let mut removed = Vec::new();
     if segments_max == 0 {
         return Ok(removed);
     }
-    let names = file_system.list(directory).map_err(DiskError::at("list", directory))?;
-    let segments: Vec<_> = names.iter().filter(|name| parse_segment_name(name).is_some()).collect();
-    for name in &segments[..segments.len().saturating_sub(segments_max)] {
-        let path = directory.join(name);
+    let (mut segments, unneeded) = segments_before(file_system, directory, index)?;
+    segments.truncate(unneeded.min(segments.len().saturating_sub(segments_max)));
+    for path in segments {
         let file = file_system.open(&path, OpenMode::ReadWrite).map_err(DiskError::at("open", &path))?;
         if !file.try_lock().map_err(DiskError::at("lock", &path))? {
             break;
@@ -28,4 +37,23 @@ pub fn purge(file_system: &dyn FileSystem, directory: &Path, segments_max: usize
         removed.push(path);
     }
     Ok(removed)
+}
+
+/// The size of the segments with the entries from `index` on.
+pub fn bytes_from(file_system: &dyn FileSystem, directory: &Path, index: u64) -> Result<u64, DiskError> {
+    let (segments, unneeded) = segments_before(file_system, directory, index)?;
+    let length = |path: &PathBuf| file_system.open(path, OpenMode::Read)?.length();
+    segments[unneeded..].iter().map(|path| length(path).map_err(DiskError::at("measure", path))).sum()
+}
+
+/// All segments, and how many of them come before the one with the entry `index`.
+fn segments_before(
+    file_system: &dyn FileSystem,
+    directory: &Path,
+    index: u64,
+) -> Result<(Vec<PathBuf>, usize), DiskError> {
+    let mut names = file_system.list(directory).map_err(DiskError::at("list", directory))?;
+    names.retain(|name| parse_segment_name(name).is_some());
+    let before = names.iter().rposition(|name| parse_segment_name(name).is_some_and(|(_, first)| first <= index));
+    Ok((names.iter().map(|name| directory.join(name)).collect(), before.unwrap_or(0)))
 }

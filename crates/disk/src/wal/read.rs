@@ -1,4 +1,4 @@
-//! Reads older entries from a log that is being written, for peers that lag behind. Takes no lock, verifies checksums,
+//! Reads older entries from a log that may be being written, without knowing their terms. Takes no lock, verifies checksums,
 //! and stops at the first record it cannot read, since the tail may be in the middle of a write.
 
 use std::path::Path;

@@ -47,6 +47,11 @@ impl<'a> Scanner<'a> {
         Self { bytes, offset: 0, chain, is_last_segment }
     }
 
+    /// Where the next record begins.
+    pub(super) fn offset(&self) -> usize {
+        self.offset
+    }
+
     /// Reads the next record. After any result other than a record, the same result is returned again.
     pub(super) fn step(&mut self) -> Step<'a> {
         let offset = self.offset;

@@ -768,3 +768,27 @@ fn a_new_log_removes_nothing_in_or_beside_its_folder() {
     assert!(kept.iter().all(|path| path.exists()));
     assert_eq!(valid_snapshot_entries(&RealFileSystem, &directory).unwrap(), [WalSnapshot::default()]);
 }
+
+/// The new versions of the entries 20 to 200 are several segments after the old ones, and one is longer than a piece.
+#[test]
+fn a_member_that_catches_up_gets_the_entries_that_overwrote_others() {
+    let disk = SimulatedFileSystem::new();
+    let mut wal = create(&disk, small_segments());
+    let term_of = |index| if index < 20 { 1 } else { 2 };
+    let content = |index| vec![index as u8; if index == 30 { 3 << 20 } else { 100 }];
+    for index in 1..=200 {
+        wal.append(&[entry(1, index, &content(index))], None).expect("room");
+    }
+    for index in 20..=210 {
+        wal.append(&[entry(2, index, &content(index))], None).expect("room");
+    }
+    let mut reader = EntryReader::default();
+    let mut read = Vec::new();
+    while read.len() < 205 {
+        let entries = reader.read(&disk, &directory(), read.len() as u64 + 1..206, 500, term_of).expect("readable");
+        assert!((1..=4).contains(&entries.len()), "{} after {}", entries.len(), read.len());
+        read.extend(entries);
+    }
+    assert!(read.into_iter().eq((1..206).map(|index| entry(term_of(index), index, &content(index)))));
+    assert_eq!(reader.read(&disk, &directory(), 211..300, 500, term_of).expect("readable"), []);
+}

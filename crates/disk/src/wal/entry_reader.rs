@@ -1,0 +1,112 @@
+//! Reads the log for members that catch up: in pieces, and from where the last read ended, so that a read costs what it
+//! returns. It takes no lock and verifies checksums.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use super::open::{decode_entry, segment_files, to_message};
+use super::record::{TYPE_CRC, TYPE_ENTRY};
+use super::scan::{Scanner, Step};
+use super::{LogEntry, WalOpenError};
+use crate::{DiskError, File, FileSystem, OpenMode};
+
+/// Bytes that are read at a time, unless a record is longer.
+const PIECE_BYTES: usize = 1024 * 1024;
+
+/// Ends of earlier reads that are remembered: one for each member that may be catching up.
+const POSITIONS_MAX: usize = 8;
+
+#[derive(Default)]
+pub struct EntryReader {
+    /// Where recent reads ended, each with the entry that comes next.
+    positions: VecDeque<(u64, Position)>,
+}
+
+/// The beginning of a record.
+#[derive(Clone, Copy)]
+struct Position {
+    sequence: u64,
+    offset: u64,
+    chain: u32,
+}
+
+impl EntryReader {
+    /// Reads consecutive entries of the range, up to about `bytes_max`, but at least one. Returns none if the log does not
+    /// contain the first. `term_of` tells the entries of the log from those that were overwritten.
+    pub fn read(
+        &mut self,
+        file_system: &dyn FileSystem,
+        directory: &Path,
+        range: std::ops::Range<u64>,
+        bytes_max: usize,
+        term_of: impl Fn(u64) -> u64,
+    ) -> Result<Vec<LogEntry>, WalOpenError> {
+        let segments = segment_files(file_system, directory)?;
+        let Some(first) = segments.iter().rposition(|segment| segment.first_index <= range.start) else {
+            return Ok(Vec::new());
+        };
+        let known = self.positions.iter().position(|(next, _)| *next == range.start);
+        let known = known.and_then(|known| self.positions.remove(known)).map(|(_, position)| position);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for segment in &segments[first..] {
+            let mut position = match known {
+                Some(known) if known.sequence > segment.sequence => continue,
+                Some(known) if known.sequence == segment.sequence => known,
+                _ => Position { sequence: segment.sequence, offset: 0, chain: 0 },
+            };
+            let file = match file_system.open(&segment.path, OpenMode::Read) {
+                Ok(file) => file,
+                // The segment was purged in the meantime.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => break,
+                Err(error) => return Err(DiskError::at("open", &segment.path)(error).into()),
+            };
+            let scanned = scan(&*file, &mut position, |data| {
+                let next = range.start + entries.len() as u64;
+                let stored = decode_entry(data).filter(|entry| entry.index == next && entry.term == term_of(next));
+                let Some(entry) = stored.and_then(|entry| LogEntry::from_message(to_message(&entry)).ok()) else {
+                    return false;
+                };
+                bytes += entry.data.len() + size_of::<LogEntry>();
+                entries.push(entry);
+                bytes >= bytes_max || next + 1 >= range.end
+            });
+            if scanned.map_err(DiskError::at("read", &segment.path))? {
+                self.positions.push_front((range.start + entries.len() as u64, position));
+                self.positions.truncate(POSITIONS_MAX);
+                break;
+            }
+        }
+        Ok(entries)
+    }
+}
+
+/// Passes the entries from `position` on to `is_last`, and advances it. Returns false if the readable records ended first.
+fn scan(file: &dyn File, position: &mut Position, mut is_last: impl FnMut(&[u8]) -> bool) -> std::io::Result<bool> {
+    let length = usize::try_from(file.length()?).unwrap_or(usize::MAX);
+    let mut piece = vec![0; PIECE_BYTES.min(length)];
+    loop {
+        let read = file.read_at(position.offset, &mut piece)?;
+        let began = position.offset;
+        let mut scanner = Scanner::new(&piece[..read], position.chain, false);
+        let end = loop {
+            let step = scanner.step();
+            let Step::Record { record, .. } = step else { break step };
+            if record.record_type == TYPE_CRC {
+                scanner.chain = record.crc;
+            }
+            position.offset = began + scanner.offset() as u64;
+            position.chain = scanner.chain;
+            if record.record_type == TYPE_ENTRY && is_last(record.data) {
+                return Ok(true);
+            }
+        };
+        if position.offset == began {
+            if read < piece.len() || matches!(end, Step::End { .. }) {
+                return Ok(false);
+            }
+            // The next record may be longer than the piece.
+            piece.resize(2 * piece.len(), 0);
+        }
+    }
+}
