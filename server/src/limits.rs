@@ -15,9 +15,6 @@ pub const RENEWAL_GROUPS_PER_THREAD: usize = 8_192;
 /// Requests with renewals on their way to the leader; further renewals wait, and share the next request.
 pub const RENEWAL_REQUESTS_MAX: usize = 16;
 
-/// Applied operations waiting for the backend; when there are more, requests are refused with "too many requests".
-pub const BACKEND_BACKLOG_OPERATIONS_MAX: usize = 1_000_000;
-
 /// Bytes of applied changes at which the backend commits, unless `--backend-batch-interval` is given. LMDB copies them
 /// into memory that it never frees.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 1024 * 1024;

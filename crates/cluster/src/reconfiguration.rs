@@ -13,9 +13,6 @@ use kvorum_base::urls::Url;
 /// A connection counts as healthy once it has been up for longer than this.
 pub const HEALTHY_MILLISECONDS_MIN: u64 = 5_000;
 
-/// The fraction of the leader's log that a learner must have to be promoted.
-const LEARNER_READY_MIN: f64 = 0.9;
-
 /// The connections of this member to the other members.
 pub struct Connections<F> {
     pub own_id: u64,
@@ -88,28 +85,13 @@ pub fn check_remove<F: Fn(u64) -> Option<u64>>(
     Ok(())
 }
 
-/// Checks a `MemberPromote` under `--strict-reconfig-check`, after [`check_learner_ready`]. The learner itself counts
-/// as started.
+/// Checks a `MemberPromote` under `--strict-reconfig-check`. The learner itself counts as started.
 pub fn check_promote(membership: &Membership) -> Result<(), EtcdError> {
     let (started, voters) = started(membership.voters());
     if started + 1 < majority(voters + 1) {
         return Err(EtcdError::MemberNotEnoughStarted);
     }
     Ok(())
-}
-
-/// Checks whether a learner has enough of the log to be promoted. Called for every `MemberPromote`, once this member
-/// has applied what is committed. `progress` is raft's view, as pairs of member id and last replicated index. Only the
-/// leader has it; any other member must forward the request to the leader (`NotLeader`).
-pub fn check_learner_ready(progress: Option<&[(u64, u64)]>, leader: u64, id: u64) -> Result<(), EtcdError> {
-    let progress = progress.ok_or(EtcdError::NotLeader)?;
-    let matched = |of: u64| progress.iter().find(|(member, _)| *member == of).map(|(_, matched)| *matched);
-    let learner = matched(id).ok_or(EtcdError::MemberNotFound)?;
-    let leader = matched(leader).unwrap_or(0);
-    #[allow(clippy::cast_precision_loss, reason = "a fraction of a log, as etcd computes it")]
-    let fraction = learner as f64 / leader as f64;
-    // If both logs are empty, this is NaN, which counts as ready.
-    if fraction < LEARNER_READY_MIN { Err(EtcdError::LearnerNotReady) } else { Ok(()) }
 }
 
 /// The member that a `MemberAdd` requests, with an id derived from its URLs and the time.

@@ -6,6 +6,7 @@ mod convert;
 mod fences;
 mod pending_changes;
 mod persistence;
+mod replication;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use kvorum_api::raftpb;
 use kvorum_base::random::Random;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
+use raft::{ProgressState, RawNode, StateRole};
 
 use self::confirmation::Rounds;
 pub use self::convert::decode_conf_change;
@@ -25,6 +26,8 @@ pub use self::fences::{DataLoss, Refusal};
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
+pub use self::replication::WantedEntries;
+use self::replication::{Flow, Transfers};
 pub use self::start::Start;
 use crate::limits::{
     APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX, LOG_WINDOW_ELECTION_TIMEOUTS,
@@ -70,6 +73,8 @@ pub struct PeerProgress {
     pub in_snapshot: bool,
     /// What it needs next is not in the leader's memory: older entries, or a snapshot.
     pub needs_leaders_disk: bool,
+    /// Besides, it is not the member that the leader waits for.
+    pub waits_for_leaders_disk: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +126,10 @@ pub struct Consensus {
     unpersisted_bytes: usize,
     pending_changes: PendingChanges,
     rounds: Rounds,
+    flows: BTreeMap<u64, Flow>,
+    transfers: BTreeMap<u64, Transfers>,
+    /// The leader's order to take over, and for how many more ticks it holds.
+    order: Option<(Message, usize)>,
     outbox: Vec<raftpb::Message>,
     withheld: Vec<String>,
     read_states: Vec<ReadState>,
@@ -157,6 +166,8 @@ impl Consensus {
             applied: parts.applied,
             max_size_per_msg: APPEND_MESSAGE_BYTES_MAX,
             max_inflight_msgs: APPEND_MESSAGES_INFLIGHT_MAX,
+            // No limit, but the crate counts these bytes only if there is one.
+            max_uncommitted_size: raft::NO_LIMIT / 2,
             check_quorum: true,
             pre_vote: config.pre_vote,
             // Batching adds entries to any empty append queued for the same peer, whatever its position in the log.
@@ -177,6 +188,9 @@ impl Consensus {
             unpersisted_bytes: 0,
             pending_changes: PendingChanges::default(),
             rounds: Rounds::default(),
+            flows: BTreeMap::new(),
+            transfers: BTreeMap::new(),
+            order: None,
             outbox: Vec::new(),
             withheld: Vec::new(),
             read_states: Vec::new(),
@@ -224,14 +238,11 @@ impl Consensus {
     /// and refuses types that its own enum lacks, but does not use the result. So it gets empty data to parse, and
     /// etcd's bytes are put back into the log and the messages afterwards.
     fn step_proposal(&mut self, mut message: Message) -> bool {
-        let is_change = |entry: &Entry| entry.get_entry_type() == EntryType::EntryConfChange;
         if self.role() != Role::Leader || !message.entries.iter().any(is_change) {
             return self.raw.step(message).is_ok();
         }
         // Raft drops a change while an earlier one may be pending, which a new leader assumes of all unapplied entries.
-        let is_pending =
-            !self.pending_changes.is_empty() || self.raw.raft.raft_log.unstable.entries.iter().any(is_change);
-        if !is_pending && self.has_committed_in_term() {
+        if !self.has_pending_change() && self.has_committed_in_term() {
             self.raw.raft.pending_conf_index = 0;
         }
         let first = self.last_index() + 1;
@@ -266,21 +277,27 @@ impl Consensus {
     /// The message is invalid, or proves that data was lost. It is dropped and changes nothing.
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
         let kind = fences::check_incoming(&message, &self.raw)?;
-        // From a correct peer these are only outdated, and raft tolerates lost messages.
-        if self.must_ignore_now(kind) || self.unpersisted.len() > UNPERSISTED_BATCHES_MAX {
-            return Ok(());
-        }
         let message = to_raft_message(message, kind);
-        if self.takes_back_confirmed(&message) {
+        if kind == MessageType::MsgTimeoutNow && message.term == self.term() {
+            self.order = Some((message.clone(), self.election_ticks));
+        }
+        // From a correct peer these are only outdated, and raft tolerates lost messages.
+        if self.must_ignore_now(kind)
+            || self.unpersisted.len() > UNPERSISTED_BATCHES_MAX
+            || self.takes_back_confirmed(&message)
+        {
             return Ok(());
         }
-        if kind == MessageType::MsgHeartbeatResponse {
-            self.handle_heartbeat_response(&message);
-        }
+        let answers_this_leader = self.role() == Role::Leader && message.term == self.term();
         // Raft's own refusals (a stale term, an unknown peer) are normal and not reported.
         match kind {
             MessageType::MsgPropose => drop(self.step_proposal(message)),
             MessageType::MsgAppend => self.step_append(message),
+            MessageType::MsgAppendResponse if answers_this_leader => self.step_append_response(message),
+            MessageType::MsgHeartbeatResponse if answers_this_leader => {
+                self.handle_heartbeat_response(&message);
+                self.follow_heartbeat_response(message.from);
+            }
             MessageType::MsgReadIndex if self.role() == Role::Leader => {
                 self.handle_read_request(message.from, message.entries[0].data.clone());
             }
@@ -332,14 +349,8 @@ impl Consensus {
         }
     }
 
-    /// The peer has installed the snapshot that was sent to it, or the transfer failed.
-    pub fn report_snapshot(&mut self, member_id: u64, arrived: bool) {
-        let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        self.raw.report_snapshot(member_id, status);
-    }
-
-    /// Asks the leader to transfer leadership to `member_id`, which happens once that member has the whole log, or
-    /// never.
+    /// Asks the leader to transfer leadership to `member_id`, which happens once that member has the whole log. The
+    /// attempt ends after an election timeout.
     pub fn transfer_leader(&mut self, member_id: u64) {
         self.raw.transfer_leader(member_id);
     }
@@ -349,6 +360,8 @@ impl Consensus {
         let peers = self.raw.raft.prs().iter().filter(|_| self.role() == Role::Leader);
         let replicated = peers.map(|(_, progress)| progress.matched).min().unwrap_or(u64::MAX);
         self.raw.mut_store().age(LOG_WINDOW_ELECTION_TIMEOUTS * self.election_ticks, replicated);
+        self.tick_replication();
+        self.repeat_order();
         if self.must_not_campaign_yet() {
             return;
         }
@@ -356,6 +369,21 @@ impl Consensus {
             self.begin_round();
         }
         self.raw.tick();
+        self.follow_term_and_role();
+    }
+
+    /// A member ignores the order to take over until it has applied all committed changes of the membership, such as its
+    /// own promotion. So the leader repeats the order, and the member does: the other may be etcd, which does neither.
+    fn repeat_order(&mut self) {
+        let transferee = self.transferee();
+        if self.raw.raft.prs().get(transferee).is_some_and(|peer| peer.matched == self.last_index()) {
+            self.raw.raft.send_timeout_now(transferee);
+        }
+        let Some((order, ticks)) = self.order.take() else { return };
+        if !self.must_ignore_now(order.msg_type) {
+            drop(self.raw.step(order.clone()));
+        }
+        self.order = (ticks > 1).then_some((order, ticks - 1));
         self.follow_term_and_role();
     }
 
@@ -441,20 +469,6 @@ impl Consensus {
         self.raw.mut_store().set_entries_max(entries_max);
     }
 
-    /// The range of entries that a slow peer needs and that are no longer in memory: first index, and end (exclusive).
-    pub fn wanted_entries(&self) -> Option<(u64, u64)> {
-        self.raw.store().wanted()
-    }
-
-    /// Supplies the entries that were read for [`Self::wanted_entries`], from `low` on. An empty slice says that the
-    /// write-ahead log no longer holds them.
-    pub fn provide_entries(&mut self, low: u64, entries: &[LogEntry]) {
-        let entries = entries.iter().map(to_raft_entry).collect();
-        for context in self.raw.mut_store().provide(low, entries) {
-            self.raw.on_entries_fetched(context);
-        }
-    }
-
     /// Applies a configuration change to raft and returns the resulting configuration. `None`, for a change that the
     /// membership refused, changes nothing; nor does UpdateNode, which raft does not know.
     pub fn apply_conf_change(&mut self, change: Option<&raftpb::ConfChange>) -> Result<raftpb::ConfState, String> {
@@ -495,6 +509,7 @@ impl Consensus {
         }
         let own = self.raw.raft.id;
         let learners = self.raw.raft.prs().conf().learners();
+        let first_in_memory = self.raw.store().first_in_memory();
         let mut all: Vec<PeerProgress> = self
             .raw
             .raft
@@ -509,7 +524,9 @@ impl Consensus {
                 is_recently_active: *id == own || progress.recent_active,
                 answered_round: self.rounds.answered_by(*id),
                 in_snapshot: progress.state == ProgressState::Snapshot,
-                needs_leaders_disk: progress.next_idx < self.raw.store().first_in_memory(),
+                needs_leaders_disk: progress.next_idx < first_in_memory,
+                waits_for_leaders_disk: progress.state == ProgressState::Snapshot
+                    || (progress.next_idx < first_in_memory && !progress.is_paused()),
             })
             .collect();
         all.sort_unstable_by_key(|progress| progress.member_id);
@@ -558,6 +575,26 @@ impl Consensus {
         self.raw.raft.commit_to_current_term()
     }
 
+    /// Whether the log holds a configuration change that is not applied yet.
+    pub fn has_pending_change(&self) -> bool {
+        self.has_change_after(0)
+    }
+
+    pub fn has_uncommitted_change(&self) -> bool {
+        self.has_change_after(self.commit_index())
+    }
+
+    fn has_change_after(&self, index: u64) -> bool {
+        let mut appended = self.raw.raft.raft_log.unstable.entries.iter();
+        self.pending_changes.first_after(index).is_some()
+            || appended.any(|entry| entry.index > index && is_change(entry))
+    }
+
+    /// Bytes of the entries that this leader has appended and that a majority has not stored yet.
+    pub fn uncommitted_bytes(&self) -> usize {
+        if self.role() == Role::Leader { self.raw.raft.uncommitted_size() } else { 0 }
+    }
+
     /// Whether the log holds a removal of this member that is not applied yet.
     pub fn is_removal_pending(&self) -> bool {
         self.pending_changes.removal_of(self.id()).is_some()
@@ -597,12 +634,14 @@ impl Consensus {
     }
 
     /// Raft picks a random election timeout whenever its term or role changes. This replaces it with one from our seed.
-    /// Rounds of heartbeats count only for the term in which they were sent.
+    /// Rounds of heartbeats, appends and orders count only for the term in which they were sent.
     fn follow_term_and_role(&mut self) {
         let reset = (self.raw.raft.term, self.raw.raft.state);
         if reset != self.last_reset {
             self.last_reset = reset;
             self.rounds = Rounds::default();
+            self.flows.clear();
+            self.order = None;
             self.draw_election_timeout();
         } else if self.raw.raft.randomized_election_timeout() != self.election_timeout_ticks {
             self.raw.raft.set_randomized_election_timeout(self.election_timeout_ticks);
@@ -614,6 +653,10 @@ impl Consensus {
         self.election_timeout_ticks = self.election_ticks + usize::try_from(spread).expect("less than election_ticks");
         self.raw.raft.set_randomized_election_timeout(self.election_timeout_ticks);
     }
+}
+
+fn is_change(entry: &Entry) -> bool {
+    entry.get_entry_type() == EntryType::EntryConfChange
 }
 
 impl fences::LogView for RawNode<LogWindow> {

@@ -18,8 +18,8 @@ pub mod restart;
 
 pub use consensus::{
     Consensus, ConsensusConfig, DataLoss, HardState, LogEntry, PeerProgress, Persist, ReadIndex, ReadState, Refusal,
-    Role, SnapshotPosition, Start,
+    Role, SnapshotPosition, Start, WantedEntries,
 };
 pub use lease_timers::LeaseTimers;
 pub use request_ids::RequestIds;
-pub use restart::{RecoveredLog, Restart, restart};
+pub use restart::{RecoveredLog, restart};

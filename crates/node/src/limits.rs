@@ -1,6 +1,7 @@
 //! Every bound of this crate, with what happens when it is reached.
 
-/// Entries kept in memory by default. Beyond it the oldest applied ones are dropped from the window.
+/// Entries kept in memory by default. Beyond it the oldest applied ones are dropped from the window, unless a member is
+/// catching up.
 pub const LOG_WINDOW_ENTRIES_MAX: usize = 5_000;
 
 /// Bytes of entries kept in memory. Beyond it the oldest applied ones are dropped from the window.
@@ -16,6 +17,15 @@ pub const APPEND_MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 /// Append messages in flight to one peer, as in etcd.
 pub const APPEND_MESSAGES_INFLIGHT_MAX: usize = 512;
 
+/// Bytes of entries in flight to one peer. Further entries are sent as it confirms these.
+pub const APPEND_BYTES_INFLIGHT_MAX: usize = 32 * 1024 * 1024;
+
+/// Election timeouts for which the log is kept for a member that was catching up and has fallen silent.
+pub const LAGGING_ELECTION_TIMEOUTS_MAX: usize = 60;
+
+/// The pause after a failed transfer of the database begins at one tick, and doubles up to this many election timeouts.
+pub const TRANSFER_PAUSE_ELECTION_TIMEOUTS_MAX: usize = 16;
+
 /// Bytes of committed entries handed to apply in one step.
 pub const APPLY_STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
@@ -24,9 +34,6 @@ pub const LEASE_EXPIRIES_PER_CHECK_MAX: usize = 500;
 
 /// Checkpoints in one proposal, as in etcd; the rest goes into the next one.
 pub const LEASE_CHECKPOINTS_PER_PROPOSAL_MAX: usize = 1_000;
-
-/// Pending requests of raft for entries that must be read from the write-ahead log. Beyond it a peer gets a snapshot.
-pub const LOG_FETCHES_WAITING_MAX: usize = 64;
 
 /// Bytes of entries read from the write-ahead log at a time for a slow peer.
 pub const LOG_FETCH_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -1,13 +1,12 @@
 //! Raft's view of the log. The newest entries are in memory, bounded in number, bytes and age. When a slow peer needs older
 //! ones, the caller reads them from the write-ahead log and supplies them with [`LogWindow::provide`].
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::limits::{LOG_FETCHES_WAITING_MAX, LOG_WINDOW_BYTES_MAX, LOG_WINDOW_ENTRIES_MAX};
+use crate::limits::{LOG_WINDOW_BYTES_MAX, LOG_WINDOW_ENTRIES_MAX};
 
 pub(crate) struct LogWindow {
     initial: RaftState,
@@ -26,15 +25,10 @@ pub(crate) struct LogWindow {
     applied_earlier: u64,
     ticks: usize,
     conf_state: ConfState,
-    older: RefCell<OlderEntries>,
-}
-
-/// Entries before the window: raft's pending requests for them, and what was read.
-#[derive(Default)]
-struct OlderEntries {
-    wanted: Vec<(u64, GetEntriesContext)>,
-    /// The entries that were supplied last.
-    provided: Vec<Entry>,
+    /// Runs of consecutive entries that were read from the write-ahead log, about one for each member that lags.
+    older: Vec<Vec<Entry>>,
+    /// A member is catching up, and must be able to reach the window.
+    has_lagging: bool,
 }
 
 impl LogWindow {
@@ -51,7 +45,8 @@ impl LogWindow {
             applied_earlier: before.0,
             ticks: 0,
             conf_state,
-            older: RefCell::default(),
+            older: Vec::new(),
+            has_lagging: false,
         };
         window.append(&entries);
         window
@@ -83,7 +78,7 @@ impl LogWindow {
     pub(crate) fn trim(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);
         self.drop_while(applied, |window| {
-            window.entries.len() > window.entries_max || window.bytes > LOG_WINDOW_BYTES_MAX
+            (window.entries.len() > window.entries_max && !window.has_lagging) || window.bytes > LOG_WINDOW_BYTES_MAX
         });
     }
 
@@ -143,56 +138,52 @@ impl LogWindow {
         self.terms = vec![snapshot];
         self.applied = snapshot.0;
         self.conf_state = conf_state;
-        self.older.get_mut().provided.clear();
+        self.older.clear();
     }
 
     pub(crate) fn first_in_memory(&self) -> u64 {
         self.before.0 + 1
     }
 
-    /// The range of older entries that raft waits for, if any: from the lowest requested index up to the window.
-    pub(crate) fn wanted(&self) -> Option<(u64, u64)> {
-        let low = self.older.borrow().wanted.iter().map(|(low, _)| *low).min()?;
-        Some((low, self.before.0 + 1))
+    pub(crate) fn first_available(&self) -> u64 {
+        self.first_available
     }
 
-    /// Supplies the entries that were read for [`Self::wanted`]; none if the write-ahead log no longer holds them. The
-    /// returned contexts must be passed back to raft.
-    pub(crate) fn provide(&mut self, low: u64, entries: Vec<Entry>) -> Vec<GetEntriesContext> {
+    pub(crate) fn terms(&self) -> &[(u64, u64)] {
+        &self.terms
+    }
+
+    /// Whether the entry is only in the write-ahead log.
+    pub(crate) fn must_read(&self, index: u64) -> bool {
+        (self.first_available..self.first_in_memory()).contains(&index) && self.older_from(index).is_none()
+    }
+
+    /// Supplies entries that were read from `low` on; none if the write-ahead log no longer holds them.
+    pub(crate) fn provide(&mut self, low: u64, entries: Vec<Entry>) {
         let known: Vec<Entry> =
             entries.into_iter().take_while(|entry| self.term_of(entry.index) == Some(entry.term)).collect();
-        if known.is_empty() {
-            self.release_before((low + 1).max(self.first_available));
-        }
-        let older = self.older.get_mut();
-        older.provided = known;
-        let waiting = std::mem::take(&mut older.wanted);
-        waiting.into_iter().map(|(_, context)| context).collect()
+        // Its reader has come to the end of the run before.
+        self.older.retain(|run| run.last().is_some_and(|last| last.index + 1 != low));
+        if known.is_empty() { self.release_before(low + 1) } else { self.older.push(known) }
     }
 
-    fn older_entries(
-        &self,
-        low: u64,
-        high: u64,
-        max_size: u64,
-        context: GetEntriesContext,
-    ) -> raft::Result<Vec<Entry>> {
-        if low < self.first_available {
-            return Err(StorageError::Compacted.into());
+    /// `next` has the next entry of each member that is catching up. Drops the older entries that none of them is at.
+    pub(crate) fn keep_for_lagging(&mut self, next: &[u64]) {
+        self.has_lagging = !next.is_empty();
+        self.older.retain(|run| next.iter().any(|index| run_from(run, *index).is_some()));
+    }
+
+    fn older_from(&self, index: u64) -> Option<&[Entry]> {
+        self.older.iter().find_map(|run| run_from(run, index))
+    }
+
+    fn older_entries(&self, low: u64, high: u64, max_size: u64, can_wait: bool) -> raft::Result<Vec<Entry>> {
+        match self.older_from(low) {
+            _ if low < self.first_available => Err(StorageError::Compacted.into()),
+            Some(run) => Ok(clone_up_to(run.iter().take_while(|entry| entry.index < high), max_size)),
+            None if can_wait => Err(StorageError::LogTemporarilyUnavailable.into()),
+            None => Err(StorageError::Compacted.into()),
         }
-        let mut older = self.older.borrow_mut();
-        if let Some(first) = older.provided.first().map(|entry| entry.index)
-            && low >= first
-            && low < first + older.provided.len() as u64
-        {
-            let skip = usize::try_from(low - first).expect("inside the vector");
-            return Ok(clone_up_to(older.provided[skip..].iter().take_while(|entry| entry.index < high), max_size));
-        }
-        if !context.can_async() || older.wanted.len() >= LOG_FETCHES_WAITING_MAX {
-            return Err(StorageError::Compacted.into());
-        }
-        older.wanted.push((low, context));
-        Err(StorageError::LogTemporarilyUnavailable.into())
     }
 
     fn term_of(&self, index: u64) -> Option<u64> {
@@ -210,6 +201,12 @@ impl LogWindow {
     fn position(&self, index: u64) -> usize {
         usize::try_from(index - self.before.0 - 1).expect("the window fits into memory")
     }
+}
+
+/// The part of a run that begins with the entry `index`.
+fn run_from(run: &[Entry], index: u64) -> Option<&[Entry]> {
+    let skipped = usize::try_from(index.checked_sub(run.first()?.index)?).ok()?;
+    run.get(skipped..).filter(|rest| !rest.is_empty())
 }
 
 fn entry_bytes(entry: &Entry) -> usize {
@@ -244,7 +241,7 @@ impl Storage for LogWindow {
     ) -> raft::Result<Vec<Entry>> {
         let max_size = max_size.into().unwrap_or(u64::MAX);
         if low <= self.before.0 {
-            return self.older_entries(low, high, max_size, context);
+            return self.older_entries(low, high, max_size, context.can_async());
         }
         assert!(high <= self.last() + 1, "raft asks only for what it appended");
         Ok(clone_up_to(self.entries.range(self.position(low)..self.position(high)), max_size))
@@ -321,17 +318,18 @@ mod tests {
     }
 
     #[test]
-    fn older_entries_are_requested_once_and_served_once_supplied() {
+    fn older_entries_are_unavailable_until_they_are_supplied() {
         let mut window = empty();
         let all: Vec<Entry> = (1..=LOG_WINDOW_ENTRIES_MAX as u64 + 100).map(|index| entry(index, 3)).collect();
         window.append(&all);
         window.trim(u64::MAX);
-        let requested = window.entries(5, 200, None, GetEntriesContext::empty(true));
-        assert_eq!(requested, Err(StorageError::LogTemporarilyUnavailable.into()));
-        assert_eq!(window.wanted(), Some((5, 101)));
-        let contexts = window.provide(5, all[4..80].to_vec());
-        assert_eq!(contexts.len(), 1);
-        assert_eq!(window.wanted(), None);
+        for _ in 0..1_000 {
+            let requested = window.entries(5, 200, None, GetEntriesContext::empty(true));
+            assert_eq!(requested, Err(StorageError::LogTemporarilyUnavailable.into()));
+        }
+        assert_eq!([5, 100, 101].map(|index| window.must_read(index)), [true, true, false]);
+        window.provide(5, all[4..80].to_vec());
+        assert_eq!([4, 5, 80, 81].map(|index| window.must_read(index)), [true, false, false, true]);
         let served = window.entries(5, 200, None, GetEntriesContext::empty(true)).expect("supplied above");
         assert_eq!((served[0].index, served.len()), (5, 76));
         // The log has another term at this index, so this entry was overwritten and must not be served.

@@ -4,10 +4,12 @@
 use kvorum_api::raftpb;
 use kvorum_store::Restored;
 
+use crate::bootstrap::{BOOTSTRAP_TERM, BootstrapMember};
 use crate::conf_state;
 use crate::consensus::{HardState, LogEntry, SnapshotPosition, Start};
 
-/// What was read from the write-ahead log.
+/// What was read from the write-ahead log; the default is a log that was just created.
+#[derive(Default)]
 pub struct RecoveredLog {
     pub hard_state: HardState,
     /// Index and term of the snapshot that the log was opened at; zeros without one.
@@ -16,15 +18,6 @@ pub struct RecoveredLog {
     pub conf_state: raftpb::ConfState,
     /// The entries after the snapshot.
     pub entries: Vec<raftpb::Entry>,
-}
-
-/// How a member with existing data starts.
-pub enum Restart {
-    From(Start),
-    /// The first start did not finish, so the member must bootstrap again. The bootstrap entries and the hard state
-    /// that commits them are written as one batch before anything else, and this batch is incomplete on disk. So
-    /// nothing was ever acknowledged, and what is left of the batch is to be overwritten.
-    BootstrapAgain,
 }
 
 impl RecoveredLog {
@@ -80,15 +73,28 @@ impl RecoveredLog {
 }
 
 /// Decides how a member with this log and backend starts. The error text says what does not match.
-pub fn restart(mut log: RecoveredLog, restored: &Restored) -> Result<Restart, String> {
+///
+/// `founders` returns the members of the new cluster that this one is configured to found, or none if it joins. It is
+/// asked only if the log holds no more than a part of the bootstrap. That is written as one batch before anything else, so
+/// nothing was acknowledged, and the part is overwritten. Every other start keeps the term and the vote, also that of a
+/// member that has joined and has no entry yet.
+pub fn restart(
+    mut log: RecoveredLog,
+    restored: &Restored,
+    founders: impl FnOnce() -> Result<Vec<BootstrapMember>, String>,
+) -> Result<Start, String> {
     log.match_backend(restored)?;
-    let RecoveredLog { hard_state, snapshot, conf_state, entries } = log;
+    let RecoveredLog { hard_state, snapshot, conf_state, mut entries } = log;
     let applied = restored.consistent_index;
-    if applied == 0 && snapshot.0 == 0 && hard_state.commit == 0 {
-        return Ok(Restart::BootstrapAgain);
+    if applied == 0 && snapshot.0 == 0 && hard_state.commit == 0 && hard_state.term <= BOOTSTRAP_TERM {
+        let members = founders()?;
+        if !members.is_empty() {
+            return Ok(Start::Bootstrap { members });
+        }
+        entries.clear();
     }
     let entries = entries.into_iter().map(LogEntry::from_message).collect::<Result<_, _>>()?;
-    Ok(Restart::From(Start::Restart { hard_state, conf_state, snapshot, entries, applied }))
+    Ok(Start::Restart { hard_state, conf_state, snapshot, entries, applied })
 }
 
 #[cfg(test)]
@@ -117,6 +123,22 @@ mod tests {
         }
     }
 
+    fn founder() -> Result<Vec<BootstrapMember>, String> {
+        Ok(vec![BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: Vec::new() }])
+    }
+
+    #[test]
+    fn a_member_without_entries_keeps_its_vote_whatever_its_flags_say() {
+        let voted = HardState { term: 5, vote: 2, commit: 0 };
+        for founders in [founder(), Ok(Vec::new())] {
+            let log = RecoveredLog { hard_state: voted, ..RecoveredLog::default() };
+            let start = restart(log, &Restored::default(), || founders);
+            assert!(matches!(start, Ok(Start::Restart { hard_state, .. }) if hard_state == voted));
+        }
+        let interrupted = RecoveredLog { entries: vec![entry(1, 1)], ..RecoveredLog::default() };
+        assert!(matches!(restart(interrupted, &Restored::default(), founder), Ok(Start::Bootstrap { .. })));
+    }
+
     #[test]
     fn a_received_backend_resets_the_log() {
         let mut behind = log(vec![entry(1, 1), entry(2, 1)]);
@@ -124,7 +146,7 @@ mod tests {
             behind.reset_to_backend(&restored(9, 3)).expect("a valid configuration").expect("the log ends before");
         assert_eq!((position.index, position.term, position.conf_state.voters), (9, 3, vec![1, 2]));
         assert_eq!(hard_state, HardState { term: 3, vote: 1, commit: 9 });
-        assert!(matches!(restart(behind, &restored(9, 3)), Ok(Restart::From(_))));
+        assert!(matches!(restart(behind, &restored(9, 3), founder), Ok(Start::Restart { .. })));
 
         let mut conflicting = log(vec![entry(1, 1), entry(2, 1), entry(3, 2)]);
         assert!(
@@ -133,13 +155,13 @@ mod tests {
         );
         let mut known = log(vec![entry(1, 1), entry(2, 1), entry(3, 2)]);
         assert_eq!(known.reset_to_backend(&restored(3, 2)).expect("a valid configuration"), None);
-        assert!(restart(log(vec![entry(1, 1)]), &restored(9, 3)).is_err(), "the log ends before the backend");
+        assert!(restart(log(vec![entry(1, 1)]), &restored(9, 3), founder).is_err(), "the log ends before the backend");
     }
 
     #[test]
     fn entries_older_than_the_snapshot_are_dropped() {
         let stale = RecoveredLog { snapshot: (9, 3), ..log(vec![entry(10, 2), entry(11, 2)]) };
-        let Ok(Restart::From(Start::Restart { entries, .. })) = restart(stale, &restored(9, 3)) else {
+        let Ok(Start::Restart { entries, .. }) = restart(stale, &restored(9, 3), founder) else {
             panic!("the log matches the backend")
         };
         assert!(entries.is_empty());

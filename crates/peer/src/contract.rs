@@ -37,6 +37,11 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// this. The file now belongs to the member.
     fn receive_snapshot(&self, message: raftpb::Message, database: PathBuf) -> Answer<Result<(), String>>;
 
+    /// Whether an earlier database is still being imported. Another is then refused before its contents are received.
+    fn is_importing(&self) -> bool {
+        false
+    }
+
     /// How long it took to receive and save a database, and how much of that to make the file durable. For the metrics.
     fn database_saved(&self, took: Duration, synced_in: Duration);
 

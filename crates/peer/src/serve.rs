@@ -253,6 +253,9 @@ async fn receive_database(shared: &Arc<Shared>, body: &mut Incoming) -> Result<(
     // etcd checks this after it has received the file. Checking first prevents a message that will be refused from
     // filling the disk.
     shared.check(&message).map_err(|refusal| Box::new(forbidden(&refusal)))?;
+    if shared.events.is_importing() {
+        return Err(Box::new(failure(StatusCode::SERVICE_UNAVAILABLE, "another database snapshot is being applied")));
+    }
     let index = metadata.index();
     tracing::info!(
         local_member_id = local.as_str(),

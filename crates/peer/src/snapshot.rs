@@ -24,9 +24,10 @@ use kvorum_base::urls::Url;
 /// How long the receiver's socket may accept no data: its disk may be busy.
 const SEND_STALL: Duration = Duration::from_secs(60);
 
-/// How long the receiver may take from the last byte to its response: it makes the file durable and applies it in this
-/// time.
+/// How long the receiver may take from the last byte to its response, in which it makes the file durable and applies it:
+/// this long, and a second more for each [`IMPORT_BYTES_PER_SECOND_MIN`].
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
+const IMPORT_BYTES_PER_SECOND_MIN: u64 = 4 * 1024 * 1024;
 
 /// How long the sender may pause in the middle of a database.
 const RECEIVE_STALL: Duration = Duration::from_secs(60);
@@ -66,6 +67,7 @@ pub(crate) async fn post(
     encode_message(message, &mut head);
     let (sender, pieces) = mpsc::channel(PEER_SNAPSHOT_PIECES_MAX);
     let missing = head.len() as u64 + database.length;
+    let answer_timeout = ANSWER_TIMEOUT + Duration::from_secs(database.length / IMPORT_BYTES_PER_SECOND_MIN);
     let body = OutgoingDatabase { head: Some(head.freeze()), pieces, missing };
     let mut request = request(Method::POST, url, "/raft/snapshot", body)?;
     shared.identity.add_identity(request.headers_mut());
@@ -84,7 +86,7 @@ pub(crate) async fn post(
         _ = &mut all_sent => {}
     }
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the receiver did not answer");
-    tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(late)?
+    tokio::time::timeout(answer_timeout, answer).await.map_err(late)?
 }
 
 /// Reads the database in pieces, on a blocking thread. Stops early if the receiver of the pieces is gone.

@@ -23,6 +23,8 @@ use kvorum_disk::{DiskError, FileSystem};
 use kvorum_node::{HardState, Persist, RecoveredLog, SnapshotPosition};
 use kvorum_store::{Backend, BackendError, CommitBatch, Position, Reader, Restored};
 
+use crate::limits::LAGGING_LOG_BYTES_MIN;
+
 /// A write that raft waits for.
 #[derive(Debug)]
 #[must_use = "raft waits until it is durable"]
@@ -88,6 +90,9 @@ impl Append {
 
     pub fn append(self, log: &mut Wal) -> Result<Appended, DiskError> {
         let Self(Persist { number, snapshot, entries, hard_state }) = self;
+        // While this write waited, the log may have recorded a snapshot, which counts only if the commit index covers it.
+        let recorded = log.hard_state().commit.min(log.last_index());
+        let hard_state = hard_state.map(|state| HardState { commit: state.commit.max(recorded), ..state });
         // The log would not sync for a commit index alone, but raft writes one only if it must be durable.
         let must_sync = log.append(&entries, hard_state.as_ref())?.must_sync || entries.is_empty();
         Ok(Appended { number, must_sync, has_installed: snapshot.is_some() })
@@ -112,11 +117,6 @@ impl Appended {
             must_sync: before.must_sync || self.must_sync,
             has_installed: before.has_installed || self.has_installed,
         }
-    }
-
-    /// Whether the next step waits for the disk.
-    pub fn must_sync(&self) -> bool {
-        self.must_sync
     }
 
     pub fn sync(self, log: &mut Wal) -> Result<Synced, DiskError> {
@@ -238,6 +238,23 @@ pub struct FileRetention {
     pub snapshots: usize,
 }
 
+/// What decides how much of the log is kept for members that catch up.
+#[derive(Clone, Copy, Debug)]
+pub struct Lagging {
+    /// From [`Consensus::first_entry_needed`](kvorum_node::Consensus::first_entry_needed).
+    pub first_entry: u64,
+    pub database_bytes: u64,
+    /// On the log's disk.
+    pub free_bytes: u64,
+}
+
+impl Lagging {
+    fn allows(self, log_bytes: u64) -> bool {
+        log_bytes <= self.database_bytes.saturating_mul(2).max(LAGGING_LOG_BYTES_MIN)
+            && log_bytes <= self.free_bytes.saturating_add(log_bytes) / 4
+    }
+}
+
 /// The result of a purge.
 #[derive(Debug)]
 pub struct Purged {
@@ -260,9 +277,16 @@ impl Purge {
         log_directory: &Path,
         snapshots: &SnapDirectory,
         kept: FileRetention,
+        lagging: Option<Lagging>,
     ) -> Purged {
         let mut purged = Purged { removed: Vec::new(), failures: Vec::new(), first_index: None };
-        for result in [wal::purge(file_system, log_directory, kept.segments), snapshots.purge(kept.snapshots)] {
+        let first_needed = lagging.map_or(Ok(u64::MAX), |lagging| {
+            let bytes = wal::bytes_from(file_system, log_directory, lagging.first_entry)?;
+            Ok(if lagging.allows(bytes) { lagging.first_entry } else { u64::MAX })
+        });
+        let segments =
+            first_needed.and_then(|first| wal::purge_before(file_system, log_directory, kept.segments, first));
+        for result in [segments, snapshots.purge(kept.snapshots)] {
             match result {
                 Ok(mut removed) => purged.removed.append(&mut removed),
                 Err(error) => purged.failures.push(error),
@@ -300,4 +324,17 @@ pub fn record_received(
     let written = wal.save_snapshot(&record).and_then(|_| wal.append(&[], Some(&hard_state))).and_then(|_| wal.sync());
     written.map_err(|error| format!("write-ahead log: {error}"))?;
     Ok(Some(position))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Lagging;
+
+    #[test]
+    fn the_kept_log_is_at_most_twice_the_database_or_one_gib() {
+        for (database_bytes, longest) in [(0, 1 << 30), (3 << 30, 6 << 30)] {
+            let lagging = Lagging { first_entry: 1, database_bytes, free_bytes: u64::MAX };
+            assert_eq!([longest, longest + 1].map(|bytes| lagging.allows(bytes)), [true, false]);
+        }
+    }
 }

@@ -10,11 +10,12 @@
 //! In reading order: [`raft`], [`machine`], [`shared`] between them; [`durable`], the order in which log, store and snapshot
 //! files are written; [`requests`] encodes what goes into the log, and [`proposals`] owns it until it is answered; `reads`
 //! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`]; [`stalls`] notices what makes
-//! no progress; [`auto_compaction`] decides when history is compacted.
+//! no progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when history is compacted.
 
 pub mod auto_compaction;
 pub mod durable;
 mod forwarded;
+mod handover;
 pub mod leader_call;
 mod leases;
 pub mod limits;
@@ -54,9 +55,11 @@ pub struct ReplicaConfig {
     pub prioritizes_revocations: bool,
     /// Whether a renewal need not wait until all committed entries are applied.
     pub fast_lease_keep_alive: bool,
-    /// Proposals are refused while more entries than this wait for the disk, or more bytes.
+    /// Proposals are refused while more entries than this wait for the disk or for a majority, or more bytes.
     pub unsynced_entries_max: usize,
     pub unsynced_bytes_max: usize,
+    /// See [`limits::DATABASE_BACKLOG_BYTES_MAX`].
+    pub database_backlog_bytes_max: usize,
 }
 
 impl ReplicaConfig {
@@ -69,6 +72,7 @@ impl ReplicaConfig {
             fast_lease_keep_alive: true,
             unsynced_entries_max: limits::UNSYNCED_ENTRIES_MAX,
             unsynced_bytes_max: limits::UNSYNCED_BYTES_MAX,
+            database_backlog_bytes_max: limits::DATABASE_BACKLOG_BYTES_MAX,
         }
     }
 }

@@ -10,6 +10,21 @@ pub const COMMIT_APPLY_GAP_PRIORITY_MAX: u64 = 2 * COMMIT_APPLY_GAP_MAX;
 /// drops appends with entries, as if they were lost; the leader sends them again until there is room.
 pub const UNAPPLIED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
+/// Bytes of applied changes that may wait for the next commit of the database. Beyond it proposals wait, and a follower
+/// takes further entries later. The host must begin a commit before that.
+pub const DATABASE_BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The log that is kept for members that catch up may be twice as large as the database, and in any case this large;
+/// but it takes at most a quarter of the free disk. Beyond that such a member gets another copy of the database.
+pub const LAGGING_LOG_BYTES_MIN: u64 = 1024 * 1024 * 1024;
+
+/// Election timeouts after a handover during which the next one needs a stall of a request timeout.
+pub const HANDOVER_CAUTION_ELECTION_TIMEOUTS: u64 = 60;
+
+/// Changes of the membership that wait for their turn; more are refused with "too many requests", or dropped if another
+/// member forwarded them.
+pub const CHANGES_WAITING_MAX: usize = 64;
+
 /// Forwarded messages that are kept while leadership changes; more are dropped. etcd drops all of them.
 pub const FORWARDED_MESSAGES_MAX: usize = 1_000;
 
@@ -25,7 +40,7 @@ pub const ENTRIES_APPLIED_ALONG_MAX: usize = 1_000;
 /// Stack of the thread for transactions nested deeper than this member's clients may send. etcd accepts 4,999 levels.
 pub const DEEP_TXN_STACK_BYTES: usize = 64 * 1024 * 1024;
 
-/// Entries that wait for the disk, by default; when there are more, requests are refused with "too many requests".
+/// Entries that wait for the disk or for a majority, by default; when there are more, requests are refused with "too many requests".
 pub const UNSYNCED_ENTRIES_MAX: usize = 100_000;
 
 /// The same in bytes, with the requests that wait for a leader. Beyond it entries from peers are dropped too, as if they were lost.

@@ -13,10 +13,12 @@ use crate::requests::RequestMap;
 pub enum NotExecuted {
     /// Too much waits for the disk, the store or a leader.
     Overloaded,
-    /// It cannot wait for a leader: it changes the membership, or this member stops.
+    /// It cannot wait for a leader, because this member stops.
     NoLeader,
     /// It waited for a leader until its deadline, or until its client left.
     Expired,
+    /// A change of the membership cannot be made.
+    Refused(EtcdError),
 }
 
 /// Why a proposal that may still be applied gets no outcome.
@@ -32,6 +34,7 @@ impl From<NotExecuted> for EtcdError {
             NotExecuted::Overloaded => Self::RequestTooManyRequests,
             NotExecuted::NoLeader => Self::NoLeader,
             NotExecuted::Expired => Self::DeadlineExceeded,
+            NotExecuted::Refused(error) => error,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The half that never waits for the store: it runs consensus, admits proposals, and confirms reads and renewals.
 //! Everything comes in through [`Raft::step`], everything leaves as values.
 
+mod changes;
 mod proposing;
+mod transfers;
 
 use std::sync::Arc;
 
@@ -9,8 +11,11 @@ use kvorum_api::{EtcdError, raftpb};
 use kvorum_node::{Consensus, DataLoss, Persist, ReadIndex, Refusal, RequestIds, Role};
 use kvorum_store::{Caller, auth};
 
+use self::changes::Change;
 use self::proposing::Admission;
+use self::transfers::Transfer;
 use crate::durable::{Append, Synced, Write};
+use crate::handover::Handover;
 use crate::leases::LeaseKeeper;
 use crate::limits::UNSYNCED_BYTES_MAX;
 use crate::proposals::{InDoubt, NotExecuted};
@@ -28,6 +33,7 @@ pub struct RaftOutput<W> {
     pub in_doubt: Vec<(W, InDoubt)>,
     pub renewals: Vec<(W, Renewed)>,
     pub reads: Vec<(W, Confirmed)>,
+    pub transfers: Vec<(W, Result<(), EtcdError>)>,
     /// Messages to peers. They may be sent at once, in this order.
     pub messages: Vec<raftpb::Message>,
     /// Snapshots that peers need. The caller adds the contents and their position.
@@ -55,6 +61,7 @@ impl<W> Default for RaftOutput<W> {
             in_doubt: Vec::new(),
             renewals: Vec::new(),
             reads: Vec::new(),
+            transfers: Vec::new(),
             messages: Vec::new(),
             snapshots: Vec::new(),
             machine_has_work: false,
@@ -72,16 +79,22 @@ pub struct Raft<W> {
     consensus: Consensus,
     ids: Arc<RequestIds>,
     admission: Admission<W>,
+    changes: Vec<Change<W>>,
+    transfers: Vec<Transfer<W>>,
     /// `None` unless this member leads.
     leases: Option<LeaseKeeper<W>>,
     stalls: Stalls,
+    handover: Handover,
     reads: Reads<W>,
     writes: Vec<Write>,
     /// Work that was not handed to the machine yet.
     work: Vec<Work>,
+    /// The time of the current step.
+    now: u64,
     leader: u64,
     /// The term in which this member is the leader.
     leading_term: Option<u64>,
+    ticks_as_leader: u64,
     /// The index of the last snapshot that replaced the log. Decisions up to it are obsolete.
     restored_index: u64,
     /// The machine's backlog is full.
@@ -98,13 +111,18 @@ impl<W> Raft<W> {
             consensus,
             ids,
             admission: Admission::default(),
+            changes: Vec::new(),
+            transfers: Vec::new(),
             leases: None,
             stalls: Stalls::default(),
+            handover: Handover::default(),
             reads,
             writes: Vec::new(),
             work: Vec::new(),
+            now: 0,
             leader: 0,
             leading_term: None,
+            ticks_as_leader: 0,
             restored_index: 0,
             is_machine_full: false,
             is_stopped: false,
@@ -121,6 +139,7 @@ impl<W> Raft<W> {
         output: &mut RaftOutput<W>,
         act: impl FnOnce(&mut Self, &mut RaftOutput<W>),
     ) -> Result<(), String> {
+        self.now = now;
         self.handle_apply_feedback(shared, output)?;
         act(self, output);
         loop {
@@ -137,7 +156,8 @@ impl<W> Raft<W> {
                 break;
             }
         }
-        for message in self.consensus.take_messages() {
+        for mut message in self.consensus.take_messages() {
+            self.handover.mark_order(&mut message);
             let is_snapshot = message.r#type() == raftpb::MessageType::MsgSnap;
             if is_snapshot { output.snapshots.push(message) } else { output.messages.push(message) }
         }
@@ -158,6 +178,8 @@ impl<W> Raft<W> {
     fn run_round(&mut self, now: u64, shared: &Shared<W>, output: &mut RaftOutput<W>) -> bool {
         self.track_leader(now, output);
         self.propose_kept(now, output);
+        self.propose_changes(now, output);
+        self.advance_transfers(now, output);
         if self.consensus.leader() != 0 && self.reads.needs_round() {
             self.reads.begin();
             self.request_read_index();
@@ -223,12 +245,32 @@ impl<W> Raft<W> {
     /// Handles a message from a peer.
     pub fn handle_message(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
         let is_log_full = self.consensus.unpersisted_bytes() > UNSYNCED_BYTES_MAX;
+        // To a full follower, entries are as good as lost. It does not say so either, or they would be sent again.
+        let needs_room = || !message.entries.is_empty() || message.index() > self.consensus.last_index();
         match message.r#type() {
             raftpb::MessageType::MsgProp if is_log_full => {}
             raftpb::MessageType::MsgProp => self.handle_proposal(message, output),
-            raftpb::MessageType::MsgApp if (is_log_full || self.is_machine_full) && !message.entries.is_empty() => {}
+            raftpb::MessageType::MsgApp if (is_log_full || self.is_store_behind()) && needs_room() => {}
+            raftpb::MessageType::MsgTimeoutNow => {
+                self.handover.note_order(self.now, &message);
+                self.pass_to_consensus(message, output);
+            }
             _ => self.pass_to_consensus(message, output),
         }
+    }
+
+    /// Handles the message of a received database, unless the member needs that database. Then the message is returned,
+    /// for [`Self::handle_message`] once the database is ready to be installed.
+    pub fn offer_database(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) -> Option<raftpb::Message> {
+        if self.consensus.needs_database(&message) {
+            return Some(message);
+        }
+        self.handle_message(message, output);
+        None
+    }
+
+    fn is_store_behind(&self) -> bool {
+        self.is_machine_full || self.stalls.is_database_full
     }
 
     fn pass_to_consensus(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
@@ -272,6 +314,7 @@ impl<W> Raft<W> {
         let leading_term = (self.consensus.role() == Role::Leader).then(|| self.consensus.term());
         if self.leading_term != leading_term {
             self.leading_term = leading_term;
+            self.ticks_as_leader = 0;
             if let Some(leases) = &mut self.leases {
                 leases.fail(EtcdError::NoLeader, &mut output.renewals);
             }
@@ -313,21 +356,26 @@ impl<W> Raft<W> {
         self.discard_expired(now, output);
         output.in_doubt.extend(shared.waiters().take_expired(now).map(|waiter| (waiter, InDoubt::TimedOut)));
         let can_propose = self.can_propose();
-        let awaited = self.leases.as_ref().and_then(LeaseKeeper::awaited_index);
-        self.stalls.observe(now, &self.consensus, can_propose, awaited, &self.config);
+        self.ticks_as_leader += 1;
+        self.stalls.observe(now, &self.consensus, can_propose, &self.config);
+        output.handed_over = self.handover.handle_tick(now, &self.stalls, &mut self.consensus, &self.config);
         let Some(leases) = self.leases.as_mut().filter(|_| led) else { return };
         leases.handle_tick(now, &self.consensus, &mut output.renewals);
-        if can_propose {
+        if can_propose && output.handed_over.is_none() {
             let root = root.map_or(Caller::NOBODY, |revision| Caller { user: auth::ROOT, revision });
             output.expired_leases +=
                 leases.propose_due(now, &mut self.consensus, &self.ids, &mut shared.leases(), root);
-            output.handed_over = self.stalls.hand_over(&mut self.consensus, &self.config);
         }
     }
 
     /// Before a tick: the number of the database's commit that is running, if one is.
     pub fn note_database_commit(&mut self, number: Option<u64>) {
         self.stalls.database_commit = number;
+    }
+
+    /// Before a step: the bytes of applied changes that wait for the next commit of the database.
+    pub fn note_database_backlog(&mut self, bytes: usize) {
+        self.stalls.is_database_full = bytes > self.config.database_backlog_bytes_max;
     }
 
     /// Why this member has not been able to take writes for a while, as of the last tick.
@@ -357,7 +405,7 @@ impl<W> Raft<W> {
         &self.consensus
     }
 
-    /// For calls that go straight to raft: transport reports, leadership transfers, entries read from the log.
+    /// For calls that go straight to raft: transport reports, entries read from the log.
     pub fn consensus_mut(&mut self) -> &mut Consensus {
         &mut self.consensus
     }
@@ -375,6 +423,7 @@ impl<W> Raft<W> {
 
     fn answer_all(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) {
         self.close(output);
+        self.advance_transfers(self.now, output);
         output.in_doubt.extend(shared.waiters().take_expired(u64::MAX).map(|waiter| (waiter, InDoubt::Stopped)));
         self.reads.take_expired(u64::MAX, |waiter| output.reads.push((waiter, Err(EtcdError::Stopped))));
         if let Some(leases) = &mut self.leases {

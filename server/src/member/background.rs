@@ -10,7 +10,7 @@ use kvorum_api::ETCD_VERSION;
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::{FileSystem, LmdbBackend};
-use kvorum_replica::durable::{self, Committed, FileRetention};
+use kvorum_replica::durable::{self, Committed, FileRetention, Lagging};
 use kvorum_store::{Backend, Membership, membership_v2_json};
 
 use super::folder_lock::FolderLock;
@@ -111,12 +111,16 @@ impl BackendThread {
         let is_forced = self.core.backend.take_snapshot_forced();
         // Members change under the same lock, so these are the members at the committed position.
         let operations;
+        let has_ended_backlog;
         let (commit, members) = {
             let mut machine = self.core.machine();
-            self.core.backend.begin_commit();
+            has_ended_backlog = self.core.backend.begin_commit();
             operations = machine.writer().pending_operations();
             (machine.take_commit(), self.core.reader.members())
         };
+        if has_ended_backlog {
+            core.with_raft(|_, _, _| {});
+        }
         if let Some(audit) = &core.audit {
             audit.save();
         }
@@ -164,7 +168,13 @@ impl BackendThread {
         self.core.metrics.snapshot_fsync_seconds.observe_duration(began.elapsed());
         let purge = record.record(&mut self.core.log()).map_err(|error| format!("write-ahead log: {error}"))?;
         tracing::info!(snapshot_index = index, "saved snapshot");
-        let purged = purge.purge(&*policy.file_system, &policy.wal_directory, &policy.directory, policy.kept);
+        let needed = self.core.raft().consensus().first_entry_needed();
+        let lagging = needed.map(|first_entry| Lagging {
+            first_entry,
+            database_bytes: self.backend.size_in_use_bytes(),
+            free_bytes: kvorum_disk::file::available_bytes(&policy.wal_directory).unwrap_or(0),
+        });
+        let purged = purge.purge(&*policy.file_system, &policy.wal_directory, &policy.directory, policy.kept, lagging);
         self.snapshots.newest = index;
         self.plan_snapshot();
         for path in purged.removed {

@@ -64,7 +64,7 @@ use lifecycle::Lifecycle;
 use raft_status::RaftStatus;
 use turns::Turns;
 
-/// Where the result of a proposal, a linearizable read or a renewal is sent.
+/// Where the result of a proposal, a linearizable read, a renewal or a transfer of leadership is sent.
 #[derive(Debug)]
 pub enum Waiter {
     /// A unary call of a connection thread.
@@ -82,6 +82,7 @@ pub enum Waiter {
         batch: usize,
     },
     Renewals(oneshot::Sender<Renewed>),
+    Transfer(oneshot::Sender<Result<(), EtcdError>>),
     /// Nobody waits: the member itself made the proposal.
     Nobody,
 }
@@ -379,10 +380,7 @@ impl Core {
 
     /// The error for new proposals, if they must be refused now.
     pub fn refusal(&self) -> Option<EtcdError> {
-        if self.is_stopping() {
-            return Some(EtcdError::Stopped);
-        }
-        self.backend.is_overloaded().then_some(EtcdError::RequestTooManyRequests)
+        self.is_stopping().then_some(EtcdError::Stopped)
     }
 
     /// Like [`Self::refusal`], for a client's request to change keys, leases or users.
@@ -392,9 +390,7 @@ impl Core {
 
     /// Why this member cannot take writes, although it may have a leader and serve reads.
     pub fn stuck(&self) -> Option<String> {
-        let overloaded = || "commits of the database are too far behind; check its disk".to_owned();
-        let stuck = self.raft().stuck();
-        stuck.map(|stuck| stuck.to_string()).or_else(|| self.backend.is_overloaded().then(overloaded))
+        self.raft().stuck().map(|stuck| stuck.to_string())
     }
 
     /// Whether `cost` more bytes fit below the quota, judging by the bytes in use. A request without cost always fits,

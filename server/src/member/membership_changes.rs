@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum_api::{EtcdError, raftpb};
-use kvorum_node::Role;
 use kvorum_store::{Member, Reader, Version};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -23,6 +22,7 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = i64::try_from(since.as_secs()).unwrap_or(i64::MAX);
     let member = reconfiguration::new_member(peer_urls, learner, now)?;
+    catch_up(core).await;
     if core.config.strict_reconfig_check {
         reconfiguration::check_add(&core.reader.members(), learner, &connections(core)).inspect_err(|error| {
             tracing::warn!(error = %error.text(), member = %member, "rejecting member add request");
@@ -33,6 +33,7 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
 }
 
 pub async fn remove(core: &Core, id: u64) -> Result<Vec<Member>, EtcdError> {
+    catch_up(core).await;
     if core.config.strict_reconfig_check {
         let members = core.reader.members();
         reconfiguration::check_remove(&members, id, &connections(core)).inspect_err(|error| {
@@ -44,12 +45,14 @@ pub async fn remove(core: &Core, id: u64) -> Result<Vec<Member>, EtcdError> {
 }
 
 pub async fn update(core: &Core, id: u64, peer_urls: &[String]) -> Result<Vec<Member>, EtcdError> {
+    catch_up(core).await;
     configure(core, reconfiguration::update_change(id, peer_urls)).await
 }
 
 /// Makes a learner a voting member. Only the leader knows whether the learner is ready, so every other member asks the
 /// leader and forwards the caller's token.
 pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>) -> Result<Vec<Member>, EtcdError> {
+    catch_up(core).await;
     let is_learner = || core.reader.members().members.get(&id).map(|member| member.is_learner);
     let was_voter = is_learner() == Some(false);
     let mut attempts = 0;
@@ -82,21 +85,20 @@ pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>)
 
 /// Like [`promote`], but never asks another member: fails with "not leader" on a follower.
 pub async fn promote_here(core: &Core, id: u64) -> Result<Vec<Member>, EtcdError> {
-    let progress = || -> Option<Vec<(u64, u64)>> {
-        let raft = core.raft();
-        let consensus = raft.consensus();
-        let pairs = || consensus.progress().iter().map(|peer| (peer.member_id, peer.matched)).collect();
-        (consensus.role() == Role::Leader).then(pairs)
-    };
-    // Another member may have applied and acknowledged the learner's addition before the leader applies it.
-    if progress().is_some_and(|peers| peers.iter().all(|(peer, _)| *peer != id)) {
-        core.linearize().await?;
+    if core.leader() != core.config.member_id {
+        return Err(EtcdError::NotLeader);
     }
-    reconfiguration::check_learner_ready(progress().as_deref(), core.config.member_id, id)?;
+    catch_up(core).await;
     if core.config.strict_reconfig_check {
         reconfiguration::check_promote(&core.reader.members())?;
     }
     configure(core, reconfiguration::promote_change(id)).await
+}
+
+/// Another member may have acknowledged a change that this one has not applied. The next change must be checked against
+/// it, and must not be sent to a leader that it has removed. Without a quorum, the checks say what is wrong.
+async fn catch_up(core: &Core) {
+    drop(tokio::time::timeout(CATCH_UP_TIME_MAX, core.linearize()).await);
 }
 
 fn connections(core: &Core) -> Connections<impl Fn(u64) -> Option<u64>> {
@@ -127,28 +129,21 @@ pub async fn move_leader(core: &Core, target: u64) -> Result<(), EtcdError> {
     if core.leader() != core.config.member_id {
         return Err(EtcdError::NotLeader);
     }
-    let is_voter = || core.reader.members().members.get(&target).is_some_and(|member| !member.is_learner);
-    // Another member may have applied and acknowledged a promotion before the leader applies it.
-    if !(is_voter() || (core.linearize().await.is_ok() && is_voter())) {
-        return Err(EtcdError::BadLeaderTransferee);
-    }
-    let membership = core.reader.members();
-    let mut seen = core.status.watch_leader();
     let began = Instant::now();
-    let (from, to) = (to_hex(core.config.member_id), to_hex(target));
-    let member = membership.describe(target);
+    let from = to_hex(core.config.member_id);
+    let to = to_hex(target);
+    let member = core.reader.members().describe(target);
     tracing::info!(current_leader_member_id = %from, transferee_member_id = %to, member = member.as_str(), "leadership transfer starting");
-    core.with_raft(|raft, _, _| raft.consensus_mut().transfer_leader(target));
-    let deadline = began + core.config.request_timeout;
-    while core.leader() != target {
-        // Raft aborts a transfer by itself after an election timeout.
-        if tokio::time::timeout_at(deadline, seen.changed()).await.is_err() {
-            return Err(EtcdError::TimeoutLeaderTransfer);
-        }
-    }
+    begin_transfer(core, Some(target)).await.unwrap_or(Err(EtcdError::Stopped))?;
     let took_milliseconds = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     tracing::info!(old_leader_member_id = %from, new_leader_member_id = %to, member, took_milliseconds, "leadership transfer finished");
     Ok(())
+}
+
+fn begin_transfer(core: &Core, target: Option<u64>) -> oneshot::Receiver<Result<(), EtcdError>> {
+    let (sender, receiver) = oneshot::channel();
+    core.with_raft(|raft, now, output| raft.move_leader(now, target, Waiter::Transfer(sender), output));
+    receiver
 }
 
 /// Checks whether the cluster may be downgraded to a version, and starts the downgrade if `begin`. Returns the cluster
@@ -183,23 +178,21 @@ fn cluster_version(reader: &Reader) -> Result<Version, EtcdError> {
     version.ok_or(EtcdError::ClusterVersionUnavailable)
 }
 
-/// During shutdown, transfers leadership to the voter that has been connected longest, so that the cluster needs no
-/// election.
+/// During shutdown, transfers leadership to a voter that has caught up, so that the cluster waits for no election timeout.
 pub fn transfer_leadership_before_stop(core: &Arc<Core>) {
     let own = core.config.member_id;
     if core.leader() != own || core.lifecycle.failure().is_some() {
         return;
     }
     let membership = core.reader.members();
-    let voters = membership.voters().filter(|member| member.id != own);
-    let connected = voters.filter_map(|member| Some((core.peer_up_milliseconds(member.id)?, member.id)));
-    let Some((_, target)) = connected.max() else { return };
-    let member = membership.describe(target);
-    tracing::info!(transferee_member_id = %to_hex(target), member, "leadership transfer starting");
-    core.with_raft(|raft, _, _| raft.consensus_mut().transfer_leader(target));
+    if !membership.voters().any(|member| member.id != own && core.peer_up_milliseconds(member.id).is_some()) {
+        return;
+    }
+    tracing::info!(current_leader_member_id = %to_hex(own), "leadership transfer starting");
+    let mut transfer = begin_transfer(core, None);
     let deadline = std::time::Instant::now() + LEADER_TRANSFER_TIME_MAX.min(core.config.election_timeout);
     // Requests that were forwarded to this member wait here until the election is over.
-    while [own, 0].contains(&core.leader()) && std::time::Instant::now() < deadline {
+    while transfer.try_recv() == Err(oneshot::error::TryRecvError::Empty) && std::time::Instant::now() < deadline {
         std::thread::sleep(SHUTDOWN_CHECK);
     }
     // Other members keep forwarding requests to this one until they learn about the new leader. It passes them on.
@@ -223,6 +216,9 @@ pub fn wait_for_replies(core: &Arc<Core>) {
     // Raft may have taken more proposals in between.
     wait();
 }
+
+/// Longest time that a change of the membership waits until this member has applied the earlier ones.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Longest time that a shutdown waits for replies: on a busy machine they take a while.
 const REPLIES_TIME_MAX: Duration = Duration::from_secs(5);

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use kvorum_api::raftpb::{self, Message};
 use kvorum_disk::Wal;
+use kvorum_node::WantedEntries;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::durable::{Append, Install};
 use parking_lot::Mutex;
@@ -19,8 +20,8 @@ pub trait Peers: Send + Sync {
     /// needs it.
     fn send_snapshot(&self, message: raftpb::Message);
 
-    /// Reads entries that are no longer in memory, from index `low` up to but not including `high`, for a slow peer.
-    fn fetch_entries(&self, low: u64, high: u64);
+    /// Reads entries that are no longer in memory, for a member that catches up.
+    fn fetch_entries(&self, wanted: WantedEntries);
 
     /// Replaces store and log with a database from the leader. The caller holds the log's lock and no other.
     fn install_snapshot(&self, log: &mut Wal, install: Install) -> Result<Append, String>;

@@ -10,9 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::{EtcdError, raftpb};
-use kvorum_disk::{FileSystem, Wal, wal};
+use kvorum_disk::wal::EntryReader;
+use kvorum_disk::{FileSystem, Wal};
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
-use kvorum_node::{DataLoss, LogEntry};
+use kvorum_node::{DataLoss, WantedEntries};
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Member, ReadError, check_untrusted};
 use kvorum_telemetry::activity::failures;
@@ -49,6 +50,7 @@ pub struct PeerBridge {
     /// Peers that the transport has been given, with their URLs.
     known_peers: Mutex<BTreeMap<u64, Vec<String>>>,
     fetching: AtomicBool,
+    log_reader: Mutex<EntryReader>,
     removed: AtomicBool,
     snapshots: Snapshots,
     hashes: HashTurns,
@@ -71,6 +73,7 @@ impl PeerBridge {
             member_directory,
             known_peers: Mutex::default(),
             fetching: AtomicBool::new(false),
+            log_reader: Mutex::default(),
             removed: AtomicBool::new(false),
             snapshots,
             hashes: HashTurns::default(),
@@ -192,22 +195,30 @@ impl PeerBridge {
 
     /// Reads log entries for a slow peer, for one request at a time. Raft asks again for entries that are still
     /// missing.
-    fn fetch(&self, core: &Core, low: u64, high: u64) {
-        let read = wal::read_entries(&*self.file_system, &self.wal_directory, low, high, LOG_FETCH_BYTES_MAX);
-        let read = read.map_err(|error| error.to_string());
-        let entries = read.and_then(|entries| entries.into_iter().map(LogEntry::from_message).collect());
-        let entries: Vec<LogEntry> = entries.unwrap_or_else(|error| {
+    fn fetch(&self, core: &Core, wanted: &WantedEntries) {
+        let WantedEntries { low, high, .. } = *wanted;
+        let term_of = |index| wanted.term_of(index);
+        let read = self.log_reader.lock().read(
+            &*self.file_system,
+            &self.wal_directory,
+            low..high,
+            LOG_FETCH_BYTES_MAX,
+            term_of,
+        );
+        let entries = read.unwrap_or_else(|error| {
             tracing::warn!(
-                error,
+                error = %error,
                 low,
                 high,
                 "cannot read older entries of the write-ahead log for a member that lags behind"
             );
             Vec::new()
         });
-        // Raft may request the next entries as soon as it gets these.
-        self.fetching.store(false, Ordering::Release);
-        core.with_raft(|raft, _, _| raft.consensus_mut().provide_entries(low, &entries));
+        core.with_raft(|raft, _, _| {
+            raft.consensus_mut().provide_entries(low, &entries);
+            // This step may already ask for the next entries.
+            self.fetching.store(false, Ordering::Release);
+        });
     }
 }
 
@@ -237,12 +248,12 @@ impl Peers for PeerBridge {
         }
     }
 
-    fn fetch_entries(&self, low: u64, high: u64) {
+    fn fetch_entries(&self, wanted: WantedEntries) {
         let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) else { return };
         if self.fetching.swap(true, Ordering::AcqRel) {
             return;
         }
-        let body = move || bridge.fetch(&core, low, high);
+        let body = move || bridge.fetch(&core, &wanted);
         if std::thread::Builder::new().name("log-reader".to_owned()).spawn(body).is_err() {
             self.fetching.store(false, Ordering::Release);
         }
@@ -300,6 +311,10 @@ impl PeerEvents for PeerBridge {
             drop(std::thread::Builder::new().name("snapshot-receiver".to_owned()).spawn(body));
         }
         Box::pin(async { receiver.await.unwrap_or_else(|_| Err("this member is stopping".to_owned())) })
+    }
+
+    fn is_importing(&self) -> bool {
+        self.snapshots.receiving.load(Ordering::Acquire)
     }
 
     fn is_removed(&self, member_id: u64) -> bool {

@@ -135,9 +135,10 @@ fn stall(core: &Core) -> Stall {
         _ if core.backend.commit_time().is_some_and(|time| time >= core.config.request_timeout / 2) => {
             Stall::DatabaseStalled
         }
+        Some(Stuck::Database) => Stall::DatabaseStalled,
         Some(Stuck::Apply) => Stall::ApplyStalled,
         Some(Stuck::Commit) => Stall::ReplicationStalled,
-        Some(Stuck::Proposals | Stuck::Database) | None => Stall::NotStalled,
+        Some(Stuck::Proposals) | None => Stall::NotStalled,
     }
 }
 

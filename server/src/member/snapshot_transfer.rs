@@ -103,13 +103,16 @@ impl Snapshots {
     fn import_alone(&self, core: &Core, message: raftpb::Message, file: &Path) -> Result<(), String> {
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let index = metadata.and_then(|metadata| metadata.index).unwrap_or(0);
-        if index <= core.reader.applied_index() {
-            // The data was applied already, just before a stop, and the leader did not get the reply. Raft replies now;
-            // otherwise the leader would keep sending whole databases until it has a newer snapshot.
-            tracing::info!(snapshot_index = index, "ignored a database snapshot: this member has its data already");
-            core.with_raft(|raft, _, output| raft.handle_message(message, output));
+        // If the leader did not get the reply to an earlier one, raft replies now. It also tells a former leader of its end.
+        let mut needed = None;
+        core.with_raft(|raft, _, output| needed = raft.offer_database(message, output));
+        let Some(message) = needed else {
+            tracing::info!(
+                snapshot_index = index,
+                "ignored a database snapshot: this member has its data already, or a newer leader"
+            );
             return Ok(());
-        }
+        };
         let database = BoltFile::open(&*self.file_system, file).map_err(|error| error.to_string())?;
         let prepared = self.backend.prepare(&database).map_err(|error| error.to_string())?;
         let config = core.machine().writer().config().clone();

@@ -14,7 +14,7 @@ use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::wal::{Recovered, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{DiskError, FileSystem, RealFileSystem, ReopenError, Reopened, create_durable_directories};
 use kvorum_node::bootstrap::BootstrapMember;
-use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Restart, Start};
+use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
 use kvorum_replica::{Machine, Raft, ReplicaConfig, Shared};
 use kvorum_store::{Backend, BackendError, Restored, StoreConfig, Version};
@@ -429,10 +429,8 @@ impl Log {
                     config.effective_wal_dir().display()
                 )));
             }
-            let start = match self.bootstrap_members.is_empty() {
-                true => Start::empty(),
-                false => Start::Bootstrap { members: self.bootstrap_members },
-            };
+            let founders = || Ok(self.bootstrap_members);
+            let start = kvorum_node::restart(RecoveredLog::default(), restored, founders).map_err(StartError)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
         };
         let mut log = RecoveredLog {
@@ -451,10 +449,9 @@ impl Log {
         if config.cluster.force_new_cluster {
             log = self.force(log, restored)?;
         }
-        match kvorum_node::restart(log, restored).map_err(StartError)? {
-            Restart::From(start) => Ok(StartedLog { metadata: self.metadata, wal: self.wal, start }),
-            Restart::BootstrapAgain => self.bootstrap_again(config),
-        }
+        let founders = || self.founders_again(config).map_err(|error| error.0);
+        let start = kvorum_node::restart(log, restored, founders).map_err(StartError)?;
+        Ok(StartedLog { metadata: self.metadata, wal: self.wal, start })
     }
 
     /// Implements `--force-new-cluster`: all entries of the log are kept and count as committed, followed by changes
@@ -480,9 +477,9 @@ impl Log {
         Ok(RecoveredLog { hard_state, snapshot, conf_state, entries })
     }
 
-    /// Repeats the bootstrap after an interrupted first start, see [`Restart::BootstrapAgain`]. If the flags name other
-    /// members than the log does, this member was joining a cluster and has not heard from the others yet.
-    fn bootstrap_again(self, config: &Config) -> Result<StartedLog, StartError> {
+    /// The members of the new cluster, after an interrupted first start. None if the flags name other members than the
+    /// log does: then this member was joining a cluster and has not heard from the others yet.
+    fn founders_again(&self, config: &Config) -> Result<Vec<BootstrapMember>, StartError> {
         let configured = match config.cluster.initial_cluster_state {
             ClusterState::New => bootstrap::configured_members(&find_cluster(config)?, &SystemResolver).ok(),
             ClusterState::Existing => None,
@@ -491,12 +488,10 @@ impl Log {
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         let is_new_cluster =
             ids.contains(&self.metadata.node_id) && kvorum_base::ids::cluster_id(&ids) == self.metadata.cluster_id;
-        let start = if is_new_cluster {
-            tracing::warn!("the first start was interrupted; initializing the member again");
-            Start::Bootstrap { members: members.into_iter().map(bootstrap_member).collect() }
-        } else {
-            Start::empty()
-        };
-        Ok(StartedLog { metadata: self.metadata, wal: self.wal, start })
+        if !is_new_cluster {
+            return Ok(Vec::new());
+        }
+        tracing::warn!("the first start was interrupted; initializing the member again");
+        Ok(members.into_iter().map(bootstrap_member).collect())
     }
 }

@@ -166,8 +166,8 @@ impl World {
         drop(self.consensus.take_messages());
         drop(self.consensus.take_read_states());
         drop(self.consensus.progress());
-        if let Some((low, _)) = self.consensus.wanted_entries() {
-            self.consensus.provide_entries(low, &[]);
+        if let Some(wanted) = self.consensus.wanted_entries() {
+            self.consensus.provide_entries(wanted.low, &[]);
         }
     }
 

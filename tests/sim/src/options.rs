@@ -19,6 +19,11 @@ pub struct Options {
     pub milliseconds: u64,
     /// The longest time between two faults.
     pub fault_interval_max: u64,
+    /// The longest time that reading old entries from the log takes, and that a database travels.
+    pub log_read_max: u64,
+    pub transfer_max: u64,
+    /// Calls of an operator's script after the last fault.
+    pub scripted_calls: u64,
     /// Time between two checkpoints of a lease, if they are on.
     pub checkpoint_interval: Option<u64>,
     /// Renewals need not wait for apply (feature gate FastLeaseKeepAlive).
@@ -81,6 +86,9 @@ impl Options {
             checkpoint_interval: random.chance(500).then_some(1_000),
             compaction_period: random.chance(600).then(|| random.between(800, 2_000)),
             fast_lease_keep_alive: random.chance(800),
+            log_read_max: one_of(random, &[20, 20, 300, 1_500]),
+            transfer_max: one_of(random, &[600, 600, 6_000]),
+            scripted_calls: one_of(random, &[0, 0, 0, 3, 6]),
             archives: false,
             bug: None,
             keeps_trace: false,

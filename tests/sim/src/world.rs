@@ -3,6 +3,7 @@
 //!
 //! Times are milliseconds of simulated time; members see their own clocks (`Machine::local_time`).
 
+mod administration;
 mod applying;
 mod archives;
 mod clients;
@@ -18,6 +19,7 @@ mod network;
 mod persistence;
 mod planted;
 mod progress;
+mod recovery;
 mod refusals;
 mod renewals;
 mod snapshots;
@@ -38,7 +40,9 @@ use kvorum_replica::{Raft, RaftOutput};
 use crate::bug::Bug;
 use crate::history::{History, Outcome, Reply, Request, Time, Violation};
 use crate::invariants::Invariants;
+use crate::invariants::durable_first::Ballot;
 use crate::options::Options;
+use administration::Script;
 use archives::Archives;
 use clients::Client;
 use events::{Event, Step};
@@ -48,7 +52,7 @@ use machine::Machine;
 use membership::Roster;
 use network::Network;
 use progress::Progress;
-use waiters::{Fate, Waiter};
+use waiters::{Purpose, Waiter, Waiting};
 use watchers::Watcher;
 
 const NANOSECONDS_PER_MILLISECOND: Time = 1_000_000;
@@ -90,6 +94,7 @@ struct World {
     /// No new fault begins.
     is_calm: bool,
     roster: Roster,
+    script: Script,
     leases: Leases,
     progress: Progress,
     archives: Option<Archives>,
@@ -132,6 +137,7 @@ impl World {
             roster: Roster::new(initial_members.iter().map(|member| member.id).collect()),
             network: Network::new(options.hardware.message_delay()),
             archives: options.archives.then(|| Archives::new(options.seed)),
+            script: Script { calls_left: options.scripted_calls, is_waiting: false },
             options,
             random,
             now: 0,
@@ -271,7 +277,10 @@ impl World {
         self.start_archiver(machine);
         self.compare_start_state(machine)?;
         let running = self.running(machine);
-        let (found, commit_index) = (running.written, running.raft.consensus().commit_index());
+        let consensus = running.raft.consensus();
+        let (found, commit_index) = (running.written, consensus.commit_index());
+        let ballot = Ballot { term: consensus.term(), vote: consensus.vote() };
+        self.invariants.durable_first.check_ballot(id, ballot)?;
         self.invariants.durable_first.note_synced(id, found);
         self.invariants.durable_first.check_start(id, commit_index)?;
         self.follow_membership(machine)?;
@@ -284,6 +293,9 @@ impl World {
         let interval = timing::TICK_MILLISECONDS as i64 * (1_000_000 - drift) / 1_000_000;
         let jitter = self.random.below(3);
         self.step_after(interval.unsigned_abs() + jitter, machine, Step::Tick);
+        if self.has_backlog(machine) {
+            self.begin_commit(machine);
+        }
         self.plant_in_tick(machine)?;
         // The clock rounds down, as in the server.
         let Some(running) = self.machines[machine].running.as_ref() else { return Ok(()) };
@@ -304,6 +316,8 @@ impl World {
         let id = self.machines[machine].id;
         let Some(running) = self.machines[machine].running.as_mut() else { return Ok(()) };
         let (mut output, led) = (RaftOutput::default(), running.leads());
+        running.raft.note_database_backlog(running.store.writer().pending_bytes());
+        running.raft.note_database_commit(running.is_committing.then_some(running.commits));
         let stepped = running.raft.step(now, &running.shared, &mut output, |raft, output| action(raft, now, output));
         stepped.map_err(|failure| Violation::new("members keep running", format!("member {id:x}: {failure}")))?;
         let is_written = running.writing.is_none() && !running.raft.has_writes();
@@ -368,6 +382,7 @@ impl World {
         }
         self.send(machine, output.messages)?;
         for message in output.snapshots {
+            self.check_copy(machine, &message)?;
             self.send_snapshot(machine, message)?;
         }
         self.check_invariants(machine)?;
@@ -377,9 +392,10 @@ impl World {
         if let Some((successor, _)) = output.handed_over {
             self.trace("hands over", machine, successor);
             self.count("hand-over");
+            self.check_handover(machine, successor)?;
         }
-        for (waiter, _) in output.not_executed {
-            self.proposal_ended(machine, waiter, Fate::NotExecuted)?;
+        for (waiter, reason) in output.not_executed {
+            self.proposal_discarded(machine, waiter, reason)?;
         }
         for (waiter, _) in output.in_doubt {
             self.proposal_in_doubt(machine, waiter)?;
@@ -390,13 +406,18 @@ impl World {
         for (waiter, confirmed) in output.reads {
             self.read_ended(machine, waiter, confirmed.is_ok())?;
         }
+        for (waiter, moved) in output.transfers {
+            if let Some(Waiting { purpose: Purpose::Script, .. }) = self.take_waiter(machine, waiter)? {
+                self.scripted_call_ended(machine, moved.err())?;
+            }
+        }
         let Some(running) = self.machines[machine].running.as_mut() else { return Ok(()) };
-        if let Some((low, high)) = running.raft.consensus().wanted_entries()
+        if let Some(wanted) = running.raft.consensus().wanted_entries()
             && !running.is_fetching
         {
             running.is_fetching = true;
-            let delay = self.random.below(20);
-            self.step_after(delay, machine, Step::Fetched { low, high });
+            let delay = self.random.below(self.options.log_read_max);
+            self.step_after(delay, machine, Step::Fetched(wanted));
         }
         Ok(())
     }

@@ -92,18 +92,6 @@ fn promotions() {
     ] {
         assert_eq!(check_promote(&membership(members)), expected, "{members}");
     }
-    for (learner, leader, expected) in [
-        (90, 100, Ok(())),
-        (89, 100, Err(EtcdError::LearnerNotReady)),
-        (0, 1, Err(EtcdError::LearnerNotReady)),
-        (0, 0, Ok(())),
-        (7, 0, Ok(())),
-    ] {
-        let progress = [(1, leader), (2, learner)];
-        assert_eq!(check_learner_ready(Some(&progress), 1, 2), expected, "{learner} of {leader}");
-    }
-    assert_eq!(check_learner_ready(None, 1, 2), Err(EtcdError::NotLeader));
-    assert_eq!(check_learner_ready(Some(&[(1, 5)]), 1, 2), Err(EtcdError::MemberNotFound));
 }
 
 #[test]

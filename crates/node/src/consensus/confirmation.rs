@@ -108,9 +108,7 @@ impl Consensus {
     }
 
     pub(super) fn handle_heartbeat_response(&mut self, response: &Message) {
-        if self.role() == Role::Leader
-            && response.term == self.term()
-            && self.raw.raft.prs().get(response.from).is_some()
+        if self.raw.raft.prs().get(response.from).is_some()
             && let Some(round) = number_of(&response.context).filter(|round| *round <= self.rounds.current)
         {
             self.note_answer(response.from, round);

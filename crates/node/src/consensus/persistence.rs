@@ -31,6 +31,7 @@ impl Consensus {
         if let Some(persist) = self.bootstrap.take() {
             return Some(persist);
         }
+        self.send_backlog();
         self.tell_commit();
         self.begin_requested_round();
         self.answer_read_requests();
@@ -63,6 +64,9 @@ impl Consensus {
         let mut deferred = Vec::new();
         // Only a leader has messages here.
         for mut message in ready.take_messages() {
+            if !self.admit(&message) {
+                continue;
+            }
             self.complete_leader_message(&mut message);
             let may_send = self.may_lead_before_persisted(&message);
             if may_send { self.outbox.push(from_raft_message(message)) } else { deferred.push(message) }

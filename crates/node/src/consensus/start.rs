@@ -20,19 +20,6 @@ pub enum Start {
     },
 }
 
-impl Start {
-    /// A member that joins a cluster and gets all its data from the other members.
-    pub fn empty() -> Self {
-        Self::Restart {
-            hard_state: HardState::default(),
-            conf_state: raftpb::ConfState::default(),
-            snapshot: (0, 0),
-            entries: Vec::new(),
-            applied: 0,
-        }
-    }
-}
-
 pub(super) struct StartParts {
     pub(super) bootstrap: bool,
     pub(super) hard_state: HardState,

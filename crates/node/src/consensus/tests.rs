@@ -441,7 +441,8 @@ fn a_slow_peer_gets_older_entries_from_the_log_or_else_a_snapshot() {
     cluster.isolated.clear();
     cluster.member(1).tick();
     cluster.run();
-    let (low, high) = cluster.member(1).wanted_entries().expect("the peer's next entries are no longer in memory");
+    let WantedEntries { low, high, .. } =
+        cluster.member(1).wanted_entries().expect("the peer's next entries are no longer in memory");
     let log = cluster.logs[0].clone();
     let older: Vec<LogEntry> = log.iter().filter(|entry| (low..high).contains(&entry.index)).cloned().collect();
     cluster.member(1).provide_entries(low, &older);
@@ -453,7 +454,7 @@ fn a_slow_peer_gets_older_entries_from_the_log_or_else_a_snapshot() {
     cluster.isolated.clear();
     cluster.member(1).tick();
     cluster.run();
-    let (low, _) = cluster.member(1).wanted_entries().expect("not in memory");
+    let WantedEntries { low, .. } = cluster.member(1).wanted_entries().expect("not in memory");
     cluster.member(1).provide_entries(low, &[]);
     cluster.run();
     let applied = cluster.member(1).applied_index();
@@ -528,7 +529,8 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
 #[test]
 fn the_only_voter_campaigns_once_its_log_is_on_disk() {
     let config = ConsensusConfig { member_id: 2, election_ticks: 10, pre_vote: true, seed: 1 };
-    let mut consensus = Consensus::new(&config, Start::empty()).expect("a valid start");
+    let joining = crate::restart(Default::default(), &Default::default(), || Ok(Vec::new())).expect("an empty log");
+    let mut consensus = Consensus::new(&config, joining).expect("a valid start");
     let state = raftpb::ConfState { voters: vec![2], ..raftpb::ConfState::default() };
     let metadata = raftpb::SnapshotMetadata { conf_state: Some(state), index: Some(9), term: Some(3) };
     let snapshot = raftpb::Message {

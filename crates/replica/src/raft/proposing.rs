@@ -1,38 +1,31 @@
-//! Admits proposals, keeps them while there is no leader, and gives each to consensus at most once. This is the only
-//! place that answers [`NotExecuted`].
+//! Admits proposals, keeps them while there is no leader, and gives each to consensus at most once. Only this module and
+//! `changes` answer [`NotExecuted`].
 
-use bytes::Bytes;
 use kvorum_api::raftpb;
 use kvorum_node::Role;
-use kvorum_node::consensus::removed_member;
-use prost::Message;
 
+use super::changes::change_in;
 use super::{Raft, RaftOutput};
 use crate::forwarded::ForwardedMessages;
 use crate::limits::{COMMIT_APPLY_GAP_MAX, COMMIT_APPLY_GAP_PRIORITY_MAX, PROPOSALS_DEFERRED_MAX};
 use crate::proposals::{NotExecuted, Proposed};
 use crate::requests::{self, Proposal};
-use crate::stalls::successor;
 
 /// The proposals that raft's half owns.
 pub(super) struct Admission<W> {
-    /// Requests that wait for a leader.
+    /// Requests that wait for a leader, or for the database.
     deferred: Vec<Proposal<W>>,
     /// Messages that other members forwarded while this member could not propose.
     forwarded: ForwardedMessages,
-    /// The removal of this member while it leads one other voter, which must take over first. If the leader committed
-    /// its own removal and left before the other had stored that, the other would wait for its vote for ever.
-    own_removal: ForwardedMessages,
     /// Requests that were given to consensus in this step.
     pub(super) proposed: Vec<Proposed<W>>,
     /// This member stops, or was removed.
-    is_closed: bool,
+    pub(super) is_closed: bool,
 }
 
 impl<W> Default for Admission<W> {
     fn default() -> Self {
-        let (forwarded, own_removal) = Default::default();
-        Self { deferred: Vec::new(), forwarded, own_removal, proposed: Vec::new(), is_closed: false }
+        Self { deferred: Vec::new(), forwarded: ForwardedMessages::default(), proposed: Vec::new(), is_closed: false }
     }
 }
 
@@ -45,8 +38,7 @@ impl<W> Raft<W> {
         let deferred_bytes: usize = self.admission.deferred.iter().map(|proposal| proposal.data.len()).sum();
         let is_full = self.is_machine_full
             || self.admission.deferred.len() >= PROPOSALS_DEFERRED_MAX
-            || consensus.last_index() - consensus.persisted_index() > self.config.unsynced_entries_max as u64
-            || consensus.unpersisted_bytes() + deferred_bytes > self.config.unsynced_bytes_max;
+            || self.is_log_behind(deferred_bytes);
         let takes_revocations = self.config.prioritizes_revocations && gap <= COMMIT_APPLY_GAP_PRIORITY_MAX;
         for proposal in proposals {
             let has_room =
@@ -61,38 +53,19 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Proposes a configuration change. Its `id` identifies the waiter. The outcome says whether the membership allowed
-    /// the change when it was applied.
-    pub fn propose_conf_change(
-        &mut self,
-        now: u64,
-        id: u64,
-        change: raftpb::ConfChange,
-        waiter: W,
-        output: &mut RaftOutput<W>,
-    ) {
-        if self.admission.is_closed || !self.can_propose() {
-            return output.not_executed.push((waiter, NotExecuted::NoLeader));
-        }
-        let data = Bytes::from(raftpb::ConfChange { id: Some(id), ..change }.encode_to_vec());
-        let entry = raftpb::Entry {
-            r#type: Some(raftpb::EntryType::EntryConfChange.into()),
-            data: Some(data),
-            ..raftpb::Entry::default()
-        };
-        let message = raftpb::Message {
-            r#type: Some(raftpb::MessageType::MsgProp.into()),
-            from: Some(self.consensus.id()),
-            entries: vec![entry],
-            ..raftpb::Message::default()
-        };
-        self.admission.proposed.push(Proposed { id, deadline: now + self.config.request_timeout_milliseconds, waiter });
-        self.handle_proposal(message, output);
+    /// Whether too much waits for this member's disk or, on the leader, for a majority, counting `more_bytes`.
+    fn is_log_behind(&self, more_bytes: usize) -> bool {
+        let consensus = &self.consensus;
+        let committed = if consensus.role() == Role::Leader { consensus.commit_index() } else { u64::MAX };
+        let entries = consensus.last_index() - consensus.persisted_index().min(committed);
+        let bytes = consensus.unpersisted_bytes().max(consensus.uncommitted_bytes());
+        entries > self.config.unsynced_entries_max as u64 || bytes + more_bytes > self.config.unsynced_bytes_max
     }
 
     /// Discards the requests that wait for a leader although their clients have left.
     pub fn withdraw(&mut self, mut has_left: impl FnMut(&W) -> bool, output: &mut RaftOutput<W>) {
         self.discard(|proposal| has_left(&proposal.waiter), NotExecuted::Expired, output);
+        self.discard_changes(has_left, NotExecuted::Expired, output);
     }
 
     /// Refuses all further proposals of this member, because it is about to stop.
@@ -109,6 +82,7 @@ impl<W> Raft<W> {
     /// it also passes on messages in the names of others.
     pub fn handle_removal_notice(&mut self, sender: u64) -> bool {
         self.admission.forwarded.drop_from(sender);
+        self.drop_changes_from(sender);
         sender == self.consensus.id()
     }
 
@@ -122,25 +96,23 @@ impl<W> Raft<W> {
     }
 
     pub(super) fn handle_proposal(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
-        if !self.can_propose() {
-            self.admission.forwarded.push(message);
-        } else if self.needs_successor_first(&message) {
-            self.admission.own_removal.push(message);
-        } else {
+        if let Some(change) = change_in(&message) {
+            self.queue_change(self.now, message, change, None, output);
+        } else if self.takes_forwarded() {
             self.pass_to_consensus(message, output);
+        } else {
+            self.admission.forwarded.push(message);
         }
     }
 
-    fn needs_successor_first(&self, proposal: &raftpb::Message) -> bool {
-        let mut changes = proposal.entries.iter().filter(|entry| entry.r#type() == raftpb::EntryType::EntryConfChange);
-        changes.any(|entry| entry.data.as_ref().and_then(removed_member) == Some(self.consensus.id()))
-            && self.consensus.role() == Role::Leader
-            && self.consensus.conf_state().voters.len() == 2
+    /// Their clients cannot be told that this member is overloaded, so forwarded requests wait meanwhile.
+    fn takes_forwarded(&self) -> bool {
+        self.can_propose() && !self.is_store_behind() && !self.is_log_behind(0)
     }
 
     /// Gives consensus what was kept, if it takes proposals.
     pub(super) fn propose_kept(&mut self, now: u64, output: &mut RaftOutput<W>) {
-        if !self.can_propose() {
+        if !self.can_propose() || self.stalls.is_database_full {
             return;
         }
         self.discard(|proposal| proposal.deadline <= now, NotExecuted::Expired, output);
@@ -151,17 +123,8 @@ impl<W> Raft<W> {
         } else {
             self.discard(|_| true, NotExecuted::NoLeader, output);
         }
-        for message in self.admission.forwarded.take() {
-            self.handle_proposal(message, output);
-        }
-        if self.admission.own_removal.is_empty() {
-            return;
-        }
-        if let Some(successor) = successor(&self.consensus) {
-            self.consensus.transfer_leader(successor);
-        } else if self.consensus.has_committed_in_term() {
-            // A leader drops configuration changes until it has committed an entry.
-            for message in self.admission.own_removal.take() {
+        if !self.admission.forwarded.is_empty() && self.takes_forwarded() {
+            for message in self.admission.forwarded.take() {
                 self.pass_to_consensus(message, output);
             }
         }
@@ -170,13 +133,13 @@ impl<W> Raft<W> {
     pub(super) fn discard_expired(&mut self, now: u64, output: &mut RaftOutput<W>) {
         self.discard(|proposal| proposal.deadline <= now, NotExecuted::Expired, output);
         self.admission.forwarded.drop_expired(now, self.config.request_timeout_milliseconds);
-        self.admission.own_removal.drop_expired(now, self.config.request_timeout_milliseconds);
     }
 
     /// Refuses all further proposals of this member, and those that wait for a leader.
     pub(super) fn close(&mut self, output: &mut RaftOutput<W>) {
         self.refuse_proposals();
         self.discard(|_| true, NotExecuted::NoLeader, output);
+        self.discard_changes(|_| true, NotExecuted::NoLeader, output);
     }
 
     fn discard(

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
 use kvorum_node::bootstrap::BootstrapMember;
-use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start};
+use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start, WantedEntries};
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_replica::{ApplyAmount, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed};
 use kvorum_store::Caller;
@@ -15,6 +17,9 @@ use crate::support::Member;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     Applied,
+    /// Applied, and refused by the store.
+    Refused(EtcdError),
+    Moved(Result<(), EtcdError>),
     NotExecuted(NotExecuted),
     InDoubt(InDoubt),
     Read(Confirmed),
@@ -30,6 +35,12 @@ pub struct Cluster {
     /// A member's writes wait while this is true of it, and of the first of them.
     pub stalls: fn(u64, &Persist) -> bool,
     pub stalled_stores: Vec<u64>,
+    /// Reads of the log wait.
+    pub has_stalled_reads: bool,
+    /// Databases that were to be sent. None arrives.
+    pub databases: Vec<Message>,
+    /// Bytes of entries that were sent to each member.
+    pub sent_bytes: BTreeMap<u64, usize>,
     /// Members whose clock does not tick.
     pub paused: Vec<u64>,
     pub durable: BTreeMap<u64, HardState>,
@@ -52,6 +63,9 @@ impl Cluster {
             network: Vec::new(),
             stalls: |_, _| false,
             stalled_stores: Vec::new(),
+            has_stalled_reads: false,
+            databases: Vec::new(),
+            sent_bytes: BTreeMap::new(),
             paused: Vec::new(),
             durable: BTreeMap::new(),
             logs: BTreeMap::new(),
@@ -78,7 +92,11 @@ impl Cluster {
     }
 
     pub fn put(&mut self, member: u64) -> usize {
-        let put = Some(PutRequest { key: "k".into(), ..PutRequest::default() });
+        self.put_value(member, Bytes::new())
+    }
+
+    pub fn put_value(&mut self, member: u64, value: Bytes) -> usize {
+        let put = Some(PutRequest { key: "k".into(), value, ..PutRequest::default() });
         self.propose(member, InternalRaftRequest { put, ..InternalRaftRequest::default() })
     }
 
@@ -95,8 +113,32 @@ impl Cluster {
     }
 
     pub fn remove(&mut self, member: u64, removed: u64) -> usize {
-        let (id, kind) = (self.ids.next_id(), ConfChangeType::ConfChangeRemoveNode);
-        let change = ConfChange { r#type: Some(kind.into()), node_id: Some(removed), ..ConfChange::default() };
+        self.change(member, ConfChangeType::ConfChangeRemoveNode, removed, None)
+    }
+
+    /// Adds the next member, and starts it.
+    pub fn add(&mut self, member: u64, is_learner: bool) -> usize {
+        let id = self.members.len() as u64 + 1;
+        let start = kvorum_node::restart(Default::default(), &Default::default(), || Ok(Vec::new()));
+        self.members.insert(id, Member::with_id(id, start.expect("an empty log")));
+        let kind =
+            if is_learner { ConfChangeType::ConfChangeAddLearnerNode } else { ConfChangeType::ConfChangeAddNode };
+        let context = format!(r#"{{"id":{id},"peerURLs":["http://m{id}:2380"],"isLearner":{is_learner}}}"#);
+        self.change(member, kind, id, Some(context.into()))
+    }
+
+    pub fn promote(&mut self, member: u64, learner: u64) -> usize {
+        let context = format!(r#"{{"id":{learner},"isPromote":true}}"#);
+        self.change(member, ConfChangeType::ConfChangeAddNode, learner, Some(context.into()))
+    }
+
+    pub fn ask_to_move(&mut self, member: u64, target: Option<u64>) -> usize {
+        self.call(member, |raft, now, waiter, output| raft.move_leader(now, target, waiter, output))
+    }
+
+    fn change(&mut self, member: u64, kind: ConfChangeType, subject: u64, context: Option<Bytes>) -> usize {
+        let id = self.ids.next_id();
+        let change = ConfChange { id: None, r#type: Some(kind.into()), node_id: Some(subject), context };
         self.call(member, |raft, now, waiter, output| raft.propose_conf_change(now, id, change, waiter, output))
     }
 
@@ -141,6 +183,7 @@ impl Cluster {
         self.holds = |_, _| false;
         self.stalls = |_, _| false;
         self.stalled_stores.clear();
+        self.has_stalled_reads = false;
         self.paused.clear();
         self.settle();
     }
@@ -165,18 +208,25 @@ impl Cluster {
         if member.writes.first().is_none_or(|write| (self.stalls)(id, write.persist())) {
             return false;
         }
-        let write = member.writes.remove(0);
-        self.logs.extend(write.persist().entries.iter().map(|entry| ((id, entry.index), entry.clone())));
-        self.durable.extend(write.persist().hard_state.map(|state| (id, state)));
-        self.step(id, false, |raft, _| raft.consensus_mut().handle_persisted(write.persist().number));
+        self.complete_writes(id, 1);
         true
+    }
+
+    /// Makes the member's oldest writes durable.
+    pub fn complete_writes(&mut self, id: u64, count: usize) {
+        for _ in 0..count {
+            let write = self.members.get_mut(&id).expect("a member").writes.remove(0);
+            self.logs.extend(write.persist().entries.iter().map(|entry| ((id, entry.index), entry.clone())));
+            self.durable.extend(write.persist().hard_state.map(|state| (id, state)));
+            self.step(id, false, |raft, _| raft.consensus_mut().handle_persisted(write.persist().number));
+        }
     }
 
     /// Supplies the entries that a peer lacks and that have left memory, unless the disk stalls.
     fn read_log(&mut self, id: u64) -> bool {
         let member = &self.members[&id];
         let wanted = member.raft.consensus().wanted_entries().filter(|_| member.writes.is_empty());
-        let Some((low, high)) = wanted else { return false };
+        let Some(WantedEntries { low, high, .. }) = wanted.filter(|_| !self.has_stalled_reads) else { return false };
         let entries: Vec<LogEntry> = self.logs.range((id, low)..(id, high)).map(|(_, entry)| entry.clone()).collect();
         self.step(id, false, |raft, _| raft.consensus_mut().provide_entries(low, &entries));
         true
@@ -189,8 +239,8 @@ impl Cluster {
         }
         let mut output = MachineOutput::default();
         let progress = member.machine.apply(self.now, &member.shared, ApplyAmount::All, &mut output);
-        assert!(output.replies.iter().all(|reply| reply.outcome.is_ok()), "{:?}", output.replies);
-        self.note(output.replies.iter().map(|reply| (reply.waiter, ())).collect(), |()| Answer::Applied);
+        let outcomes = output.replies.iter().map(|reply| (reply.waiter, reply.outcome.as_ref().err().copied()));
+        self.note(outcomes.collect(), |error| error.map_or(Answer::Applied, Answer::Refused));
         if progress.expect("valid entries").raft_waits {
             self.step(id, false, |_, _| {});
         }
@@ -207,6 +257,12 @@ impl Cluster {
             act(raft, output);
         });
         assert_eq!((stepped, output.refused_messages, output.withheld_messages), (Ok(()), vec![], vec![]));
+        for message in &output.messages {
+            *self.sent_bytes.entry(message.to()).or_default() +=
+                message.entries.iter().map(|entry| entry.data().len()).sum::<usize>();
+        }
+        self.databases.extend(output.snapshots);
+        self.note(output.transfers, Answer::Moved);
         self.network.extend(output.messages.into_iter().map(|message| (id, message)));
         self.note(output.not_executed, Answer::NotExecuted);
         self.note(output.in_doubt, Answer::InDoubt);

@@ -1,7 +1,10 @@
 //! Tests of the two halves of a member, driven step by step.
 
+mod catching_up;
 mod cluster;
 mod databases;
+mod durable;
+mod handover;
 mod leases;
 mod membership;
 mod proposals;

@@ -1,4 +1,9 @@
-//! Terms and changes of the membership are durable before anybody learns of them.
+//! Terms and changes of the membership are durable before anybody learns of them, and an administrative call works right
+//! after any other.
+
+use kvorum_api::EtcdError;
+use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_replica::NotExecuted;
 
 use crate::cluster::{Answer, Cluster, isolates};
 
@@ -81,4 +86,125 @@ fn a_leader_of_two_that_inherits_its_own_removal_stays_until_the_other_knows() {
     cluster.pass(6_000);
     let put = cluster.put(1);
     assert_eq!((cluster.answer(put), cluster.members[&1].reader.members().members.len()), (Some(Answer::Applied), 1));
+}
+
+/// The follower is first, and the leader's own removal waits until it is alone.
+#[test]
+fn of_two_voters_that_are_removed_at_the_same_time_one_stays() {
+    let mut cluster = Cluster::new(2);
+    cluster.stalls = |member, _| member == 2;
+    let first = cluster.remove(2, 2);
+    let second = cluster.remove(1, 1);
+    cluster.heal();
+    cluster.pass(1_000);
+    assert_eq!(cluster.answer(first), Some(Answer::Applied));
+    assert_eq!(cluster.answer(second), Some(Answer::Refused(EtcdError::MemberNotEnoughStarted)));
+    let put = cluster.put(1);
+    assert_eq!(cluster.answer(put), Some(Answer::Applied));
+}
+
+#[test]
+fn a_change_waits_until_the_leader_has_applied_the_one_before() {
+    let mut cluster = Cluster::new(5);
+    cluster.stalled_stores = vec![1];
+    let first = cluster.remove(2, 5);
+    assert_eq!(cluster.answer(first), Some(Answer::Applied));
+    let second = cluster.remove(2, 4);
+    cluster.pass(500);
+    cluster.heal();
+    assert_eq!(cluster.answer(second), Some(Answer::Applied));
+}
+
+#[test]
+fn a_change_waits_for_the_successor_of_a_removed_leader() {
+    let mut cluster = Cluster::new(4);
+    cluster.remove(2, 1);
+    cluster.holds = isolates::<1>;
+    let removal = cluster.remove(2, 4);
+    cluster.pass(2_000);
+    assert_eq!(cluster.answer(removal), Some(Answer::Applied));
+}
+
+/// Each alone leaves a majority of voters that run.
+#[test]
+fn changes_that_overlap_do_not_cost_the_quorum() {
+    let mut cluster = Cluster::new(2);
+    cluster.holds = |_, message| message.to() > 2;
+    cluster.stalls = |member, _| member == 2;
+    let additions = [cluster.add(1, false), cluster.add(1, false)];
+    cluster.stalls = |_, _| false;
+    cluster.pass(7_000);
+    let refused = Answer::NotExecuted(NotExecuted::Refused(EtcdError::Unhealthy));
+    assert_eq!(additions.map(|addition| cluster.answer(addition)), [Some(Answer::Applied), Some(refused)]);
+    let put = cluster.put(2);
+    assert_eq!(cluster.answer(put), Some(Answer::Applied));
+}
+
+#[test]
+fn changes_that_wait_for_their_turn_are_limited() {
+    let mut cluster = Cluster::new(3);
+    cluster.stalled_stores = vec![1];
+    cluster.remove(1, 9);
+    let waiting: Vec<usize> = (0..65).map(|_| cluster.remove(1, 9)).collect();
+    assert_eq!(cluster.answer(waiting[63]), None);
+    assert_eq!(cluster.answer(waiting[64]), Some(Answer::NotExecuted(NotExecuted::Overloaded)));
+}
+
+/// If the leader is etcd, the order is sent once. If the learner is, it is forgotten at once.
+#[test]
+fn leadership_moves_to_a_learner_that_has_not_applied_its_promotion() {
+    for loses_first_order in [false, true] {
+        let mut cluster = Cluster::new(1);
+        cluster.add(1, true);
+        cluster.pass(200);
+        cluster.stalled_stores = vec![2];
+        let promotion = cluster.promote(1, 2);
+        assert_eq!(cluster.answer(promotion), Some(Answer::Applied));
+        let is_order = |_, message: &Message| message.r#type() == MessageType::MsgTimeoutNow;
+        if loses_first_order {
+            cluster.holds = is_order;
+        }
+        let moved = cluster.ask_to_move(1, Some(2));
+        cluster.network.clear();
+        cluster.holds = if loses_first_order { |_, _| false } else { is_order };
+        cluster.stalled_stores.clear();
+        cluster.pass(200);
+        assert_eq!((cluster.answer(moved), cluster.leader(1)), (Some(Answer::Moved(Ok(()))), 2));
+    }
+}
+
+#[test]
+fn a_new_leader_promotes_a_learner_that_it_has_not_heard_from_yet() {
+    let mut cluster = Cluster::new(3);
+    cluster.add(1, true);
+    cluster.pass(200);
+    cluster.holds = isolates::<4>;
+    cluster.move_leader(1, 2);
+    let refused = |error| Some(Answer::NotExecuted(NotExecuted::Refused(error)));
+    let at_follower = cluster.promote(1, 4);
+    assert_eq!(cluster.answer(at_follower), refused(EtcdError::NotLeader));
+    let of_stranger = cluster.promote(2, 9);
+    assert_eq!(cluster.answer(of_stranger), refused(EtcdError::MemberNotFound));
+    let in_vain = cluster.promote(2, 4);
+    cluster.pass(1_000);
+    assert_eq!(cluster.answer(in_vain), refused(EtcdError::LearnerNotReady));
+    cluster.move_leader(2, 3);
+    let promotion = cluster.promote(3, 4);
+    cluster.heal();
+    assert_eq!(cluster.answer(promotion), Some(Answer::Applied));
+}
+
+#[test]
+fn a_transfer_to_a_member_that_is_down_delays_no_write() {
+    let mut cluster = Cluster::new(3);
+    cluster.holds = isolates::<3>;
+    let in_vain = cluster.ask_to_move(1, Some(3));
+    let put = cluster.put(1);
+    assert_eq!(cluster.answer(put), Some(Answer::Applied));
+    cluster.pass(7_000);
+    assert_eq!(cluster.answer(in_vain), Some(Answer::Moved(Err(EtcdError::TimeoutLeaderTransfer))));
+    let to_stranger = cluster.ask_to_move(1, Some(9));
+    assert_eq!(cluster.answer(to_stranger), Some(Answer::Moved(Err(EtcdError::BadLeaderTransferee))));
+    let to_any = cluster.ask_to_move(1, None);
+    assert_eq!((cluster.answer(to_any), cluster.leader(1)), (Some(Answer::Moved(Ok(()))), 2));
 }

@@ -5,24 +5,26 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kvorum_api::EtcdError;
+use kvorum_replica::limits::DATABASE_BACKLOG_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Signal;
 use super::commit_schedule::{AppliedWork, CommitSchedule};
-use crate::limits::BACKEND_BACKLOG_OPERATIONS_MAX;
 
 /// How often a waiting task checks by itself: the longest delay that a missed notification can cause.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// About the memory of an operation without its key and value.
+const OPERATION_BYTES: usize = 64;
 
 #[derive(Default)]
 pub struct BackendProgress {
     schedule: Mutex<CommitSchedule>,
     size_bytes: AtomicU64,
     in_use_bytes: AtomicU64,
-    /// Operations applied since the last commit began. Requests are refused only while a commit runs and this is too
-    /// high.
-    backlog_operations: AtomicUsize,
+    /// About the memory of the changes that were applied since the last commit began.
+    backlog_bytes: AtomicUsize,
     is_committing: AtomicBool,
     commit_began: Mutex<Option<Instant>>,
     commits: AtomicU64,
@@ -66,15 +68,18 @@ impl BackendProgress {
         self.in_use_bytes.store(in_use_bytes, Ordering::Relaxed);
     }
 
-    /// Updates the number of applied operations that are not part of a commit yet.
-    pub fn note_backlog(&self, operations: usize) {
-        self.backlog_operations.store(operations, Ordering::Relaxed);
+    /// Updates the applied changes that are not part of a commit yet. Writes wait if they are too many, so a commit is
+    /// due before that, whatever the flags say.
+    pub fn note_backlog(&self, operations: usize, bytes: usize) {
+        let backlog = bytes + operations * OPERATION_BYTES;
+        self.backlog_bytes.store(backlog, Ordering::Relaxed);
+        if backlog > DATABASE_BACKLOG_BYTES_MAX / 2 {
+            self.request_commit();
+        }
     }
 
-    /// Whether commits are so far behind that new requests must be refused.
-    pub fn is_overloaded(&self) -> bool {
-        self.is_committing.load(Ordering::Relaxed)
-            && self.backlog_operations.load(Ordering::Relaxed) > BACKEND_BACKLOG_OPERATIONS_MAX
+    pub fn backlog_bytes(&self) -> usize {
+        self.backlog_bytes.load(Ordering::Relaxed)
     }
 
     /// Sleeps until a commit is due, the backend thread is woken, or `longest` has passed. Returns whether a commit is
@@ -124,11 +129,11 @@ impl BackendProgress {
         self.recorded_index.store(index, Ordering::Relaxed);
     }
 
-    /// Marks the start of a commit, which includes everything applied so far.
-    pub fn begin_commit(&self) {
-        self.note_backlog(0);
+    /// Marks the start of a commit, which includes everything applied so far. Returns whether writes may have waited for it.
+    pub fn begin_commit(&self) -> bool {
         self.is_committing.store(true, Ordering::Relaxed);
         *self.commit_began.lock() = Some(Instant::now());
+        self.backlog_bytes.swap(0, Ordering::Relaxed) > DATABASE_BACKLOG_BYTES_MAX
     }
 
     /// How long the commit that has begun and not ended has been running.
@@ -268,12 +273,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_refused_while_a_commit_is_far_behind() {
-        let progress = BackendProgress::default();
-        progress.begin_commit();
-        for (operations, is_overloaded) in [(1_000_000, false), (1_000_001, true)] {
-            progress.note_backlog(operations);
-            assert_eq!(progress.is_overloaded(), is_overloaded);
+    fn a_commit_is_due_before_writes_wait_whatever_the_interval() {
+        let progress = BackendProgress::new(CommitSchedule::new(Duration::from_secs(3_600), usize::MAX));
+        for (bytes, is_due) in [(32 << 20, false), ((32 << 20) + 1, true)] {
+            progress.note_backlog(1_000, bytes - 64_000);
+            assert_eq!(progress.wait_for_work(Duration::ZERO), is_due);
         }
     }
 }

@@ -35,8 +35,8 @@ impl Core {
                 }
                 // Sending fails if the receiver has given up waiting.
                 Waiter::Channel(sender) => drop(sender.send((outcome, entry_index))),
-                Waiter::Read(_) | Waiter::Reads { .. } | Waiter::Renewals(_) => {
-                    unreachable!("reads and renewals are no proposals")
+                Waiter::Read(_) | Waiter::Reads { .. } | Waiter::Renewals(_) | Waiter::Transfer(_) => {
+                    unreachable!("reads, renewals and transfers are no proposals")
                 }
                 Waiter::Nobody => {}
             }
@@ -59,6 +59,10 @@ impl Core {
         for (waiter, renewed) in raft.renewals {
             let Waiter::Renewals(sender) = waiter else { unreachable!("`raft.renewals` only contains renewals") };
             drop(sender.send(renewed));
+        }
+        for (waiter, moved) in raft.transfers {
+            let Waiter::Transfer(sender) = waiter else { unreachable!("`raft.transfers` only contains transfers") };
+            sender.send(moved).ok();
         }
         for (worker, mail) in mail.into_iter().enumerate() {
             if !mail.is_empty() {

@@ -97,6 +97,7 @@ impl Core {
         }
         let moment = self.now_microseconds();
         let now = moment / 1_000;
+        raft.note_database_backlog(self.backend.backlog_bytes());
         raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
         let consensus = raft.consensus();
         self.status.update(consensus);
@@ -116,8 +117,8 @@ impl Core {
             self.clock.write_wanted.set();
         }
         self.send(output);
-        if let (Some((low, high)), Some(peers)) = (wanted_entries, self.outgoing.peers()) {
-            peers.fetch_entries(low, high);
+        if let (Some(wanted), Some(peers)) = (wanted_entries, self.outgoing.peers()) {
+            peers.fetch_entries(wanted);
         }
         Ok(output.machine_has_work)
     }
@@ -192,7 +193,7 @@ impl Core {
         let (operations, bytes) =
             (machine.writer().pending_operations(), machine.writer().pending_bytes() - bytes_before);
         // Updated before the next commit can begin, because that one takes the whole backlog.
-        self.backend.note_backlog(operations);
+        self.backend.note_backlog(operations, machine.writer().pending_bytes());
         drop(machine);
         // The quota is compared with the size after the last commit.
         is_urgent |=

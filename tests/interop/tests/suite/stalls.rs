@@ -3,6 +3,7 @@
 mod disks;
 mod leases;
 mod messages;
+mod recovery;
 mod stops;
 
 use std::time::Duration;

@@ -14,6 +14,14 @@ pub struct DurableFirst {
     /// For each member, the index of the last membership change that it applied.
     changes: BTreeMap<u64, u64>,
     committed: u64,
+    ballots: BTreeMap<u64, Ballot>,
+}
+
+/// A term, and whom a member voted for in it; 0 for nobody.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ballot {
+    pub term: u64,
+    pub vote: u64,
 }
 
 /// The highest term and the highest index that a member's log has held.
@@ -27,6 +35,21 @@ impl DurableFirst {
     pub fn note_synced(&mut self, member: u64, extent: LogExtent) {
         let known = self.synced.entry(member).or_default();
         *known = LogExtent { term: known.term.max(extent.term), index: known.index.max(extent.index) };
+    }
+
+    /// Returns true for the first term that the member stores.
+    pub fn note_ballot(&mut self, member: u64, ballot: Ballot) -> bool {
+        self.ballots.insert(member, ballot).is_none()
+    }
+
+    /// Checks the term and the vote that a member starts with.
+    pub fn check_ballot(&self, member: u64, found: Ballot) -> Checked {
+        let synced = self.ballots.get(&member).copied().unwrap_or_default();
+        if found.term < synced.term || (found.term == synced.term && ![0, found.vote].contains(&synced.vote)) {
+            let text = format!("member {member:x} synced {synced:?}, and restarts with {found:?}");
+            return Err(Violation::new("votes are remembered", text));
+        }
+        Ok(())
     }
 
     pub fn synced(&self, member: u64) -> LogExtent {

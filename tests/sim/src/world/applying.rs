@@ -99,7 +99,7 @@ impl World {
         }
         self.applied_index = entry.index;
         let id = if let Some(members) = members {
-            self.note_membership(members);
+            self.note_membership(members)?;
             decode_conf_change(&entry.data).expect("the member decoded it").id()
         } else {
             let request = kvorum_store::decode_request(&entry.data).expect("the member decoded it");

@@ -2,6 +2,7 @@
 //! while the disk or link that it needs stalls.
 
 use kvorum_api::raftpb;
+use kvorum_node::WantedEntries;
 use kvorum_replica::durable::{Commit, Purge, Record, SaveFile};
 
 use super::World;
@@ -28,6 +29,7 @@ pub(super) enum Event {
     HoldLeases,
     WatchNext { watcher: usize },
     AddInitialLearners,
+    ScriptedCall,
     NextFault,
     Fault { fault: Fault, machine: usize },
     Restart { machine: usize },
@@ -43,12 +45,13 @@ pub(super) enum Step {
     SaveFile(Box<SaveFile<Purge>>),
     Record(Box<Record<Purge>>),
     Purge(Purge),
-    Fetched { low: u64, high: u64 },
+    Fetched(WantedEntries),
     Compact,
     AutoCompactionDue,
     WatchPump,
     Archive,
     Renewal(super::renewals::RenewalStep),
+    Export(Box<raftpb::Message>),
     SnapshotReported { to: u64, arrived: bool },
     Dial { peer: usize },
     Gone { peer: usize },
@@ -92,7 +95,8 @@ impl World {
             Event::Process { machine, step, .. } => {
                 let faults = &self.machines[*machine].faults;
                 faults.paused_until.max(match step {
-                    Step::Synced | Step::Committed { .. } | Step::Fetched { .. } => faults.disk_stalled_until,
+                    Step::Synced | Step::Fetched(_) => faults.disk_stalled_until,
+                    Step::Committed { .. } => faults.disk_stalled_until.max(faults.database_stalled_until),
                     Step::SaveFile(_) | Step::Record(_) | Step::Purge(_) => faults.disk_stalled_until,
                     Step::Apply => faults.apply_stalled_until,
                     _ => 0,
@@ -127,6 +131,7 @@ impl World {
             Event::HoldLeases => self.hold_leases(),
             Event::WatchNext { watcher } => self.watch_next(watcher),
             Event::AddInitialLearners => self.add_initial_learners()?,
+            Event::ScriptedCall => self.next_scripted_call()?,
             Event::NextFault => self.next_fault()?,
             Event::Fault { fault, machine } => self.inject(fault, machine)?,
             Event::Restart { machine } => self.boot(machine)?,
@@ -144,13 +149,15 @@ impl World {
             Step::SaveFile(file) => self.save_file(machine, *file)?,
             Step::Record(record) => self.record(machine, *record)?,
             Step::Purge(purge) => self.purge(machine, purge)?,
-            Step::Fetched { low, high } => self.fetched(machine, low, high)?,
+            Step::Fetched(wanted) => self.fetched(machine, &wanted)?,
             Step::Compact => self.compaction_step(machine)?,
             Step::AutoCompactionDue => self.auto_compaction_due(machine)?,
             Step::WatchPump => self.watch_pump(machine)?,
             Step::Archive => self.poll_archiver(machine),
             Step::Renewal(step) => self.renewal_step(machine, step)?,
+            Step::Export(message) => self.send_snapshot(machine, *message)?,
             Step::SnapshotReported { to, arrived } => {
+                self.note_copy_ended(machine, to, arrived);
                 self.step_raft(machine, |raft, _, _| raft.consensus_mut().report_snapshot(to, arrived))?;
             }
             Step::Dial { peer } => self.dial(machine, peer),

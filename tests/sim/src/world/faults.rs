@@ -26,7 +26,12 @@ pub enum Fault {
     Blackout,
     DiskError,
     SlowDisk,
+    /// All disks are slow, each to its own degree, as on shared storage.
+    SlowDisks,
+    /// Each disk pauses again and again, at its own times.
+    DiskPauses,
     StalledDisk,
+    StalledDatabase,
     StalledApply,
     Pause,
     /// All links of one machine are cut, or stall.
@@ -44,6 +49,8 @@ pub enum Fault {
     Comeback,
     Compaction,
     MembershipChange,
+    /// Operators ask several members for changes at nearly the same time.
+    OverlappingChanges,
     /// An operator removes a member while the leader's links stall.
     RemovalDuringIsolation,
     /// An operator asks the newest leader to remove a member.
@@ -53,6 +60,7 @@ pub enum Fault {
 /// A moment at which a fault does the most harm.
 #[derive(Clone, Copy, Debug)]
 pub enum Moment {
+    FirstSync,
     Voted,
     Elected,
     ChangeProposed,
@@ -66,11 +74,33 @@ pub struct MachineFaults {
     pub isolated_until: u64,
     pub apply_stalled_until: u64,
     pub disk_stalled_until: u64,
+    pub database_stalled_until: u64,
+    pub pauses: Option<Pauses>,
     /// Every sync takes `extra_sync_delay` longer.
+    pub disk_slow_from: u64,
     pub disk_slow_until: u64,
     pub extra_sync_delay: u64,
     /// The end of the last fault of any kind. Until then the machine is no part of a healthy majority.
     pub impaired_until: u64,
+}
+
+/// A disk that pauses for `length` once in each `period`.
+#[derive(Clone, Copy)]
+pub struct Pauses {
+    first: u64,
+    length: u64,
+    period: u64,
+    until: u64,
+}
+
+impl Pauses {
+    /// How long a sync that begins now waits.
+    pub fn left_at(self, now: u64) -> u64 {
+        if !(self.first..self.until).contains(&now) {
+            return 0;
+        }
+        self.length.saturating_sub((now - self.first) % self.period)
+    }
 }
 
 /// A second fault never ends the first one early: the events that it has blocked stay postponed.
@@ -89,7 +119,9 @@ impl Theme {
                 Blackout,
                 DiskError,
                 SlowDisk,
+                DiskPauses,
                 StalledDisk,
+                StalledDatabase,
                 StalledApply,
                 Pause,
                 Isolation,
@@ -109,13 +141,22 @@ impl Theme {
             Self::Network => {
                 &[Pause, Isolation, Partition, BadLinks, BrokenStreams, BadWeather, FalseRefusal, Transfer]
             }
-            Self::Membership => {
-                &[MembershipChange, MembershipChange, RemovalDuringIsolation, RemovalDuringIsolation, BrokenStreams]
-            }
+            Self::Membership => &[
+                MembershipChange,
+                MembershipChange,
+                OverlappingChanges,
+                RemovalDuringIsolation,
+                RemovalDuringIsolation,
+                RemovalDuringIsolation,
+                BrokenStreams,
+            ],
             Self::Slowness => &[
                 SlowDisk,
+                SlowDisks,
+                DiskPauses,
                 StalledDisk,
                 StalledDisk,
+                StalledDatabase,
                 StalledApply,
                 SlowRoundTrips,
                 SlowRoundTrips,
@@ -158,7 +199,8 @@ impl World {
     /// Sometimes lets a fault hit the machine at once, or within about one round trip and sync.
     pub(super) fn aim_at(&mut self, moment: Moment, machine: usize) {
         let chance = match moment {
-            Moment::Voted => 40,
+            Moment::FirstSync if self.machines[machine].joins => 300,
+            Moment::FirstSync | Moment::Voted => 40,
             Moment::Elected | Moment::ChangeProposed => 200,
             Moment::ChangeApplied => 80,
         };
@@ -192,11 +234,10 @@ impl World {
                 let kind = one_of(&mut self.random, &[ErrorKind::StorageFull, ErrorKind::Other]);
                 self.machines[machine].disk.fail_call(self.random.below(12), kind);
             }
-            Fault::SlowDisk => {
-                let extra = self.random.between(30, 1_200);
-                let faults = self.impair(machine, until + extra);
-                (faults.disk_slow_until, faults.extra_sync_delay) = (until, extra);
-            }
+            Fault::SlowDisk => self.slow_down_disk(machine, 1_200, until),
+            Fault::SlowDisks => (0..self.machines.len()).for_each(|machine| self.slow_down_disk(machine, 4_000, until)),
+            Fault::DiskPauses => self.pause_disks(until),
+            Fault::StalledDatabase => extend(&mut self.impair(machine, until).database_stalled_until, until),
             Fault::StalledDisk => extend(&mut self.impair(machine, until).disk_stalled_until, until),
             Fault::StalledApply => extend(&mut self.impair(machine, until).apply_stalled_until, until),
             Fault::Pause => extend(&mut self.impair(machine, until).paused_until, until),
@@ -231,11 +272,36 @@ impl World {
                 return self.propose_compaction(machine, revision.max(1), Purpose::Operator);
             }
             Fault::Compaction => {}
-            Fault::MembershipChange => return self.change_members(machine),
+            Fault::MembershipChange => return self.change_members(machine, Purpose::Operator).map(drop),
+            Fault::OverlappingChanges => {
+                for _ in 0..self.random.between(2, 4) {
+                    let delay = self.random.below(2 * self.round_milliseconds());
+                    let machine = self.any_machine();
+                    self.after(delay, Event::Fault { fault: Fault::MembershipChange, machine });
+                }
+            }
             Fault::RemovalDuringIsolation => self.remove_during_isolation(),
-            Fault::Removal => return self.remove_member(self.leader().unwrap_or(machine)),
+            Fault::Removal => return self.remove_member(self.leader().unwrap_or(machine), Purpose::Operator).map(drop),
         }
         Ok(())
+    }
+
+    fn slow_down_disk(&mut self, machine: usize, extra_max: u64, until: u64) {
+        let extra = self.random.between(30, extra_max);
+        let now = self.now;
+        let faults = self.impair(machine, until + extra);
+        faults.disk_slow_from = now;
+        faults.disk_slow_until = until;
+        faults.extra_sync_delay = extra;
+    }
+
+    fn pause_disks(&mut self, until: u64) {
+        let length = self.random.between(300, 2_500);
+        let period = self.random.between(2 * length, 3 * length);
+        for machine in 0..self.machines.len() {
+            let first = self.now + self.random.below(period);
+            self.impair(machine, until + length).pauses = Some(Pauses { first, length, period, until });
+        }
     }
 
     pub(super) fn impair(&mut self, machine: usize, until: u64) -> &mut MachineFaults {
@@ -319,9 +385,10 @@ impl World {
 
     fn transfer(&mut self, machine: usize) -> Result<(), Violation> {
         let Some(leader) = self.leader().filter(|leader| self.is_awake(*leader)) else { return Ok(()) };
-        let (own, mut voters) = (self.machines[leader].id, self.running(leader).voters.clone());
+        let own = self.machines[leader].id;
+        let mut voters = self.running(leader).voters.clone();
         voters.retain(|voter| *voter != own && (machine == leader || *voter == self.machines[machine].id));
-        let Some(target) = self.random.pick(&voters).copied() else { return Ok(()) };
-        self.step_raft(leader, |raft, _, _| raft.consensus_mut().transfer_leader(target))
+        let Some(target) = self.random.pick(&voters).and_then(|id| self.machine_of(*id)) else { return Ok(()) };
+        self.move_leader(leader, target, Purpose::Operator).map(drop)
     }
 }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use kvorum_api::raftpb;
 use kvorum_base::random::Random;
-use kvorum_disk::wal::{Wal, WalMetadata, WalOptions};
+use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{FileSystem, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{
-    Consensus, ConsensusConfig, LeaseTimers, LogEntry, Persist, RecoveredLog, RequestIds, Restart, Role, Start,
-    conf_state, restart,
+    Consensus, ConsensusConfig, LeaseTimers, LogEntry, Persist, RecoveredLog, RequestIds, Role, Start, conf_state,
+    restart,
 };
 use kvorum_replica::auto_compaction::AutoCompactor;
 use kvorum_replica::durable::{Appended, FileRetention, record_received};
@@ -23,6 +23,7 @@ use kvorum_store::{Reader, Restored, StoreConfig, Writer};
 
 use super::faults::MachineFaults;
 use super::planted::Planted;
+use super::recovery::Sent;
 use super::renewals::Call;
 use super::timing::{ELECTION_MILLISECONDS, ELECTION_TICKS};
 use super::waiters::{Waiter, Waiting};
@@ -45,6 +46,9 @@ const SNAPSHOT_FOLDER: &str = "/member/snap";
 
 /// Small, so that a member whose disk stalls refuses requests within a run.
 const UNSYNCED_ENTRIES_MAX: usize = 150;
+
+/// Likewise for a database that stalls.
+pub const DATABASE_BACKLOG_BYTES_MAX: usize = 12 * 1024;
 
 /// For databases that are being received or sent.
 pub const DATABASE_FOLDER: &str = "/member/database";
@@ -99,12 +103,20 @@ pub struct Running {
     pub log: BTreeMap<u64, LogEntry>,
     /// Index and term of the entry before the log's first.
     pub log_begins: (u64, u64),
+    /// The first entry that this process could read from the log for a peer.
+    pub first_in_log: u64,
+    pub sent: Sent,
+    /// The term of the last leader that ordered this process to take over.
+    pub was_ordered_in: Option<u64>,
+    pub log_reader: EntryReader,
     /// Appended to the log, but not synced yet.
     pub writing: Option<Appended>,
     pub write_began: u64,
     /// What the log holds once that is synced.
     pub written: LogExtent,
     pub is_committing: bool,
+    /// The number of commits that have begun.
+    pub commits: u64,
     /// The steps after a backend commit are running; no other commit starts until they are done.
     pub is_snapshotting: bool,
     /// Incremented when the store is replaced.
@@ -145,7 +157,7 @@ impl Machine {
             initial_members: initial_members.to_vec(),
             value_budget_bytes: if random.chance(300) { 0 } else { 1 << 20 },
             window_entries: random.between(5, 60) as usize,
-            segment_bytes: 1 << random.between(11, 16),
+            segment_bytes: 1 << random.between(10, 15),
             sync_delay: options.hardware.sync_delay(random),
             files_kept: FileRetention { segments: files_kept, snapshots: files_kept },
             refuses_from: 0,
@@ -196,7 +208,13 @@ impl Machine {
         let snapshot_newest = found.recovered.as_ref().map_or(0, |log| log.snapshot.0);
         let written =
             found.recovered.as_ref().map(|log| LogExtent { term: log.hard_state.term, index: log.last_index() });
-        let (start, log, log_begins) = self.start_of(found.recovered, &restored)?;
+        let start = restart(found.recovered.unwrap_or_default(), &restored, || Ok(self.initial_members.clone()))?;
+        let (log, log_begins) = match &start {
+            Start::Restart { entries, snapshot, .. } => {
+                (entries.iter().map(|entry| (entry.index, entry.clone())).collect(), *snapshot)
+            }
+            Start::Bootstrap { .. } => Default::default(),
+        };
         let checked_commit = log_begins.0;
         let consensus_config =
             ConsensusConfig { member_id: self.id, election_ticks: ELECTION_TICKS, pre_vote: true, seed };
@@ -205,6 +223,7 @@ impl Machine {
         let ids = Arc::new(RequestIds::new(self.id, CALENDAR_START + now));
         let config = ReplicaConfig {
             unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
+            database_backlog_bytes_max: DATABASE_BACKLOG_BYTES_MAX,
             fast_lease_keep_alive: options.fast_lease_keep_alive,
             ..ReplicaConfig::new(ELECTION_MILLISECONDS)
         };
@@ -221,10 +240,15 @@ impl Machine {
             started: now,
             log,
             log_begins,
+            first_in_log: log_begins.0 + 1,
+            sent: Sent::new(),
+            was_ordered_in: None,
+            log_reader: EntryReader::default(),
             writing: None,
             write_began: now,
             written: written.unwrap_or_default(),
             is_committing: false,
+            commits: 0,
             is_snapshotting: false,
             generation: 0,
             snapshot_newest,
@@ -290,39 +314,6 @@ impl Machine {
         }
         Ok((writer, reader, restored))
     }
-
-    fn start_of(
-        &self,
-        recovered: Option<RecoveredLog>,
-        restored: &Restored,
-    ) -> Result<(Start, BTreeMap<u64, LogEntry>, (u64, u64)), String> {
-        let first_start = || match self.joins {
-            false => Start::Bootstrap { members: self.initial_members.clone() },
-            true => Start::empty(),
-        };
-        let Some(recovered) = recovered else { return Ok((first_start(), BTreeMap::new(), (0, 0))) };
-        let state = recovered.hard_state;
-        match restart(recovered, restored)? {
-            Restart::From(start) => {
-                let Start::Restart { entries, snapshot, .. } = &start else { unreachable!("it is a restart") };
-                let log = entries.iter().map(|entry| (entry.index, entry.clone())).collect();
-                let begins = *snapshot;
-                Ok((start, log, begins))
-            }
-            // A joining member has written no more than a term and a vote.
-            Restart::BootstrapAgain if self.joins => {
-                let start = Start::Restart {
-                    hard_state: state,
-                    conf_state: raftpb::ConfState::default(),
-                    snapshot: (0, 0),
-                    entries: Vec::new(),
-                    applied: 0,
-                };
-                Ok((start, BTreeMap::new(), (0, 0)))
-            }
-            Restart::BootstrapAgain => Ok((first_start(), BTreeMap::new(), (0, 0))),
-        }
-    }
 }
 
 struct OpenedLog {
@@ -347,6 +338,7 @@ impl Running {
         if let Some(position) = &persist.snapshot {
             self.log.clear();
             self.log_begins = (position.index, position.term);
+            self.first_in_log = position.index + 1;
             self.checked_commit = self.checked_commit.max(position.index);
         }
         if let Some(first) = persist.entries.first() {

@@ -1,9 +1,8 @@
 //! Membership changes: what operators ask for, and how members join and leave.
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
-use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState};
+use kvorum_api::raftpb::{ConfChange, ConfState};
+use kvorum_cluster::reconfiguration;
+use kvorum_store::Member;
 
 use super::faults::Moment;
 use super::machine::Machine;
@@ -23,8 +22,6 @@ const REMOVED_GRACE_MILLISECONDS: u64 = 1_000;
 pub struct Roster {
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
-    /// Members whose removal was asked for. It may take effect at any later time.
-    dismissed: BTreeSet<u64>,
 }
 
 impl Roster {
@@ -48,59 +45,68 @@ impl World {
             return Ok(());
         }
         self.after(400, Event::AddInitialLearners);
-        self.leader().map_or(Ok(()), |leader| self.add_member(leader, true))
+        self.leader().map_or(Ok(()), |leader| self.add_member(leader, true, Purpose::Operator).map(drop))
     }
 
-    /// Promotes a learner that has caught up, adds a member, or removes one.
-    pub(super) fn change_members(&mut self, machine: usize) -> Result<(), Violation> {
-        let Some(running) = &self.machines[machine].running else { return Ok(()) };
-        let consensus = running.raft.consensus();
-        let (last, progress) = (consensus.last_index(), consensus.progress());
-        let caught_up = progress.iter().find(|peer| peer.is_learner && peer.matched * 10 >= last * 9);
+    /// Promotes a learner, adds a member, or removes one. Like the calls below, it returns whether it has asked the member.
+    pub(super) fn change_members(&mut self, machine: usize, purpose: Purpose) -> Result<bool, Violation> {
         let may_grow = self.roster.voters.len() < VOTERS_MAX;
-        if let Some(peer) = caught_up.filter(|_| may_grow && self.random.chance(700)) {
-            let change = member_change(peer.member_id, ConfChangeType::ConfChangeAddNode, "\"isPromote\":true");
-            self.propose_change(machine, change)
+        let learner = self.random.pick(&self.roster.learners).copied();
+        if let Some(learner) = learner.filter(|_| may_grow && self.random.chance(600)) {
+            // Other members pass a promotion on to the leader.
+            let leader = self.leader().unwrap_or(machine);
+            self.propose_change(leader, reconfiguration::promote_change(learner), purpose)
         } else if may_grow && self.random.chance(500) {
             let is_learner = self.random.chance(600);
-            self.add_member(machine, is_learner)
+            self.add_member(machine, is_learner, purpose)
         } else {
-            self.remove_member(machine)
+            self.remove_member(machine, purpose)
         }
     }
 
-    fn add_member(&mut self, machine: usize, is_learner: bool) -> Result<(), Violation> {
-        let kind =
-            if is_learner { ConfChangeType::ConfChangeAddLearnerNode } else { ConfChangeType::ConfChangeAddNode };
-        let change = member_change(self.machines.len() as u64 + 1, kind, &format!("\"isLearner\":{is_learner}"));
-        self.propose_change(machine, change)
+    fn add_member(&mut self, machine: usize, is_learner: bool, purpose: Purpose) -> Result<bool, Violation> {
+        let id = self.machines.len() as u64 + 1;
+        let member = Member { id, peer_urls: vec![super::peer_url(id)], is_learner, ..Member::default() };
+        self.propose_change(machine, reconfiguration::add_change(&member), purpose)
     }
 
-    /// Removes any member but the last voter.
-    pub(super) fn remove_member(&mut self, machine: usize) -> Result<(), Violation> {
-        let Roster { voters, dismissed, .. } = &self.roster;
-        let leaves_a_voter = |id: &u64| voters.iter().any(|voter| voter != id && !dismissed.contains(voter));
-        let candidates: Vec<u64> = self.roster.ids().filter(leaves_a_voter).collect();
-        let Some(&id) = self.random.pick(&candidates) else { return Ok(()) };
-        self.roster.dismissed.insert(id);
-        let kind = ConfChangeType::ConfChangeRemoveNode;
-        self.propose_change(machine, ConfChange { r#type: Some(kind as i32), node_id: Some(id), ..Default::default() })
+    /// Asks for the removal of any member, also of the last voter.
+    pub(super) fn remove_member(&mut self, machine: usize, purpose: Purpose) -> Result<bool, Violation> {
+        let mut candidates: Vec<u64> = self.roster.ids().collect();
+        // A member may stop before it has answered the call that removes it.
+        candidates.retain(|id| !matches!(purpose, Purpose::Script) || *id != self.machines[machine].id);
+        let Some(&id) = self.random.pick(&candidates) else { return Ok(false) };
+        self.propose_change(machine, reconfiguration::remove_change(id), purpose)
     }
 
-    fn propose_change(&mut self, machine: usize, change: ConfChange) -> Result<(), Violation> {
+    fn propose_change(&mut self, machine: usize, change: ConfChange, purpose: Purpose) -> Result<bool, Violation> {
         if !self.is_awake(machine) {
-            return Ok(());
+            return Ok(false);
         }
         self.trace(change.r#type().as_str_name(), machine, change.node_id());
         self.disturb(self.now);
         self.aim_at(Moment::ChangeProposed, machine);
         let id = self.running(machine).ids.next_id();
-        let waiter = self.register(machine, id, Purpose::Operator, REQUEST_TIMEOUT_MILLISECONDS);
-        self.step_raft(machine, |raft, now, output| raft.propose_conf_change(now, id, change, waiter, output))
+        let waiter = self.register(machine, id, purpose, REQUEST_TIMEOUT_MILLISECONDS);
+        self.step_raft(machine, |raft, now, output| raft.propose_conf_change(now, id, change, waiter, output))?;
+        Ok(true)
+    }
+
+    pub(super) fn move_leader(&mut self, leader: usize, to: usize, purpose: Purpose) -> Result<bool, Violation> {
+        let target = self.machines[to].id;
+        self.trace("move leader", leader, target);
+        self.disturb(self.now);
+        let id = self.running(leader).ids.next_id();
+        let waiter = self.register(leader, id, purpose, REQUEST_TIMEOUT_MILLISECONDS);
+        self.step_raft(leader, |raft, now, output| raft.move_leader(now, Some(target), waiter, output))?;
+        Ok(true)
     }
 
     /// The first member has applied a change. The operator starts a member that it added.
-    pub(super) fn note_membership(&mut self, state: ConfState) {
+    pub(super) fn note_membership(&mut self, state: ConfState) -> Result<(), Violation> {
+        if state.voters.is_empty() {
+            return Err(Violation::new("a voter remains", format!("the last of {:?} is removed", self.roster.voters)));
+        }
         if state.voters.len() == 1 && self.roster.voters.len() > 1 {
             self.count("shrunk to one voter");
         }
@@ -114,6 +120,7 @@ impl World {
         }
         // Which members are a majority has changed.
         self.impair_all(self.now);
+        Ok(())
     }
 
     pub(super) fn knows_as_removed(&self, machine: usize, id: u64) -> bool {
@@ -149,15 +156,5 @@ impl World {
             self.step_after(REMOVED_GRACE_MILLISECONDS, machine, Step::Exit);
         }
         Ok(())
-    }
-}
-
-fn member_change(id: u64, kind: ConfChangeType, what: &str) -> ConfChange {
-    let context = format!("{{\"id\":{id},\"peerURLs\":[\"{}\"],{what}}}", super::peer_url(id));
-    ConfChange {
-        r#type: Some(kind as i32),
-        node_id: Some(id),
-        context: Some(Bytes::from(context)),
-        ..ConfChange::default()
     }
 }

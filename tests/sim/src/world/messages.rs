@@ -28,6 +28,7 @@ impl World {
                 self.aim_at(Moment::Voted, machine);
             }
             if let Some(to) = self.machine_of(envelope.message.to()) {
+                self.check_append(machine, to, &envelope.message)?;
                 self.transmit(machine, to, envelope);
             }
         }
@@ -132,6 +133,9 @@ impl World {
             self.plant_in_received(machine, message);
             let running = self.machines[machine].running.as_mut().expect("checked above");
             let term = running.raft.consensus().term();
+            if message.r#type() == MessageType::MsgTimeoutNow {
+                running.was_ordered_in = Some(message.term());
+            }
             self.invariants.fresh_reads.note_received(term, message, *sent, &mut running.evidence);
         }
         let checks_as_go = self.machines[machine].is_go;

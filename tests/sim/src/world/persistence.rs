@@ -4,24 +4,27 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use kvorum_disk::wal;
-use kvorum_node::LogEntry;
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
-use kvorum_replica::durable::{self, Append, Appended, Commit, Committed, Install, Purge, Record, SaveFile, Write};
+use kvorum_node::{LogEntry, WantedEntries};
+use kvorum_replica::durable::{
+    self, Append, Appended, Commit, Committed, Install, Lagging, Purge, Record, SaveFile, Write,
+};
 use kvorum_store::CompactionStep;
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
 
-use super::machine::{LOG_FOLDER, consistent_index};
+use super::faults::Moment;
+use super::machine::{DATABASE_BACKLOG_BYTES_MAX, LOG_FOLDER, consistent_index};
 use super::{Event, Step, World};
 use crate::bug::Bug;
 use crate::history::Violation;
+use crate::invariants::durable_first::Ballot;
 
 /// Entries between two snapshots of a member.
 const SNAPSHOT_ENTRIES: u64 = 40;
 
-/// Entries that a member keeps from before its newest snapshot, for peers that lag a little.
-const KEPT_ENTRIES: u64 = 20;
+/// Some reads of the log end after this many bytes, so that the next one continues them.
+const FETCH_BYTES_SMALL: usize = 4 * 1024;
 
 /// How often, in thousandths, a machine loses power between two steps that follow each other at once.
 const CRASH_BETWEEN_STEPS_CHANCE: u64 = 30;
@@ -65,7 +68,8 @@ impl World {
         let Some(appended) = appended else {
             return self.step_raft(machine, |raft, _, _| raft.consensus_mut().handle_persisted(last));
         };
-        let delay = if appended.must_sync() { self.sync_delay(machine) } else { 0 };
+        // A write that ends a segment has synced already, which takes as long.
+        let delay = self.sync_delay(machine);
         self.step_after(delay, machine, Step::Synced);
         let (now, bug) = (self.now, self.options.bug);
         let running = self.running(machine);
@@ -87,7 +91,8 @@ impl World {
     fn sync_delay(&mut self, machine: usize) -> u64 {
         let ((shortest, longest), faults) = (self.machines[machine].sync_delay, &self.machines[machine].faults);
         let extra = if faults.disk_slow_until > self.now { faults.extra_sync_delay } else { 0 };
-        self.random.between(shortest, longest + 1) + extra
+        let pause = faults.pauses.map_or(0, |pauses| pauses.left_at(self.now));
+        self.random.between(shortest, longest + 1) + extra + pause
     }
 
     /// Installs a snapshot that raft accepted: replaces the store, saves the snapshot file and records it in the log.
@@ -157,6 +162,10 @@ impl World {
 
         let (id, written) = (self.machines[machine].id, self.running(machine).written);
         self.invariants.durable_first.note_synced(id, written);
+        let state = self.running(machine).wal.hard_state();
+        if self.invariants.durable_first.note_ballot(id, Ballot { term: state.term, vote: state.vote }) {
+            self.aim_at(Moment::FirstSync, machine);
+        }
         let held = std::mem::take(&mut self.running(machine).planted.held_messages);
         self.send(machine, held)?;
         self.step_raft(machine, |raft, _, _| raft.handle_synced(&synced))
@@ -176,6 +185,11 @@ impl World {
         Ok(())
     }
 
+    /// Whether a commit is due because of the size of the applied changes.
+    pub(super) fn has_backlog(&mut self, machine: usize) -> bool {
+        self.running(machine).store.writer().pending_bytes() > DATABASE_BACKLOG_BYTES_MAX / 4
+    }
+
     /// Starts to commit applied entries to the backend; the commit ends some time later.
     pub(super) fn begin_commit(&mut self, machine: usize) {
         let running = self.running(machine);
@@ -188,6 +202,7 @@ impl World {
         }
         let generation = running.generation;
         running.is_committing = true;
+        running.commits += 1;
         let delay = if self.random.chance(50) { self.random.below(800) } else { self.random.below(15) };
         self.step_after(delay, machine, Step::Committed { generation, commit: Box::new(commit) });
     }
@@ -241,12 +256,14 @@ impl World {
         let index = purge.index();
         let (disk, kept) = (self.machines[machine].disk.clone(), self.machines[machine].files_kept);
         let running = self.running(machine);
+        let needed = running.raft.consensus().first_entry_needed();
+        let lagging = needed.map(|first_entry| Lagging { first_entry, database_bytes: 0, free_bytes: u64::MAX });
         // Files that could not be removed are tried again after the next snapshot.
-        let purged = purge.purge(&disk, Path::new(LOG_FOLDER), &running.snap, kept);
+        let purged = purge.purge(&disk, Path::new(LOG_FOLDER), &running.snap, kept, lagging);
         running.snapshot_newest = running.snapshot_newest.max(index);
         running.is_snapshotting = false;
-        // Raft drops more entries from memory than the log does, so that lagging members get snapshots.
-        let first = purged.first_index.unwrap_or(0).max(index.saturating_sub(KEPT_ENTRIES));
+        let first = purged.first_index.unwrap_or(0);
+        running.first_in_log = running.first_in_log.max(first);
         self.trace("snapshot", machine, index);
         self.step_raft(machine, |raft, _, _| raft.consensus_mut().release_log_before(first))
     }
@@ -271,15 +288,19 @@ impl World {
         backend.put(Bucket::Meta, b"consistent_index", &corrupted.to_be_bytes());
     }
 
-    pub(super) fn fetched(&mut self, machine: usize, low: u64, high: u64) -> Result<(), Violation> {
-        self.running(machine).is_fetching = false;
-        let disk = &self.machines[machine].disk;
-        let read = wal::read_entries(disk, Path::new(LOG_FOLDER), low, high, LOG_FETCH_BYTES_MAX);
+    pub(super) fn fetched(&mut self, machine: usize, wanted: &WantedEntries) -> Result<(), Violation> {
+        let disk = self.machines[machine].disk.clone();
+        let bytes_max = if self.random.chance(300) { FETCH_BYTES_SMALL } else { LOG_FETCH_BYTES_MAX };
+        let running = self.running(machine);
+        running.is_fetching = false;
+        let low = wanted.low;
+        let term_of = |index| wanted.term_of(index);
+        let read = running.log_reader.read(&disk, Path::new(LOG_FOLDER), low..wanted.high, bytes_max, term_of);
+        if read.is_err() {
+            running.first_in_log = running.first_in_log.max(low + 1);
+        }
         // A purge may have removed the entries; then the peer gets a snapshot, as after an error.
-        let entries: Vec<LogEntry> = read
-            .map_err(|error| error.to_string())
-            .and_then(|entries| entries.into_iter().map(LogEntry::from_message).collect())
-            .unwrap_or_default();
+        let entries = read.unwrap_or_default();
         self.trace("fetched", machine, entries.len() as u64);
         self.step_raft(machine, |raft, _, _| raft.consensus_mut().provide_entries(low, &entries))
     }

@@ -2,6 +2,9 @@
 //! all have caught up. It must become steady soon after a fault. From then until the next fault, every request must
 //! succeed within a few round trips, leases must expire, and automatic compaction must continue.
 
+use kvorum_replica::limits::HANDOVER_CAUTION_ELECTION_TIMEOUTS;
+
+use super::recovery::Handover;
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS, TICK_MILLISECONDS};
 use super::waiters::{Purpose, Waiting};
 use super::{World, milliseconds};
@@ -16,6 +19,9 @@ const SETTLE_MILLISECONDS: u64 = 750;
 /// How long a member may lead while one sync of its log does not end, if the others are a healthy majority.
 const STALLED_LEADER_MILLISECONDS_MAX: u64 = 4 * ELECTION_MILLISECONDS;
 
+/// How long after a handover a leader is more patient, with the drift of its clock.
+const CAUTION_MILLISECONDS: u64 = (HANDOVER_CAUTION_ELECTION_TIMEOUTS + 2) * ELECTION_MILLISECONDS;
+
 /// How long a member may call itself healthy while one sync of its log does not end.
 const STALLED_HEALTHY_MILLISECONDS_MAX: u64 = REQUEST_TIMEOUT_MILLISECONDS / 2 + 5 * TICK_MILLISECONDS;
 
@@ -25,7 +31,10 @@ const PROBE: u32 = 101;
 #[derive(Default)]
 pub struct Progress {
     /// The end of the last fault.
-    disturbed_until: u64,
+    pub disturbed_until: u64,
+    /// When the operator's script began.
+    pub scripted_from: u64,
+    pub handover: Option<Handover>,
     steady: Option<Steady>,
     /// The leader's applied index that all members must reach to have caught up.
     catch_up_index: Option<u64>,
@@ -84,6 +93,12 @@ impl World {
         }
         self.check_abandoned_leases(steady.since)?;
         is_idle &= self.check_auto_compaction(steady)?;
+        if self.is_calm && self.script.calls_left > 0 {
+            self.progress.scripted_from = self.now;
+            self.disturb(self.now);
+            self.next_scripted_call()?;
+            return Ok(false);
+        }
         if self.is_calm && !steady.is_probed {
             self.progress.steady = Some(Steady { is_probed: true, ..steady });
             self.progress.is_quiet = true;
@@ -120,7 +135,7 @@ impl World {
     }
 
     fn update_steady(&mut self) -> Result<Option<Steady>, Violation> {
-        if self.now <= self.progress.disturbed_until {
+        if self.now <= self.progress.disturbed_until || self.script.is_waiting {
             return Ok(None);
         }
         let leadership = self.common_leadership();
@@ -137,10 +152,14 @@ impl World {
             let wanted = *self.progress.catch_up_index.get_or_insert(applied);
             // A database that took long to arrive may reach `wanted`, and yet be too old for the leader's log.
             let leading = self.machines[leader].running.as_ref().expect("the leader runs").raft.consensus();
-            let is_catching_up = (leading.progress().iter())
-                .any(|peer| (peer.is_probed || peer.in_snapshot) && peer.matched < leading.commit_index());
+            let is_catching_up = (leading.progress().iter()).any(|peer| {
+                (peer.is_probed || peer.in_snapshot || peer.needs_leaders_disk) && peer.matched < leading.commit_index()
+            });
             if !is_catching_up
-                && self.members().into_iter().all(|machine| self.running(machine).reader.applied_index() >= wanted)
+                && self
+                    .members()
+                    .into_iter()
+                    .all(|machine| self.running(machine).reader.applied_index() >= wanted && !self.has_backlog(machine))
             {
                 let since = self.now + SETTLE_MILLISECONDS;
                 self.progress.steady = Some(Steady { since, leader, term, revision, is_probed: false });
@@ -202,7 +221,9 @@ impl World {
 
     fn check_stalled_leader(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader() else { return Ok(()) };
-        let since = self.now.saturating_sub(STALLED_LEADER_MILLISECONDS_MAX);
+        let is_cautious = self.progress.handover.is_some_and(|last| self.now < last.at + CAUTION_MILLISECONDS);
+        let caution = if is_cautious { REQUEST_TIMEOUT_MILLISECONDS } else { 0 };
+        let since = self.now.saturating_sub(STALLED_LEADER_MILLISECONDS_MAX + caution);
         let faults = &self.machines[leader].faults;
         let could_act = faults.paused_until.max(faults.isolated_until) < since && !self.network.is_slow_since(since);
         let running = self.running(leader);

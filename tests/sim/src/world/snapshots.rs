@@ -25,13 +25,13 @@ impl World {
     /// Fills in the snapshot's contents and position, and sends it.
     pub(super) fn send_snapshot(&mut self, machine: usize, mut message: raftpb::Message) -> Result<(), Violation> {
         let to = message.to();
-        let Some(receiver) = self.machine_of(to) else { return Ok(()) };
+        let receiver = self.machine_of(to).expect("a machine is made when the first member applies its addition");
         let start = self.machines[machine].start;
         let is_stale = self.has(Bug::SnapshotTooOld);
         let running = self.running(machine);
         if !is_stale && (running.is_committing || running.is_snapshotting) {
-            // A commit is under way: this snapshot is reported as lost, and raft asks again.
-            self.step_after(100, machine, Step::SnapshotReported { to, arrived: false });
+            // As in the server, the export waits for the commit that is under way.
+            self.step_after(20, machine, Step::Export(Box::new(message)));
             return Ok(());
         }
         if !is_stale {
@@ -50,7 +50,7 @@ impl World {
             metadata.conf_state = Some(raftpb::ConfState { voters, ..raftpb::ConfState::default() });
         }
         let database = write_database(&self.machines[machine].disk, &contents);
-        let delay = self.random.between(20, 600);
+        let delay = self.random.between(20, self.options.transfer_max);
         let is_cut = self.network.link(machine, receiver).cut_until > self.now;
         let is_lost = is_cut || self.random.chance(self.network.weather(self.now).loss);
         let envelope = Box::new(self.check_sent(machine, message)?);
@@ -85,8 +85,11 @@ impl World {
             (Step::SnapshotReported { to: message.to(), arrived: received.is_some() }, self.random.below(20));
         self.after(delay, Event::Process { machine: sender, start, step });
         let (Some(machine), Some(contents)) = (target, received) else { return Ok(()) };
+        let mut needed = None;
+        self.step_raft(machine, |raft, _, output| needed = raft.offer_database(envelope.message, output))?;
+        let Some(message) = needed else { return Ok(()) };
         self.machines[machine].staged.insert(index, Arc::new(contents));
-        self.deliver(machine, vec![envelope])
+        self.deliver(machine, vec![Envelope { message, sent: envelope.sent }])
     }
 
     /// Replaces the store with the snapshot's contents. As in the server, this comes before the log's record of it; a

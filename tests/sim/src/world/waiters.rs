@@ -3,6 +3,7 @@
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
+use kvorum_replica::NotExecuted;
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_store::Caller;
 
@@ -38,6 +39,8 @@ pub enum Purpose {
         revision: i64,
     },
     Operator,
+    /// A call of the operator's script.
+    Script,
 }
 
 /// One attempt of a member to renew a lease, which is where the leader's answer goes.
@@ -107,6 +110,22 @@ impl World {
         })
     }
 
+    pub(super) fn proposal_discarded(
+        &mut self,
+        machine: usize,
+        waiter: Waiter,
+        reason: NotExecuted,
+    ) -> Result<(), Violation> {
+        match reason {
+            // A change of the membership may be refused without any fault.
+            NotExecuted::Refused(error) => {
+                self.invariants.applied_once.note_not_executed(waiter.0)?;
+                self.proposal_ended(machine, waiter, Fate::Applied(Err(error)))
+            }
+            _ => self.proposal_ended(machine, waiter, Fate::NotExecuted),
+        }
+    }
+
     pub(super) fn proposal_in_doubt(&mut self, machine: usize, waiter: Waiter) -> Result<(), Violation> {
         let has_leader = self.running(machine).raft.consensus().leader() != 0;
         match self.options.bug {
@@ -140,6 +159,10 @@ impl World {
                 let is_done = matches!(fate, Fate::Applied(Ok(_) | Err(EtcdError::Compacted)));
                 self.auto_compaction_ended(machine, is_done.then_some(revision));
             }
+            Purpose::Script => {
+                let error = if let Fate::Applied(outcome) = fate { outcome.err() } else { Some(EtcdError::Timeout) };
+                self.scripted_call_ended(machine, error)?;
+            }
             Purpose::LeaderCall | Purpose::Renewal(_) | Purpose::Operator => {}
         }
         Ok(())
@@ -167,6 +190,8 @@ impl World {
         match waiting.purpose {
             Purpose::Client(operation) if is_confirmed => self.read_now(machine, operation),
             Purpose::Client(operation) => self.answer(operation, Outcome::NotTaken),
+            Purpose::Script if is_confirmed => self.make_scripted_call(machine)?,
+            Purpose::Script => self.scripted_call_ended(machine, Some(EtcdError::Timeout))?,
             Purpose::Renewal(asker) if is_confirmed => self.renew_after_read(machine, asker, waiting.began)?,
             Purpose::LeaderCall | Purpose::Renewal(_) | Purpose::AutoCompaction { .. } | Purpose::Operator => {}
         }

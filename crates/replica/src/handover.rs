@@ -1,0 +1,104 @@
+//! When a leader resigns. Heartbeats never wait for the disk or the store, so raft itself would keep a leader that can use
+//! neither. The one rule: a leader that is stuck resigns in favour of a member that can be elected and will do better,
+//! and not again soon after.
+//!
+//! A *trial* shows both. The leader appends an empty entry, and a majority must store it quickly while the leader is
+//! still stuck. An election needs the same: a sync at a majority, within an election timeout.
+
+use bytes::Bytes;
+use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_node::{Consensus, PeerProgress};
+
+use crate::ReplicaConfig;
+use crate::limits::HANDOVER_CAUTION_ELECTION_TIMEOUTS;
+use crate::stalls::{Stalls, Stuck};
+
+#[derive(Default)]
+pub(crate) struct Handover {
+    trial: Option<Trial>,
+    /// When this member last resigned, or was chosen by a leader that did.
+    last: Option<u64>,
+    /// The trial that made this leader begin its current transfer.
+    passed: Option<Trial>,
+}
+
+#[derive(Clone, Copy)]
+struct Trial {
+    began: u64,
+    proof: Proof,
+}
+
+/// What a successor must have done: stored the entry, and answered the round of heartbeats.
+#[derive(Clone, Copy)]
+pub(crate) struct Proof {
+    pub index: u64,
+    pub round: u64,
+}
+
+impl Handover {
+    /// Called at every tick. Returns the successor and the reason if a transfer has begun.
+    pub(crate) fn handle_tick(
+        &mut self,
+        now: u64,
+        stalls: &Stalls,
+        consensus: &mut Consensus,
+        config: &ReplicaConfig,
+    ) -> Option<(u64, Stuck)> {
+        let timeout = config.election_timeout_milliseconds;
+        self.passed = self.passed.filter(|_| consensus.transferee() != 0);
+        let trial = self.trial.take().filter(|trial| now <= trial.began + timeout * 3 / 4);
+        let since_last = self.last.map_or(u64::MAX, |last| now.saturating_sub(last));
+        let is_cautious = since_last < HANDOVER_CAUTION_ELECTION_TIMEOUTS * timeout;
+        let patience = if is_cautious { config.request_timeout_milliseconds } else { timeout };
+        let reason = stalls.of_leader(patience, config).filter(|_| since_last >= patience)?;
+        let Some(trial) = trial else {
+            if !consensus.is_single_voter() && consensus.propose(std::iter::once(Bytes::new())) {
+                let proof = Proof { index: consensus.last_index(), round: consensus.current_round() };
+                self.trial = Some(Trial { began: now, proof });
+            }
+            return None;
+        };
+        let Some(successor) = successor(consensus, None, trial.proof).filter(|_| has_majority(consensus, trial.proof))
+        else {
+            self.trial = Some(trial);
+            return None;
+        };
+        consensus.transfer_leader(successor);
+        self.last = Some(now);
+        self.passed = Some(trial);
+        Some((successor, reason))
+    }
+
+    /// The order of a leader that resigns names the entry of its trial. etcd ignores that field.
+    pub(crate) fn mark_order(&self, message: &mut Message) {
+        if let Some(trial) = self.passed.filter(|_| message.r#type() == MessageType::MsgTimeoutNow) {
+            message.index = Some(trial.proof.index);
+        }
+    }
+
+    pub(crate) fn note_order(&mut self, now: u64, order: &Message) {
+        if order.index() != 0 {
+            self.last = Some(now);
+        }
+    }
+}
+
+/// Whether a majority has passed the trial. A voter that waits for old entries or a database from this leader's disk
+/// cannot store the entry, and another leader could serve it. It counts if it answers.
+fn has_majority(consensus: &Consensus, proof: Proof) -> bool {
+    let mut voters = consensus.progress();
+    voters.retain(|peer| !peer.is_learner);
+    let has_passed = |peer: &&PeerProgress| {
+        peer.matched >= proof.index || (peer.waits_for_leaders_disk && peer.answered_round >= proof.round)
+    };
+    voters.iter().filter(has_passed).count() > voters.len() / 2
+}
+
+/// The other voter that can take over: `wanted`, or else the one with the longest log.
+pub(crate) fn successor(consensus: &Consensus, wanted: Option<u64>, proof: Proof) -> Option<u64> {
+    let mut able = consensus.progress();
+    able.retain(|peer| !peer.is_learner && peer.member_id != consensus.id());
+    able.retain(|peer| wanted.is_none_or(|wanted| wanted == peer.member_id));
+    able.retain(|peer| peer.matched >= proof.index && peer.answered_round >= proof.round);
+    able.iter().max_by_key(|peer| (peer.matched, peer.answered_round)).map(|peer| peer.member_id)
+}

@@ -1,0 +1,202 @@
+//! Changes of the membership. Raft takes one at a time and silently drops the others, so here each waits for its turn:
+//! for a leader, and on the leader until the change before it is applied.
+
+use bytes::Bytes;
+use kvorum_api::{EtcdError, raftpb};
+use kvorum_node::consensus::decode_conf_change;
+use kvorum_node::{Role, conf_state};
+use kvorum_store::MemberChange;
+use prost::Message;
+
+use super::{Raft, RaftOutput};
+use crate::limits::CHANGES_WAITING_MAX;
+use crate::proposals::{NotExecuted, Proposed};
+
+pub(super) struct Change<W> {
+    /// The proposal, which raft gets unchanged.
+    message: raftpb::Message,
+    change: raftpb::ConfChange,
+    deadline: u64,
+    /// The request's id and its waiter; `None` if another member forwarded it.
+    caller: Option<(u64, W)>,
+    /// The first round of heartbeats after this change was found to overlap with another.
+    overlap_round: Option<u64>,
+}
+
+enum Turn {
+    Wait,
+    Propose,
+    Refuse(EtcdError),
+}
+
+impl<W> Raft<W> {
+    /// Proposes a configuration change. Its `id` identifies the waiter. The outcome says whether the membership allowed
+    /// the change when it was applied. Only the leader knows whether a learner is ready, so other members refuse a
+    /// promotion with "not leader".
+    pub fn propose_conf_change(
+        &mut self,
+        now: u64,
+        id: u64,
+        change: raftpb::ConfChange,
+        waiter: W,
+        output: &mut RaftOutput<W>,
+    ) {
+        if self.admission.is_closed {
+            return output.not_executed.push((waiter, NotExecuted::NoLeader));
+        }
+        let change = raftpb::ConfChange { id: Some(id), ..change };
+        let entry = raftpb::Entry {
+            r#type: Some(raftpb::EntryType::EntryConfChange.into()),
+            data: Some(Bytes::from(change.encode_to_vec())),
+            ..raftpb::Entry::default()
+        };
+        let message = raftpb::Message {
+            r#type: Some(raftpb::MessageType::MsgProp.into()),
+            from: Some(self.consensus.id()),
+            entries: vec![entry],
+            ..raftpb::Message::default()
+        };
+        self.queue_change(now, message, change, Some((id, waiter)), output);
+    }
+
+    pub(super) fn queue_change(
+        &mut self,
+        now: u64,
+        message: raftpb::Message,
+        change: raftpb::ConfChange,
+        caller: Option<(u64, W)>,
+        output: &mut RaftOutput<W>,
+    ) {
+        if self.changes.len() >= CHANGES_WAITING_MAX {
+            return output.not_executed.extend(caller.map(|(_, waiter)| (waiter, NotExecuted::Overloaded)));
+        }
+        let deadline = now + self.config.request_timeout_milliseconds;
+        self.changes.push(Change { message, change, deadline, caller, overlap_round: None });
+    }
+
+    /// Gives consensus the changes whose turn has come, and discards those that are refused or too late.
+    pub(super) fn propose_changes(&mut self, now: u64, output: &mut RaftOutput<W>) {
+        for mut change in std::mem::take(&mut self.changes) {
+            let turn =
+                if change.deadline <= now { Turn::Refuse(self.too_late(&change)) } else { self.turn(now, &mut change) };
+            match turn {
+                Turn::Wait => self.changes.push(change),
+                Turn::Refuse(error) => change.discard(NotExecuted::Refused(error), output),
+                Turn::Propose => {
+                    let deadline = change.deadline;
+                    self.admission.proposed.extend(change.caller.map(|(id, waiter)| Proposed { id, deadline, waiter }));
+                    self.pass_to_consensus(change.message, output);
+                }
+            }
+        }
+    }
+
+    /// Discards the changes of some of this member's callers.
+    pub(super) fn discard_changes(
+        &mut self,
+        mut is_meant: impl FnMut(&W) -> bool,
+        reason: NotExecuted,
+        output: &mut RaftOutput<W>,
+    ) {
+        let is_meant = |change: &mut Change<W>| change.caller.as_ref().is_some_and(|(_, waiter)| is_meant(waiter));
+        self.changes.extract_if(.., is_meant).for_each(|change| change.discard(reason, output));
+    }
+
+    pub(super) fn drop_changes_from(&mut self, member_id: u64) {
+        self.changes.retain(|change| change.caller.is_some() || change.message.from() != member_id);
+    }
+
+    fn too_late(&self, change: &Change<W>) -> EtcdError {
+        match change.overlap_round {
+            _ if self.consensus.leader() == 0 => EtcdError::NoLeader,
+            Some(_) => EtcdError::Unhealthy,
+            None => EtcdError::DeadlineExceeded,
+        }
+    }
+
+    fn turn(&mut self, now: u64, change: &mut Change<W>) -> Turn {
+        let subject = change.change.node_id();
+        let is_promotion = change.caller.is_some()
+            && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
+        if !self.can_propose() {
+            return Turn::Wait;
+        }
+        if self.consensus.role() != Role::Leader {
+            change.overlap_round = None;
+            return if is_promotion { Turn::Refuse(EtcdError::NotLeader) } else { Turn::Propose };
+        }
+        if change.overlap_round.is_none() && self.consensus.has_uncommitted_change() {
+            change.overlap_round = Some(self.consensus.request_round());
+        }
+        if self.consensus.has_pending_change() || !self.consensus.has_committed_in_term() {
+            return Turn::Wait;
+        }
+        let before = self.consensus.conf_state();
+        let voters = conf_state::after(&before, &change.change).voters;
+        // Its caller has checked it against the members before the other change. Together they must not cost the quorum.
+        if change.overlap_round.is_some_and(|round| !voters.is_empty() && !self.has_answers(&voters, round)) {
+            return Turn::Wait;
+        }
+        // If the leader of two voters committed its own removal and left before the other had stored that, the other
+        // would wait for its vote for ever. So the other takes over first.
+        if before.voters.len() == 2 && !voters.contains(&self.consensus.id()) {
+            if self.transfers.is_empty() {
+                self.begin_transfer(None, now + self.config.election_timeout_milliseconds, None);
+            }
+            return Turn::Wait;
+        }
+        if is_promotion { self.turn_of_promotion(subject) } else { Turn::Propose }
+    }
+
+    /// Whether a majority of `voters` has answered the round of heartbeats.
+    fn has_answers(&self, voters: &[u64], round: u64) -> bool {
+        let mut answering = self.consensus.progress();
+        answering.retain(|peer| voters.contains(&peer.member_id) && peer.answered_round >= round);
+        answering.len() > voters.len() / 2
+    }
+
+    fn turn_of_promotion(&self, learner: u64) -> Turn {
+        let progress = self.consensus.progress();
+        let matched = |id| progress.iter().find(|peer| peer.member_id == id).map(|peer| peer.matched);
+        let Some(stored) = matched(learner) else { return Turn::Refuse(EtcdError::MemberNotFound) };
+        if is_ready(stored, matched(self.consensus.id()).unwrap_or(0)) {
+            Turn::Propose
+        } else if stored == 0 && self.ticks_as_leader < self.consensus.election_ticks() {
+            // A new leader does not know yet what the learner has.
+            Turn::Wait
+        } else {
+            Turn::Refuse(EtcdError::LearnerNotReady)
+        }
+    }
+}
+
+impl<W> Change<W> {
+    fn discard(self, reason: NotExecuted, output: &mut RaftOutput<W>) {
+        output.not_executed.extend(self.caller.map(|(_, waiter)| (waiter, reason)));
+    }
+}
+
+/// The configuration change in a proposal, if it has one.
+pub(super) fn change_in(proposal: &raftpb::Message) -> Option<raftpb::ConfChange> {
+    let entry = proposal.entries.iter().find(|entry| entry.r#type() == raftpb::EntryType::EntryConfChange)?;
+    decode_conf_change(entry.data.as_ref()?).ok()
+}
+
+/// As in etcd, a learner needs nine tenths of the leader's log.
+fn is_ready(learner_index: u64, leader_index: u64) -> bool {
+    u128::from(learner_index) * 10 >= u128::from(leader_index) * 9
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_ready;
+
+    #[test]
+    fn a_learner_needs_nine_tenths_of_the_log() {
+        for (learner, leader, expected) in
+            [(90, 100, true), (89, 100, false), (0, 1, false), (0, 0, true), (7, 0, true)]
+        {
+            assert_eq!(is_ready(learner, leader), expected, "{learner} of {leader}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Transfers of leadership that somebody asks for: an operator, a stop, or the leader's own removal. Writes wait during an
+//! attempt, so one begins only when the successor answers and has caught up. Attempts are repeated until the deadline.
+
+use kvorum_api::EtcdError;
+use kvorum_node::Role;
+
+use super::{Raft, RaftOutput};
+use crate::handover::{Proof, successor};
+
+pub(super) struct Transfer<W> {
+    /// `None` if any voter will do.
+    target: Option<u64>,
+    proof: Proof,
+    deadline: u64,
+    waiter: Option<W>,
+}
+
+impl<W> Raft<W> {
+    /// Transfers leadership to `target`, or to any voter. `waiter` is returned in [`RaftOutput::transfers`] once that
+    /// member leads.
+    pub fn move_leader(&mut self, now: u64, target: Option<u64>, waiter: W, output: &mut RaftOutput<W>) {
+        if self.consensus.role() == Role::Leader {
+            self.begin_transfer(target, now + self.config.request_timeout_milliseconds, Some(waiter));
+        } else {
+            output.transfers.push((waiter, Err(EtcdError::NotLeader)));
+        }
+    }
+
+    pub(super) fn begin_transfer(&mut self, target: Option<u64>, deadline: u64, waiter: Option<W>) {
+        let proof = Proof { index: self.consensus.commit_index(), round: self.consensus.request_round() };
+        self.transfers.push(Transfer { target, proof, deadline, waiter });
+    }
+
+    /// Answers the transfers that have ended, and begins an attempt if one is due.
+    pub(super) fn advance_transfers(&mut self, now: u64, output: &mut RaftOutput<W>) {
+        for mut transfer in std::mem::take(&mut self.transfers) {
+            if let Some(result) = self.result_of(now, &transfer) {
+                output.transfers.extend(transfer.waiter.map(|waiter| (waiter, result)));
+                continue;
+            }
+            let consensus = &mut self.consensus;
+            if consensus.role() != Role::Leader || consensus.transferee() != 0 {
+                transfer.proof = Proof { index: consensus.last_index(), round: consensus.current_round() + 1 };
+            } else if let Some(successor) = successor(consensus, transfer.target, transfer.proof) {
+                consensus.transfer_leader(successor);
+            }
+            self.transfers.push(transfer);
+        }
+    }
+
+    fn result_of(&self, now: u64, transfer: &Transfer<W>) -> Option<Result<(), EtcdError>> {
+        let consensus = &self.consensus;
+        let leader = consensus.leader();
+        let has_moved = ![0, consensus.id()].contains(&leader);
+        // Another member may have acknowledged a promotion that this one has not applied.
+        let is_no_voter = |id| !consensus.has_pending_change() && !consensus.conf_state().voters.contains(&id);
+        match transfer.target {
+            Some(target) if is_no_voter(target) => Some(Err(EtcdError::BadLeaderTransferee)),
+            Some(target) if target == leader => Some(Ok(())),
+            Some(_) if has_moved => Some(Err(EtcdError::NotLeader)),
+            None if has_moved => Some(Ok(())),
+            _ if self.is_stopped => Some(Err(EtcdError::Stopped)),
+            _ => (transfer.deadline <= now).then_some(Err(EtcdError::TimeoutLeaderTransfer)),
+        }
+    }
+}

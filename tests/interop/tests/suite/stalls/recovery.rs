@@ -1,0 +1,57 @@
+//! A member recovers while writes go on, at a bounded cost.
+
+use kvorum_testkit::network::{Flow, Traffic};
+use kvorum_testkit::slow_disk::BACKEND_FILES;
+
+use super::*;
+
+async fn revision(cluster: &Cluster, member: usize) -> i64 {
+    cluster.client(member).status().await.header.expect("a header").revision
+}
+
+/// Writes until the leader has recorded some more snapshots, each of which is followed by a purge.
+async fn write_through_purges(cluster: &Cluster) {
+    let snapshots = || cluster.members[LEADER].log().matches("saved snapshot").count();
+    let wanted = snapshots() + 4;
+    let client = cluster.client(LEADER);
+    while snapshots() < wanted {
+        client.put("key", "v".repeat(1_000)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_needs_one_database_although_its_transfer_outlasts_the_retention_of_the_log() {
+    let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--wal-segment-bytes=5000"];
+    let Some(Stage { cluster, network, .. }) = &mut Stage::start(3, &[&flags[..], &[STABLE_LEADER]].concat()).await
+    else {
+        return;
+    };
+    cluster.members[OTHER_FOLLOWER].kill();
+    write_through_purges(cluster).await;
+    network.set_where(Flow::Held, |pipe| pipe.traffic == Traffic::Posts);
+    cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
+    let copies = || cluster.members[LEADER].log().matches("sending database snapshot").count();
+    wait_until("a database is sent", async || copies() > 0).await;
+    write_through_purges(cluster).await;
+    network.heal();
+    wait_for_write(&cluster.client(OTHER_FOLLOWER)).await;
+    assert_eq!(copies(), 1);
+}
+
+#[tokio::test]
+async fn a_follower_whose_database_stalls_takes_no_more_than_it_may_hold() {
+    let Some(Stage { cluster, disks, .. }) = &Stage::start(3, &[STABLE_LEADER]).await else { return };
+    disks[FOLLOWER].stall(BACKEND_FILES);
+    let client = cluster.client(LEADER);
+    client.put("key", "").await;
+    wait_until("a sync stalls", async || disks[FOLLOWER].has_stalled_sync()).await;
+    let value = "v".repeat(1 << 20);
+    for _ in 0..110 {
+        client.put("key", value.clone()).await;
+    }
+    wait_until("the follower has 64 MiB", async || revision(cluster, FOLLOWER).await >= 64).await;
+    // What it has stored before it has applied too much is at most what may be in flight.
+    assert!(revision(cluster, FOLLOWER).await <= 2 + 64 + 32);
+    disks[FOLLOWER].resume();
+    wait_until("the follower catches up", async || revision(cluster, FOLLOWER).await == 112).await;
+}
