@@ -9,7 +9,8 @@ pub enum EventKind {
     Delete,
 }
 
-/// The key's value before an event, for watchers that ask for `prev_kv`.
+/// The key's value at the revision before an event, for watchers that ask for `prev_kv`. As in etcd, an earlier change
+/// in the same transaction does not count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Previous {
     /// The key did not exist before.
@@ -26,7 +27,7 @@ pub struct Event {
     pub revision: Revision,
     /// The encoded `KeyValue` of the event; for a deletion it contains only the key and the mod revision.
     pub kv: KvBytes,
-    /// Whether the put created the key (etcd's `IsCreate`); false for deletions.
+    /// Whether the put's revision created the key (etcd's `IsCreate`); false for deletions.
     pub created: bool,
     pub previous: Previous,
 }

@@ -67,7 +67,7 @@ pub(crate) fn history(
     Ok(history)
 }
 
-fn check_not_compacted(shared: &Shared, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {
+pub(crate) fn check_not_compacted(shared: &Shared, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {
     if from < shared.compact_revision_for(pin) {
         Err(HistoryError::Compacted(shared.compact_revision()))
     } else {
@@ -93,14 +93,14 @@ fn delete_event_kv(stored: &[u8], revision: Revision) -> KvBytes {
     Arc::from(out)
 }
 
-/// Looks up in the index which revision each event replaced.
+/// Looks up in the index what each event's key was at the revision before.
 fn find_previous(shared: &Shared, history: &mut History) {
     // One revision may have millions of events, and the writer waits for the lock.
     for events in history.batches.iter_mut().flat_map(|batch| batch.events.chunks_mut(STEP_KEYS)) {
         let index = shared.index.read();
         for event in events.iter_mut().filter(|event| !event.created) {
-            let before = index.entry(key_of(&event.kv)).and_then(|entry| entry.stamp_before(event.revision));
-            if let Some(stamp) = before.filter(|stamp| !stamp.is_tombstone()) {
+            let before = index.entry(key_of(&event.kv)).and_then(|entry| entry.live_at(event.revision.main - 1));
+            if let Some(stamp) = before {
                 event.previous = Previous::Stored(stamp.revision);
             }
         }

@@ -168,8 +168,9 @@ impl<'a> WriteSession<'a> {
             self.uncommitted.lease_changes.moves.push(LeaseMove { key: key.into(), from: old_lease, to: attached });
         }
         self.append(revision, false, kv.clone());
-        let created = overwritten.is_none();
-        let previous = previous_of(overwritten.as_ref());
+        let replaced = overwritten.as_ref().filter(|old| old.stamp.create_revision != revision.main);
+        let created = replaced.is_none();
+        let previous = replaced.map_or(Previous::None, |old| self.previous_of(key, old));
         if self.events.is_empty() {
             // Most sessions make one change.
             self.events.reserve_exact(1);
@@ -247,9 +248,18 @@ impl<'a> WriteSession<'a> {
         self.append(revision, true, stored);
         let event_parts = KeyValueParts { key, mod_revision: revision.main, ..KeyValueParts::default() };
         let kv = encode(&event_parts, &mut self.uncommitted.scratch);
-        let previous = previous_of(Some(&overwritten));
+        let previous = self.previous_of(key, &overwritten);
         self.events.push(Event { kind: EventKind::Delete, revision, kv, created: false, previous });
         Some(overwritten)
+    }
+
+    /// The key's value before this session, given what a change has just replaced.
+    fn previous_of(&self, key: &[u8], overwritten: &Overwritten) -> Previous {
+        if overwritten.stamp.revision.main > self.begin {
+            let before = self.index.entry(key).and_then(|entry| entry.live_at(self.begin));
+            return before.map_or(Previous::None, |stamp| Previous::Stored(stamp.revision));
+        }
+        overwritten.value.clone().map_or(Previous::Stored(overwritten.stamp.revision), Previous::Known)
     }
 
     /// The current value of a key, or `None` if it does not exist.
@@ -311,12 +321,4 @@ fn encode(parts: &KeyValueParts<'_>, scratch: &mut Vec<u8>) -> KvBytes {
     scratch.clear();
     parts.encode(scratch);
     Arc::from(scratch.as_slice())
-}
-
-fn previous_of(overwritten: Option<&Overwritten>) -> Previous {
-    match overwritten {
-        None => Previous::None,
-        Some(Overwritten { value: Some(value), .. }) => Previous::Known(value.clone()),
-        Some(old) => Previous::Stored(old.stamp.revision),
-    }
 }
