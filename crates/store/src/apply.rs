@@ -281,6 +281,12 @@ impl Writer {
         Ok(step)
     }
 
+    /// Counts time that has passed after [`CompactionStep::Blocked`]. A compaction stops waiting for readers only
+    /// through these calls.
+    pub fn note_wait(&mut self, time: std::time::Duration) {
+        self.compactions.note_wait(time, &self.shared, self.size_in_use_bytes, self.config.quota_bytes);
+    }
+
     /// The hash job with which the scheduled compaction starts, to be run without holding the writer. The compaction is
     /// blocked until [`Self::finish_hash_job`].
     pub fn take_hash_job(&mut self) -> Option<HashJob> {

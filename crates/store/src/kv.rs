@@ -15,6 +15,7 @@ pub(crate) mod key_entry;
 mod key_table;
 pub mod measure;
 pub(crate) mod overlay;
+pub(crate) mod patience;
 pub mod pending;
 pub mod range;
 pub(crate) mod records;

@@ -55,6 +55,7 @@ pub use kv::hash::{FinishedHash, HashKv};
 pub use kv::history::History;
 pub use kv::key_entry::KeyRevision;
 pub use kv::measure::RangeMeasurement;
+pub use kv::patience::READ_PATIENCE;
 pub use kv::pending::{PendingReply, ReplyPieces};
 pub use kv::range::{Progress, RangeCursor};
 pub use kv::usage::{PrefixUse, SpaceUse};

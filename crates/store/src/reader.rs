@@ -1,6 +1,7 @@
 //! Read access to the store while it changes. A reader is cheap to clone and can be used from any thread.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, RangeRequest, TxnRequest};
@@ -10,7 +11,7 @@ use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
 use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv};
-use crate::kv::history::{History, history};
+use crate::kv::history::{History, check_not_compacted, history};
 use crate::kv::key_entry::KeyRevision;
 use crate::kv::overlay::Chunk;
 use crate::kv::pending::PendingReply;
@@ -49,12 +50,32 @@ impl Reader {
     }
 
     /// A reader whose [`Self::history`] and [`Self::value_before`] ignore compactions above `revision`. These wait for
-    /// it and its clones, for a bounded time; after that it is an ordinary reader.
+    /// it and its clones until `patience` has passed without [`Self::note_progress`]; after that it is an ordinary
+    /// reader.
     ///
-    /// The caller must hold the writer, and no step of such a compaction may have run.
+    /// It is an ordinary one from the start if such a compaction has begun to remove revisions. None has if the caller
+    /// holds a pin that is not higher, or has held the writer since the store was at `revision`.
     #[must_use]
-    pub fn pinned(&self, revision: i64) -> Self {
-        Self { shared: self.shared.clone(), pin: Some(Arc::new(Pin::hold(&self.shared, revision))) }
+    pub fn pinned(&self, revision: i64, patience: Duration) -> Self {
+        let pin = Pin::with_patience(&self.shared, revision, patience);
+        Self { shared: self.shared.clone(), pin: Some(Arc::new(pin)) }
+    }
+
+    /// The revision that this reader has pinned, unless it was cut off.
+    pub fn pinned_revision(&self) -> Option<i64> {
+        self.pin.as_ref().filter(|pin| pin.check().is_ok()).map(|pin| pin.revision)
+    }
+
+    /// Makes the compactions that wait for this reader wait longer.
+    pub fn note_progress(&self) {
+        if let Some(pin) = &self.pin {
+            pin.note_progress();
+        }
+    }
+
+    /// Fails if [`Self::history`] cannot begin at this revision.
+    pub fn check_history(&self, from: i64) -> Result<(), HistoryError> {
+        check_not_compacted(&self.shared, self.pin.as_deref(), from)
     }
 
     /// The store's revision; 1 when nothing was ever written.

@@ -3,8 +3,10 @@
 //! Locks are taken in this order: index, overlay, pins. Readers hold none of them while they read the backend.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
@@ -15,6 +17,7 @@ use crate::error::ReadError;
 use crate::kv::hash::FinishedHashes;
 use crate::kv::index::Index;
 use crate::kv::overlay::{Overlay, RecordOverlay};
+use crate::kv::patience::READ_PATIENCE;
 use crate::lease::Leases;
 use crate::member::Membership;
 use crate::operations::OperationTotals;
@@ -38,52 +41,75 @@ pub(crate) struct Shared {
     revision: AtomicI64,
     /// -1 before the first compaction, as in etcd.
     compact_revision: AtomicI64,
-    /// Pins below this revision are no longer honoured: the data they need may be removed.
+    /// Pins below this revision are not honoured. It is raised before anything that they need is removed.
     purged_revision: AtomicI64,
     applied_index: AtomicU64,
 }
 
-/// Revisions that readers still need, with the number of pins on each. Bounded by the number of unfinished reads.
+/// The revisions that readers still need. Bounded by the number of unfinished reads.
 #[derive(Default)]
 pub(crate) struct Pins {
-    held: BTreeMap<i64, usize>,
+    /// The number of pins for each revision and patience.
+    held: BTreeMap<(i64, Duration), usize>,
+    /// The lowest revision whose reader has made progress, since this was last taken.
+    pub(crate) progressed: Option<i64>,
 }
 
 impl Pins {
-    /// The lowest pin that is still honoured.
-    pub(crate) fn lowest(&self, purged_revision: i64) -> Option<i64> {
-        self.held.range(purged_revision..).next().map(|(revision, _)| *revision)
+    /// The longest patience among the pins on these revisions; `None` if there are no pins.
+    pub(crate) fn patience(&self, revisions: Range<i64>) -> Option<Duration> {
+        let from_start = self.held.range((revisions.start, Duration::ZERO)..).map(|(pin, _)| *pin);
+        from_start.take_while(|(revision, _)| *revision < revisions.end).map(|(_, patience)| patience).max()
     }
 }
 
-/// Keeps a revision readable until dropped.
+/// Keeps a revision readable until it is dropped, or until a compaction or a received state cuts it off. What was read
+/// from the index is right if the pin is still honoured *afterwards*, or under the same lock.
 pub(crate) struct Pin {
     shared: Arc<Shared>,
     pub(crate) revision: i64,
+    patience: Duration,
 }
 
 impl Pin {
-    /// Must be called under the index lock or while holding the writer, so that no compaction happens in between.
+    /// The pin is honoured if the revision is not compacted while the caller holds the index lock or the writer, or if
+    /// the caller holds an honoured pin that is not higher.
     pub(crate) fn hold(shared: &Arc<Shared>, revision: i64) -> Self {
-        *shared.pins.lock().held.entry(revision).or_default() += 1;
-        Self { shared: shared.clone(), revision }
+        Self::with_patience(shared, revision, READ_PATIENCE)
     }
-}
 
-impl Pin {
+    /// `patience` is how long a compaction waits for this pin without [`Self::note_progress`].
+    pub(crate) fn with_patience(shared: &Arc<Shared>, revision: i64, patience: Duration) -> Self {
+        *shared.pins.lock().held.entry((revision, patience)).or_default() += 1;
+        Self { shared: shared.clone(), revision, patience }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), ReadError> {
+        self.shared.check_not_purged(self.revision)
+    }
+
     /// Why a read at this revision failed: if the pin is no longer honoured, its data may have been compacted.
     pub(crate) fn explain(&self, error: BackendError) -> ReadError {
-        if self.revision < self.shared.purged_revision() { ReadError::Compacted } else { ReadError::Backend(error) }
+        self.check().err().unwrap_or(ReadError::Backend(error))
+    }
+
+    /// Makes the compactions that wait for this pin wait longer. Takes no lock if there are none.
+    pub(crate) fn note_progress(&self) {
+        if self.revision < self.shared.compact_revision() && self.check().is_ok() {
+            let progressed = &mut self.shared.pins.lock().progressed;
+            *progressed = Some(progressed.map_or(self.revision, |lowest| lowest.min(self.revision)));
+        }
     }
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
+        let key = (self.revision, self.patience);
         let mut pins = self.shared.pins.lock();
-        let count = pins.held.get_mut(&self.revision).expect("every pin is counted");
+        let count = pins.held.get_mut(&key).expect("every pin is counted");
         *count -= 1;
         if *count == 0 {
-            pins.held.remove(&self.revision);
+            pins.held.remove(&key);
         }
     }
 }
@@ -150,8 +176,13 @@ impl Shared {
 
     /// The compact revision for a reader with this pin: later compactions do not count while the pin is honoured.
     pub(crate) fn compact_revision_for(&self, pin: Option<&Pin>) -> i64 {
-        let honoured = pin.filter(|pin| pin.revision >= self.purged_revision());
+        let honoured = pin.filter(|pin| pin.check().is_ok());
         self.compact_revision().min(honoured.map_or(i64::MAX, |pin| pin.revision))
+    }
+
+    /// Fails if something that a read at this revision needs may have been removed.
+    pub(crate) fn check_not_purged(&self, revision: i64) -> Result<(), ReadError> {
+        if revision < self.purged_revision() { Err(ReadError::Compacted) } else { Ok(()) }
     }
 
     pub(crate) fn purged_revision(&self) -> i64 {

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use super::encode::EventRef;
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, needs_lookup};
 use super::hub::Inner;
+use super::pin::PinnedHistory;
 use super::state::HubState;
 
 /// The delay before history is read again for a revision that it should already contain.
@@ -51,8 +52,14 @@ struct CatchUp {
     /// Groups take turns in ascending order of their revisions, starting here.
     next_position: i64,
     /// The next window, read while the current one is being delivered.
-    prefetched: Option<(i64, HistoryFuture<HistoryWindow>)>,
+    prefetched: Option<Prefetched>,
     deliveries: Deliveries,
+}
+
+struct Prefetched {
+    from: i64,
+    is_pinned: bool,
+    reading: HistoryFuture<HistoryWindow>,
 }
 
 pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
@@ -115,14 +122,10 @@ impl CatchUp {
     }
 
     async fn read(&mut self, group: usize, position: i64) -> Result<HistoryWindow, HistoryFailure> {
-        let pin = self.inner.state.borrow().pin_of(group);
-        if let Some(pin) = pin {
-            self.prefetched = None;
-            return pin.source.history(position, self.revisions_max()).await;
-        }
+        let pin = self.pin_of(group);
         let reading = match self.prefetched.take() {
-            Some((from, reading)) if from == position => reading,
-            _ => self.history.history(position, self.revisions_max()),
+            Some(next) if next.from == position && next.is_pinned == pin.is_some() => next.reading,
+            _ => self.source(pin.as_ref()).history(position, self.revisions_max()),
         };
         reading.await
     }
@@ -130,9 +133,22 @@ impl CatchUp {
     fn prefetch(&mut self, group: usize, next: i64) {
         let state = self.inner.state.borrow();
         // If there are other groups, the next turn is theirs.
-        if next <= state.delivered && state.by_position.is_empty() && state.pin_of(group).is_none() {
+        if next <= state.delivered && state.by_position.is_empty() {
             drop(state);
-            self.prefetched = Some((next, self.history.history(next, self.revisions_max())));
+            let pin = self.pin_of(group);
+            let reading = self.source(pin.as_ref()).history(next, self.revisions_max());
+            self.prefetched = Some(Prefetched { from: next, is_pinned: pin.is_some(), reading });
+        }
+    }
+
+    fn pin_of(&self, group: usize) -> Option<PinnedHistory> {
+        self.inner.state.borrow().groups[group].pin.clone()
+    }
+
+    fn source<'a>(&'a self, pin: Option<&'a PinnedHistory>) -> &'a dyn HistorySource {
+        match pin {
+            Some(pin) => &pin.source,
+            None => &*self.history,
         }
     }
 
@@ -177,12 +193,9 @@ impl CatchUp {
         let mut start = 0;
         loop {
             self.inner.state.borrow_mut().cancel_unpinned(group, window.compact_revision);
-            let pin = self.inner.state.borrow().pin_of(group);
+            let pin = self.pin_of(group);
             let slice = self.plan(group, window, start);
-            let history: &dyn HistorySource = match &pin {
-                Some(pin) => &*pin.source,
-                None => &*self.history,
-            };
+            let history = self.source(pin.as_ref());
             if slice.is_large {
                 let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
                 delivered.map_err(|failure| (group, failure))?;
@@ -201,7 +214,7 @@ impl CatchUp {
                 self.match_batches(group, &window.batches, start, slice.end, usize::MAX);
                 places.into_iter().zip(values).collect()
             };
-            self.deliver(window, &previous);
+            self.deliver(group, window, &previous);
             start = slice.end;
             match self.advance_group(group, slice.next, window.next) {
                 WindowProgress::Finished(group) => return Ok(group),
@@ -214,7 +227,9 @@ impl CatchUp {
     /// Advances the group to `next`, and merges it with any group that waits there.
     fn advance_group(&self, mut group: usize, next: i64, window_next: i64) -> WindowProgress {
         let mut state = self.inner.state.borrow_mut();
-        state.groups[group].position = next;
+        let advanced = &mut state.groups[group];
+        advanced.position = next;
+        advanced.pin = advanced.pin.as_ref().map(|pin| pin.for_group(next));
         if let Some(other) = state.by_position.remove(&next) {
             group = state.merge(group, other);
         }
@@ -284,18 +299,18 @@ impl CatchUp {
         places.into_iter().map(|place| (place, request(place))).collect()
     }
 
-    /// Appends the matched events, one response per watcher. Watchers whose stream is full are parked. As in etcd, the
+    /// Appends the matched events, watcher by watcher. Watchers whose stream is full are parked. As in etcd, the
     /// header has the store's current revision, not the watcher's, so that it is never below the revision in the
     /// created response.
-    fn deliver(&mut self, window: &HistoryWindow, previous: &PreviousValues) {
+    fn deliver(&mut self, group: usize, window: &HistoryWindow, previous: &PreviousValues) {
         let mut state = self.inner.state.borrow_mut();
         let state: &mut HubState = &mut state;
         let mut events = Vec::new();
-        for group in self.deliveries.by_watcher() {
-            let watcher = group[0].watcher;
+        for deliveries in self.deliveries.by_watcher() {
+            let watcher = deliveries[0].watcher;
             let wants_previous = state.wants_previous(watcher);
             events.clear();
-            events.extend(group.iter().map(|delivery| {
+            events.extend(deliveries.iter().map(|delivery| {
                 let event = event_of(window, delivery);
                 let previous = match &event.previous {
                     _ if !wants_previous || event.created => None,
@@ -304,8 +319,8 @@ impl CatchUp {
                 };
                 EventRef { event, previous }
             }));
-            if state.append_from_history(watcher, state.delivered, &events).is_none() {
-                state.park(watcher, window.batches[group[0].batch as usize].revision);
+            if !state.append_from_history(watcher, &events) {
+                state.park(watcher, group, window.batches[deliveries[0].batch as usize].revision);
             }
         }
     }

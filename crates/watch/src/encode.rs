@@ -10,6 +10,10 @@ use kvorum_store::{Event, EventKind, KvBytes};
 use super::HeaderSource;
 use super::outbox::{OutboxHandle, SHARE_BYTES_MIN, Sink};
 
+/// The size of a response with several revisions. gRPC clients accept 4 MiB by default, and a proxy may give the
+/// response a longer watch id.
+const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024 - 16;
+
 const TAG_HEADER: u8 = 1 << 3 | 2;
 const TAG_WATCH_ID: u8 = 2 << 3;
 const TAG_FRAGMENT: u8 = 7 << 3;
@@ -145,6 +149,21 @@ impl ResponseShape<'_> {
         }
         field
     }
+}
+
+/// How many of the first events form the next response: complete revisions, at least one, and more while the response
+/// stays within [`RESPONSE_BYTES_MAX`].
+pub(super) fn response_events(shape: ResponseShape<'_>, events: &[EventRef<'_>]) -> usize {
+    let mut length = shape.header_field.length + shape.watch_id_field().length;
+    let mut count = 0;
+    for revision in events.chunk_by(|left, right| left.event.revision.main == right.event.revision.main) {
+        length += revision.iter().map(EventRef::field_length).sum::<usize>();
+        if count > 0 && length > RESPONSE_BYTES_MAX {
+            break;
+        }
+        count += revision.len();
+    }
+    count
 }
 
 /// Appends the events as one response, or as several fragments. Returns the number of bytes appended.

@@ -3,7 +3,6 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 
 use kvorum_store::{Event, EventBatch, KvBytes, Previous, Revision};
 
@@ -20,13 +19,6 @@ pub struct HistoryWindow {
     pub next: i64,
     /// The store's compact revision before the read. Only a pinned source returns batches below it.
     pub compact_revision: i64,
-}
-
-/// History that outlasts compactions for a bounded time; see [`kvorum_store::Reader::pinned`].
-#[derive(Clone)]
-pub(super) struct PinnedHistory {
-    pub(super) revision: i64,
-    pub(super) source: Arc<dyn HistorySource + Send + Sync>,
 }
 
 /// Requests the value of a key before a change.
@@ -68,7 +60,7 @@ pub trait HistorySource {
     /// `previous`.
     fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow>;
 
-    /// Returns one value per request, in order. `None` if there was no value, or if the revision before the event is
-    /// below the compacted one, even if the value still exists: etcd then omits it from the event.
+    /// Returns one value per request, in order. `None` if there was no value, or if the event is of the compacted
+    /// revision, even if the value still exists: etcd then omits it from the event. Fails as compacted for an older event.
     fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>>;
 }

@@ -8,7 +8,7 @@
 //! a [`HistorySource`] until it has caught up. Every problem of a synced watcher (its client does not read, the thread
 //! falls behind, a value for `prev_kv` is not in memory) has the same solution: the watcher becomes unsynced at the
 //! revision it needs next. So no event is lost or repeated, and a slow client delays neither the apply path nor other
-//! clients.
+//! clients. A compaction waits for such a watcher while its client reads (`pin.rs`).
 //!
 //! This crate never reads the backend on a connection thread and never holds a lock of the store.
 
@@ -18,6 +18,7 @@ mod history;
 mod hub;
 mod lagging;
 mod outbox;
+mod pin;
 mod publisher;
 mod retries;
 mod state;

@@ -15,6 +15,7 @@ use kvorum_api::framing::{HEAD_BYTES, head};
 use kvorum_store::KvBytes;
 use tokio::sync::Notify;
 
+use super::pin::PinnedHistory;
 use super::publisher::ThreadCounters;
 use super::{WatchLimits, catch_up::CatchUpSignal};
 use std::sync::Arc;
@@ -52,6 +53,8 @@ struct OutboxState {
     producer_gone: bool,
     /// The stream whose parked watchers wait for room.
     waiting_stream: Option<usize>,
+    /// The history that they need. Whatever the client takes is progress.
+    pin: Option<PinnedHistory>,
     room_wanted: bool,
     signal: Rc<Notify>,
 }
@@ -81,6 +84,7 @@ pub(super) fn outbox(shared: Rc<OutboxShared>, client: Option<SocketAddr>) -> (O
         receiver_gone: false,
         producer_gone: false,
         waiting_stream: None,
+        pin: None,
         room_wanted: false,
         signal: Rc::new(Notify::new()),
     }));
@@ -124,8 +128,12 @@ impl OutboxState {
         let shared = Rc::clone(&self.shared);
         shared.thread_bytes.set(shared.thread_bytes.get() - chunk.bytes.len());
         shared.counters.add_pending_events(-(chunk.events as i64));
+        if let Some(pin) = &self.pin {
+            pin.note_progress();
+        }
         if self.is_roomy() {
             if let Some(stream) = self.waiting_stream.take() {
+                self.pin = self.pin.as_ref().and_then(PinnedHistory::for_unparking);
                 shared.catch_up.stream_has_room(stream);
             }
             if std::mem::take(&mut self.room_wanted) {
@@ -206,6 +214,18 @@ impl OutboxHandle {
     /// Requests a call of [`CatchUpSignal::stream_has_room`] once the outbox has room.
     pub(super) fn notify_when_roomy(&self, stream: usize) {
         self.state.borrow_mut().waiting_stream = Some(stream);
+    }
+
+    /// Keeps the history from revision `next` on for a parked watcher, until [`Self::take_pin`].
+    pub(super) fn keep_history(&self, pin: &PinnedHistory, next: i64) {
+        let held = &mut self.state.borrow_mut().pin;
+        if !held.as_ref().is_some_and(|held| held.covers(next)) && pin.covers(next) {
+            *held = Some(pin.for_parked(next));
+        }
+    }
+
+    pub(super) fn take_pin(&self) -> Option<PinnedHistory> {
+        self.state.borrow_mut().pin.take()
     }
 
     pub(super) fn wake_service(&self) {

@@ -13,9 +13,8 @@ use kvorum_store::{EventBatch, Previous, Reader};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use super::history::PinnedHistory;
 use super::hub::WatchHub;
-use super::store_history::StoreHistory;
+use super::pin::PinnedHistory;
 use super::{HeaderSource, HistorySource, WatchConfig, WatchPermits};
 
 /// Statistics of Watch over all threads.
@@ -59,7 +58,7 @@ impl ThreadCounters {
 #[derive(Clone)]
 pub(super) struct Published {
     pub(super) batches: Arc<[EventBatch]>,
-    /// Where synced watchers find what the batches lack.
+    /// For synced watchers that must read these revisions from history after all.
     pub(super) pin: Option<PinnedHistory>,
 }
 
@@ -70,6 +69,17 @@ struct QueueState {
     bytes: usize,
     /// The last revision that was dropped, if any was.
     dropped_up_to: Option<i64>,
+    /// The pin of the first revision that was dropped.
+    dropped_pin: Option<PinnedHistory>,
+}
+
+impl QueueState {
+    /// Drops all revisions up to this one. `pin` is that of the revisions after the queued ones.
+    fn drop_up_to(&mut self, revision: i64, pin: Option<&PinnedHistory>) {
+        let first_queued = self.batches.front().and_then(|published| published.pin.as_ref());
+        let dropped_pin = self.dropped_pin.take().or_else(|| first_queued.or(pin).cloned());
+        *self = Self { dropped_up_to: Some(revision), dropped_pin, ..Self::default() };
+    }
 }
 
 /// The queue of one thread.
@@ -87,6 +97,7 @@ pub(super) struct ThreadQueue {
 pub(super) struct Taken {
     pub(super) batches: VecDeque<Published>,
     pub(super) dropped_up_to: Option<i64>,
+    pub(super) dropped_pin: Option<PinnedHistory>,
 }
 
 impl ThreadQueue {
@@ -94,13 +105,11 @@ impl ThreadQueue {
         let batches = &published.batches;
         let Some(last) = batches.last() else { return };
         let mut state = self.state.lock();
-        if state.dropped_up_to.is_none()
-            && (state.batch_count + batches.len() > self.batches_max || state.bytes + bytes > self.bytes_max)
-        {
+        if state.dropped_up_to.is_some() {
+            state.drop_up_to(last.revision, published.pin.as_ref());
+        } else if state.batch_count + batches.len() > self.batches_max || state.bytes + bytes > self.bytes_max {
             self.counters.queue_overflows_total.fetch_add(1, Ordering::Relaxed);
-            *state = QueueState { dropped_up_to: Some(last.revision), ..QueueState::default() };
-        } else if let Some(dropped) = &mut state.dropped_up_to {
-            *dropped = last.revision;
+            state.drop_up_to(last.revision, published.pin.as_ref());
         } else {
             state.batches.push_back(published.clone());
             state.batch_count += batches.len();
@@ -111,7 +120,7 @@ impl ThreadQueue {
     }
 
     fn skip_to(&self, revision: i64) {
-        *self.state.lock() = QueueState { dropped_up_to: Some(revision), ..QueueState::default() };
+        self.state.lock().drop_up_to(revision, None);
         self.wake.notify_one();
     }
 
@@ -122,7 +131,7 @@ impl ThreadQueue {
             return None;
         }
         let taken = std::mem::take(&mut *state);
-        Some(Taken { batches: taken.batches, dropped_up_to: taken.dropped_up_to })
+        Some(Taken { batches: taken.batches, dropped_up_to: taken.dropped_up_to, dropped_pin: taken.dropped_pin })
     }
 
     /// Starts queueing batches for the thread. The caller must read the current revision after this call.
@@ -169,36 +178,28 @@ impl WatchPublisher {
     /// batches are visible to the store's readers and before any client is answered because of them. This ensures that
     /// a watch created after such an answer starts at its revision or later.
     pub fn publish(&self, batches: Arc<[EventBatch]>) {
-        self.push(&Published { batches, pin: None });
+        self.push(batches, None);
     }
 
-    /// Like [`Self::publish`], and keeps compactions from taking what synced watchers must read from history: omitted
-    /// deletions, and previous values that are not in memory. The caller must have held the store's writer since it
-    /// applied the batches.
+    /// Like [`Self::publish`], and keeps compactions from taking these revisions while synced watchers may still have to
+    /// read them from history. The caller must have held the store's writer since it applied the batches.
     pub fn publish_pinned(&self, batches: Arc<[EventBatch]>, reader: &Reader) {
-        let is_incomplete = |batch: &&EventBatch| {
-            batch.omitted.is_some() || batch.events.iter().any(|event| matches!(event.previous, Previous::Stored(_)))
-        };
-        let pin = batches.iter().find(is_incomplete).map(|batch| {
-            let revision = batch.revision - 1;
-            PinnedHistory { revision, source: Arc::new(StoreHistory(reader.pinned(revision))) }
-        });
-        self.push(&Published { batches, pin });
+        self.push(batches, Some(reader));
     }
 
-    fn push(&self, published: &Published) {
-        let batches = &published.batches;
-        let Some(last) = batches.last() else { return };
+    fn push(&self, batches: Arc<[EventBatch]>, reader: Option<&Reader>) {
+        let Some((first, last)) = batches.first().zip(batches.last()) else { return };
         // Store the revision first, then read `active`; a thread does this in reverse order when it starts. So either
         // the thread sees this revision, or this call sees the thread. If both happen, the thread ignores the batches
         // it already knows.
         self.shared.revision.store(last.revision, Ordering::SeqCst);
-        let mut bytes = None;
-        for thread in self.shared.threads.read().iter() {
-            if thread.active.load(Ordering::SeqCst) {
-                let bytes = *bytes.get_or_insert_with(|| memory_bytes(batches));
-                thread.push(published, bytes);
-            }
+        let threads = self.shared.threads.read();
+        let mut active = threads.iter().filter(|thread| thread.active.load(Ordering::SeqCst)).peekable();
+        if active.peek().is_some() {
+            let bytes = memory_bytes(&batches);
+            let pin = reader.map(|reader| PinnedHistory::new(reader, first.revision));
+            let published = Published { batches, pin };
+            active.for_each(|thread| thread.push(&published, bytes));
         }
     }
 

@@ -18,9 +18,12 @@ use kvorum_store::{EventBatch, Previous};
 use slab::Slab;
 
 use super::catch_up::CatchUpSignal;
-use super::encode::{EventRef, LargeResponse, ResponseShape, append_control, append_events, header, header_field};
-use super::history::PinnedHistory;
+use super::encode::{
+    EventRef, LargeResponse, ResponseShape, SmallBuffer, append_control, append_events, header, header_field,
+    response_events,
+};
 use super::outbox::OutboxHandle;
+use super::pin::PinnedHistory;
 use super::publisher::{Published, PublisherShared, ThreadQueue};
 use super::{HeaderSource, WatchConfig, WatchPermits};
 
@@ -29,6 +32,8 @@ use super::{HeaderSource, WatchConfig, WatchPermits};
 pub(super) struct Group {
     pub(super) position: i64,
     pub(super) registry: Registry,
+    /// The history from `position` on, if a watcher that was synced has joined.
+    pub(super) pin: Option<PinnedHistory>,
 }
 
 /// Where a watcher is stored.
@@ -55,6 +60,8 @@ pub(super) struct Watcher {
     pub(super) key: Arc<[u8]>,
     end: WatchEnd,
     location: WatcherLocation,
+    /// Only such a watcher may read history that a pin keeps from a compaction.
+    was_synced: bool,
 }
 
 /// What a watch id of a stream refers to.
@@ -108,8 +115,6 @@ pub(super) struct HubState {
     /// Watchers that compactions have canceled, since this was last taken.
     pub(super) compacted: u64,
     active: bool,
-    /// The watchers that are unsynced only because a batch was incomplete, until they are synced again.
-    pins: BTreeMap<u32, PinnedHistory>,
     backlog: VecDeque<Published>,
     /// How many batches of the backlog's first entry have been delivered.
     backlog_offset: usize,
@@ -145,7 +150,6 @@ impl HubState {
             synced,
             delivered,
             active: false,
-            pins: BTreeMap::new(),
             backlog: VecDeque::new(),
             backlog_offset: 0,
             compacted: 0,
@@ -171,6 +175,9 @@ impl HubState {
         let (mut deliveries, mut bytes) = (0, 0);
         loop {
             while let Some(front) = self.backlog.front().cloned() {
+                if let Some(pin) = &front.pin {
+                    pin.note_progress();
+                }
                 while let Some(batch) = front.batches.get(self.backlog_offset) {
                     if deliveries >= deliveries_max || bytes >= bytes_max {
                         return true;
@@ -188,7 +195,7 @@ impl HubState {
                 return false;
             };
             if let Some(revision) = taken.dropped_up_to {
-                self.unsync_all(revision);
+                self.unsync_all(revision, taken.dropped_pin.as_ref());
             }
             self.backlog = taken.batches;
             // Batches published after a change of permissions must only reach users who may still read them.
@@ -197,7 +204,7 @@ impl HubState {
     }
 
     /// Called when events up to this revision were dropped: all synced watchers read them from history.
-    fn unsync_all(&mut self, revision: i64) {
+    fn unsync_all(&mut self, revision: i64, pin: Option<&PinnedHistory>) {
         if revision <= self.delivered {
             return;
         }
@@ -208,6 +215,7 @@ impl HubState {
         }
         let behind = std::mem::replace(&mut self.synced, self.groups.insert(Group::default()));
         self.groups[behind].position = position;
+        self.groups[behind].pin = pin.map(|pin| pin.for_group(position));
         self.queue_group(behind);
     }
 
@@ -217,7 +225,7 @@ impl HubState {
             return (0, 0);
         }
         if batch.revision > self.delivered + 1 {
-            self.unsync_all(batch.revision);
+            self.unsync_all(batch.revision, pin);
             return (0, 0);
         }
         self.delivered = batch.revision;
@@ -243,7 +251,7 @@ impl HubState {
             let watcher = &mut self.watchers[group[0].watcher as usize];
             let stream = &self.streams[watcher.stream];
             if stream.outbox.is_full() {
-                self.park(group[0].watcher, batch.revision);
+                self.park_with(group[0].watcher, batch.revision, pin);
                 continue;
             }
             events.clear();
@@ -264,7 +272,7 @@ impl HubState {
                 self.unsync(group[0].watcher, batch.revision, pin);
                 continue;
             }
-            appended += watcher.append_events(&stream.outbox, &field, self.config.fragment_bytes, &events);
+            appended += append_events(&stream.outbox, watcher.begin_response(&field, &self.config), &events);
         }
         self.deliveries = deliveries;
         self.queue.counters.add_events(count as u64);
@@ -274,16 +282,19 @@ impl HubState {
     // ---- moving watchers between groups ----
 
     /// Adds a watcher to the group that needs this revision next.
-    fn add_unsynced(&mut self, watch: Watch, position: i64) {
+    fn add_unsynced(&mut self, watch: Watch, position: i64, pin: Option<&PinnedHistory>) {
         let group = match self.by_position.get(&position) {
             Some(group) => *group,
             None => {
-                let group = self.groups.insert(Group { position, registry: Registry::new() });
+                let group = self.groups.insert(Group { position, ..Group::default() });
                 self.by_position.insert(position, group);
                 self.catch_up.wake();
                 group
             }
         };
+        if let Some(pin) = pin.filter(|_| self.watchers[watch.watcher as usize].was_synced) {
+            self.groups[group].pin.get_or_insert_with(|| pin.for_group(position));
+        }
         self.insert_into_group(watch, group);
     }
 
@@ -291,6 +302,7 @@ impl HubState {
         let watcher = watch.watcher as usize;
         let slot = self.groups[group].registry.insert(watch);
         self.watchers[watcher].location = WatcherLocation::Group { group, slot };
+        self.watchers[watcher].was_synced |= group == self.synced;
     }
 
     /// Removes a watcher from its group or its stream's parked watchers.
@@ -308,24 +320,22 @@ impl HubState {
 
     fn unsync(&mut self, watcher: u32, position: i64, pin: Option<&PinnedHistory>) {
         let watch = self.take(watcher);
-        self.add_unsynced(watch, position);
-        self.pins.extend(pin.map(|pin| (watcher, pin.clone())));
+        self.add_unsynced(watch, position, pin);
     }
 
-    /// The newest pin among the watchers of a group: the last one that compactions stop waiting for.
-    pub(super) fn pin_of(&self, group: usize) -> Option<PinnedHistory> {
-        if self.pins.is_empty() {
-            return None;
-        }
-        let pins = self.groups[group].registry.watches().filter_map(|watch| self.pins.get(&watch.watcher));
-        pins.max_by_key(|pin| pin.revision).cloned()
+    /// Parks a watcher of an unsynced group until its stream has room; then it continues with this revision.
+    pub(super) fn park(&mut self, watcher: u32, group: usize, position: i64) {
+        let pin = self.groups[group].pin.clone();
+        self.park_with(watcher, position, pin.as_ref());
     }
 
-    /// Parks a watcher until its stream has room; then it continues with this revision.
-    pub(super) fn park(&mut self, watcher: u32, position: i64) {
+    fn park_with(&mut self, watcher: u32, position: i64, pin: Option<&PinnedHistory>) {
         let watch = self.take(watcher);
         let index = self.watchers[watcher as usize].stream;
         let stream = &mut self.streams[index];
+        if let Some(pin) = pin.filter(|_| self.watchers[watcher as usize].was_synced) {
+            stream.outbox.keep_history(pin, position);
+        }
         stream.parked.insert(watcher, (position, watch));
         stream.outbox.notify_when_roomy(index);
         self.watchers[watcher as usize].location = WatcherLocation::Parked;
@@ -334,8 +344,9 @@ impl HubState {
     /// Called when a stream has room again: its parked watchers continue.
     pub(super) fn unpark(&mut self, stream: usize) {
         let Some(state) = self.streams.get_mut(stream) else { return };
+        let pin = state.outbox.take_pin();
         for (_, (position, watch)) in std::mem::take(&mut state.parked) {
-            self.add_unsynced(watch, position);
+            self.add_unsynced(watch, position, pin.as_ref());
         }
     }
 
@@ -364,7 +375,9 @@ impl HubState {
         while let Some(watch) = self.groups[small].registry.pop() {
             self.insert_into_group(watch, large);
         }
-        self.groups.remove(small);
+        if let Some(pin) = self.groups.remove(small).pin {
+            self.groups[large].pin = Some(pin);
+        }
         large
     }
 
@@ -374,7 +387,6 @@ impl HubState {
         assert_eq!(self.groups[group].position, self.delivered + 1, "only watchers that have caught up become synced");
         for _ in 0..self.config.limits.moves_per_turn {
             let Some(watch) = self.groups[group].registry.pop() else { break };
-            self.pins.remove(&watch.watcher);
             let synced = self.synced;
             self.insert_into_group(watch, synced);
         }
@@ -406,7 +418,8 @@ impl HubState {
                 self.remove_watcher(watcher);
             }
         }
-        self.streams.remove(stream);
+        // The outbox lives on until its client has read everything.
+        drop(self.streams.remove(stream).outbox.take_pin());
         self.deactivate_if_idle();
         self.refresh_counters();
     }
@@ -461,13 +474,14 @@ impl HubState {
             key: Arc::clone(&watch.key),
             end: watch.end.clone(),
             location: WatcherLocation::Parked,
+            was_synced: false,
         });
         self.key_bytes += added.key_bytes();
         let watcher = watch.watcher;
         if waits {
             self.streams[stream].parked.insert(watcher, (watch.minimum_revision, watch));
         } else {
-            self.start(watch);
+            self.start(watch, None);
         }
         self.refresh_counters();
         watcher
@@ -476,18 +490,18 @@ impl HubState {
     /// Starts a watcher that was added with `waits`, unless it was removed meanwhile.
     pub(super) fn end_wait(&mut self, stream: usize, watcher: u32) {
         if let Some((position, watch)) = self.streams[stream].parked.remove(&watcher) {
-            self.add_unsynced(watch, position);
+            self.add_unsynced(watch, position, None);
         }
     }
 
     /// Makes a watcher synced or unsynced, depending on its first revision.
-    fn start(&mut self, watch: Watch) {
+    fn start(&mut self, watch: Watch, pin: Option<&PinnedHistory>) {
         let position = watch.minimum_revision;
         if position > self.delivered {
             let synced = self.synced;
             self.insert_into_group(watch, synced);
         } else {
-            self.add_unsynced(watch, position);
+            self.add_unsynced(watch, position, pin);
         }
     }
 
@@ -509,7 +523,6 @@ impl HubState {
 
     fn remove_watcher(&mut self, watcher: u32) {
         self.take(watcher);
-        self.pins.remove(&watcher);
         self.key_bytes -= self.watchers.remove(watcher as usize).key_bytes();
     }
 
@@ -544,8 +557,10 @@ impl HubState {
             return;
         }
         let watchers = self.groups[group].registry.watches().map(|watch| watch.watcher);
-        let unpinned: Vec<u32> = watchers.filter(|watcher| !self.pins.contains_key(watcher)).collect();
-        let late = self.groups.insert(Group { position, registry: Registry::new() });
+        let has_pin = self.groups[group].pin.is_some();
+        let is_pinned = |watcher: u32| has_pin && self.watchers[watcher as usize].was_synced;
+        let unpinned: Vec<u32> = watchers.filter(|watcher| !is_pinned(*watcher)).collect();
+        let late = self.groups.insert(Group { position, ..Group::default() });
         for watcher in unpinned {
             let watch = self.take(watcher);
             self.insert_into_group(watch, late);
@@ -555,13 +570,13 @@ impl HubState {
 
     /// Cancels the watchers of a group whose history was compacted, except those that start later.
     pub(super) fn cancel_compacted(&mut self, group: usize, compact_revision: i64) {
+        let pin = self.groups[group].pin.take();
         while let Some(watch) = self.groups[group].registry.pop() {
-            self.pins.remove(&watch.watcher);
             // A watcher that starts in the future can be in this group if the queue overflowed and all watchers became
             // unsynced.
             let begins = watch.minimum_revision;
             if begins >= compact_revision && begins > self.groups[group].position {
-                self.start(watch);
+                self.start(watch, pin.as_ref());
                 continue;
             }
             let watcher = self.watchers.remove(watch.watcher as usize);
@@ -657,22 +672,23 @@ impl HubState {
         }
     }
 
-    /// Appends events from history for one watcher. Returns the number of bytes appended, or `None` if its stream is
-    /// full.
-    pub(super) fn append_from_history(
-        &mut self,
-        watcher: u32,
-        revision: i64,
-        events: &[EventRef<'_>],
-    ) -> Option<usize> {
+    /// Appends events from history for one watcher, in as few responses as their size allows. Returns false if its
+    /// stream is full.
+    pub(super) fn append_from_history(&mut self, watcher: u32, mut events: &[EventRef<'_>]) -> bool {
         let watcher = &mut self.watchers[watcher as usize];
         let stream = &self.streams[watcher.stream];
         if stream.outbox.is_full() {
-            return None;
+            return false;
         }
         self.queue.counters.add_events(events.len() as u64);
-        let field = header_field(&*self.header, revision);
-        Some(watcher.append_events(&stream.outbox, &field, self.config.fragment_bytes, events))
+        let field = header_field(&*self.header, self.delivered);
+        let shape = watcher.begin_response(&field, &self.config);
+        while !events.is_empty() {
+            let (response, rest) = events.split_at(response_events(shape, events));
+            append_events(&stream.outbox, shape, response);
+            events = rest;
+        }
+        true
     }
 
     /// Whether a watcher has not left a group that is being advanced. No watcher joins such a group, so the number
@@ -732,22 +748,13 @@ impl Watcher {
         }
     }
 
-    fn append_events(
-        &mut self,
-        outbox: &OutboxHandle,
-        header_field: &super::encode::SmallBuffer,
-        fragment_bytes: usize,
-        events: &[EventRef<'_>],
-    ) -> usize {
+    /// The shape of a response with events, which takes the place of the next progress notification.
+    fn begin_response<'a>(&mut self, header_field: &'a SmallBuffer, config: &WatchConfig) -> ResponseShape<'a> {
         if let Some(due) = &mut self.progress_due {
             *due = false;
         }
-        let shape = ResponseShape {
-            header_field,
-            watch_id: self.watch_id,
-            fragment_bytes: self.wants_fragments.then_some(fragment_bytes),
-        };
-        append_events(outbox, shape, events)
+        let fragment_bytes = self.wants_fragments.then_some(config.fragment_bytes);
+        ResponseShape { header_field, watch_id: self.watch_id, fragment_bytes }
     }
 }
 

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod chance;
+mod chance_with_store;
 mod large;
 mod pins;
 mod rules;

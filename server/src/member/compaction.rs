@@ -23,6 +23,10 @@ const QUICK_STEPS_PER_PAUSE: u32 = 4;
 /// store's lock.
 const STEPS_PER_BATCH: usize = 8;
 
+/// How often a compaction that waits for readers checks them. The store counts these pauses, not the clock's time, so a
+/// reader is not blamed for a time in which the whole process stood still.
+const READER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// How long the compaction thread sleeps if it has no work.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
@@ -37,6 +41,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
         #[cfg(test)]
         core.panic_points.strike(crate::member::panic_points::PanicPoint::CompactionThread);
         let scheduled = core.backend.compactions_scheduled();
+        let target = core.reader.compact_revision();
         let began = Instant::now();
         let mut pauses = 0u32;
         loop {
@@ -64,7 +69,18 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     }
                     continue;
                 }
-                Ok(CompactionStep::Removed | CompactionStep::Blocked) => {}
+                // A later compaction gets its own round, so that those who wait for this one are answered.
+                Ok(CompactionStep::Blocked) if core.machine().writer().finished_compaction() >= Some(target) => break,
+                Ok(CompactionStep::Blocked) => {
+                    std::thread::sleep(READER_CHECK_INTERVAL);
+                    core.machine().writer().note_wait(READER_CHECK_INTERVAL);
+                    continue;
+                }
+                Ok(CompactionStep::CutOff) => tracing::warn!(
+                    compact_revision = core.reader.compact_revision(),
+                    "compaction stopped waiting for slow readers; their replies fail, and their watches are canceled"
+                ),
+                Ok(CompactionStep::Removed) => {}
                 Err(error) => return core.fail(error.to_string()),
             }
             loop {
@@ -88,8 +104,9 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             core.metrics.compaction_total_milliseconds.observe(milliseconds);
             let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
             core.metrics.compaction_last.set(i64::try_from(now).unwrap_or(0));
+            let finished = core.machine().writer().finished_compaction();
             tracing::info!(
-                compact_revision = core.reader.compact_revision(),
+                compact_revision = finished,
                 took_milliseconds = milliseconds,
                 pauses,
                 "finished scheduled compaction"

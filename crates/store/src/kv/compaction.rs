@@ -10,17 +10,15 @@ use std::collections::VecDeque;
 use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::hash::{FinishedHash, KeyHasher, any_key};
+use super::patience::Wait;
 use super::records::visit_records;
 use super::write::Uncommitted;
 use crate::backend::{BackendError, Operation};
 use crate::revision::Revision;
 use crate::shared::Shared;
-
-/// A compaction waits this many steps for reads that still need revisions it would drop; after that those reads fail as
-/// compacted.
-const BLOCKED_STEPS_MAX: usize = 1000;
 
 /// Compactions that were requested and are not finished, oldest first; each has a higher revision than the one before.
 pub(crate) struct Compactions {
@@ -36,7 +34,7 @@ struct Compaction {
     target: i64,
     previous: i64,
     phase: Phase,
-    blocked_steps: usize,
+    wait: Wait,
 }
 
 enum Phase {
@@ -62,8 +60,10 @@ pub enum CompactionStep {
     Quick,
     /// It left removals for the backend.
     Removed,
-    /// It waits for readers that need revisions it would drop, or for its hash.
+    /// It waits for readers that need revisions it would drop, or for its hash. See [`crate::Writer::note_wait`].
     Blocked,
+    /// It stopped waiting for readers, which fail as compacted from now on.
+    CutOff,
     /// No compaction is left.
     Finished,
 }
@@ -174,7 +174,7 @@ impl Compactions {
             // The hash would not cover all revisions since the last compaction, so etcd does not keep it.
             false => Phase::drop(None),
         };
-        self.queue.push_back(Compaction { target, previous, phase, blocked_steps: 0 });
+        self.queue.push_back(Compaction { target, previous, phase, wait: Wait::default() });
         self.scheduled = Some(target);
     }
 
@@ -198,6 +198,17 @@ impl Compactions {
         compaction.phase = Phase::drop(Some(job.hash()));
     }
 
+    /// Counts the time for all queued compactions, so that their waits do not add up.
+    pub(crate) fn note_wait(&mut self, time: Duration, shared: &Shared, in_use_bytes: u64, quota_bytes: Option<u64>) {
+        let progressed = shared.pins.lock().progressed.take();
+        for compaction in &mut self.queue {
+            compaction.wait.add(time, in_use_bytes, quota_bytes);
+            if progressed.is_some_and(|revision| revision < compaction.target) {
+                compaction.wait.note_progress();
+            }
+        }
+    }
+
     /// Runs one step of about `limit` revisions or keys. Also returns the revision of a compaction that this step
     /// finished.
     pub(crate) fn step(
@@ -206,7 +217,7 @@ impl Compactions {
         shared: &Arc<Shared>,
         uncommitted: &mut Uncommitted,
     ) -> Result<(CompactionStep, Option<i64>), BackendError> {
-        use CompactionStep::{Blocked, Finished, Quick, Removed};
+        use CompactionStep::{Blocked, CutOff, Finished, Quick, Removed};
         let Some(compaction) = self.queue.front_mut() else { return Ok((Finished, None)) };
         let target = compaction.target;
         match &mut compaction.phase {
@@ -219,12 +230,16 @@ impl Compactions {
             }
             Phase::Drop { next_key, dropped, hash } => {
                 let mut index = shared.index.write();
-                if shared.pins.lock().lowest(shared.purged_revision()).is_some_and(|pin| pin < target) {
-                    compaction.blocked_steps += 1;
-                    if compaction.blocked_steps < BLOCKED_STEPS_MAX {
+                let purged = shared.purged_revision();
+                if purged < target {
+                    let patience = shared.pins.lock().patience(purged..target);
+                    if patience.is_some_and(|patience| compaction.wait.continues(patience)) {
                         return Ok((Blocked, None));
                     }
                     shared.publish_purged_revision(target);
+                    if patience.is_some() {
+                        return Ok((CutOff, None));
+                    }
                 }
                 let mut run = Vec::new();
                 let resume = index.compact(next_key, limit, target, &mut |stamp| {

@@ -168,9 +168,8 @@ pub(crate) fn hash_kv(shared: &Arc<Shared>, revision: i64, is_wanted: &dyn Fn() 
             hasher.add(shared, revision, tombstone, stored.bytes());
             ControlFlow::Continue(())
         })?;
-        if pin.revision < shared.purged_revision() {
-            return Err(ReadError::Compacted);
-        }
+        pin.check()?;
+        pin.note_progress();
     }
     Ok(HashKv {
         hash: hasher.hash(),
@@ -196,7 +195,7 @@ pub(crate) fn hash_all(shared: &Arc<Shared>, is_wanted: &dyn Fn() -> bool) -> Re
 }
 
 /// Hashes all revisions that no compaction has dropped, whether or not their removal is committed.
-fn hash_key_bucket(shared: &Arc<Shared>, mut crc: u32, is_wanted: &dyn Fn() -> bool) -> Result<u32, BackendError> {
+fn hash_key_bucket(shared: &Arc<Shared>, mut crc: u32, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
     let (pin, compact_revision, current) = {
         let _index = shared.index.read();
         let compact_revision = shared.compact_revision();
@@ -219,8 +218,9 @@ fn hash_key_bucket(shared: &Arc<Shared>, mut crc: u32, is_wanted: &dyn Fn() -> b
             crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), stored.bytes());
             ControlFlow::Continue(())
         })?;
+        pin.check()?;
+        pin.note_progress();
     }
-    drop(pin);
     Ok(crc)
 }
 

@@ -86,7 +86,7 @@ impl PendingRead {
         Self { request, view, found: ReadResult::default() }
     }
 
-    fn begin(&self, shared: &Arc<Shared>) -> RangeCursor {
+    fn begin(&self, shared: &Arc<Shared>) -> Result<RangeCursor, ReadError> {
         RangeCursor::begin_view(shared, &shared.index.read(), &self.request, self.view)
     }
 }
@@ -154,10 +154,8 @@ impl EntryReads {
 /// A reply with reads that may not be complete yet.
 pub struct PendingReply {
     shared: Arc<Shared>,
-    /// Protects what the reads need from compactions, except for revisions that a request names.
+    /// Protects what the reads need from compactions.
     pin: Pin,
-    /// Protects the revisions that requests name.
-    named_pin: Option<Pin>,
     revision: i64,
     undecided: Option<Undecided>,
     /// Contains a [`Reply::DeferredPart`] for each read.
@@ -182,7 +180,7 @@ struct Undecided {
 impl PendingReply {
     /// The reply of an entry that was just applied. Must be called before anything can be compacted.
     pub(crate) fn of_entry(shared: &Arc<Shared>, reply: Reply, reads: Vec<PendingRead>) -> Self {
-        let lowest = reads.iter().map(|read| read.view.before.main - 1).min().unwrap_or_else(|| shared.revision());
+        let lowest = reads.iter().map(|read| read.view.needed_revision()).min().unwrap_or_else(|| shared.revision());
         Self::new(shared, Pin::hold(shared, lowest), reply, reads)
     }
 
@@ -201,7 +199,6 @@ impl PendingReply {
         Self {
             shared: shared.clone(),
             pin,
-            named_pin: None,
             revision: shared.revision(),
             undecided: None,
             reply,
@@ -289,6 +286,7 @@ impl PendingReply {
     }
 
     fn run(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
+        self.pin.note_progress();
         let mut left = budget_bytes;
         if self.undecided.is_some() {
             let progress = self.decide(&mut left, use_backend)?;
@@ -305,7 +303,7 @@ impl PendingReply {
                     let effort = cursor.effort();
                     (cursor, effort)
                 }
-                cursor => (cursor.insert(read.begin(&self.shared)), 0),
+                cursor => (cursor.insert(read.begin(&self.shared)?), 0),
             };
             let progress = cursor.run(left, use_backend)?;
             left = left.saturating_sub(cursor.effort() - before + READ_COST_BYTES);
@@ -326,12 +324,10 @@ impl PendingReply {
             if *left == 0 {
                 return Ok(Progress::More);
             }
-            if self.pin.revision < self.shared.purged_revision() {
-                return Err(ReadError::Compacted);
-            }
             let visited = undecided.walk.visited;
-            let step = undecided.walk.step(&self.shared, compare, self.pin.revision, use_backend);
-            let step = step.map_err(|error| self.pin.explain(error))?;
+            let step = undecided.walk.step(&self.shared, compare, self.revision, use_backend);
+            self.pin.check()?;
+            let step = step?;
             let cost = (undecided.walk.visited - visited) * VISIT_COST_BYTES + READ_COST_BYTES;
             *left = left.saturating_sub(cost);
             match step {
@@ -375,7 +371,7 @@ impl PendingReply {
             self.reads.push(PendingRead::new(range, View::at(at, current)));
         }
         if lowest < current {
-            self.named_pin = Some(Pin::hold(&self.shared, lowest));
+            self.pin = Pin::hold(&self.shared, lowest);
         }
         drop(index);
         self.reply = Reply::Txn(TxnReply { succeeded, responses, revision: current });
@@ -465,6 +461,7 @@ impl ReplyPieces {
     /// Encodes about `budget_bytes` more, or less if that would need the backend and `use_backend` is false. All pieces
     /// up to [`Progress::Done`] form the message.
     pub fn advance(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
+        self.pending.pin.note_progress();
         while self.encoded.len() < budget_bytes {
             if let Some(cursor) = &mut self.cursor {
                 let progress = cursor.run(budget_bytes - self.encoded.len(), use_backend)?;
@@ -487,7 +484,7 @@ impl ReplyPieces {
             let read = &mut self.pending.reads[gap.read];
             match read.found.kvs.take() {
                 Some(kvs) => self.append(kvs),
-                None => self.cursor = Some(read.begin(&self.pending.shared)),
+                None => self.cursor = Some(read.begin(&self.pending.shared)?),
             }
         }
         Ok(Progress::More)

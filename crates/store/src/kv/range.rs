@@ -63,6 +63,11 @@ impl View {
     pub(crate) fn at(at: i64, revision: i64) -> Self {
         Self { before: Revision::after(at), revision, field: KVS_FIELD }
     }
+
+    /// The revision that must be pinned for this view.
+    pub(crate) fn needed_revision(&self) -> i64 {
+        self.before.main - 1
+    }
 }
 
 /// A range in progress, pinned to the revision at which it started.
@@ -87,18 +92,24 @@ impl RangeCursor {
         let index = shared.index.read();
         let current = shared.revision();
         let at = resolve_revision(request.revision, current, shared.compact_revision())?;
-        Ok(Self::begin_view(shared, &index, request, View::at(at, current)))
+        Self::begin_view(shared, &index, request, View::at(at, current))
     }
 
-    /// Starts a range at `view`, which must be current or pinned, whatever revision the request names.
+    /// Starts a range at `view`, whatever revision the request names.
     #[inline]
-    pub(crate) fn begin_view(shared: &Arc<Shared>, index: &Index, request: &RangeRequest, view: View) -> Self {
+    pub(crate) fn begin_view(
+        shared: &Arc<Shared>,
+        index: &Index,
+        request: &RangeRequest,
+        view: View,
+    ) -> Result<Self, ReadError> {
+        shared.check_not_purged(view.needed_revision())?;
         if let Some(reply) = read_single_key(index, request, view, usize::MAX) {
-            return Self(Inner::Finished(reply));
+            return Ok(Self(Inner::Finished(reply)));
         }
-        let pin = Pin::hold(shared, view.before.main - 1);
+        let pin = Pin::hold(shared, view.needed_revision());
         let walk = Walk::new(request, view);
-        Self(Inner::Walking(Box::new(Walking { shared: shared.clone(), pin, walk })))
+        Ok(Self(Inner::Walking(Box::new(Walking { shared: shared.clone(), pin, walk }))))
     }
 
     /// Encodes about `budget_bytes` more. Never reads the backend.
@@ -195,10 +206,10 @@ impl RangeCursor {
 impl Walking {
     fn advance(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
         let target = self.walk.effort().saturating_add(budget_bytes);
+        self.pin.note_progress();
         loop {
-            if self.pin.revision < self.shared.purged_revision() {
-                return Err(ReadError::Compacted);
-            }
+            // Every step of the walk is followed by this check.
+            self.pin.check()?;
             if !self.walk.fetch_pending(&self.shared, use_backend).map_err(|error| self.pin.explain(error))? {
                 return Ok(Progress::NeedsBackend);
             }

@@ -12,5 +12,6 @@ mod readers;
 mod replies;
 mod restore;
 mod scenarios;
+mod slow_readers;
 mod support;
 mod text;

@@ -322,7 +322,9 @@ impl Harness {
     }
 
     pub fn compact_fully(&mut self, step: usize) {
-        while self.writer.compaction_step(step).expect("memory does not fail") != CompactionStep::Finished {}
+        while self.writer.compaction_step(step).expect("memory does not fail") != CompactionStep::Finished {
+            self.writer.note_wait(std::time::Duration::from_secs(1));
+        }
     }
 
     /// Runs a range as a server would, with tiny budgets.

@@ -55,7 +55,7 @@ pub(super) async fn deliver(
                 continue;
             }
             let Some(response) = state.begin_large(watcher) else {
-                state.park(watcher, batch.revision);
+                state.park(watcher, group, batch.revision);
                 continue;
             };
             (response, state.wants_previous(watcher))
@@ -64,6 +64,9 @@ pub(super) async fn deliver(
         while events.peek().is_some() && inner.state.borrow().is_in_group(watcher, group) {
             let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(turns.events_per_turn)).collect();
             encode(&part, wants_previous.then_some(history), &mut response).await?;
+            if let Some(pin) = &inner.state.borrow().groups[group].pin {
+                pin.note_progress();
+            }
             turns.spend(part.len()).await;
         }
         let mut state = inner.state.borrow_mut();

@@ -1,4 +1,4 @@
-//! Revisions with more events than one turn delivers.
+//! Revisions with more events than one turn delivers, and with more bytes than one response takes.
 
 use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum_api::prost::Message;
@@ -61,5 +61,23 @@ fn other_watchers_are_served_meanwhile_and_read_no_history() {
         assert_eq!((statistics.slow_watchers, statistics.events_total), (1, 1));
         assert_eq!(all.next().await.events.len(), 200);
         assert_eq!(all.next().await.events.len(), 1);
+    });
+}
+
+#[test]
+fn no_response_exceeds_4_mib_unless_one_revision_does() {
+    run(|| async {
+        let world = World::new(WatchConfig::default());
+        let value = "v".repeat(1_000_000);
+        for keys in [1, 1, 1, 1, 1, 5, 1] {
+            world.apply(&["a", "b", "c", "d", "e"].map(|key| (key, Some(&value[..])))[..keys]);
+        }
+        for (prev_kv, counts) in [(false, &[4, 1, 5, 1][..]), (true, &[2, 2, 1, 5, 1])] {
+            let mut client = world.client();
+            client.watched(WatchCreateRequest { start_revision: 1, prev_kv, ..all_keys() }).await;
+            for count in counts {
+                assert_eq!(client.next().await.events.len(), *count, "{prev_kv}");
+            }
+        }
     });
 }

@@ -1,7 +1,8 @@
-//! Compactions right after batches that lack events or previous values, with a real store.
+//! Compactions right after something has sent synced watchers to history, with a real store.
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -10,20 +11,23 @@ use kvorum_api::etcdserverpb::{
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Backend, BulkLimits, CompactionStep, Effects, Position, ReplyTo, StoreConfig, Writer};
 
-use super::super::{StoreHistory, WatchConfig, WatchLimits};
+use super::super::{HistoryFailure, HistorySource, PreviousRequest, StoreHistory, WatchConfig, WatchLimits};
 use super::world::*;
 
 const KEYS: usize = 20;
 
-struct Member {
-    world: World,
-    writer: Writer,
+/// The time between two steps of a compaction that waits.
+const PAUSE: Duration = Duration::from_millis(10);
+
+pub(super) struct Member {
+    pub(super) world: World,
+    pub(super) writer: Writer,
     backend: Arc<MemoryBackend>,
 }
 
 impl Member {
     /// Has `KEYS` keys, all attached to lease 1.
-    fn new(after_changes: usize, value_budget_bytes: u64, limits: WatchLimits) -> Self {
+    pub(super) fn new(after_changes: usize, value_budget_bytes: u64, limits: WatchLimits) -> Self {
         let config = StoreConfig {
             member_id: 1,
             value_budget_bytes,
@@ -44,7 +48,7 @@ impl Member {
         member
     }
 
-    fn apply(&mut self, request: &InternalRaftRequest) {
+    pub(super) fn apply(&mut self, request: &InternalRaftRequest) {
         let (reader, mut effects) = (self.writer.reader(), Effects::default());
         let position = Position { index: reader.applied_index() + 1, term: 1 };
         self.writer.apply(position, request, ReplyTo::Nobody, &mut effects).unwrap().unwrap();
@@ -65,18 +69,29 @@ impl Member {
     }
 
     /// Compacts at the current revision, and returns it.
-    fn compact(&mut self) -> i64 {
+    pub(super) fn compact(&mut self) -> i64 {
         let revision = self.writer.reader().revision();
         let compaction = Some(CompactionRequest { revision, physical: false });
         self.apply(&InternalRaftRequest { compaction, ..Default::default() });
         revision
     }
 
-    /// Whether the compaction finishes within this many steps.
-    fn finishes_compaction(&mut self, steps: usize) -> bool {
-        let finished = (0..steps).any(|_| self.writer.compaction_step(1000).unwrap() == CompactionStep::Finished);
+    /// Whether all compactions finish if they wait this long for watchers.
+    pub(super) fn finishes_compaction(&mut self, seconds: u64) -> bool {
+        let mut waited = Duration::ZERO;
+        loop {
+            match self.writer.compaction_step(1000).unwrap() {
+                CompactionStep::Finished => break,
+                CompactionStep::Blocked if waited.as_secs() == seconds => return false,
+                CompactionStep::Blocked => {
+                    self.writer.note_wait(PAUSE);
+                    waited += PAUSE;
+                }
+                _ => {}
+            }
+        }
         self.commit();
-        finished
+        true
     }
 }
 
@@ -92,7 +107,7 @@ async fn synced_watchers_lose_nothing(mut member: Member, deletion: &InternalRaf
     let start_revision = member.writer.reader().revision();
     (0..puts).for_each(|_| member.put("other", 0));
     let compacted = member.compact();
-    member.finishes_compaction(10);
+    member.finishes_compaction(1);
     late.watch(WatchCreateRequest { start_revision, ..all_keys() });
 
     let mut events = Vec::new();
@@ -108,7 +123,7 @@ async fn synced_watchers_lose_nothing(mut member: Member, deletion: &InternalRaf
     assert!(late.next().await.created);
     assert_eq!(late.next().await.compact_revision, if puts == 0 { 0 } else { compacted });
     synced.silent().await;
-    assert!(member.finishes_compaction(10), "synced watchers hold no pin");
+    assert!(member.finishes_compaction(0), "synced watchers hold no pin");
 }
 
 #[test]
@@ -128,20 +143,86 @@ fn a_compaction_takes_nothing_from_synced_watchers() {
 }
 
 #[test]
-fn a_pin_delays_one_compaction_for_a_bounded_time() {
+fn a_thread_that_stands_still_delays_a_compaction_for_a_bounded_time() {
     run(|| async {
         let mut member = Member::new(5, u64::MAX, WatchLimits::default());
         let mut client = member.world.client();
         client.watched(all_keys()).await;
         member.apply(&delete_all());
         member.put("other", 0);
-        member.compact();
-        assert!(!member.finishes_compaction(900));
-        assert!(member.finishes_compaction(200));
-        member.put("other", 0);
         let compacted = member.compact();
-        assert!(member.finishes_compaction(10));
+        assert!(!member.finishes_compaction(29));
+        assert!(member.finishes_compaction(1));
         let response = client.next().await;
         assert_eq!((response.canceled, response.compact_revision, response.events.len()), (true, compacted, 0));
+    });
+}
+
+#[test]
+fn a_deletion_that_overflows_the_queue_cancels_no_idle_watcher() {
+    run(|| async {
+        let limits = WatchLimits { queue_bytes: 1000, ..WatchLimits::default() };
+        let mut member = Member::new(usize::MAX, u64::MAX, limits);
+        let mut client = member.world.client();
+        client.watched(create("other")).await;
+        member.apply(&delete_all());
+        member.put("other", 0);
+        let compacted = member.compact();
+        member.finishes_compaction(1);
+        assert_eq!(member.world.publisher.statistics().queue_overflows_total, 1);
+        assert_eq!(mod_revisions(&client.next().await.events), [compacted]);
+    });
+}
+
+/// A watcher whose outbox has filled with eight of twelve puts, and a compaction at the last put.
+async fn parked_watcher() -> (Member, Client) {
+    let limits = WatchLimits { outbox_messages: 8, chunk_bytes: 1, ..WatchLimits::default() };
+    let mut member = Member::new(usize::MAX, u64::MAX, limits);
+    let mut client = member.world.client();
+    client.watched(create("other")).await;
+    (0..12).for_each(|_| member.put("other", 0));
+    member.compact();
+    settle().await;
+    (member, client)
+}
+
+#[test]
+fn a_compaction_waits_for_a_parked_watcher_while_its_client_reads() {
+    run(|| async {
+        let (mut member, mut client) = parked_watcher().await;
+        for _ in 0..4 {
+            assert!(!member.finishes_compaction(2));
+            client.events(1).await;
+        }
+        assert!(!member.finishes_compaction(20), "there is room, so the watcher waits only for its thread");
+        client.events(8).await;
+        settle().await;
+        assert!(member.finishes_compaction(0));
+    });
+}
+
+#[test]
+fn a_compaction_waits_three_seconds_for_a_client_that_reads_nothing() {
+    run(|| async {
+        let (mut member, mut client) = parked_watcher().await;
+        assert!(!member.finishes_compaction(2));
+        assert!(member.finishes_compaction(2));
+        client.events(8).await;
+        assert_eq!(client.next().await.compact_revision, member.writer.reader().revision());
+    });
+}
+
+#[test]
+fn a_compaction_does_not_strip_events_of_their_previous_values() {
+    run(|| async {
+        let mut member = Member::new(usize::MAX, u64::MAX, WatchLimits::default());
+        (0..3).for_each(|_| member.put("00", 0));
+        let source = StoreHistory(member.writer.reader());
+        let window = source.history(source.0.revision() - 1, 2).await.unwrap();
+        let previous =
+            |batch: usize| source.previous_values(vec![PreviousRequest::of(&window.batches[batch].events[0])]);
+        let compacted = member.compact();
+        assert_eq!(previous(0).await, Err(HistoryFailure::Compacted(compacted)));
+        assert_eq!(previous(1).await, Ok(vec![None]), "as in etcd, for the compacted revision itself");
     });
 }

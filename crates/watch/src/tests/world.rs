@@ -341,6 +341,11 @@ impl Client {
     }
 }
 
+/// Returns when the hub has nothing left to do: the clock advances only then.
+pub(super) async fn settle() {
+    tokio::time::sleep(Duration::from_millis(1)).await;
+}
+
 pub(super) fn revision_of(response: &WatchResponse) -> i64 {
     response.header.expect("every response has a header").revision
 }

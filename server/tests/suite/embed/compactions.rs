@@ -131,3 +131,92 @@ fn a_restart_in_the_middle_of_a_compaction() {
         assert_eq!(client.fingerprint().await, before);
     });
 }
+
+/// More than the buffers between a member and a client hold.
+const LARGE_VALUES: usize = 16;
+
+/// Returns the revision of the last put.
+async fn put_large_values(client: &Client, byte: u8) -> i64 {
+    let mut revision = 0;
+    for number in 0..LARGE_VALUES {
+        revision = client.put(&format!("key-{number}"), vec![byte; 1 << 20]).await;
+    }
+    revision
+}
+
+#[test]
+fn a_physical_compaction_waits_for_a_reply_that_is_being_read() {
+    run(async {
+        let member = start();
+        let client = member.client();
+        put_large_values(&client, b'a').await;
+        let mut stream = member.client().kv().range_stream(whole_range()).await.expect("a stream").into_inner();
+        let last = put_large_values(&client, b'b').await;
+        let reading = async {
+            eventually(|| member.core().reader.compact_revision() == last).await;
+            let mut values = 0;
+            while let Some(piece) = stream.message().await.expect("the reply continues") {
+                let kvs = piece.range_response.expect("a range").kvs;
+                assert!(kvs.iter().all(|kv| kv.value[0] == b'a'));
+                values += kvs.len();
+                if values <= 2 {
+                    let mut machine = member.core().machine();
+                    let mut steps =
+                        (0..1000).map(|_| machine.writer().compaction_step(1000).expect("the backend is read"));
+                    assert!(steps.all(|step| matches!(step, CompactionStep::Quick | CompactionStep::Blocked)));
+                }
+            }
+            values
+        };
+        let (compacted, values) = tokio::join!(client.compact(last, true), reading);
+        compacted.expect("the compaction succeeds");
+        assert_eq!(values, LARGE_VALUES);
+    });
+}
+
+#[test]
+fn a_physical_compaction_does_not_wait_for_the_readers_of_a_later_one() {
+    run(async {
+        let member = start();
+        let client = member.client();
+        let begin_reading = async || member.client().kv().range_stream(whole_range()).await.expect("a stream");
+        put_large_values(&client, b'a').await;
+        let earlier = begin_reading().await;
+        let revision = client.put("other", "value").await;
+        let compacting_again = async {
+            eventually(|| member.core().reader.compact_revision() == revision).await;
+            let later = begin_reading().await.into_inner();
+            client.compact(put_large_values(&client, b'b').await, false).await.expect("the compaction succeeds");
+            drop(earlier);
+            later
+        };
+        let (compacted, mut later) = tokio::join!(client.compact(revision, true), compacting_again);
+        compacted.expect("the compaction succeeds");
+        let mut values = 0;
+        while let Some(piece) = later.message().await.expect("the reply continues") {
+            values += piece.range_response.expect("a range").kvs.len();
+        }
+        assert_eq!(values, LARGE_VALUES + 1);
+    });
+}
+
+#[test]
+fn a_physical_compaction_stops_waiting_for_a_watcher_that_reads_nothing() {
+    run(async {
+        let member = start();
+        let client = member.client();
+        let mut watch = member.client().watch(watch_all()).await;
+        let last = put_large_values(&client, b'a').await;
+        client.compact(last, true).await.expect("the compaction succeeds");
+        let mut response = watch.next().await;
+        while !response.canceled {
+            assert!(mod_revision(&response) < last, "the watcher was not behind");
+            response = watch.next().await;
+        }
+        assert_eq!(response.compact_revision, last);
+    });
+}
+
+fn mod_revision(response: &pb::WatchResponse) -> i64 {
+    response.events.last().and_then(|event| event.kv.as_ref()).expect("an event").mod_revision
+}
