@@ -262,7 +262,10 @@ impl GatewayReply {
             match self.poll_json(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(None) => return ResponseBody::whole(json, &self.buffered),
                 Poll::Ready(Some(Ok(more))) => json.extend_from_slice(&more),
-                Poll::Ready(Some(Err(_))) | Poll::Pending => break,
+                Poll::Ready(Some(Err(_))) => {
+                    return ResponseBody::Stream(Box::pin(futures_util::stream::iter([Err(Interrupted)])));
+                }
+                Poll::Pending => break,
             }
         }
         self.first = Some(json.into());
@@ -407,5 +410,35 @@ impl Stream for RequestMessages {
         let message = ready!(self.poll_message(context));
         self.incomplete.clear();
         Poll::Ready(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_config::limits::BufferLimits;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reply_that_fails_right_after_its_first_part_does_not_end_like_a_complete_one() {
+        let buffered = BufferedBytes::new(&Rc::default(), BufferLimits::default());
+        let (respond, replies) = Responder::for_part(&buffered);
+        respond.fail(&EtcdError::Compacted.into());
+        let descriptor = descriptors::method(GrpcMethod::Range.path()).expect("every method is described");
+        let reply = GatewayReply {
+            replies: Some(replies),
+            watches: WatchStreams::default(),
+            writer: ReplyWriter::new(descriptor.response, false),
+            json: Json::default(),
+            is_stream: false,
+            takes_lock: false,
+            first: None,
+            client: None,
+            buffered,
+            _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().expect("there is one"),
+        };
+        let ResponseBody::Stream(body) = reply.into_body("{".into()) else { panic!("the body is complete") };
+        assert!(body.collect::<Vec<_>>().await.last().is_some_and(Result::is_err));
     }
 }
