@@ -98,7 +98,10 @@ impl Archive {
     ) -> Result<Option<(Hashes, String, Point)>, Error> {
         let (listing, copies) = (&described.copies.listing, &described.copies.manifests);
         let Some(oldest) = copies.first() else { return Ok(None) };
-        let early: Vec<_> = listing.spans().filter(|span| span.first <= oldest.anchor.sequence).collect();
+        // A late write of an earlier leader may have taken the name of a segment that was merged. No restore reads it.
+        let unmerged = listing.singles.iter().filter(|span| listing.merged_of(span.first).is_none());
+        let early: Vec<_> =
+            listing.merged.iter().chain(unmerged).filter(|span| span.first <= oldest.anchor.sequence).collect();
         for span in early {
             let checked = Unreadable::split(Segments::check(&*self.objects, span, &oldest.timeline).await)?;
             // A vanished one was merged or pruned.
