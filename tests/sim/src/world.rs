@@ -19,6 +19,7 @@ mod network;
 mod persistence;
 mod planted;
 mod progress;
+mod readers;
 mod recovery;
 mod refusals;
 mod renewals;
@@ -273,6 +274,7 @@ impl World {
         self.step_after(50 + tick, machine, Step::CommitDue);
         self.step_after(70 + tick, machine, Step::WatchPump);
         self.step_after(10, machine, Step::Compact);
+        self.step_after(1_500, machine, Step::ReadSlowly(None));
         self.start_auto_compaction(machine);
         self.start_archiver(machine);
         self.compare_start_state(machine)?;

@@ -130,6 +130,7 @@ pub struct Running {
     pub waiters: BTreeMap<Waiter, Waiting>,
     pub calls: BTreeMap<Waiter, Call>,
     pub compactor: Option<AutoCompactor>,
+    pub compaction_waits_until: u64,
     pub evidence: Evidence,
     /// Raft's voters while this member leads in `voters_term`; asking raft after every step would be slow.
     pub voters: Vec<u64>,
@@ -259,6 +260,7 @@ impl Machine {
             waiters: BTreeMap::new(),
             calls: BTreeMap::new(),
             compactor: None,
+            compaction_waits_until: 0,
             evidence: Evidence::default(),
             voters: Vec::new(),
             voters_term: 0,

@@ -312,8 +312,10 @@ impl World {
             while job.step(100).map_err(failed)? {}
             writer.finish_hash_job(&job);
         }
-        if writer.compaction_step(5).map_err(failed)? != CompactionStep::Finished {
-            self.step_after(7, machine, Step::Compact);
+        match writer.compaction_step(5).map_err(failed)? {
+            CompactionStep::Finished => {}
+            CompactionStep::Blocked => self.wait_for_readers(machine),
+            _ => self.step_after(7, machine, Step::Compact),
         }
         Ok(())
     }

@@ -39,10 +39,10 @@ fn check(first: u64) {
     println!("{operations} operations, {answered} answered, {counts:#?}");
     // A simulation in which nothing happens would satisfy every invariant.
     assert!(answered * 2 > operations);
-    for what in ["election", "report of a gone member", "proposal in doubt", "proposal not executed"] {
+    for what in ["election", "report of a gone member", "proposal in doubt", "proposal not executed", "slow reply"] {
         assert!(counts.get(what).is_some_and(|count| *count > seeds), "too rare: {what}");
     }
-    for what in ["snapshot installed", "aimed fault", "lost response"] {
+    for what in ["snapshot installed", "aimed fault", "lost response", "slow reply cut off"] {
         assert!(counts.get(what).is_some_and(|count| count * 10 > seeds), "too rare: {what}");
     }
 }
