@@ -11,7 +11,6 @@ pub mod tokens;
 pub mod jwt;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aws_lc_rs::{digest, rand};
 use base64::Engine;
@@ -26,7 +25,7 @@ use crate::limits::REFUSAL_LINES_PER_SECOND_MAX;
 use jwt::{Claims, Jwt};
 use kvorum_base::repeats::RepeatLimit;
 use passwords::{Pool, PoolPurpose};
-use tokens::{Session, SimpleTokens};
+use tokens::{Session, SimpleTokens, StorePosition};
 
 pub use jwt::SignError;
 
@@ -170,17 +169,25 @@ impl Authenticator {
         })
     }
 
-    /// Updates the tokens as applied entries require. Must be called before the replies to these entries are sent.
-    pub fn note(&self, now: u64, changes: Vec<TokenChange>) {
+    /// The member has caught up after its start, and is about to serve clients.
+    pub fn note_serving(&self, reader: &Reader) {
         if let Tokens::Simple(tokens) = &self.tokens {
-            tokens.note(now, changes);
+            tokens.note_serving(reader.applied_index());
         }
     }
 
-    /// Marks the changes to tokens by all entries up to this index as done.
-    pub fn note_applied(&self, index: u64) {
+    /// Updates the tokens as applied entries require. Must be called before further entries are applied, and before the
+    /// replies to these are sent.
+    pub fn note_applied(&self, now: u64, reader: &Reader, changes: Vec<TokenChange>) {
         if let Tokens::Simple(tokens) = &self.tokens {
-            tokens.note_applied(index);
+            tokens.note_applied(now, StorePosition::of(reader), changes);
+        }
+    }
+
+    /// A received database has replaced the store. Must be called before further entries are applied.
+    pub fn note_installed(&self, reader: &Reader) {
+        if let Tokens::Simple(tokens) = &self.tokens {
+            tokens.note_installed(StorePosition::of(reader));
         }
     }
 
@@ -212,11 +219,11 @@ impl Authenticator {
     }
 
     /// Checks that a verified token is still valid, and returns its user.
-    pub fn confirm(&self, now: u64, proven: &VerifiedToken, auth_revision: u64) -> Option<Identity> {
+    pub fn confirm(&self, now: u64, proven: &VerifiedToken) -> Option<Identity> {
         match (proven, &self.tokens) {
-            (VerifiedToken::Simple(user, session), Tokens::Simple(tokens)) => session
-                .touch(now, tokens.ttl_milliseconds)
-                .then(|| Identity { user: user.clone(), revision: auth_revision }),
+            (VerifiedToken::Simple(user, session), Tokens::Simple(tokens)) => {
+                tokens.confirm(now, session).map(|revision| Identity { user: user.clone(), revision })
+            }
             (VerifiedToken::Jwt(user, claims), Tokens::Jwt(_)) => {
                 claims.is_current().then(|| Identity { user: user.clone(), revision: claims.revision })
             }
@@ -224,19 +231,30 @@ impl Authenticator {
         }
     }
 
-    /// Verifies a token that is not cached. This may wait for the entry that issued the token (no longer than
-    /// `patience`), or for a thread that verifies signatures.
-    pub async fn prove(&self, now: u64, patience: Duration, token: &str) -> Result<VerifiedToken, EtcdError> {
+    /// Verifies a token that is not cached. This may wait for a thread that verifies signatures. If the token is newer than
+    /// the store, it may also wait for `linearize`, which ends when the store has all that was committed before.
+    pub async fn prove(
+        &self,
+        now: u64,
+        reader: &Reader,
+        token: &str,
+        linearize: impl Future<Output = Result<(), EtcdError>>,
+    ) -> Result<VerifiedToken, EtcdError> {
         match &self.tokens {
             Tokens::None => Err(EtcdError::InvalidAuthToken),
             Tokens::Simple(tokens) => {
-                let session = tokens.wait_for(now, token, patience).await?;
+                let catch_up = async { linearize.await.ok().map(|()| reader.applied_index()) };
+                let session = tokens.verify(now, token, catch_up).await?;
                 Ok(VerifiedToken::Simple(Arc::from(&*session.user), session))
             }
             Tokens::Jwt(jwt) => {
                 let (jwt, token) = (Arc::clone(jwt), token.to_owned());
                 let claims = self.signatures.run(move || jwt.verify(&token)).await?;
                 let claims = claims.ok_or(EtcdError::InvalidAuthToken)?;
+                if claims.revision > reader.auth().revision() {
+                    // The token is valid either way, but the store may not know its user yet.
+                    linearize.await.ok();
+                }
                 Ok(VerifiedToken::Jwt(claims.user.as_str().into(), Arc::new(claims)))
             }
         }
@@ -270,14 +288,12 @@ impl Authenticator {
         &self,
         reader: &Reader,
         now: u64,
-        patience: Duration,
         credentials: &Credentials,
+        linearize: impl Future<Output = Result<(), EtcdError>>,
     ) -> Result<Option<Identity>, EtcdError> {
-        let revision = reader.auth().revision();
-        let Some(token) = credentials.token() else { return Ok(certified(credentials, revision)) };
-        let proven = self.prove(now, patience, token).await?;
-        let revision = reader.auth().revision();
-        self.confirm(now, &proven, revision).map(Some).ok_or(EtcdError::InvalidAuthToken)
+        let Some(token) = credentials.token() else { return Ok(certified(credentials, reader.auth().revision())) };
+        let proven = self.prove(now, reader, token, linearize).await?;
+        self.confirm(now, &proven).map(Some).ok_or(EtcdError::InvalidAuthToken)
     }
 }
 

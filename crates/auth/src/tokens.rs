@@ -1,23 +1,21 @@
-//! Simple tokens. A caller that presents one is the user it was issued to, until the token has not been used for a
-//! while. Every member learns about tokens through the log and keeps them in memory, as in etcd; they do not survive a
-//! restart.
+//! Decides which simple tokens are valid. A caller that presents one is the user it was issued to, until the token has not
+//! been used for a while. Every member learns about tokens through the log and keeps them in memory, as in etcd.
+//!
+//! A member accepts a token only if it was serving when it applied the login, and has missed no change of users since.
+//! It refuses the others as soon as it has applied the entry that the token names, or knows that there is no such entry.
+//!
+//! This module reads no clock and sets no timer: time is an argument.
 
-use std::cmp;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use kvorum_api::EtcdError;
-use kvorum_store::{Token, TokenChange};
+use kvorum_store::{Reader, Token, TokenChange};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::limits::{AWAITED_TOKENS_MAX, SIMPLE_TOKENS_MAX};
-
-/// How long to wait for a token that only the next entry can issue: either that entry is about to be applied, or the
-/// token is made up.
-const TOKEN_GRACE: Duration = Duration::from_millis(100);
 
 /// How often expired tokens are removed, and the precision of deadlines.
 const RESOLUTION_MILLISECONDS: u64 = 1000;
@@ -32,7 +30,7 @@ pub struct Session {
 
 impl Session {
     /// Whether the token is still valid. If so, its time to live starts again.
-    pub fn touch(&self, now: u64, ttl_milliseconds: u64) -> bool {
+    fn touch(&self, now: u64, ttl_milliseconds: u64) -> bool {
         let deadline = self.deadline_milliseconds.load(Ordering::Relaxed);
         if self.ended.load(Ordering::Relaxed) || deadline <= now {
             return false;
@@ -45,25 +43,44 @@ impl Session {
     }
 }
 
+/// How far a store has applied the log.
+#[derive(Clone, Copy, Debug)]
+pub struct StorePosition {
+    pub index: u64,
+    /// 0 while authentication is disabled.
+    pub auth_revision: u64,
+}
+
+impl StorePosition {
+    pub fn of(reader: &Reader) -> Self {
+        let auth_revision = if reader.auth_generation() == 0 { 0 } else { reader.auth().revision() };
+        Self { index: reader.applied_index(), auth_revision }
+    }
+}
+
 #[derive(Default)]
 struct Table {
     sessions: HashMap<Token, Arc<Session>>,
     swept_at: u64,
-    /// Tokens presented before the entry that issues them was applied, each with the call that waits for it; the oldest
-    /// first.
-    awaited: Vec<(Token, oneshot::Sender<Arc<Session>>)>,
+    /// No entry up to this index adds a token any more.
+    noted_index: u64,
+    /// The applied index at which the member began to serve. Logins up to there may be of any age, so their tokens may
+    /// have expired at all other members.
+    serving_since: Option<u64>,
+    /// Calls that wait until an index is noted; the oldest first.
+    awaited: Vec<(u64, oneshot::Sender<()>)>,
 }
 
 pub struct SimpleTokens {
-    pub ttl_milliseconds: u64,
+    ttl_milliseconds: u64,
     table: Mutex<Table>,
-    /// The table contains the tokens of all entries up to this index.
-    noted_index: AtomicU64,
+    /// The auth revision for which the table is right. The store has a new one a moment before the table.
+    auth_revision: AtomicU64,
 }
 
 impl SimpleTokens {
     pub fn new(ttl_milliseconds: u64) -> Self {
-        Self { ttl_milliseconds, table: Mutex::default(), noted_index: AtomicU64::new(0) }
+        Self { ttl_milliseconds, table: Mutex::default(), auth_revision: AtomicU64::new(0) }
     }
 
     /// Whether the table is full. If so, logins are refused.
@@ -85,59 +102,83 @@ impl SimpleTokens {
         table.sessions.len()
     }
 
-    /// Updates the table as applied entries require.
-    pub fn note(&self, now: u64, changes: Vec<TokenChange>) {
+    /// The member has caught up after its start. Until now it has refused all tokens.
+    pub fn note_serving(&self, applied_index: u64) {
         let mut table = self.table.lock();
+        table.serving_since = Some(applied_index);
+        table.advance(applied_index);
+    }
+
+    /// The store has applied entries that made these changes.
+    pub fn note_applied(&self, now: u64, position: StorePosition, changes: Vec<TokenChange>) {
+        let mut table = self.table.lock();
+        let has_changes = !changes.is_empty();
         for change in changes {
             match change {
-                TokenChange::Assigned { user, token } => {
-                    // When the table is full, tokens that other members issue are not stored here.
-                    if table.sessions.len() < SIMPLE_TOKENS_MAX {
-                        let deadline = AtomicU64::new(now + self.ttl_milliseconds);
-                        let session = Session { user, deadline_milliseconds: deadline, ended: AtomicBool::new(false) };
-                        table.insert(token, Arc::new(session));
-                    }
-                }
+                TokenChange::Assigned { user, token } => table.insert(token, user, now + self.ttl_milliseconds),
                 TokenChange::Forgotten { user } => table.end(|session| session.user == user),
                 TokenChange::AllForgotten => table.end(|_| true),
             }
         }
-        if now >= table.swept_at + RESOLUTION_MILLISECONDS {
+        if has_changes && now >= table.swept_at + RESOLUTION_MILLISECONDS {
             table.sweep(now);
         }
+        self.move_to(&mut table, position);
     }
 
-    /// Marks the changes to tokens by all entries up to this index as done.
-    pub fn note_applied(&self, index: u64) {
-        self.noted_index.store(index, Ordering::Release);
+    /// A received database has replaced the store. If users changed in the skipped entries, any token may have ended.
+    pub fn note_installed(&self, position: StorePosition) {
+        let mut table = self.table.lock();
+        if position.auth_revision != self.auth_revision.load(Ordering::Relaxed) {
+            table.end(|_| true);
+        }
+        self.move_to(&mut table, position);
     }
 
-    /// Returns the session of a token. A token issued by another member may be presented here before its entry is
-    /// applied; then this waits for the entry, up to `patience`. The number of waiting calls is limited: when it is
-    /// reached, the oldest is refused, because real tokens arrive soon.
+    fn move_to(&self, table: &mut Table, position: StorePosition) {
+        self.auth_revision.store(position.auth_revision, Ordering::Release);
+        table.advance(position.index);
+    }
+
+    /// An auth revision at which the session is valid, if it still is. Its time to live starts again.
+    pub fn confirm(&self, now: u64, session: &Session) -> Option<u64> {
+        // Loaded first: a session that this revision has ended is then seen as ended.
+        let revision = self.auth_revision.load(Ordering::Acquire);
+        session.touch(now, self.ttl_milliseconds).then_some(revision)
+    }
+
+    /// Returns the session of a token. A token that names an entry beyond the applied ones was issued by another member
+    /// a moment ago, or before a restore, or never. Then this waits for that entry or for `catch_up`, whichever is first.
+    /// `catch_up` yields the applied index once the member has all that was committed before this call.
     ///
     /// # Errors
-    /// `InvalidAuthToken`
-    pub async fn wait_for(&self, now: u64, token: &str, patience: Duration) -> Result<Arc<Session>, EtcdError> {
-        let index = Self::index_of(token).ok_or(EtcdError::InvalidAuthToken)?;
-        // Loaded before the table is searched, so that every token up to this index is found there.
-        let noted = self.noted_index.load(Ordering::Acquire);
-        if let Some(session) = self.find(now, token) {
-            return Ok(session);
+    /// `InvalidAuthToken`, also if `catch_up` fails, or if too many newer calls wait.
+    pub async fn verify(
+        &self,
+        now: u64,
+        token: &str,
+        catch_up: impl Future<Output = Option<u64>>,
+    ) -> Result<Arc<Session>, EtcdError> {
+        let login_index = Self::index_of(token).ok_or(EtcdError::InvalidAuthToken)?.saturating_add(1);
+        let log_end = async { self.wait_until_noted(catch_up.await?).await };
+        tokio::select! {
+            biased;
+            _ = self.wait_until_noted(login_index) => {}
+            _ = log_end => {}
         }
-        let patience = match noted.cmp(&index) {
-            cmp::Ordering::Greater => return Err(EtcdError::InvalidAuthToken),
-            cmp::Ordering::Equal => TOKEN_GRACE.min(patience),
-            cmp::Ordering::Less => patience,
-        };
-        let arrival = self.table.lock().arrival_of(Token(token.into()));
-        match tokio::time::timeout(patience, arrival).await {
-            Ok(Ok(session)) => Ok(session),
-            Ok(Err(_)) | Err(_) => Err(EtcdError::InvalidAuthToken),
+        self.find(now, token).ok_or(EtcdError::InvalidAuthToken)
+    }
+
+    /// `None` if the call had to make room for newer ones.
+    async fn wait_until_noted(&self, index: u64) -> Option<()> {
+        let noted = self.table.lock().await_index(index);
+        match noted {
+            Some(noted) => noted.await.ok(),
+            None => Some(()),
         }
     }
 
-    pub fn find(&self, now: u64, token: &str) -> Option<Arc<Session>> {
+    fn find(&self, now: u64, token: &str) -> Option<Arc<Session>> {
         let session = self.table.lock().sessions.get(&Token(token.into())).cloned()?;
         session.touch(now, self.ttl_milliseconds).then_some(session)
     }
@@ -153,20 +194,29 @@ impl SimpleTokens {
 }
 
 impl Table {
-    fn insert(&mut self, token: Token, session: Arc<Session>) {
-        for (_, waiting) in self.awaited.extract_if(.., |(awaited, _)| *awaited == token) {
-            // The receiver is gone if the caller has given up.
-            drop(waiting.send(Arc::clone(&session)));
+    fn insert(&mut self, token: Token, user: Arc<str>, deadline_milliseconds: u64) {
+        let is_recent = self.serving_since.is_some_and(|since| SimpleTokens::index_of(&token.0) >= Some(since));
+        // When the table is full, tokens that other members issue are not stored here.
+        if is_recent && self.sessions.len() < SIMPLE_TOKENS_MAX {
+            let deadline_milliseconds = AtomicU64::new(deadline_milliseconds);
+            let session = Session { user, deadline_milliseconds, ended: AtomicBool::new(false) };
+            self.sessions.insert(token, Arc::new(session));
         }
-        self.sessions.insert(token, session);
     }
 
-    /// Returns a receiver for the token's session. It fails if the token is no longer waited for.
-    fn arrival_of(&mut self, token: Token) -> oneshot::Receiver<Arc<Session>> {
-        let (sender, receiver) = oneshot::channel();
-        if let Some(session) = self.sessions.get(&token) {
-            drop(sender.send(Arc::clone(session)));
-            return receiver;
+    fn advance(&mut self, index: u64) {
+        self.noted_index = self.noted_index.max(index);
+        for (_, waiting) in self.awaited.extract_if(.., |(awaited, waiting)| *awaited <= index || waiting.is_closed()) {
+            // The receiver is gone if the caller has given up.
+            waiting.send(()).ok();
+        }
+    }
+
+    /// `None` if there is nothing to wait for. When too many calls wait, the oldest gives way, because real entries
+    /// arrive soon.
+    fn await_index(&mut self, index: u64) -> Option<oneshot::Receiver<()>> {
+        if index <= self.noted_index || self.serving_since.is_none() {
+            return None;
         }
         if self.awaited.len() >= AWAITED_TOKENS_MAX {
             self.awaited.retain(|(_, waiting)| !waiting.is_closed());
@@ -174,8 +224,9 @@ impl Table {
         if self.awaited.len() >= AWAITED_TOKENS_MAX {
             self.awaited.remove(0);
         }
-        self.awaited.push((token, sender));
-        receiver
+        let (sender, receiver) = oneshot::channel();
+        self.awaited.push((index, sender));
+        Some(receiver)
     }
 
     fn end(&mut self, ends: impl Fn(&Session) -> bool) {
@@ -193,11 +244,27 @@ impl Table {
 }
 
 #[cfg(test)]
+mod random_tests;
+
+#[cfg(test)]
 mod tests {
+    use std::future::{pending, ready};
     use std::pin::Pin;
     use std::task::{Context, Poll, Wake, Waker};
 
     use super::*;
+
+    const AUTH_REVISION: u64 = 4;
+
+    fn serving() -> SimpleTokens {
+        let tokens = SimpleTokens::new(10_000);
+        tokens.note_serving(0);
+        tokens
+    }
+
+    fn at(index: u64) -> StorePosition {
+        StorePosition { index, auth_revision: AUTH_REVISION }
+    }
 
     fn assigned(user: &str, token: &str) -> TokenChange {
         TokenChange::Assigned { user: user.into(), token: Token(token.into()) }
@@ -209,12 +276,12 @@ mod tests {
 
     #[test]
     fn a_token_stays_valid_while_it_is_used() {
-        let tokens = SimpleTokens::new(10_000);
-        tokens.note(0, vec![assigned("alice", "a.1"), assigned("bob", "b.2")]);
+        let tokens = serving();
+        tokens.note_applied(0, at(3), vec![assigned("alice", "a.1"), assigned("bob", "b.2")]);
         assert_eq!(user(&tokens, 9_999, "a.1").as_deref(), Some("alice"));
         assert_eq!(user(&tokens, 10_000, "b.2"), None);
         assert_eq!(user(&tokens, 19_000, "a.1").as_deref(), Some("alice"));
-        tokens.note(28_000, vec![assigned("carol", "c.3")]);
+        tokens.note_applied(28_000, at(4), vec![assigned("carol", "c.3")]);
         assert_eq!(tokens.table.lock().sessions.len(), 2, "expired tokens are removed");
         assert_eq!(user(&tokens, 29_001, "a.1"), None);
         assert_eq!(user(&tokens, 29_001, "d.4"), None);
@@ -222,13 +289,13 @@ mod tests {
 
     #[test]
     fn a_revoked_token_ends_sessions_that_are_in_use() {
-        let tokens = SimpleTokens::new(10_000);
-        tokens.note(0, vec![assigned("alice", "a.1"), assigned("alice", "a.2"), assigned("bob", "b.3")]);
+        let tokens = serving();
+        tokens.note_applied(0, at(3), vec![assigned("alice", "a.1"), assigned("alice", "a.2"), assigned("bob", "b.3")]);
         let (alice, bob) = (tokens.find(1, "a.2").expect("alice's"), tokens.find(1, "b.3").expect("bob's"));
-        tokens.note(2, vec![TokenChange::Forgotten { user: "alice".into() }]);
+        tokens.note_applied(2, at(4), vec![TokenChange::Forgotten { user: "alice".into() }]);
         assert!(!alice.touch(3, 10_000) && bob.touch(3, 10_000));
         assert_eq!(user(&tokens, 3, "a.1"), None);
-        tokens.note(4, vec![TokenChange::AllForgotten]);
+        tokens.note_applied(4, at(5), vec![TokenChange::AllForgotten]);
         assert!(!bob.touch(5, 10_000));
     }
 
@@ -246,43 +313,60 @@ mod tests {
         }
     }
 
-    /// Each waiting token was once looked up fifty times per second, even with thousands of made-up ones.
-    #[tokio::test(start_paused = true)]
-    async fn a_call_waits_for_its_token_without_polling() {
-        let tokens = SimpleTokens::new(10_000);
-        tokens.note_applied(5);
-        let present = |token: &'static str| Box::pin(tokens.wait_for(0, token, Duration::from_secs(7)));
-        let wakes: [Arc<Wakes>; 2] = Default::default();
-        let (mut coming, mut made_up) = (present("a.7"), present("x.7"));
-        assert!(poll(&mut coming, &wakes[0]).is_pending() && poll(&mut made_up, &wakes[1]).is_pending());
-        tokio::time::advance(Duration::from_secs(6)).await;
-        tokens.note(6_000, vec![assigned("bob", "b.6")]);
-        assert_eq!([&wakes[0], &wakes[1]].map(|wakes| wakes.0.load(Ordering::Relaxed)), [0, 0]);
-        tokens.note(6_000, vec![assigned("alice", "a.7")]);
-        assert_eq!([&wakes[0], &wakes[1]].map(|wakes| wakes.0.load(Ordering::Relaxed)), [1, 0]);
-        assert_eq!(coming.await.expect("the entry was applied").user.as_ref(), "alice");
-        tokens.note_applied(8);
-        assert_eq!(made_up.await.map(drop), Err(EtcdError::InvalidAuthToken), "the wait has timed out");
-        let mut late = present("x.7");
-        assert!(matches!(poll(&mut late, &wakes[1]), Poll::Ready(Err(EtcdError::InvalidAuthToken))), "at once");
+    fn is_refused<F: Future<Output = Result<Arc<Session>, EtcdError>>>(call: &mut Pin<Box<F>>) -> bool {
+        matches!(poll(call, &Arc::default()), Poll::Ready(Err(EtcdError::InvalidAuthToken)))
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn of_too_many_tokens_the_oldest_is_refused_at_once() {
-        let tokens = SimpleTokens::new(10_000);
-        let names: Vec<String> = (0..=AWAITED_TOKENS_MAX).map(|number| format!("x{number}.7")).collect();
-        let mut shown: Vec<_> =
-            names.iter().map(|name| Box::pin(tokens.wait_for(0, name, Duration::from_secs(7)))).collect();
+    #[test]
+    fn a_call_waits_for_its_entry_without_polling() {
+        let tokens = serving();
         let wakes = Arc::default();
-        assert!(shown.iter_mut().all(|one| poll(one, &wakes).is_pending()));
-        let refused: Vec<usize> =
-            (0..shown.len()).filter(|number| poll(&mut shown[*number], &wakes).is_ready()).collect();
+        let mut coming = Box::pin(tokens.verify(0, "a.7", pending()));
+        let mut made_up = Box::pin(tokens.verify(0, "x.7", pending()));
+        assert!(poll(&mut coming, &wakes).is_pending() && !is_refused(&mut made_up));
+        tokens.note_applied(0, at(7), vec![assigned("bob", "b.6")]);
+        assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
+        tokens.note_applied(0, at(8), vec![assigned("alice", "a.7")]);
+        assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
+        assert!(matches!(poll(&mut coming, &wakes), Poll::Ready(Ok(session)) if &*session.user == "alice"));
+        assert!(is_refused(&mut made_up));
+    }
+
+    /// Raft confirms a read when the store has the entries, which is before the table has their tokens.
+    #[test]
+    fn a_token_beyond_the_log_is_refused_once_the_table_has_caught_up() {
+        let tokens = serving();
+        let mut call = Box::pin(tokens.verify(0, "x.900", ready(Some(8))));
+        assert!(!is_refused(&mut call));
+        tokens.note_applied(0, at(8), Vec::new());
+        assert!(is_refused(&mut call));
+        assert!(is_refused(&mut Box::pin(tokens.verify(0, "x.900", ready(None)))), "the member cannot catch up");
+    }
+
+    #[test]
+    fn a_database_with_the_same_users_ends_no_token() {
+        let tokens = serving();
+        tokens.note_applied(0, at(2), vec![assigned("alice", "a.1")]);
+        let session = tokens.find(0, "a.1").expect("alice's");
+        tokens.note_installed(at(50));
+        assert_eq!(tokens.confirm(0, &session), Some(AUTH_REVISION));
+        tokens.note_installed(StorePosition { index: 90, auth_revision: AUTH_REVISION + 1 });
+        assert_eq!(tokens.confirm(0, &session), None);
+    }
+
+    #[test]
+    fn of_too_many_tokens_the_oldest_is_refused_at_once() {
+        let tokens = serving();
+        let mut shown: Vec<_> =
+            (0..=AWAITED_TOKENS_MAX).map(|_| Box::pin(tokens.verify(0, "x.7", pending()))).collect();
+        assert!(!shown.iter_mut().any(is_refused));
+        let refused: Vec<usize> = (0..shown.len()).filter(|number| is_refused(&mut shown[*number])).collect();
         assert_eq!(refused, [0]);
         assert_eq!(tokens.table.lock().awaited.len(), AWAITED_TOKENS_MAX);
         // A caller that gives up makes room for another one.
         drop(shown.remove(2));
-        let mut next = Box::pin(tokens.wait_for(0, "y.7", Duration::from_secs(7)));
-        assert!(poll(&mut next, &wakes).is_pending() && poll(&mut shown[1], &wakes).is_pending());
+        let mut next = Box::pin(tokens.verify(0, "y.7", pending()));
+        assert!(!is_refused(&mut next) && !is_refused(&mut shown[1]));
     }
 
     #[test]
@@ -302,11 +386,11 @@ mod tests {
 
     #[test]
     fn a_million_tokens_fill_the_table_until_they_expire() {
-        let tokens = SimpleTokens::new(10_000);
-        tokens.note(0, (1..1_000_000).map(|number| assigned("a", &number.to_string())).collect());
+        let tokens = serving();
+        tokens.note_applied(0, at(2), (1..1_000_000).map(|number| assigned("a", &format!("{number}.1"))).collect());
         assert!(!tokens.is_full(0));
-        tokens.note(0, vec![assigned("a", "last"), assigned("a", "further")]);
-        assert_eq!(["last", "further"].map(|token| tokens.find(0, token).is_some()), [true, false]);
+        tokens.note_applied(0, at(2), vec![assigned("a", "last.1"), assigned("a", "further.1")]);
+        assert_eq!(["last.1", "further.1"].map(|token| tokens.find(0, token).is_some()), [true, false]);
         assert_eq!([9_999, 10_000].map(|now| tokens.is_full(now)), [true, false]);
     }
 }

@@ -41,3 +41,4 @@ mod causes;
 mod diagnosis;
 mod durability;
 mod stalls;
+mod tokens;
