@@ -167,12 +167,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     running.start_compactions(config)?;
     running.start_archive()?;
     let open = running.start_workers(&workers, worker_count(config), metrics.into_iter().chain(clients).collect())?;
-    let client_port = PendingClientPort {
-        lifecycle: Arc::clone(&core.lifecycle),
-        quota_alarm: Arc::clone(&core.quota_alarm),
-        open,
-        urls: urls.clone(),
-    };
+    let client_port = PendingClientPort { core: Arc::clone(&core), open, urls: urls.clone() };
     let housekeeping = Housekeeping {
         core: Arc::clone(&core),
         dialer,

@@ -402,10 +402,8 @@ impl PeerAnswers for PeerBridge {
             let core = core.ok_or(EtcdError::Stopped)?;
             if core.reader.auth_generation() != 0 {
                 let credentials = Credentials::of_token(token.as_deref());
-                let identity = core
-                    .authenticator
-                    .identify(&core.reader, core.now(), core.config.request_timeout, &credentials)
-                    .await?;
+                let identity =
+                    core.authenticator.identify(&core.reader, core.now(), &credentials, core.linearize()).await?;
                 let caller = identity.as_ref().map(Identity::caller);
                 matrix::check_door(&core.reader.auth(), GrpcMethod::MemberPromote, caller, &[])?;
             }

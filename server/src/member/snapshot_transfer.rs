@@ -20,7 +20,7 @@ use kvorum_disk::{FileSystem, LmdbBackend, SnapDirectory, Wal};
 use kvorum_node::{LeaseTimers, conf_state};
 use kvorum_replica::ApplyAmount;
 use kvorum_replica::durable::{Append, Install};
-use kvorum_store::{Backend, Received, TokenChange, membership_v2_json};
+use kvorum_store::{Backend, Received, membership_v2_json};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
@@ -169,9 +169,7 @@ impl Snapshots {
             let file = machine.note_installed(install, &core.shared, leases);
             core.update_learner_status(&machine);
             core.publisher.skip_to(core.reader.revision());
-            if core.reader.auth_generation() == 0 {
-                core.authenticator.note(core.now(), vec![TokenChange::AllForgotten]);
-            }
+            core.authenticator.note_installed(&core.reader);
             core.publisher.permissions_changed();
             if restored.compaction_pending {
                 core.backend.schedule_compaction();

@@ -11,16 +11,14 @@ use tracing::info;
 use crate::front::transport::{Access, ConnectionConfig};
 use crate::front::worker_thread::WorkerOptions;
 use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::member::core::lifecycle::Lifecycle;
-use crate::member::quota_alarm::QuotaAlarm;
+use crate::member::core::Core;
 use crate::start::descriptors;
 use crate::start::ports::PortUrls;
 use kvorum_config::Config;
 
 /// A bound client port whose connections still wait.
 pub struct PendingClientPort {
-    pub lifecycle: Arc<Lifecycle>,
-    pub quota_alarm: Arc<QuotaAlarm>,
+    pub core: Arc<Core>,
     /// Tells the thread that accepts connections.
     pub open: watch::Sender<bool>,
     pub urls: PortUrls,
@@ -29,9 +27,10 @@ pub struct PendingClientPort {
 impl PendingClientPort {
     /// Starts to serve client connections.
     pub fn start_serving(self) {
-        self.quota_alarm.set_serving();
+        self.core.quota_alarm.set_serving();
+        self.core.authenticator.note_serving(&self.core.reader);
         // During shutdown no thread accepts connections any more.
-        if self.lifecycle.is_stopping() || self.open.send(true).is_err() {
+        if self.core.lifecycle.is_stopping() || self.open.send(true).is_err() {
             return;
         }
         info!("ready to serve client requests");
@@ -50,7 +49,7 @@ impl PendingClientPort {
                 info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
             }
         }
-        self.lifecycle.set_ready();
+        self.core.lifecycle.set_ready();
     }
 }
 

@@ -176,10 +176,7 @@ impl Core {
         }
         let moment = self.now_microseconds();
         self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
-        if !output.tokens.is_empty() {
-            self.authenticator.note(now, std::mem::take(&mut output.tokens));
-        }
-        self.authenticator.note_applied(self.reader.applied_index());
+        self.authenticator.note_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
             // Before anybody gets a reply: a learner that has published itself begins to serve clients.
             self.update_learner_status(&machine);
