@@ -64,7 +64,17 @@ impl Call {
             return keep_alive(channel, *request).await;
         }
         let (path, body) = self.message();
-        let bytes = raw::unary(channel, path, body).await?;
+        self.outcome(raw::unary(channel, path, body).await?)
+    }
+
+    /// Sends the request, and waits until its reply begins. The returned future reads the rest.
+    pub async fn begin(&self, channel: &Channel) -> impl Future<Output = Outcome> + use<'_> {
+        let (path, body) = self.message();
+        let begun = raw::begin(channel, path, body).await;
+        async { self.outcome(begun?.message().await?.unwrap_or_default()) }
+    }
+
+    fn outcome(&self, bytes: Bytes) -> Outcome {
         self.decode(bytes).map_err(|error| Failure {
             code: tonic::Code::DataLoss,
             message: format!("the reply cannot be decoded: {error}"),

@@ -397,7 +397,8 @@ fn total(seen: &Seen) -> usize {
     events + canceled + seen.progress.len() + seen.created.len() + seen.faults.len()
 }
 
-fn shown(what: &dyn std::fmt::Debug) -> String {
+/// The beginning of a value's description.
+pub fn shown(what: &dyn std::fmt::Debug) -> String {
     truncated(format!("{what:?}"))
 }
 

@@ -9,6 +9,8 @@
 //! | `KVORUM_DIFF_SEED` | seed of the requests and of the first hashed history | fixed |
 //! | `KVORUM_DIFF_REQUESTS` | number of requests | 10,000 |
 //! | `KVORUM_DIFF_LEFT`, `KVORUM_DIFF_RIGHT` | path of a program, or URL of a member with an empty store | etcd, server under test |
+//! | `KVORUM_DIFF_ROUNDS` | rounds of large requests, paused clients, compactions and kills | 3 |
+//! | `KVORUM_TOKEN_ROUNDS`, `KVORUM_TOKEN_SEED` | how often a member with tokens has trouble, and the first seed | 15, 1 |
 //! | `KVORUM_HASH_HISTORIES` | number of hashed histories | 20 |
 //! | `KVORUM_CRASH_ROUNDS`, `KVORUM_CRASH_SEED` | how often the server is killed, and the seed | 50, 1 |
 //! | `KVORUM_MIXED_OPERATIONS`, `KVORUM_MIXED_SEED` | number of operations on a mixed cluster, and the seed | 1,500, 1 |

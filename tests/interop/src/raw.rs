@@ -22,12 +22,22 @@ impl From<tonic::Status> for Failure {
 
 /// Calls `path` ("/package.Service/Method") with one message.
 pub async fn unary(channel: &Channel, path: &'static str, message: Bytes) -> Result<Bytes, Failure> {
+    let path = http::uri::PathAndQuery::from_static(path);
+    Ok(ready(channel).await?.unary(tonic::Request::new(message), path, Raw).await?.into_inner())
+}
+
+/// Like [`unary`], but returns when the reply begins. The server can send no more of it than the channel's window holds.
+pub async fn begin(channel: &Channel, path: &'static str, message: Bytes) -> Result<tonic::Streaming<Bytes>, Failure> {
+    let path = http::uri::PathAndQuery::from_static(path);
+    Ok(ready(channel).await?.server_streaming(tonic::Request::new(message), path, Raw).await?.into_inner())
+}
+
+async fn ready(channel: &Channel) -> Result<tonic::client::Grpc<Channel>, Failure> {
     let mut grpc = tonic::client::Grpc::new(channel.clone())
         .max_decoding_message_size(usize::MAX)
         .max_encoding_message_size(usize::MAX);
     grpc.ready().await.map_err(|error| Failure { code: tonic::Code::Unavailable, message: error.to_string() })?;
-    let path = http::uri::PathAndQuery::from_static(path);
-    Ok(grpc.unary(tonic::Request::new(message), path, Raw).await?.into_inner())
+    Ok(grpc)
 }
 
 #[derive(Clone, Copy, Default)]

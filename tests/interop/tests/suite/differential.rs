@@ -4,6 +4,8 @@
 //! the right side is the server under test. `KVORUM_DIFF_LEFT` and `KVORUM_DIFF_RIGHT` replace a side by the path of an
 //! etcd-compatible program or by the URL of a member with an empty store.
 
+mod large;
+
 use std::path::PathBuf;
 
 use kvorum_interop::differ::{Differ, Side};
