@@ -5,12 +5,14 @@
 //! The seed determines faults and requests, but not their timing: a seed that failed fails again often, not always.
 //! Verdicts do not depend on the machine's speed.
 //!
-//! In reading order: [`process`] is one member, [`cluster`] all of them with their network; [`schedule`] injects faults;
-//! meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests and record what they see; [`verdict`] checks
-//! everything except the history, and [`why`] the diagnosis; [`plant`] plants bugs to show that all this can fail.
+//! In reading order: [`process`] is one member, [`cluster`] all of them with their network; [`schedule`] injects faults,
+//! with [`membership`]; meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests and record what they see;
+//! [`verdict`] checks everything except the history, and [`why`] the diagnosis; [`plant`] plants bugs to show that all
+//! this can fail.
 
 pub mod clients;
 pub mod cluster;
+pub mod membership;
 pub mod plant;
 pub mod process;
 pub mod schedule;
@@ -37,7 +39,9 @@ use self::steady::SteadyClient;
 use self::watchers::Watcher;
 use crate::random::Random;
 use crate::workload::checker::{self, Writers};
+use crate::workload::login::{PASSWORD, USER};
 use crate::workload::recorder::Recorder;
+use crate::workload::requests::Route;
 use crate::workload::{CONTROL, Workload, put};
 
 /// The clients of a round.
@@ -95,6 +99,9 @@ pub struct Round {
     pub faults: Vec<(Fault, usize)>,
     pub plant: Option<PlantedBug>,
     pub short_logs: bool,
+    pub has_authentication: bool,
+    /// `--strict-reconfig-check`, which refuses most changes of members that follow each other quickly.
+    pub checks_member_changes: bool,
     pub profile: Profile,
     pub load: Load,
     /// How often faults last until the diagnosis can be compared with them.
@@ -111,6 +118,8 @@ impl Round {
             faults: Fault::ALL.to_vec(),
             plant: None,
             short_logs: seed % 4 < 2,
+            has_authentication: seed % 5 < 3,
+            checks_member_changes: seed % 3 == 1,
             profile,
             load: if profile == Profile::LOCAL { Load::HEAVY } else { Load::STEADY },
             why_percent: 0,
@@ -238,6 +247,7 @@ async fn run_cluster(
     let mut flags: Vec<String> = vec!["--backend-batch-interval=20ms".to_owned(), MANY_OPERATIONS.to_owned()];
     let logs: &[&str] = if round.short_logs { &SHORT_LOGS } else { &LONG_LOGS };
     flags.extend(logs.iter().map(|flag| (*flag).to_owned()));
+    flags.extend(["--bcrypt-cost=4".to_owned(), format!("--strict-reconfig-check={}", round.checks_member_changes)]);
     let setup = Setup {
         binary: programs.server.clone(),
         library: programs.library.clone(),
@@ -247,14 +257,19 @@ async fn run_cluster(
     };
     let mut cluster = Cluster::bootstrap(round.members, setup, folder.path())?;
     cluster.wait_until_all_serve().await?;
+    let mut kvorumctl = why::Tool { program: programs.kvorumctl.clone(), flags: Vec::new() };
+    if round.has_authentication {
+        cluster.enable_authentication().await?;
+        kvorumctl.flags.push(format!("--user={USER}:{PASSWORD}"));
+    }
     let leases = Arc::new(AtomicUsize::new(0));
     let workload = start_clients(&cluster, round, recorder, &leases, &mut random);
     let (urls, mut harmless) = (cluster.urls(), 0);
     let mut schedule = Schedule::new(&mut cluster, Random::new(random.bits()), Arc::clone(recorder), &round.faults);
-    schedule.why = Some((programs.kvorumctl.clone(), round.why_percent));
+    schedule.why = Some((kvorumctl.clone(), round.why_percent));
     let ended = tokio::select! {
         ended = schedule.run(round.length) => ended,
-        harm = why::ask_repeatedly(programs.kvorumctl.clone(), urls, &mut harmless) => Err(harm),
+        harm = why::ask_repeatedly(kvorumctl, urls, &mut harmless) => Err(harm),
     };
     let mut tally = std::mem::take(&mut schedule.tally);
     tally.why.harmless = harmless;
@@ -273,23 +288,28 @@ fn start_clients(
     leases: &Arc<AtomicUsize>,
     random: &mut Random,
 ) -> Workload {
-    let (mut workload, urls, plant) = (Workload::new(recorder), cluster.urls(), round.plant);
+    let mut workload = Workload::new(recorder);
+    let plant = round.plant;
     let normal = (round.load.clients * cluster.size()) as u32;
     for number in 0..normal + u32::from(round.load.has_heavy_client) {
-        let client = Client::new(number, &urls, Arc::clone(recorder), Random::new(random.bits()), plant);
+        let client =
+            Client::new(number, cluster.connect_to_all(), Arc::clone(recorder), Random::new(random.bits()), plant);
         let client = if number == normal { client.heavy() } else { client };
         workload.add_client(|_, stop| client.run(stop));
     }
-    for (number, url) in (steady::FIRST_NUMBER..).zip(&urls) {
-        let (route, put_interval) = (clients::route(url), round.load.put_interval);
+    for (number, connection) in (steady::FIRST_NUMBER..).zip(cluster.connect_to_all()) {
+        let route = Route::User(connection);
+        let put_interval = round.load.put_interval;
         workload.add_client(|recorder, stop| SteadyClient { number, route, put_interval, recorder, plant, stop }.run());
     }
-    workload.add_client(|_, stop| clients::grant_leases(urls.clone(), round.load.leases, Arc::clone(leases), stop));
+    let members = cluster.connect_to_all();
+    workload.add_client(|_, stop| clients::grant_leases(members, round.load.leases, Arc::clone(leases), stop));
     // Some move between the members, and one stays at each.
-    let places = std::iter::repeat_n(&urls[..], MOVING_WATCHERS).chain(urls.chunks(1));
-    for (index, urls) in (0..).zip(places) {
+    let moving = (0..MOVING_WATCHERS).map(|_| cluster.connect_to_all());
+    let places = moving.chain(cluster.connect_to_all().into_iter().map(|member| vec![member]));
+    for (index, members) in (0..).zip(places) {
         let random = Random::new(random.bits());
-        workload.add_watcher(|recorder, last| Watcher::new(index, urls, recorder, random, plant).run(last));
+        workload.add_watcher(|recorder, last| Watcher::new(index, members, recorder, random, plant).run(last));
     }
     workload
 }
@@ -308,7 +328,7 @@ async fn finish_clients(mut workload: Workload, cluster: &mut Cluster) -> Result
 
 /// Makes a last write at a member, which all watchers must see, and returns its revision.
 async fn mark_end(recorder: &Recorder, cluster: &mut Cluster, member: usize) -> Result<i64, String> {
-    let route = clients::route(&cluster.members[member].client_url());
+    let route = Route::User(cluster.connect(member));
     let mut last = None;
     for _ in 0..LAST_PUTS_MAX {
         last = tokio::time::timeout(QUESTION, recorder.ask(CONTROL, &route, put(END_KEY, "end"))).await.ok();
@@ -320,13 +340,14 @@ async fn mark_end(recorder: &Recorder, cluster: &mut Cluster, member: usize) -> 
     Err(format!("{} takes no write after all faults have ended: {last:?}", cluster.members[member].name()))
 }
 
-/// Checks hashes, processes and logs of all members. Returns how many database snapshots members received.
+/// Checks hashes, tokens, processes and logs of all members. Returns how many database snapshots members received.
 async fn judge_members(cluster: &mut Cluster, revision: i64) -> Result<usize, String> {
     // A linearizable read proves that a member has applied all writes.
     cluster.wait_until_all_serve().await?;
     let mut hashes = Vec::new();
     for member in 0..cluster.size() {
         cluster.wait_until_idle(member).await?;
+        cluster.check_ended_tokens(member).await?;
         hashes.push((cluster.members[member].name().to_owned(), cluster.hash_kv(member, revision).await?));
     }
     verdict::hashes_agree(&hashes)?;

@@ -1,12 +1,13 @@
 //! What all workloads share: their clients send [`requests`] and report what they see to the [`recorder`], and the
 //! [`checker`] decides whether a correct cluster could have shown that. [`counts`] says what the run cost them, and
-//! [`clients`] has the writers and watchers that several workloads use.
+//! [`clients`] has the writers and watchers that several workloads use. With authentication, they share a [`login`].
 //!
 //! A workload chooses requests and faults. It must not judge replies itself.
 
 pub mod checker;
 pub mod clients;
 pub mod counts;
+pub mod login;
 pub mod recorder;
 pub mod requests;
 #[cfg(test)]

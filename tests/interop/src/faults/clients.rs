@@ -15,6 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::plant::PlantedBug;
 use crate::random::Random;
 use crate::workload::Stop;
+use crate::workload::login::Connection;
 use crate::workload::recorder::Recorder;
 use crate::workload::requests::Route;
 
@@ -61,11 +62,6 @@ pub fn channel(url: &str) -> Channel {
     endpoint.connect_timeout(CONNECT_PATIENCE).connect_lazy()
 }
 
-/// The route over such a channel.
-pub fn route(url: &str) -> Route {
-    Route::Member(channel(url))
-}
-
 /// One client.
 pub struct Client {
     pub number: u32,
@@ -83,12 +79,12 @@ pub struct Client {
 impl Client {
     pub fn new(
         number: u32,
-        urls: &[String],
+        members: Vec<Connection>,
         recorder: Arc<Recorder>,
         random: Random,
         plant: Option<PlantedBug>,
     ) -> Self {
-        let routes = urls.iter().map(|url| route(url)).collect();
+        let routes = members.into_iter().map(Route::User).collect();
         Client { number, recorder, random, routes, plant, is_heavy: false, leases: Vec::new(), counter: 0 }
     }
 
@@ -251,8 +247,7 @@ impl Client {
 
 /// Grants this many leases, or until `stop` is set, at all members in turn, and adds them to `count`. They are not
 /// recorded in the history: they have no keys and do not expire within a round.
-pub async fn grant_leases(urls: Vec<String>, leases: usize, count: Arc<AtomicUsize>, stop: Stop) {
-    let channels: Vec<Channel> = urls.iter().map(|url| channel(url)).collect();
+pub async fn grant_leases(channels: Vec<Connection>, leases: usize, count: Arc<AtomicUsize>, stop: Stop) {
     let (stop, channels, count) = (&stop, &channels, &count);
     let grants = futures_util::stream::iter(0..leases).take_while(|_| std::future::ready(!*stop.borrow()));
     let grant = |number: usize| async move {

@@ -4,16 +4,17 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum_api::etcdserverpb as pb;
+use futures_util::future::join_all;
+use kvorum_api::{EtcdError, etcdserverpb as pb};
 use kvorum_testkit::network::{Network, source_address};
 use kvorum_testkit::process::Signal;
 use kvorum_testkit::profile::Profile;
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::clients::channel;
 use super::process::{Condition, MemberProcess};
+use crate::workload::login::{Connection, Login};
 
 /// Time limit for any operation after all faults have ended. Verdicts must not depend on the machine's speed.
 pub const RECOVERY: Duration = Duration::from_secs(180);
@@ -45,7 +46,8 @@ pub struct Cluster {
     pub members: Vec<MemberProcess>,
     pub network: Network,
     setup: Setup,
-    channels: Vec<Channel>,
+    login: Login,
+    channels: Vec<Connection>,
 }
 
 impl Cluster {
@@ -64,8 +66,8 @@ impl Cluster {
             member.set_initial_cluster(initial_cluster.join(","), false);
             member.syncs.set_sync_time(setup.profile.sync_time);
         }
-        let channels = members.iter().map(|member| channel(&member.client_url())).collect();
-        let mut cluster = Cluster { members, network, setup, channels };
+        let mut cluster = Cluster { members, network, setup, login: Login::default(), channels: Vec::new() };
+        cluster.channels = cluster.connect_to_all();
         for member in 0..size {
             cluster.start(member)?;
         }
@@ -78,6 +80,41 @@ impl Cluster {
 
     pub fn urls(&self) -> Vec<String> {
         self.members.iter().map(MemberProcess::client_url).collect()
+    }
+
+    /// A new connection to a member.
+    pub fn connect(&self, member: usize) -> Connection {
+        self.login.connect(channel(&self.members[member].client_url()))
+    }
+
+    pub fn connect_to_all(&self) -> Vec<Connection> {
+        (0..self.size()).map(|member| self.connect(member)).collect()
+    }
+
+    /// From now on all connections present a token, which a task replaces whenever a member refuses it.
+    pub async fn enable_authentication(&mut self) -> Result<(), String> {
+        let channels: Vec<_> = self.urls().iter().map(|url| channel(url)).collect();
+        let until = Instant::now() + RECOVERY;
+        while let Err(status) = self.login.enable(&channels[0]).await {
+            if Instant::now() >= until {
+                return Err(format!("authentication cannot be enabled: {status}"));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        tokio::spawn(self.login.clone().keep_valid(channels));
+        self.wait_until_all_serve().await
+    }
+
+    /// Ends the token of all clients, if the member takes the request. Without authentication there is no such user.
+    pub async fn change_password(&self, member: usize) {
+        drop(tokio::time::timeout(QUESTION, self.login.change_password(self.channels[member].clone())).await);
+    }
+
+    /// Fails if a member that has caught up accepts a token that has ended.
+    pub async fn check_ended_tokens(&self, member: usize) -> Result<(), String> {
+        let member = &self.members[member];
+        let checked = self.login.check_ended_tokens(&channel(&member.client_url())).await;
+        checked.map_err(|error| format!("{}: {error}", member.name()))
     }
 
     pub fn start(&mut self, member: usize) -> Result<(), String> {
@@ -181,13 +218,13 @@ impl Cluster {
 
     /// Whether some member gets an entry committed quickly. The entry changes nothing: it revokes a lease that does not exist.
     pub async fn is_writable(&self) -> bool {
-        let commits = async |channel: &Channel| {
+        let commits = async |channel: &Connection| {
             let mut client = pb::lease_client::LeaseClient::new(channel.clone());
             let revoked =
                 tokio::time::timeout(4 * STATUS, client.lease_revoke(pb::LeaseRevokeRequest { id: -1 })).await;
             matches!(revoked, Ok(Err(status)) if status.code() == tonic::Code::NotFound)
         };
-        futures_util::future::join_all(self.channels.iter().map(commits)).await.contains(&true)
+        join_all(self.channels.iter().map(commits)).await.contains(&true)
     }
 
     /// Waits until every member answers a linearizable read.
@@ -256,6 +293,30 @@ impl Cluster {
         tokio::time::timeout(QUESTION, moved).await.is_ok_and(|moved| moved.is_ok())
     }
 
+    /// Asks all members at once to transfer leadership, since any may lead when the request arrives. The requests do not
+    /// borrow the cluster, so that others can overlap them. Any may be refused.
+    pub fn request_leader(&self, target_id: u64) -> impl Future<Output = ()> + use<> {
+        let ask = move |connection| async move {
+            let mut client = pb::maintenance_client::MaintenanceClient::new(connection);
+            drop(tokio::time::timeout(QUESTION, client.move_leader(pb::MoveLeaderRequest { target_id })).await);
+        };
+        let requests = join_all(self.channels.clone().into_iter().map(ask));
+        async { drop(requests.await) }
+    }
+
+    /// Asks a member once to remove a member; it may refuse.
+    pub async fn request_removal(&self, asked: usize, id: u64) {
+        let mut client = pb::cluster_client::ClusterClient::new(self.channels[asked].clone());
+        drop(tokio::time::timeout(QUESTION, client.member_remove(pb::MemberRemoveRequest { id })).await);
+    }
+
+    /// For each member, its id if it belongs to the cluster.
+    pub async fn ids(&mut self) -> Result<Vec<Option<u64>>, String> {
+        let listed = self.list(self.size()).await?;
+        let id = |url: String| listed.iter().find(|found| found.peer_urls.contains(&url)).map(|found| found.id);
+        Ok(self.members.iter().map(MemberProcess::advertised_url).map(id).collect())
+    }
+
     /// The member list, by a linearizable read. The member `except` is not asked.
     pub async fn list(&mut self, except: usize) -> Result<Vec<pb::Member>, String> {
         self.retry(except, |mut client| async move {
@@ -268,7 +329,7 @@ impl Cluster {
     async fn retry<T, F: Future<Output = Result<T, Status>>>(
         &mut self,
         except: usize,
-        ask: impl Fn(pb::cluster_client::ClusterClient<Channel>) -> F,
+        ask: impl Fn(pb::cluster_client::ClusterClient<Connection>) -> F,
     ) -> Result<T, String> {
         let until = Instant::now() + RECOVERY;
         let mut last = String::new();
@@ -340,19 +401,23 @@ impl Cluster {
         self.start(member)
     }
 
-    /// Promotes a learner to a voter as soon as it has caught up.
-    pub async fn promote(&mut self, member: usize) -> Result<(), String> {
+    /// Promotes a learner to a voter as soon as it has caught up. With `then_leads`, a request to make it the leader follows
+    /// at once.
+    pub async fn promote(&mut self, member: usize, then_leads: bool) -> Result<(), String> {
         let url = self.members[member].advertised_url();
         let is_learner = |found: &&pb::Member| found.peer_urls.contains(&url) && found.is_learner;
         while let Some(id) = self.list(member).await?.iter().find(is_learner).map(|found| found.id) {
             let promotion = self.retry(member, |mut client| async move {
                 match client.member_promote(pb::MemberPromoteRequest { id }).await {
                     // An earlier attempt was executed after all.
-                    Err(status) if status.message().contains("can only promote a learner") => Ok(()),
+                    Err(status) if status.message() == EtcdError::MemberNotLearner.text() => Ok(()),
                     other => other.map(drop),
                 }
             });
             promotion.await?;
+            if then_leads {
+                self.request_leader(id).await;
+            }
         }
         Ok(())
     }

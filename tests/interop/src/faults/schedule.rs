@@ -2,7 +2,6 @@
 //! into the next. The seed determines their order, but not their exact timing.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +11,9 @@ use kvorum_testkit::slow_disk::{ALL_FILES, BACKEND_FILES, LOG_FILES, SyncTime};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, RECOVERY};
+use super::membership;
 use super::process::Condition;
-use super::why::{self, Grades};
+use super::why::{self, Grades, Tool};
 use crate::random::Random;
 use crate::workload::recorder::Recorder;
 
@@ -52,6 +52,10 @@ pub enum Fault {
     MoveLeader,
     Replace,
     ReplaceByLearner,
+    /// Several members are removed at the same moment, and replaced one right after the other.
+    ShrinkAndGrow,
+    /// Ends the token of all clients, in a round with authentication.
+    ChangePassword,
     Compact,
 }
 
@@ -84,6 +88,8 @@ impl Fault {
         (Fault::MoveLeader, 5),
         (Fault::Replace, 3),
         (Fault::ReplaceByLearner, 3),
+        (Fault::ShrinkAndGrow, 3),
+        (Fault::ChangePassword, 6),
         (Fault::Compact, 6),
     ];
 }
@@ -124,7 +130,7 @@ pub struct Schedule<'c> {
     pub faults: &'c [(Fault, usize)],
     pub tally: Tally,
     /// `kvorumctl`, and how often faults last until its diagnosis can be compared with them, in percent.
-    pub why: Option<(PathBuf, usize)>,
+    pub why: Option<(Tool, usize)>,
     /// Whether any fault is active.
     has_faults: bool,
 }
@@ -271,6 +277,17 @@ impl<'c> Schedule<'c> {
                 self.has_faults = had_faults;
             }
             Fault::Replace | Fault::ReplaceByLearner => self.replace(fault == Fault::ReplaceByLearner).await?,
+            Fault::ShrinkAndGrow => {
+                self.repair(0)?;
+                self.cluster.wait_until_all_serve().await?;
+                membership::shrink_and_grow(self.cluster, &mut self.random).await?;
+                // The leadership may still be moving.
+                self.has_faults = true;
+            }
+            Fault::ChangePassword => {
+                let member = self.leader_or_any_member().await;
+                self.cluster.change_password(member).await;
+            }
             _ => self.disturb_network(fault).await,
         }
         Ok(())
@@ -383,7 +400,7 @@ impl<'c> Schedule<'c> {
         (from, to)
     }
 
-    /// Replaces a member by a new one, while links are slow or another member is killed.
+    /// Replaces a member by a new one, while links are slow, the leadership moves or another member is killed.
     async fn replace(&mut self, learner: bool) -> Result<(), String> {
         self.repair(0)?;
         self.has_faults = true;
@@ -392,6 +409,7 @@ impl<'c> Schedule<'c> {
         if self.random.chance(50) {
             self.disturb_network(Fault::Delay).await;
         }
+        membership::move_leader_meanwhile(self.cluster, &mut self.random).await?;
         self.cluster.remove(member).await?;
         let other = (member + 1 + self.random.below(self.cluster.size() - 1)) % self.cluster.size();
         if self.random.chance(30) {
@@ -404,7 +422,7 @@ impl<'c> Schedule<'c> {
             self.cluster.start(other)?;
         }
         if learner {
-            self.cluster.promote(member).await?;
+            self.cluster.promote(member, self.random.chance(50)).await?;
         }
         self.cluster.wait_until_serves(member, Instant::now() + RECOVERY).await
     }

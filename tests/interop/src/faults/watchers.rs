@@ -11,12 +11,11 @@ use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
-use super::clients::channel;
 use super::plant::PlantedBug;
 use super::steady;
 use crate::random::Random;
+use crate::workload::login::Connection;
 use crate::workload::recorder::Recorder;
 use crate::workload::{LastRevision, requests};
 
@@ -40,7 +39,7 @@ pub struct Watcher {
     interval: Interval,
     recorder: Arc<Recorder>,
     random: Random,
-    channels: Vec<Channel>,
+    channels: Vec<Connection>,
     plant: Option<PlantedBug>,
     /// The revision at which the next watch starts; 0 for the current one.
     resume: i64,
@@ -49,7 +48,7 @@ pub struct Watcher {
 impl Watcher {
     pub fn new(
         index: u32,
-        urls: &[String],
+        channels: Vec<Connection>,
         recorder: Arc<Recorder>,
         random: Random,
         plant: Option<PlantedBug>,
@@ -60,7 +59,6 @@ impl Watcher {
             // Up to the key of the first steady client.
             _ => Interval { key: "k".into(), range_end: steady::key(steady::FIRST_NUMBER + 1) },
         };
-        let channels = urls.iter().map(|url| channel(url)).collect();
         // The first watcher sees the whole history.
         let resume = i64::from(index == 0);
         Watcher { number: FIRST_NUMBER + index, interval, recorder, random, channels, plant, resume }
@@ -148,6 +146,10 @@ impl Watcher {
     fn take(&self, record: &mut WatchRecord, response: pb::WatchResponse) -> bool {
         let time = self.recorder.now();
         let revision = response.header.map_or(0, |header| header.revision);
+        // A watch that was refused for its token never existed.
+        if response.created && response.canceled && response.compact_revision == 0 {
+            return true;
+        }
         if response.created {
             record.messages.push((time, WatchMessage::Created { revision }));
         }

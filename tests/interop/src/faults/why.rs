@@ -4,7 +4,7 @@
 //! round. The other grades depend on the machine's speed, and are only counted.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -39,6 +39,13 @@ const DESTRUCTIVE: [&str; 7] = [
 /// The causes that say that members are missing or cut off.
 const CUTS: [&str; 4] = ["no-leader", "unreachable-member", "member-without-leader", "broken-link"];
 
+/// `kvorumctl`, and the flags with which it logs in.
+#[derive(Clone, Debug)]
+pub struct Tool {
+    pub program: PathBuf,
+    pub flags: Vec<String>,
+}
+
 /// How many answers got each grade.
 #[derive(Clone, Debug, Default)]
 pub struct Grades {
@@ -68,11 +75,11 @@ impl fmt::Display for Grades {
 }
 
 /// The answer as JSON; `None` if nobody could be asked. Fails if its advice is harmful.
-async fn ask(kvorumctl: &Path, endpoints: &[String]) -> Result<Option<Value>, String> {
-    let mut command = Command::new(kvorumctl);
-    command.args(["--endpoints", &endpoints.join(","), "why", "-w", "json"]);
+async fn ask(kvorumctl: &Tool, endpoints: &[String]) -> Result<Option<Value>, String> {
+    let mut command = Command::new(&kvorumctl.program);
+    command.args(&kvorumctl.flags).args(["--endpoints", &endpoints.join(","), "why", "-w", "json"]);
     let output = tokio::task::spawn_blocking(move || command.output()).await.map_err(|error| error.to_string())?;
-    let output = output.map_err(|error| format!("{}: {error}", kvorumctl.display()))?;
+    let output = output.map_err(|error| format!("{}: {error}", kvorumctl.program.display()))?;
     let Ok(answer) = serde_json::from_slice::<Value>(&output.stdout) else { return Ok(None) };
     let harmful = findings(&answer).find(|finding| is_harmful(finding)).map(Value::to_string);
     harmful.map_or(Ok(Some(answer)), |finding| Err(format!("`kvorumctl why` gives harmful advice: {finding}")))
@@ -95,7 +102,7 @@ fn is_harmful(finding: &Value) -> bool {
 }
 
 /// Asks one member after another until it is dropped. Returns only after harmful advice.
-pub async fn ask_repeatedly(kvorumctl: PathBuf, urls: Vec<String>, harmless: &mut usize) -> String {
+pub async fn ask_repeatedly(kvorumctl: Tool, urls: Vec<String>, harmless: &mut usize) -> String {
     for url in urls.chunks(1).cycle() {
         tokio::time::sleep(INTERVAL).await;
         match ask(&kvorumctl, url).await {
@@ -205,7 +212,7 @@ impl Injected {
 
 /// Lets the faults last until they can be known, then grades two answers: for all endpoints, and for the first one from
 /// `first` on that answers.
-pub async fn compare(kvorumctl: &Path, cluster: &mut Cluster, first: usize, grades: &mut Grades) -> Result<(), String> {
+pub async fn compare(kvorumctl: &Tool, cluster: &mut Cluster, first: usize, grades: &mut Grades) -> Result<(), String> {
     if !Injected::of(cluster).delayed.is_empty() {
         tokio::time::sleep(DELAY_SETTLING).await;
     }

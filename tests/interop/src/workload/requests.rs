@@ -14,11 +14,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::login::{Connection, Login};
+
 /// How requests reach the cluster.
 #[derive(Clone)]
 pub enum Route {
     /// Plain gRPC to one member; nothing is repeated.
     Member(Channel),
+    /// The same, with the token of a login.
+    User(Connection),
     /// The client library, with its choice of members and its repetitions. For puts, deletes and linearizable reads.
     Library(kvorum_client::Client),
 }
@@ -50,9 +54,13 @@ impl Route {
     /// Sends a request. If the caller drops this future, the outcome is unknown.
     pub async fn send(&self, request: &Request) -> Answer {
         let (error, is_in_doubt, text) = match self {
-            Route::Member(channel) => match send_to_member(channel, request).await {
+            Route::Member(channel) => match send_to_member(&Login::default().connect(channel.clone()), request).await {
                 Ok(answer) => return answer,
-                Err(status) => (format!("{:?}", status.code()), maybe_applied(&status), status.message().to_owned()),
+                Err(status) => describe(&status),
+            },
+            Route::User(connection) => match send_to_member(connection, request).await {
+                Ok(answer) => return answer,
+                Err(status) => describe(&status),
             },
             Route::Library(client) => match send_by_library(client, request.clone()).await {
                 Ok(answer) => return answer,
@@ -96,11 +104,11 @@ async fn send_by_library(client: &kvorum_client::Client, request: Request) -> Re
     })
 }
 
-fn kv(channel: &Channel) -> pb::kv_client::KvClient<Channel> {
+fn kv(channel: &Connection) -> pb::kv_client::KvClient<Connection> {
     pb::kv_client::KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX)
 }
 
-async fn send_to_member(channel: &Channel, request: &Request) -> Result<Answer, Status> {
+async fn send_to_member(channel: &Connection, request: &Request) -> Result<Answer, Status> {
     let entry = match request {
         Request::LeaseKeepAlive { id } => return keep_alive(channel, *id).await,
         Request::Range { interval, revision, serializable } => {
@@ -137,7 +145,7 @@ async fn send_to_member(channel: &Channel, request: &Request) -> Result<Answer, 
     Ok(done(lease.lease_revoke(revoke).await?.into_inner().header, Reply::LeaseRevoke))
 }
 
-async fn keep_alive(channel: &Channel, id: i64) -> Result<Answer, Status> {
+async fn keep_alive(channel: &Connection, id: i64) -> Result<Answer, Status> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     sender.send(pb::LeaseKeepAliveRequest { id }).await.expect("the receiver exists");
     let mut lease = pb::lease_client::LeaseClient::new(channel.clone());
@@ -168,10 +176,20 @@ fn kvs(kvs: Vec<mvccpb::KeyValue>) -> Vec<KeyValue> {
     kvs.into_iter().map(convert::from_kv).map(copy).collect()
 }
 
+/// The kind of an error, whether the request may have been applied, and the text.
+fn describe(status: &Status) -> (String, bool, String) {
+    (format!("{:?}", status.code()), maybe_applied(status), status.message().to_owned())
+}
+
 /// Clients repeat a write after the other errors. No request here has a deadline of its own that the member knows.
 fn maybe_applied(status: &Status) -> bool {
-    let is_refused =
-        [EtcdError::RequestTooManyRequests, EtcdError::NoLeader].iter().any(|error| status.message() == error.text());
+    let refusals = [
+        EtcdError::RequestTooManyRequests,
+        EtcdError::NoLeader,
+        EtcdError::InvalidAuthToken,
+        EtcdError::AuthOldRevision,
+    ];
+    let is_refused = refusals.iter().any(|error| status.message() == error.text());
     !(is_refused || status.code() == tonic::Code::DeadlineExceeded || was_not_sent(status))
 }
 

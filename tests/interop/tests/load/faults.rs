@@ -14,7 +14,7 @@ use kvorum_testkit::slow_disk::SlowDisk;
 use kvorum_testkit::tools;
 
 /// How long faults last, and one round of them, in CI and otherwise.
-const SECONDS: u64 = 60;
+const SECONDS: u64 = 48;
 const ROUND_SECONDS: u64 = 12;
 const SECONDS_QUICK: u64 = 6;
 
@@ -41,6 +41,25 @@ fn clusters_keep_their_guarantees_on_cloud_disks() {
 #[test]
 fn distant_members_keep_their_guarantees() {
     run_rounds(Profile::DISTANT, 200, 2 * ROUND_SECONDS);
+}
+
+#[test]
+fn clusters_with_users_keep_their_guarantees_while_members_change() {
+    let _alone = crate::ONE_AT_A_TIME.blocking_lock();
+    let Some(programs) = programs() else { return };
+    // This seed requests the removal of all members.
+    let seed = tools::number("KVORUM_FAULT_SEED").unwrap_or(302);
+    let length = Duration::from_secs(tools::repetitions(ROUND_SECONDS, SECONDS_QUICK));
+    let faults = vec![
+        (Fault::ShrinkAndGrow, 2),
+        (Fault::ReplaceByLearner, 1),
+        (Fault::IsolateOne, 1),
+        (Fault::ChangePassword, 1),
+    ];
+    let round = Round::new(seed, 3, length, Profile::LOCAL);
+    let round = Round { faults, has_authentication: true, checks_member_changes: false, ..round };
+    let report = run(&programs, &round).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+    println!("seed {seed}: {report}; {:?}", report.tally.faults);
 }
 
 fn run_rounds(profile: Profile, first_seed: u64, seconds: u64) {
@@ -101,6 +120,8 @@ fn planted_bugs_are_detected() {
             let mut round = Round::new(seed, 3, PLANTED_ROUND, Profile::LOCAL);
             round.faults = faults(plant).to_vec();
             round.plant = Some(plant);
+            // Refused tokens would leave fewer requests that show the bug.
+            round.has_authentication = false;
             run(&programs, &round).err().map(|failure| (seed, failure))
         });
         let (rounds, failure) =
