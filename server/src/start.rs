@@ -147,7 +147,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     core.set_peers(Arc::clone(&bridge) as Arc<dyn Peers>);
     core.run_until_idle();
     let peer_config = peer_config(config, &core.config, &dialer, shares.peers);
-    bridge.set_transport(start_transport(peer_config, &bridge, peers)?, &opened.initial_peers);
+    bridge.connect(|| start_transport(peer_config, &bridge, peers), &opened.initial_peers)?;
     let is_alone = core.raft().consensus().is_single_voter();
     if is_alone {
         become_leader(&core, config, &urls.clients)?;

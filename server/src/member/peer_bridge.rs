@@ -80,9 +80,15 @@ impl PeerBridge {
         })
     }
 
-    /// Sets the transport, which starts after the bridge because it delivers messages at once. `initial_peers` are the
-    /// members that a joining member knows before its log contains the member list.
-    pub fn set_transport(&self, transport: PeerTransport, initial_peers: &[Member]) {
+    /// Starts the transport. It delivers messages at once, and their answers wait until it knows the peers.
+    /// `initial_peers` are the members that a joining member knows before its log contains the member list.
+    pub fn connect<E>(
+        &self,
+        start: impl FnOnce() -> Result<PeerTransport, E>,
+        initial_peers: &[Member],
+    ) -> Result<(), E> {
+        let mut slot = self.transport.write();
+        let transport = slot.insert(start()?);
         let own = self.core.upgrade().map_or(0, |core| core.config.member_id);
         for member in initial_peers.iter().filter(|member| member.id != own) {
             if let Err(reason) = transport.add_peer(member.id, &member.peer_urls) {
@@ -90,8 +96,8 @@ impl PeerBridge {
             }
             self.known_peers.lock().insert(member.id, member.peer_urls.clone());
         }
-        *self.transport.write() = Some(transport);
-        self.reconcile();
+        self.reconcile_with(transport);
+        Ok(())
     }
 
     pub fn transport(&self) -> Option<PeerTransport> {
@@ -108,7 +114,13 @@ impl PeerBridge {
 
     /// Adds, updates and removes the transport's peers to match the membership.
     fn reconcile(&self) {
-        let (Some(core), Some(transport)) = (self.core.upgrade(), self.transport()) else { return };
+        if let Some(transport) = self.transport() {
+            self.reconcile_with(&transport);
+        }
+    }
+
+    fn reconcile_with(&self, transport: &PeerTransport) {
+        let Some(core) = self.core.upgrade() else { return };
         let own = core.config.member_id;
         let membership = core.reader.members();
         let mut known_peers = self.known_peers.lock();
