@@ -11,6 +11,7 @@ mod compaction;
 mod events;
 mod faults;
 mod go_member;
+mod lease_lives;
 mod leases;
 mod machine;
 mod membership;
@@ -139,6 +140,7 @@ impl World {
             network: Network::new(options.hardware.message_delay()),
             archives: options.archives.then(|| Archives::new(options.seed)),
             script: Script { calls_left: options.scripted_calls, is_waiting: false },
+            leases: Leases::new(&mut random),
             options,
             random,
             now: 0,
@@ -151,7 +153,6 @@ impl World {
             invariants: Invariants::default(),
             last_stamp: 0,
             is_calm: false,
-            leases: Leases::default(),
             progress: Progress::default(),
             proposed: BTreeMap::new(),
             applied_index: 0,
@@ -470,6 +471,7 @@ impl World {
         }
         self.complete_watches();
         self.narrow_history();
+        self.check_lives()?;
         let witness = self.history.check(LEASE_TOLERANCE)?;
         self.report.revisions = witness.writes.len();
         Ok(())

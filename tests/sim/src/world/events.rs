@@ -129,7 +129,7 @@ impl World {
             Event::Arrive { machine, operation } => self.arrive(machine, operation)?,
             Event::Reply { operation, outcome } => self.reply_arrived(operation, outcome),
             Event::ClientGivesUp { machine, operation } => self.client_gives_up(machine, operation)?,
-            Event::HoldLeases => self.hold_leases(),
+            Event::HoldLeases => self.hold_leases()?,
             Event::WatchNext { watcher } => self.watch_next(watcher),
             Event::AddInitialLearners => self.add_initial_learners()?,
             Event::ScriptedCall => self.next_scripted_call()?,

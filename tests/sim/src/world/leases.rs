@@ -7,10 +7,14 @@
 use std::collections::BTreeMap;
 
 use kvorum_api::etcdserverpb::InternalRaftRequest;
+use kvorum_base::random::Random;
 
+use super::faults::Fault;
+use super::lease_lives::Lives;
 use super::timing::ELECTION_MILLISECONDS;
 use super::{Event, World, milliseconds};
 use crate::history::{Outcome, Request, Violation};
+use crate::options::Theme;
 
 /// The holders' client number in the history, and the id of their first lease.
 const HOLDER: u32 = 100;
@@ -20,8 +24,22 @@ const HELD_LEASES: usize = 2;
 const HELD_TTL_MILLISECONDS: u64 = 5_000;
 const HOLDER_INTERVAL_MILLISECONDS: u64 = 500;
 
+/// How often, in thousandths, a run has careless clients, and how often it ends with handovers.
+const CARELESS_CHANCE: u64 = 400;
+const HANDOVERS_CHANCE: u64 = 250;
+
+/// How late an abandoned lease may end while leadership keeps moving, apart from the time of messages.
+const HANDOVERS_DELAY_MILLISECONDS_MAX: u64 = 3 * ELECTION_MILLISECONDS;
+
 #[derive(Default)]
 pub struct Leases {
+    pub lives: Lives,
+    has_careless_clients: bool,
+    ends_with_handovers: bool,
+    /// When leadership began to move.
+    handovers_since: Option<u64>,
+    /// The last term whose leader was seen with a commit of its own, and since when.
+    established: (u64, u64),
     /// The leases that exist after the last entry that any member applied.
     live: BTreeMap<i64, LiveLease>,
     /// The holders' leases, each with the time at which its last acknowledged grant or renewal was sent.
@@ -35,17 +53,27 @@ struct LiveLease {
 }
 
 impl Leases {
+    pub fn new(random: &mut Random) -> Self {
+        let has_careless_clients = random.chance(CARELESS_CHANCE);
+        Self { has_careless_clients, ends_with_handovers: random.chance(HANDOVERS_CHANCE), ..Self::default() }
+    }
+
     pub fn have_all_ended(&self) -> bool {
         self.live.is_empty()
     }
 }
 
 impl World {
-    pub(super) fn hold_leases(&mut self) {
+    pub(super) fn hold_leases(&mut self) -> Result<(), Violation> {
         if self.progress.is_quiet {
-            return self.leases.held.clear();
+            self.leases.held.clear();
+            return self.keep_handing_over();
         }
         self.after(HOLDER_INTERVAL_MILLISECONDS, Event::HoldLeases);
+        self.check_holders_are_answered()?;
+        if self.leases.has_careless_clients {
+            self.use_leases_carelessly();
+        }
         // A client leaves a member that does not answer or has no leader. It cannot know of a slow disk.
         let mut reachable = self.members();
         reachable
@@ -61,9 +89,71 @@ impl World {
                 self.call(HOLDER, machine, request);
             }
         }
+        Ok(())
+    }
+
+    /// An operator moves leadership again and again, until the leases that clients have abandoned are gone.
+    fn keep_handing_over(&mut self) -> Result<(), Violation> {
+        if !self.leases.ends_with_handovers || self.leases.have_all_ended() {
+            return Ok(());
+        }
+        let since = *self.leases.handovers_since.get_or_insert(self.now);
+        let pause = self.reply_milliseconds_max() + self.random.below(ELECTION_MILLISECONDS);
+        self.after(pause, Event::HoldLeases);
+        self.check_abandoned_leases(since + HANDOVERS_DELAY_MILLISECONDS_MAX + self.reply_milliseconds_max())?;
+        self.leader().map_or(Ok(()), |leader| self.inject(Fault::Transfer, leader))
+    }
+
+    /// Under an established leader, no disk, no store and no other renewal delays that of a holder.
+    fn check_holders_are_answered(&mut self) -> Result<(), Violation> {
+        let Some(leader) = self.leader() else { return Ok(()) };
+        let consensus = self.running(leader).raft.consensus();
+        let (term, has_committed) = (consensus.term(), consensus.has_committed_in_term());
+        if self.leases.established.0 != term || !has_committed {
+            self.leases.established = (term, self.now);
+        }
+        let overdue = self.now.saturating_sub(self.reply_milliseconds_max());
+        let since = overdue.saturating_sub(HOLDER_INTERVAL_MILLISECONDS);
+        let settled = since.saturating_sub(2 * ELECTION_MILLISECONDS);
+        // A member confirms a leader only once it has stored the term.
+        let is_connected = |machine: &super::Machine| {
+            let follows = |running: &super::machine::Running| {
+                running.started < settled && running.raft.consensus().durable_term() == term
+            };
+            machine.faults.paused_until.max(machine.faults.isolated_until) < settled
+                && machine.running.as_ref().is_some_and(follows)
+        };
+        let needs_no_disk = self.options.fast_lease_keep_alive && self.options.checkpoint_interval.is_none();
+        if !needs_no_disk
+            || self.options.theme != Theme::Slowness
+            || self.leases.established.1 > settled
+            || self.network.is_slow_since(settled)
+            || !self.machines.iter().all(is_connected)
+        {
+            return Ok(());
+        }
+        // The grant of a lease from an earlier term may still wait for this leader's store.
+        let granted_after = FIRST_HELD_LEASE + self.leases.established.1 as i64;
+        let has_timers = self.running(leader).shared.leases().run_in(term);
+        let recent = self.history.operations.iter().rev().take_while(|one| milliseconds(one.call) >= since);
+        for operation in recent.filter(|one| one.client == HOLDER && milliseconds(one.call) < overdue) {
+            if let Request::LeaseKeepAlive { id } = operation.request
+                && operation.outcome == Outcome::Unknown
+                && self.leases.held.get(&id).is_some_and(|renewed| self.now < renewed + HELD_TTL_MILLISECONDS)
+                && (self.running_has_lease(leader, id) || (has_timers && id > granted_after))
+            {
+                return Err(Violation::new("renewals wait for no other", format!("{operation:?} has no answer")));
+            }
+        }
+        Ok(())
+    }
+
+    fn running_has_lease(&self, machine: usize, id: i64) -> bool {
+        self.machines[machine].running.as_ref().is_some_and(|running| running.reader.lease(id).is_some())
     }
 
     pub(super) fn note_holder_reply(&mut self, operation: usize) {
+        self.note_careless_reply(operation);
         let operation = &self.history.operations[operation];
         if operation.client != HOLDER || !matches!(operation.outcome, Outcome::Done { .. }) {
             return;
@@ -87,12 +177,15 @@ impl World {
 
     /// The first member has applied this request.
     pub(super) fn note_lease_request(&mut self, request: &InternalRaftRequest) -> Result<(), Violation> {
-        if let Some(grant) = &request.lease_grant {
+        if let Some(grant) = request.lease_grant.filter(|grant| !self.leases.live.contains_key(&grant.id)) {
+            self.note_life(grant.id, request);
             let lease = LiveLease { ttl_milliseconds: grant.ttl.unsigned_abs() * 1_000, renewed: self.now };
             self.leases.live.insert(grant.id, lease);
         }
         let Some(id) = request.lease_revoke.map(|revoke| revoke.id) else { return Ok(()) };
-        self.leases.live.remove(&id);
+        if self.leases.live.remove(&id).is_some() {
+            self.note_life(id, request);
+        }
         match self.leases.held.remove(&id) {
             Some(renewed) if self.has_healthy_majority_since(renewed) => {
                 let text = format!("lease {id} ends; the last renewal that was acknowledged was sent at {renewed}");
