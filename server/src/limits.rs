@@ -12,8 +12,9 @@ pub const RENEWALS_PER_GROUP: usize = 64;
 /// Further groups of renewals that the streams of one thread hold; at this number, streams answer before they read more.
 pub const RENEWAL_GROUPS_PER_THREAD: usize = 8_192;
 
-/// Requests with renewals on their way to the leader; further renewals wait, and share the next request.
-pub const RENEWAL_REQUESTS_MAX: usize = 16;
+/// How long an answer on a keep-alive stream waits for those of earlier renewals; then it overtakes them. The shortest lease
+/// has less than a second to spare.
+pub const RENEWAL_ORDER_PATIENCE: Duration = Duration::from_millis(250);
 
 /// Bytes of applied changes at which the backend commits, unless `--backend-batch-interval` is given. LMDB copies them
 /// into memory that it never frees.

@@ -624,6 +624,14 @@ impl Consensus {
         fences::LogView::term(&self.raw, index)
     }
 
+    /// The entries from `first` on that are not applied, also those that are not on disk. `None` while a snapshot replaces
+    /// them.
+    pub fn unapplied_entries(&self, first: u64) -> Option<Vec<LogEntry>> {
+        let log = &self.raw.raft.raft_log;
+        let entries = log.entries(first.max(self.applied + 1), None, raft::GetEntriesContext::empty(false));
+        Some(entries.ok()?.iter().map(convert::from_raft_entry).collect())
+    }
+
     pub fn applied_index(&self) -> u64 {
         self.applied
     }

@@ -34,8 +34,8 @@ struct Timer {
     /// When the lease is checked next; later than the deadline while a revocation is in flight.
     due: Option<u64>,
     checkpoint_due: Option<u64>,
-    /// A checkpoint is in the log and not applied yet.
-    is_checkpoint_proposed: bool,
+    /// The last term in which this member, as the leader, granted or renewed the lease.
+    renewed_in_term: u64,
     /// Its revocation was proposed, or is next.
     is_expired: bool,
 }
@@ -43,16 +43,14 @@ struct Timer {
 /// The outcome of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
+    /// A checkpoint must be cleared through the log before the renewal also counts at the next leader.
     Renewed {
         ttl_seconds: i64,
+        has_checkpoint: bool,
     },
-    /// The timer was restarted, but a checkpoint has recorded less than the full TTL. It must be cleared through the log
-    /// before the renewal also counts at the next leader.
-    ClearCheckpointFirst,
     /// The lease has expired and will be revoked: retry once that is applied.
     Expired,
     NotFound,
-    NotLeader,
 }
 
 /// The timers of all leases.
@@ -87,7 +85,7 @@ impl LeaseTimers {
             deadline: None,
             due: None,
             checkpoint_due: None,
-            is_checkpoint_proposed: false,
+            renewed_in_term: self.term.unwrap_or(0),
             is_expired: false,
         };
         self.timers.insert(id, timer);
@@ -110,7 +108,6 @@ impl LeaseTimers {
     pub fn checkpoint(&mut self, now: u64, id: i64, remaining_ttl_seconds: i64) {
         let Some(timer) = self.timers.get_mut(&id) else { return };
         timer.remaining_ttl_seconds = remaining_ttl_seconds;
-        timer.is_checkpoint_proposed &= remaining_ttl_seconds == 0;
         if self.term.is_some() {
             self.schedule_checkpoint(now, id);
         }
@@ -129,10 +126,10 @@ impl LeaseTimers {
         }
         let interval = self.checkpoint_interval_milliseconds;
         for timer in self.timers.values_mut() {
-            let left = seconds_to_milliseconds(remaining_ttl_seconds(timer));
+            let left = if timer.renewed_in_term == term { timer.ttl_seconds } else { remaining_ttl_seconds(timer) };
+            let left = seconds_to_milliseconds(left);
             timer.deadline = Some(now + left + extend_milliseconds);
             timer.due = timer.deadline;
-            timer.is_checkpoint_proposed = false;
             timer.is_expired = false;
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
@@ -141,6 +138,32 @@ impl LeaseTimers {
             self.spread_out(now, extend_milliseconds);
             self.rebuild_due_sets();
         }
+    }
+
+    /// Running timers take the deadlines that the previous leader had for them, unless they were restarted since.
+    pub fn shorten(&mut self, deadlines: &[(i64, u64)]) {
+        for (id, deadline) in deadlines {
+            if let Some(timer) = self.timers.get_mut(id)
+                && Some(timer.renewed_in_term) != self.term
+                && !timer.is_expired
+            {
+                timer.deadline = timer.deadline.min(Some(*deadline));
+                timer.due = timer.deadline;
+            }
+        }
+        self.rebuild_due_sets();
+    }
+
+    /// The deadlines at the end of `term`. `inherited` are those of the previous leader, if the timers do not have them yet.
+    pub fn final_deadlines(&mut self, term: u64, mut inherited: Vec<(i64, u64)>) -> Vec<(i64, u64)> {
+        if !self.run_in(term) {
+            inherited.retain(|(id, _)| self.timers.get(id).is_none_or(|timer| timer.renewed_in_term != term));
+            return inherited;
+        }
+        if !inherited.is_empty() {
+            self.shorten(&inherited);
+        }
+        self.timers.iter().filter_map(|(id, timer)| Some((*id, timer.deadline?))).collect()
     }
 
     /// Rebuilds both sets of due times from all timers. In bulk, because the new leader's first heartbeats wait for it.
@@ -171,14 +194,18 @@ impl LeaseTimers {
         }
     }
 
-    /// Renews a lease: its full TTL starts again, unless its deadline is `expired_until` or earlier.
-    pub fn renew(&mut self, now: u64, expired_until: u64, id: i64) -> Renewal {
-        if self.term.is_none() {
-            return Renewal::NotLeader;
-        }
+    /// Renews a lease as the leader of `term`: its full TTL starts again, unless its deadline is `expired_until` or earlier.
+    /// If the timers do not run in that term yet, it starts when they do.
+    pub fn renew(&mut self, term: u64, now: u64, expired_until: u64, id: i64) -> Renewal {
         let Some(timer) = self.timers.get_mut(&id) else { return Renewal::NotFound };
+        let ttl_seconds = timer.ttl_seconds;
+        let renewed = Renewal::Renewed { ttl_seconds, has_checkpoint: timer.remaining_ttl_seconds > 0 };
+        if self.term != Some(term) {
+            timer.renewed_in_term = term;
+            return renewed;
+        }
         if !timer.is_expired && timer.deadline.is_some_and(|deadline| deadline <= expired_until) {
-            // It is revoked first, because answers to other renewals wait behind this one.
+            // It is revoked first, because its holder waits for the answer.
             timer.is_expired = true;
             self.expiries.remove_due(timer.due.replace(0), id);
             self.expiries.insert((0, id));
@@ -186,11 +213,9 @@ impl LeaseTimers {
         if timer.is_expired {
             return Renewal::Expired;
         }
-        let has_checkpoint = self.checkpoint_interval_milliseconds.is_some()
-            && (timer.remaining_ttl_seconds > 0 || timer.is_checkpoint_proposed);
-        let ttl_seconds = timer.ttl_seconds;
+        timer.renewed_in_term = term;
         self.set_deadline(id, now + seconds_to_milliseconds(ttl_seconds));
-        if has_checkpoint { Renewal::ClearCheckpointFirst } else { Renewal::Renewed { ttl_seconds } }
+        renewed
     }
 
     /// The granted TTL and the seconds left, rounded as by etcd: towards zero, and negative after expiry.
@@ -235,7 +260,6 @@ impl LeaseTimers {
             let left = timer.deadline.map_or(0, |deadline| deadline.saturating_sub(now));
             let remaining = i64::try_from(left.div_ceil(SECOND)).unwrap_or(i64::MAX);
             if left > 0 && remaining < timer.ttl_seconds {
-                timer.is_checkpoint_proposed = true;
                 checkpoints.push(LeaseCheckpoint { id, remaining_ttl: remaining });
             }
         }
@@ -347,12 +371,12 @@ mod tests {
     fn a_renewal_after_the_deadline_waits_for_the_revocation() {
         let mut timers = leader_timers();
         timers.insert(0, 1, 10, 0);
-        assert_eq!(timers.renew(9_000, 9_000, 1), Renewal::Renewed { ttl_seconds: 10 });
+        assert_eq!(timers.renew(2, 9_000, 9_000, 1), Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false });
         assert!(timers.take_expired(18_999).is_empty());
-        assert_eq!(timers.renew(19_000, 19_000, 1), Renewal::Expired);
+        assert_eq!(timers.renew(2, 19_000, 19_000, 1), Renewal::Expired);
         assert_eq!(timers.take_expired(19_000), [1]);
         timers.remove(1);
-        assert_eq!(timers.renew(19_001, 19_001, 1), Renewal::NotFound);
+        assert_eq!(timers.renew(2, 19_001, 19_001, 1), Renewal::NotFound);
     }
 
     #[test]
@@ -360,14 +384,24 @@ mod tests {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS));
         timers.insert(0, 1, 10, 4);
         assert!(timers.take_expired(u64::MAX / 2).is_empty());
-        assert_eq!(timers.renew(0, 0, 1), Renewal::NotLeader);
         timers.promote(2, 100_000, 1_000);
         assert_eq!(timers.time_to_live(100_000, 1), Some((10, 5)));
-        assert_eq!(timers.renew(100_001, 100_001, 1), Renewal::ClearCheckpointFirst);
+        assert_eq!(timers.renew(2, 100_001, 100_001, 1), Renewal::Renewed { ttl_seconds: 10, has_checkpoint: true });
         timers.checkpoint(100_001, 1, 0);
-        assert_eq!(timers.renew(100_001, 100_001, 1), Renewal::Renewed { ttl_seconds: 10 });
+        assert_eq!(timers.renew(2, 100_001, 100_001, 1), Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false });
         timers.demote();
         assert_eq!(timers.next_due(), None);
+    }
+
+    #[test]
+    fn a_renewal_before_the_timers_run_overrides_a_checkpoint_and_the_previous_leader() {
+        let mut timers = LeaseTimers::new(None);
+        (1..=2).for_each(|id| timers.insert(0, id, 10, 4));
+        timers.renew(2, 0, 0, 1);
+        let inherited = vec![(1, 500), (2, 500)];
+        assert_eq!(timers.final_deadlines(2, inherited.clone()), [(2, 500)]);
+        timers.promote(2, 0, 1_000);
+        assert_eq!(timers.final_deadlines(2, inherited), [(1, 11_000), (2, 500)]);
     }
 
     #[test]

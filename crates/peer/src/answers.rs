@@ -28,12 +28,16 @@ pub const PROMOTE_PREFIX: &str = "/members/promote/";
 pub const HASH_KV: &str = "/members/hashkv";
 pub const LEASES: &str = "/leases";
 pub const LEASES_INTERNAL: &str = "/leases/internal";
-/// Renews many leases at once. Members of etcd answer 404.
+/// Renews many leases at once, and answers [`UNDECIDED`] for those that must wait. Members of etcd and of release 49e52aa5
+/// answer 404.
+pub const RENEWALS: &str = "/kvorum/renewals";
+pub const UNDECIDED: i64 = -1;
+/// The same for members of release 49e52aa5, which need all leases decided.
 pub const MANY_LEASES: &str = "/kvorum/leases";
 /// Followed by a method of the gRPC service Diagnostics. Members of etcd answer 404.
 pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
 
-/// The bodies of [`MANY_LEASES`]: ids of leases in the request, their TTLs in the response.
+/// The bodies of [`RENEWALS`] and [`MANY_LEASES`]: ids of leases in the request, their TTLs in the response.
 #[derive(prost::Message)]
 pub struct LeaseNumbers {
     #[prost(sfixed64, repeated, tag = "1")]
@@ -82,7 +86,7 @@ pub(crate) async fn respond(shared: &Arc<Shared>, request: &mut Request<Incoming
     match path {
         MEMBERS_PATH => members_page(shared, request.method()),
         HASH_KV => hash_kv_page(shared, request).await,
-        LEASES | MANY_LEASES | LEASES_INTERNAL => lease_page(shared, request, path).await,
+        LEASES | RENEWALS | MANY_LEASES | LEASES_INTERNAL => lease_page(shared, request, path).await,
         DOWNGRADE_ENABLED_PATH => downgrade_page(shared, request.method()).await,
         VERSION_PATH if request.method() != Method::GET => wrong_method(Some("GET")),
         VERSION_PATH => answer(StatusCode::OK, JSON, json(&shared.answers.versions())),
@@ -195,6 +199,11 @@ async fn lease_page(shared: &Shared, request: &mut Request<Incoming>, path: &str
         let renewed = shared.answers.renew_leases(vec![request.id]).await;
         let renewed = renewed.and_then(|mut ttls| ttls.pop().filter(|ttl| *ttl > 0).ok_or(LeaseRefusal::NotFound));
         renewed.map(|ttl| LeaseKeepAliveResponse { id: request.id, ttl, ..Default::default() }.encode_to_vec())
+    } else if path == RENEWALS {
+        let Ok(ids) = LeaseNumbers::decode(body) else { return unreadable() };
+        shared.answers.try_renew_leases(ids.numbers).await.map(|ttls| {
+            LeaseNumbers { numbers: ttls.into_iter().map(|ttl| ttl.unwrap_or(UNDECIDED)).collect() }.encode_to_vec()
+        })
     } else if path == MANY_LEASES {
         let Ok(ids) = LeaseNumbers::decode(body) else { return unreadable() };
         shared.answers.renew_leases(ids.numbers).await.map(|numbers| LeaseNumbers { numbers }.encode_to_vec())

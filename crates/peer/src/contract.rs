@@ -82,6 +82,9 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// `/kvorum/leases`).
     fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>>;
 
+    /// Like [`Self::renew_leases`], but returns `None` for a lease instead of waiting for it (`/kvorum/renewals`).
+    fn try_renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<Option<i64>>, LeaseRefusal>>;
+
     /// The remaining time of a lease, and its keys if requested; as the leader (`/leases/internal`).
     fn lease_times(&self, request: LeaseTimeToLiveRequest) -> Answer<Result<LeaseTimeToLiveResponse, LeaseRefusal>>;
 

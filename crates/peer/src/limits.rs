@@ -36,9 +36,6 @@ pub const PEER_SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 /// The body of a request about a lease, as in etcd; a longer one is refused.
 pub const PEER_LEASE_REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// Renewals of one list that are sent at a time to a leader that takes only one per request.
-pub const PEER_SINGLE_RENEWALS_MAX: usize = 32;
-
 /// The body of any other request to this member; a longer one is refused.
 pub const PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
 
@@ -46,7 +43,7 @@ pub const PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
 pub const PEER_ANSWER_BYTES_MAX: usize = 100 * 1024 * 1024;
 
 /// Idle connections kept for one URL; further ones are closed.
-pub const PEER_IDLE_CONNECTIONS_MAX: usize = PEER_SINGLE_RENEWALS_MAX;
+pub const PEER_IDLE_CONNECTIONS_MAX: usize = 32;
 
 /// How much longer than twice its last response an idle connection may take for a request about a lease. The request is
 /// then also sent over a new connection: the shortest lease has less than a second to spare.

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::select_ok;
-use futures_util::{FutureExt, StreamExt};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -26,7 +26,7 @@ use super::dialer::Dialer;
 use super::http_client::{collect, request};
 use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
-use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_PATIENCE, PEER_SINGLE_RENEWALS_MAX};
+use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_PATIENCE};
 use kvorum_base::golang;
 use kvorum_base::urls::Url;
 use kvorum_cluster::reconfiguration::{Promotion, read_promotion_page};
@@ -143,33 +143,19 @@ pub async fn renew_lease(
     Ok(response.ttl)
 }
 
-/// Renews leases at the leader, with one request if it can take that. Appends their TTLs to `ttls` in order, 0 for a lease
-/// that does not exist; after a failure, only those of the first leases. URLs and deadline as for [`renew_lease`].
+/// Renews leases at the leader with one request. Returns their TTLs in order: 0 for a lease that does not exist, `None` for
+/// one that must be asked for again. "Not found" says that the leader takes no lists. URLs and deadline as for [`renew_lease`].
 pub async fn renew_leases(
     dialer: &Dialer,
     urls: &[Url],
     ids: &[i64],
-    ttls: &mut Vec<i64>,
     deadline: Duration,
-) -> Result<(), LeaseUnanswered> {
-    const NOT_FOUND: LeaseUnanswered = LeaseUnanswered::Refused(LeaseRefusal::NotFound);
-    if ids.len() > 1 {
-        let body = LeaseNumbers { numbers: ids.to_vec() }.encode_to_vec();
-        let answer = post_lease_request(dialer, urls, answers::MANY_LEASES, body.into(), deadline).await;
-        if answer != Err(NOT_FOUND) {
-            let renewed = LeaseNumbers::decode(answer?).ok().filter(|renewed| renewed.numbers.len() == ids.len());
-            ttls.extend(
-                renewed.ok_or_else(|| LeaseUnanswered::Unanswered(unclear("lease: invalid list of TTLs")))?.numbers,
-            );
-            return Ok(());
-        }
-    }
-    let renewals = futures_util::stream::iter(ids).map(|id| renew_lease(dialer, urls, *id, deadline));
-    let mut renewals = renewals.buffered(PEER_SINGLE_RENEWALS_MAX);
-    while let Some(renewed) = renewals.next().await {
-        ttls.push(if renewed == Err(NOT_FOUND) { 0 } else { renewed? });
-    }
-    Ok(())
+) -> Result<Vec<Option<i64>>, LeaseUnanswered> {
+    let body = LeaseNumbers { numbers: ids.to_vec() }.encode_to_vec();
+    let answer = post_lease_request(dialer, urls, answers::RENEWALS, body.into(), deadline).await?;
+    let renewed = LeaseNumbers::decode(answer).ok().filter(|renewed| renewed.numbers.len() == ids.len());
+    let renewed = renewed.ok_or_else(|| LeaseUnanswered::Unanswered(unclear("lease: invalid list of TTLs")))?;
+    Ok(renewed.numbers.into_iter().map(|ttl| (ttl != answers::UNDECIDED).then_some(ttl)).collect())
 }
 
 /// Requests the remaining time of a lease from the leader; URLs and deadline as for [`renew_lease`].

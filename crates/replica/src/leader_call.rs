@@ -1,4 +1,4 @@
-//! A question that only the leader can answer, such as a renewal: whom a member asks, for how long, and when again. The
+//! A question that only the leader can answer, such as the remaining time of a lease: whom a member asks, for how long, and when again. The
 //! question may arrive several times, so a repetition must be harmless.
 
 use kvorum_api::EtcdError;
@@ -6,7 +6,7 @@ use kvorum_api::EtcdError;
 use crate::ReplicaConfig;
 
 /// Pause before the same leader is asked again, as in etcd.
-const PAUSE_MILLISECONDS: u64 = 50;
+pub const PAUSE_MILLISECONDS: u64 = 50;
 
 /// What the host does next. Unless that brings the answer, it calls [`LeaderCall::next`] again: at `until`, after a
 /// failure, or as soon as another member is known to lead.

@@ -1,98 +1,91 @@
 //! What the leader of one term does for leases: it answers renewals, and proposes revocations and checkpoints.
 //!
-//! A renewal restarts its timer as soon as it arrives, which is harmless even on a deposed leader. Only the answer waits,
-//! until a quorum has confirmed the leader. It waits for the disk only if the lease is unknown, expired or checkpointed.
+//! It decides on its timers together with the [`unapplied`] end of its log, so on everything that any client can know, and never
+//! waits for its own disk. A renewal restarts its timer as soon as it arrives, which is harmless even on a deposed leader. Only
+//! the answer waits, until a quorum has confirmed the leader. If the fate of a lease is open, the answer says so.
 //! No proposal from here is ever forwarded: another leader may know of later renewals.
 
-use std::collections::VecDeque;
+mod remaining_times;
+mod unapplied;
 
-use kvorum_api::EtcdError;
+use std::collections::{BTreeSet, VecDeque};
+
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
-use kvorum_node::lease_timers::{REVOKE_RETRY_MILLISECONDS, Renewal};
+use kvorum_api::{EtcdError, raftpb};
+use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
-use kvorum_store::Caller;
+use kvorum_store::{Caller, GrantRules};
 
+pub(crate) use self::remaining_times::RemainingTimes;
+use self::unapplied::{Change, Unapplied};
 use crate::shared::Shared;
 use crate::{Renewed, ReplicaConfig, requests};
 
-/// The longest time by which a leader that had lost contact postpones an expiry, in election timeouts.
+/// The longest time by which a leader postpones an expiry, in election timeouts.
 const POSTPONEMENT_MAX: u64 = 3;
+
+const LEADER_HAS_ITS_LOG: &str = "a leader has its unapplied entries in memory";
 
 pub(crate) struct LeaseKeeper<W> {
     config: ReplicaConfig,
-    waiting: Vec<Renewals<W>>,
-    /// The confirmed round and the applied index when `waiting` was last examined; `None` after it has changed.
-    examined: Option<(u64, u64)>,
-    /// The lowest index that renewals wait for.
-    awaited_index: Option<u64>,
+    term: u64,
+    /// The term of the entry before this leader's first. No leader in between has committed, and hence renewed, anything.
+    previous_term: Option<u64>,
+    unapplied: Unapplied,
+    /// The calls of this step.
+    arrived: Vec<(W, Vec<i64>)>,
+    /// In order of arrival.
+    unconfirmed: VecDeque<Unconfirmed<W>>,
     /// The last round that renewals have requested.
     requested_round: u64,
-    /// Time and number of the rounds that recent ticks began.
-    recent_rounds: VecDeque<(u64, u64)>,
     /// The confirmed round, and the time of the tick that saw it first.
     contact: (u64, u64),
     /// Renewals may not have reached this member for a while. They get until this time to arrive.
     postponed_until: u64,
-    /// Revocations that are not applied yet: the last index of each batch, and the time up to which leases had expired.
-    revoking: VecDeque<(u64, u64)>,
+    /// From the previous leader, in this step.
+    received: Option<raftpb::Message>,
+    /// From the previous leader, until the timers run.
+    inherited: Option<RemainingTimes>,
+    /// A leader that follows by this time counts as the result of a transfer.
+    handing_over_until: u64,
 }
 
-/// The renewals of one call.
-struct Renewals<W> {
+/// The answer to one call, which may not be given yet.
+struct Unconfirmed<W> {
     waiter: W,
+    ttls: Vec<Option<i64>>,
     deadline: u64,
-    /// They came too late for leases whose time ended up to here.
-    expired_until: u64,
-    /// Each id, with its TTL once that is known.
-    leases: Vec<(i64, Option<i64>)>,
-    /// The round that must be confirmed before the answer.
+    /// The first round after its arrival. An earlier one would not rule out that a later leader has revoked a lease.
     round: u64,
-    /// The first round after their arrival, and the commit index at that time: what a linearizable read would wait for.
-    linearized_at: (u64, u64),
-    /// The index that must be applied before the leases without a TTL are looked up again.
-    retry_index: u64,
+    /// The index that must be applied first.
+    index: u64,
 }
 
 impl<W> LeaseKeeper<W> {
-    pub(crate) fn new(now: u64, config: ReplicaConfig) -> Self {
+    pub(crate) fn new(now: u64, consensus: &Consensus, config: ReplicaConfig) -> Self {
+        let term = consensus.term();
+        let mut terms = (0..consensus.last_index()).rev().map_while(|index| consensus.term_of_entry(index));
         Self {
             config,
-            waiting: Vec::new(),
-            examined: None,
-            awaited_index: None,
+            term,
+            previous_term: terms.find(|earlier| *earlier != term),
+            unapplied: Unapplied::default(),
+            arrived: Vec::new(),
+            unconfirmed: VecDeque::new(),
             requested_round: 0,
-            recent_rounds: VecDeque::new(),
             contact: (0, now),
             postponed_until: 0,
-            revoking: VecDeque::new(),
+            received: None,
+            inherited: None,
+            handing_over_until: 0,
         }
     }
 
-    /// A round that began up to half an election timeout earlier confirms a renewal: a later leader starts all timers
-    /// after that round, and adds a whole election timeout.
-    pub(crate) fn renew(&mut self, now: u64, consensus: &Consensus, ids: &[i64], waiter: W) {
-        self.forget_old_rounds(now);
-        let next_round = consensus.current_round() + 1;
-        self.waiting.push(Renewals {
-            waiter,
-            deadline: now + self.config.request_timeout_milliseconds,
-            expired_until: self.expired_until(now, consensus),
-            leases: ids.iter().map(|id| (*id, None)).collect(),
-            round: self.recent_rounds.front().map_or(next_round, |(_, round)| *round),
-            linearized_at: (next_round, consensus.commit_index()),
-            retry_index: 0,
-        });
-        self.examined = None;
+    pub(crate) fn renew(&mut self, ids: &[i64], waiter: W) {
+        self.arrived.push((waiter, ids.to_vec()));
     }
 
-    fn forget_old_rounds(&mut self, now: u64) {
-        let oldest = now.saturating_sub(self.config.election_timeout_milliseconds / 2);
-        while self.recent_rounds.front().is_some_and(|(began, _)| *began < oldest) {
-            self.recent_rounds.pop_front();
-        }
-    }
-
-    /// Takes waiting renewals as far as they can get. Returns false if nothing has changed for them.
+    /// Takes renewals as far as they can get. Returns whether raft has got something to do.
     pub(crate) fn advance(
         &mut self,
         now: u64,
@@ -101,44 +94,73 @@ impl<W> LeaseKeeper<W> {
         shared: &Shared<W>,
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
-        let (confirmed, applied) = (consensus.confirmed_round(), consensus.applied_index());
-        if self.examined.replace((confirmed, applied)) == Some((confirmed, applied)) {
-            return false;
+        if consensus.transferee() != 0 {
+            self.handing_over_until = now + self.config.request_timeout_milliseconds;
         }
-        let has_renewals = !self.waiting.is_empty();
-        for renewals in self.waiting.iter_mut().filter(|renewals| renewals.retry_index <= applied) {
-            renewals.look_up(now, consensus, ids, &mut shared.leases(), self.config.fast_lease_keep_alive);
+        if let Some(message) = self.received.take() {
+            self.inherited = RemainingTimes::from_message(now, &message);
         }
-        let is_done = |renewals: &mut Renewals<W>| renewals.retry_index == LOOKED_UP && renewals.round <= confirmed;
-        for Renewals { waiter, leases, .. } in self.waiting.extract_if(.., is_done) {
-            answers.push((waiter, Ok(leases.into_iter().filter_map(|(_, ttl)| ttl).collect())));
+        if let Some(inherited) = self.inherited.take_if(|_| shared.leases().run_in(self.term)) {
+            shared.leases().shorten(&inherited.deadlines);
+            self.postponed_until = now + self.config.election_timeout_milliseconds;
         }
-        self.awaited_index = self.waiting.iter().map(|renewals| renewals.retry_index).min();
-        let needs_round = self.waiting.iter().any(|renewals| renewals.round > consensus.current_round());
-        if needs_round && self.requested_round <= confirmed {
+        let has_arrivals = !self.arrived.is_empty();
+        if has_arrivals {
+            self.decide_arrived(now, consensus, ids, shared);
+        }
+        let confirmed = consensus.confirmed_round();
+        let is_due = |call: &Unconfirmed<W>| {
+            call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()
+        };
+        let due = self.unconfirmed.iter().take_while(|call| is_due(call)).count();
+        answers.extend(self.unconfirmed.drain(..due).map(|call| (call.waiter, Ok(call.ttls))));
+        let is_uncovered = self.unconfirmed.back().is_some_and(|call| call.round > consensus.current_round());
+        let needs_round = is_uncovered && self.requested_round <= confirmed;
+        if needs_round {
             self.requested_round = consensus.request_round();
         }
-        has_renewals
+        has_arrivals || needs_round
     }
 
-    pub(crate) fn awaited_index(&self) -> Option<u64> {
-        self.awaited_index
+    fn decide_arrived(&mut self, now: u64, consensus: &mut Consensus, ids: &RequestIds, shared: &Shared<W>) {
+        let expired_until = self.expired_until(now, consensus);
+        let commit_index = consensus.commit_index();
+        let grant_rules = *shared.grant_rules();
+        let unapplied = self.unapplied.update(consensus).expect(LEADER_HAS_ITS_LOG);
+        let mut timers = shared.leases();
+        // Without running timers, the grant of an earlier term could get its remaining time instead of the renewal's.
+        let grant_rules = grant_rules.filter(|_| timers.run_in(self.term) && !unapplied.changes_alarms());
+        let mut log = LogEnd { unapplied, commit_index, grant_rules, to_clear: BTreeSet::new() };
+        for (waiter, leases) in self.arrived.drain(..) {
+            let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expired_until, id));
+            self.unconfirmed.push_back(Unconfirmed {
+                waiter,
+                ttls: leases.into_iter().map(renew).collect(),
+                deadline: now + self.config.request_timeout_milliseconds,
+                round: consensus.current_round() + 1,
+                index: if self.config.fast_lease_keep_alive { 0 } else { commit_index },
+            });
+        }
+        if !log.to_clear.is_empty() {
+            propose(consensus, ids, requests::clear_checkpoints(log.to_clear));
+        }
+    }
+
+    /// The lowest index that renewals wait for.
+    pub(crate) fn awaited_index(&self, consensus: &Consensus) -> Option<u64> {
+        self.unconfirmed.front().map(|call| call.index).filter(|index| *index > consensus.applied_index())
     }
 
     /// Raft has just begun the round of a tick.
     pub(crate) fn handle_tick(&mut self, now: u64, consensus: &Consensus, answers: &mut Vec<(W, Renewed)>) {
-        let timeout = self.config.election_timeout_milliseconds;
-        self.recent_rounds.push_back((now, consensus.current_round()));
-        self.forget_old_rounds(now);
         if self.has_lost_contact(now, consensus) {
-            self.postponed_until = now + timeout;
+            self.postponed_until = now + self.config.election_timeout_milliseconds;
         }
         if consensus.confirmed_round() > self.contact.0 {
             self.contact = (consensus.confirmed_round(), now);
         }
-        let expired = self.waiting.extract_if(.., |renewals| renewals.deadline <= now);
-        answers.extend(expired.map(|renewals| (renewals.waiter, Err(EtcdError::Timeout))));
-        self.examined = None;
+        let expired = self.unconfirmed.partition_point(|call| call.deadline <= now);
+        answers.extend(self.unconfirmed.drain(..expired).map(|call| (call.waiter, Err(EtcdError::Timeout))));
     }
 
     /// Proposes the revocations and checkpoints that are due. Returns the number of expired leases.
@@ -150,25 +172,22 @@ impl<W> LeaseKeeper<W> {
         timers: &mut LeaseTimers,
         revoker: Caller<'_>,
     ) -> usize {
-        if !timers.run_in(consensus.term()) {
+        if !timers.run_in(self.term) || timers.next_due().is_none_or(|due| due > now) {
             return 0;
         }
-        // A revocation is repeated only if applying it has failed. The copy could otherwise end a new lease with that id.
-        self.revoking.retain(|(index, _)| *index > consensus.applied_index());
-        let before_repetitions = self.revoking.iter().map(|(_, time)| time + REVOKE_RETRY_MILLISECONDS - 1);
-        let expired_until = before_repetitions.fold(self.expired_until(now, consensus), u64::min);
-        let expired = timers.take_expired(expired_until);
+        let mut expired = timers.take_expired(self.expired_until(now, consensus));
+        let mut checkpoints = timers.take_checkpoints(now);
+        // Behind a revocation, they could hit the next lease with that id.
+        let unapplied = self.unapplied.update(consensus).expect(LEADER_HAS_ITS_LOG);
+        expired.retain(|id| !unapplied.revokes(*id));
+        checkpoints.retain(|checkpoint| !unapplied.revokes(checkpoint.id));
+        if !checkpoints.is_empty() {
+            propose(consensus, ids, requests::checkpoint(checkpoints));
+        }
         consensus.propose(expired.iter().map(|&id| {
             let lease_revoke = Some(LeaseRevokeRequest { id });
             requests::number(ids, revoker, InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() }).1
         }));
-        if !expired.is_empty() {
-            self.revoking.push_back((consensus.last_index(), expired_until));
-        }
-        let checkpoints = timers.take_checkpoints(now);
-        if !checkpoints.is_empty() {
-            propose(consensus, ids, requests::checkpoint(checkpoints));
-        }
         expired.len()
     }
 
@@ -188,57 +207,87 @@ impl<W> LeaseKeeper<W> {
         now > self.contact.1 + timeout / consensus.election_ticks() + timeout / 2
     }
 
+    /// Takes a message of an earlier term, which may have the remaining times of the previous leader.
+    pub(crate) fn inherit(&mut self, message: raftpb::Message) {
+        if Some(message.term()) == self.previous_term && message.context.is_some() {
+            self.received = Some(message);
+        }
+    }
+
+    /// The term has ended. After a transfer, returns what the successor should get, and until when. After an election it gets
+    /// nothing: holders may have had no leader for long.
+    pub(crate) fn end(
+        mut self,
+        now: u64,
+        consensus: &Consensus,
+        shared: &Shared<W>,
+        answers: &mut Vec<(W, Renewed)>,
+    ) -> Option<(RemainingTimes, u64)> {
+        self.fail(EtcdError::NoLeader, answers);
+        if now >= self.handing_over_until {
+            return None;
+        }
+        let unapplied = self.unapplied.update(consensus)?;
+        let inherited = self.inherited.map(|inherited| inherited.deadlines).unwrap_or_default();
+        let mut deadlines = shared.leases().final_deadlines(self.term, inherited);
+        deadlines.retain(|(id, _)| !unapplied.revokes(*id));
+        (!deadlines.is_empty()).then_some((RemainingTimes { term: self.term, deadlines }, self.handing_over_until))
+    }
+
     /// Fails all waiting renewals.
     pub(crate) fn fail(&mut self, error: EtcdError, answers: &mut Vec<(W, Renewed)>) {
-        answers.extend(self.waiting.drain(..).map(|renewals| (renewals.waiter, Err(error))));
-        self.awaited_index = None;
+        answers.extend(self.unconfirmed.drain(..).map(|call| (call.waiter, Err(error))));
+        answers.extend(self.arrived.drain(..).map(|(waiter, _)| (waiter, Err(error))));
     }
 }
 
-/// The `retry_index` of renewals that have all their TTLs.
-const LOOKED_UP: u64 = u64::MAX;
+/// Corrects what the timers say by the entries that they do not know yet.
+struct LogEnd<'a> {
+    unapplied: &'a Unapplied,
+    commit_index: u64,
+    /// `None` if the outcome of a grant cannot be foreseen.
+    grant_rules: Option<GrantRules>,
+    /// Renewed leases whose checkpoints must be cleared.
+    to_clear: BTreeSet<i64>,
+}
 
-impl<W> Renewals<W> {
-    /// Restarts the timers of the leases without a TTL, and decides what the others wait for.
-    fn look_up(
-        &mut self,
-        now: u64,
-        consensus: &mut Consensus,
-        ids: &RequestIds,
-        timers: &mut LeaseTimers,
-        is_fast: bool,
-    ) {
-        let applied = consensus.applied_index();
-        if !timers.run_in(consensus.term()) {
-            self.retry_index = applied + 1;
-            return;
+impl LogEnd<'_> {
+    /// The answer to a renewal, as in [`Renewed`].
+    fn ttl_seconds(&mut self, id: i64, renewal: Renewal) -> Option<i64> {
+        if self.unapplied.revokes(id) {
+            return None;
         }
-        let (fresh_round, commit_index) = self.linearized_at;
-        let is_current = commit_index <= applied;
-        let mut checkpointed = Vec::new();
-        for (id, ttl) in self.leases.iter_mut().filter(|(_, ttl)| ttl.is_none()) {
-            let renewal = timers.renew(now, self.expired_until, *id);
-            // An entry that is not applied yet may grant the lease, and so may a later leader.
-            if renewal == Renewal::NotFound || !is_fast {
-                self.round = fresh_round;
-            }
-            match renewal {
-                Renewal::Renewed { ttl_seconds } if is_fast || is_current => *ttl = Some(ttl_seconds),
-                Renewal::NotFound if is_current => *ttl = Some(0),
-                Renewal::ClearCheckpointFirst => checkpointed.push(*id),
-                _ => {}
+        match renewal {
+            Renewal::Expired => None,
+            Renewal::NotFound => self.granted_ttl_seconds(id),
+            Renewal::Renewed { ttl_seconds, has_checkpoint } => {
+                self.clear_checkpoint(id, has_checkpoint).then_some(ttl_seconds)
             }
         }
-        self.retry_index = if self.leases.iter().all(|(_, ttl)| ttl.is_some()) {
-            LOOKED_UP
-        } else if checkpointed.is_empty() && !is_current {
-            commit_index
-        } else {
-            if !checkpointed.is_empty() {
-                propose(consensus, ids, requests::clear_checkpoints(checkpointed));
+    }
+
+    /// A committed grant needs no renewal: its timer starts later, when it is applied.
+    fn granted_ttl_seconds(&self, id: i64) -> Option<i64> {
+        for (index, change) in self.unapplied.changes(id) {
+            if let Change::Grant(grant) = change
+                && let Ok(ttl_seconds) = self.grant_rules?.ttl_seconds(&grant)
+            {
+                return (index <= self.commit_index).then_some(ttl_seconds);
             }
-            consensus.last_index().max(applied + 1)
-        };
+        }
+        Some(0)
+    }
+
+    /// Returns true once no later leader can start the lease with less than its TTL.
+    fn clear_checkpoint(&mut self, id: i64, has_checkpoint: bool) -> bool {
+        match self.unapplied.changes(id).rfind(|(_, change)| !matches!(change, Change::Grant(_))) {
+            Some((index, Change::ClearCheckpoint)) => index <= self.commit_index,
+            None if !has_checkpoint => true,
+            _ => {
+                self.to_clear.insert(id);
+                false
+            }
+        }
     }
 }
 

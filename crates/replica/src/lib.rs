@@ -9,8 +9,9 @@
 //!
 //! In reading order: [`raft`], [`machine`], [`shared`] between them; [`durable`], the order in which log, store and snapshot
 //! files are written; [`requests`] encodes what goes into the log, and [`proposals`] owns it until it is answered; `reads`
-//! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`]; [`stalls`] notices what makes
-//! no progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when history is compacted.
+//! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`] or their [`renewer`]; [`stalls`]
+//! notices what makes no progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when
+//! history is compacted.
 
 pub mod auto_compaction;
 pub mod durable;
@@ -23,6 +24,7 @@ pub mod machine;
 pub mod proposals;
 pub mod raft;
 mod reads;
+pub mod renewer;
 pub mod requests;
 pub mod shared;
 pub mod stalls;
@@ -41,9 +43,9 @@ pub type Outcome = Result<Applied, ApplyError>;
 /// The answer to a linearizable read: it may be served now, or why it failed.
 pub type Confirmed = Result<(), EtcdError>;
 
-/// The answer to renewals: the TTL of each lease in seconds, 0 if it does not exist. "No leader" says that this member
-/// does not lead.
-pub type Renewed = Result<Vec<i64>, EtcdError>;
+/// The answer to renewals: the TTL of each lease in seconds, 0 if it does not exist, and `None` if that depends on an entry
+/// that is not committed or applied yet: ask again. "No leader" says that this member does not lead.
+pub type Renewed = Result<Vec<Option<i64>>, EtcdError>;
 
 /// Timeouts and limits of a member.
 #[derive(Clone, Copy, Debug)]

@@ -48,3 +48,9 @@ pub const UNSYNCED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Leases that a caller renews in one step of raft, for which heartbeats wait. It splits longer lists.
 pub const RENEWALS_PER_STEP_MAX: usize = 1_000;
+
+/// Lists of renewals on their way to the leader; further renewals wait, and share the next list.
+pub const RENEWAL_LISTS_MAX: usize = 16;
+
+/// Renewals on their way to a leader that takes no lists; further ones wait, and displace those that take long.
+pub const SINGLE_RENEWALS_MAX: usize = 256;

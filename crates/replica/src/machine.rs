@@ -178,14 +178,15 @@ impl<W> Machine<W> {
         amount: ApplyAmount,
         output: &mut MachineOutput<W>,
     ) -> Result<Progress, MachineFailure> {
-        self.apply_each(now, shared, amount, output, |_, _, _| {})
+        self.apply_each(|| now, shared, amount, output, |_, _, _| {})
     }
 
     /// Like [`Self::apply`], but calls `applied` after every single entry, with the machine and the output so far. The
-    /// simulator uses it to compare members entry by entry.
+    /// simulator uses it to compare members entry by entry. `clock` is read whenever lease timers start, since the entries
+    /// before may have taken long.
     pub fn apply_each(
         &mut self,
-        now: u64,
+        clock: impl Fn() -> u64,
         shared: &Shared<W>,
         amount: ApplyAmount,
         output: &mut MachineOutput<W>,
@@ -205,7 +206,7 @@ impl<W> Machine<W> {
                 break;
             }
             entries += 1;
-            self.apply_entry(now, shared, &entry, command, output)?;
+            self.apply_entry(&clock, shared, &entry, command, output)?;
             applied(self, &entry, output);
         }
         shared.set_work_left(is_left);
@@ -244,7 +245,7 @@ impl<W> Machine<W> {
 
     fn apply_entry(
         &mut self,
-        now: u64,
+        clock: &impl Fn() -> u64,
         shared: &Shared<W>,
         entry: &LogEntry,
         command: Command,
@@ -253,17 +254,18 @@ impl<W> Machine<W> {
         let position = position(entry);
         (self.last_request, self.last_refusal) = (None, None);
         match (entry.kind, command) {
-            (raftpb::EntryType::EntryNormal, Command::Request) => self.apply_request(now, shared, position, output),
+            (raftpb::EntryType::EntryNormal, Command::Request) => self.apply_request(clock, shared, position, output),
             (raftpb::EntryType::EntryNormal, Command::DeepRequest) => {
                 let (id, outcome) = apply_deep_request(&mut self.writer, position, &entry.data, &mut self.effects)?;
-                self.finish_request(now, shared, id, outcome, output);
+                self.finish_request(clock, shared, id, outcome, output);
                 Ok(())
             }
             (raftpb::EntryType::EntryNormal, Command::Other) => {
                 self.writer.apply_empty(position);
                 // The first entry of a term: its leader now knows of all leases that were granted before.
                 if self.leading_term == Some(entry.term) {
-                    shared.leases().promote(entry.term, now, self.config.election_timeout_milliseconds);
+                    *shared.grant_rules() = Some(self.writer.grant_rules());
+                    shared.leases().promote(entry.term, clock(), self.config.election_timeout_milliseconds);
                 }
                 Ok(())
             }
@@ -276,7 +278,7 @@ impl<W> Machine<W> {
 
     fn apply_request(
         &mut self,
-        now: u64,
+        clock: &impl Fn() -> u64,
         shared: &Shared<W>,
         position: Position,
         output: &mut MachineOutput<W>,
@@ -291,14 +293,14 @@ impl<W> Machine<W> {
         // As in etcd's metrics, a repeated compaction is no failure.
         let has_succeeded = matches!(outcome, Ok(_) | Err(EtcdError::Compacted));
         self.last_request = RequestKind::of(request).map(|kind| (kind, has_succeeded));
-        self.finish_request(now, shared, id, outcome, output);
+        self.finish_request(clock, shared, id, outcome, output);
         Ok(())
     }
 
     /// Passes on the effects of an applied request, and answers it.
     fn finish_request(
         &mut self,
-        now: u64,
+        clock: &impl Fn() -> u64,
         shared: &Shared<W>,
         id: u64,
         outcome: Outcome,
@@ -308,6 +310,9 @@ impl<W> Machine<W> {
         output.events.append(&mut effects.events);
         output.compaction_scheduled |= std::mem::take(&mut effects.compaction_scheduled);
         output.space_exceeded |= std::mem::take(&mut effects.space_exceeded);
+        if !effects.alarms_raised.is_empty() || !effects.alarms_lifted.is_empty() {
+            *shared.grant_rules() = Some(self.writer.grant_rules());
+        }
         output.alarms_raised.append(&mut effects.alarms_raised);
         output.alarms_lifted.append(&mut effects.alarms_lifted);
         effects.cluster_version = None;
@@ -316,6 +321,8 @@ impl<W> Machine<W> {
         output.tokens.append(&mut effects.tokens);
         if !effects.leases.is_empty() {
             let mut leases = shared.leases();
+            // Under the lock, so that a timer starts after every renewal that did not find it.
+            let now = clock();
             for change in effects.leases.drain(..) {
                 match change {
                     LeaseChange::Granted { ttl_seconds, .. } => output.granted_ttls.push(ttl_seconds),

@@ -16,7 +16,7 @@ use self::proposing::Admission;
 use self::transfers::Transfer;
 use crate::durable::{Append, Synced, Write};
 use crate::handover::Handover;
-use crate::leases::LeaseKeeper;
+use crate::leases::{LeaseKeeper, RemainingTimes};
 use crate::limits::UNSYNCED_BYTES_MAX;
 use crate::proposals::{InDoubt, NotExecuted};
 use crate::reads::Reads;
@@ -83,6 +83,8 @@ pub struct Raft<W> {
     transfers: Vec<Transfer<W>>,
     /// `None` unless this member leads.
     leases: Option<LeaseKeeper<W>>,
+    /// After a transfer of leadership: what the successor gets, if it is known by this time.
+    remaining_times: Option<(RemainingTimes, u64)>,
     stalls: Stalls,
     handover: Handover,
     reads: Reads<W>,
@@ -114,6 +116,7 @@ impl<W> Raft<W> {
             changes: Vec::new(),
             transfers: Vec::new(),
             leases: None,
+            remaining_times: None,
             stalls: Stalls::default(),
             handover: Handover::default(),
             reads,
@@ -144,7 +147,10 @@ impl<W> Raft<W> {
         act(self, output);
         loop {
             while self.run_round(now, shared, output) {}
-            let awaited = [self.reads.first_confirmed(), self.leases.as_ref().and_then(LeaseKeeper::awaited_index)];
+            let awaited = [
+                self.reads.first_confirmed(),
+                self.leases.as_ref().and_then(|leases| leases.awaited_index(&self.consensus)),
+            ];
             if shared.report_when_applied(awaited.into_iter().flatten().min()) {
                 break;
             }
@@ -176,7 +182,7 @@ impl<W> Raft<W> {
 
     /// Runs one round. Returns false if nothing was left to do.
     fn run_round(&mut self, now: u64, shared: &Shared<W>, output: &mut RaftOutput<W>) -> bool {
-        self.track_leader(now, output);
+        self.track_leader(now, shared, output);
         self.propose_kept(now, output);
         self.propose_changes(now, output);
         self.advance_transfers(now, output);
@@ -251,6 +257,11 @@ impl<W> Raft<W> {
             raftpb::MessageType::MsgProp if is_log_full => {}
             raftpb::MessageType::MsgProp => self.handle_proposal(message, output),
             raftpb::MessageType::MsgApp if (is_log_full || self.is_store_behind()) && needs_room() => {}
+            raftpb::MessageType::MsgTimeoutNow if message.term() < self.consensus.term() => {
+                if let Some(leases) = &mut self.leases {
+                    leases.inherit(message);
+                }
+            }
             raftpb::MessageType::MsgTimeoutNow => {
                 self.handover.note_order(self.now, &message);
                 self.pass_to_consensus(message, output);
@@ -303,28 +314,37 @@ impl<W> Raft<W> {
 
     /// Renews leases, if this member leads; `waiter` is returned in [`RaftOutput::renewals`]. See
     /// [`RENEWALS_PER_STEP_MAX`](crate::limits::RENEWALS_PER_STEP_MAX).
-    pub fn renew(&mut self, now: u64, ids: &[i64], waiter: W, output: &mut RaftOutput<W>) {
+    pub fn renew(&mut self, ids: &[i64], waiter: W, output: &mut RaftOutput<W>) {
         match &mut self.leases {
-            Some(leases) => leases.renew(now, &self.consensus, ids, waiter),
+            Some(leases) => leases.renew(ids, waiter),
             None => output.renewals.push((waiter, Err(EtcdError::NoLeader))),
         }
     }
 
-    fn track_leader(&mut self, now: u64, output: &mut RaftOutput<W>) {
+    fn track_leader(&mut self, now: u64, shared: &Shared<W>, output: &mut RaftOutput<W>) {
         let leading_term = (self.consensus.role() == Role::Leader).then(|| self.consensus.term());
         if self.leading_term != leading_term {
             self.leading_term = leading_term;
             self.ticks_as_leader = 0;
-            if let Some(leases) = &mut self.leases {
-                leases.fail(EtcdError::NoLeader, &mut output.renewals);
+            if let Some(leases) = self.leases.take() {
+                self.remaining_times = leases.end(now, &self.consensus, shared, &mut output.renewals);
             }
-            self.leases = leading_term.map(|_| LeaseKeeper::new(now, self.config));
+            self.leases = leading_term.map(|_| LeaseKeeper::new(now, &self.consensus, self.config));
             self.work.push(leading_term.map_or(Work::StepDown, |term| Work::BecomeLeader { term }));
         }
         if self.leader != self.consensus.leader() {
             self.leader = self.consensus.leader();
             output.leader_changed = true;
             self.request_read_index();
+        }
+        if let Some((times, until)) = self.remaining_times.take_if(|_| self.leader != 0)
+            && now < until
+        {
+            let message = times.to_message(now, &self.consensus);
+            match &mut self.leases {
+                Some(leases) => leases.inherit(message),
+                None => output.messages.push(message),
+            }
         }
     }
 
@@ -351,7 +371,7 @@ impl<W> Raft<W> {
         // First, so that the heartbeats of this tick serve it.
         self.request_read_index();
         self.consensus.tick();
-        self.track_leader(now, output);
+        self.track_leader(now, shared, output);
         self.reads.take_expired(now, |waiter| output.reads.push((waiter, Err(EtcdError::Timeout))));
         self.discard_expired(now, output);
         output.in_doubt.extend(shared.waiters().take_expired(now).map(|waiter| (waiter, InDoubt::TimedOut)));

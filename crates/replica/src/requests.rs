@@ -37,7 +37,7 @@ pub fn checkpoint(checkpoints: Vec<LeaseCheckpoint>) -> InternalRaftRequest {
 }
 
 /// The request that clears the checkpoints of leases that are renewed.
-pub(crate) fn clear_checkpoints(ids: Vec<i64>) -> InternalRaftRequest {
+pub(crate) fn clear_checkpoints(ids: impl IntoIterator<Item = i64>) -> InternalRaftRequest {
     checkpoint(ids.into_iter().map(|id| LeaseCheckpoint { id, remaining_ttl: 0 }).collect())
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use kvorum_api::raftpb::{ConfChange, ConfState};
 use kvorum_node::{LeaseTimers, LogEntry};
+use kvorum_store::GrantRules;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::UNAPPLIED_BYTES_MAX;
@@ -50,6 +51,8 @@ pub struct Shared<W> {
     /// Bytes of committed entries that are not applied.
     unapplied_bytes: AtomicUsize,
     leases: Mutex<LeaseTimers>,
+    /// Those of the store; known once the timers run.
+    grant_rules: Mutex<Option<GrantRules>>,
 }
 
 impl<W> Shared<W> {
@@ -62,12 +65,17 @@ impl<W> Shared<W> {
             waiters: Mutex::default(),
             unapplied_bytes: AtomicUsize::new(0),
             leases: Mutex::new(leases),
+            grant_rules: Mutex::default(),
         }
     }
 
     /// The lease timers, which run while this member is the leader.
     pub fn leases(&self) -> MutexGuard<'_, LeaseTimers> {
         self.leases.lock()
+    }
+
+    pub(crate) fn grant_rules(&self) -> MutexGuard<'_, Option<GrantRules>> {
+        self.grant_rules.lock()
     }
 
     /// Whether the machine has something to do.

@@ -28,7 +28,7 @@ use crate::kv::pending::{EntryReads, PendingReply};
 use crate::kv::txn::{RequestError, check_put, check_range, prepare};
 use crate::kv::write::bulk::BulkLimits;
 use crate::kv::write::{Uncommitted, WriteSession};
-use crate::lease::{LEASE_TTL_SECONDS_MAX, LeaseInfo};
+use crate::lease::{GrantRules, LeaseInfo};
 use crate::member::{Downgrade, MemberChange};
 use crate::open::StoreConfig;
 use crate::operations::OperationCounts;
@@ -202,6 +202,11 @@ impl Writer {
     /// The store's revision; 1 when nothing was ever written.
     pub fn revision(&self) -> i64 {
         self.shared.revision()
+    }
+
+    pub fn grant_rules(&self) -> GrantRules {
+        let alarms = self.check_gates(check::LEASE_COST_BYTES);
+        GrantRules { alarms, ttl_seconds_min: self.config.lease_ttl_seconds_min }
     }
 
     /// The auth revision; `None` while authentication is disabled.
@@ -468,15 +473,7 @@ impl Writer {
     }
 
     fn grant(&mut self, request: &LeaseGrantRequest, effects: &mut Effects) -> Result<Reply, EntryError> {
-        self.check_gates(check::LEASE_COST_BYTES)?;
-        if request.id == 0 {
-            // The proposer chooses the id; etcd answers with this error to an entry without one.
-            return Err(EtcdError::LeaseNotFound.into());
-        }
-        if request.ttl > LEASE_TTL_SECONDS_MAX {
-            return Err(EtcdError::LeaseTTLTooLarge.into());
-        }
-        let ttl_seconds = request.ttl.max(self.config.lease_ttl_seconds_min);
+        let ttl_seconds = self.grant_rules().ttl_seconds(request)?;
         {
             let mut leases = self.shared.leases.write();
             if leases.contains(request.id) {

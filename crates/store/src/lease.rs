@@ -5,8 +5,33 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::LeaseGrantRequest;
+
 /// etcd's maximum for a granted TTL.
 pub(crate) const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
+
+/// What decides a grant whose id is free. Only entries about alarms change it.
+#[derive(Clone, Copy, Debug)]
+pub struct GrantRules {
+    pub(crate) alarms: Result<(), EtcdError>,
+    pub(crate) ttl_seconds_min: i64,
+}
+
+impl GrantRules {
+    /// The TTL that the lease gets.
+    pub fn ttl_seconds(&self, request: &LeaseGrantRequest) -> Result<i64, EtcdError> {
+        self.alarms?;
+        if request.id == 0 {
+            // The proposer chooses the id; etcd answers with this error to an entry without one.
+            return Err(EtcdError::LeaseNotFound);
+        }
+        if request.ttl > LEASE_TTL_SECONDS_MAX {
+            return Err(EtcdError::LeaseTTLTooLarge);
+        }
+        Ok(request.ttl.max(self.ttl_seconds_min))
+    }
+}
 
 /// A lease without its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -60,7 +60,7 @@ pub use kv::pending::{PendingReply, ReplyPieces};
 pub use kv::range::{Progress, RangeCursor};
 pub use kv::usage::{PrefixUse, SpaceUse};
 pub use kv::write::bulk::BulkLimits;
-pub use lease::LeaseInfo;
+pub use lease::{GrantRules, LeaseInfo};
 pub use member::{Downgrade, Member, MemberChange, Membership, members_from_json, members_to_json};
 pub use open::{Received, Restored, RestoredLease, StoreConfig, membership_of, open};
 pub use operations::OperationCounts;

@@ -14,8 +14,9 @@ use kvorum_telemetry::traces::CallTrace;
 
 use crate::front::resources::Resources;
 use crate::front::services::diagnostics::Diagnostics;
+use crate::front::services::keep_alive::KeepAlive;
 use crate::front::services::kv::Kv;
-use crate::front::services::lease::{self, KeepAlive};
+use crate::front::services::lease;
 use crate::front::services::parts::Parts;
 use crate::front::services::watch::{Watch, WatchStreams};
 use crate::front::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};

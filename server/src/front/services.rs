@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod diagnostics;
 pub mod election;
 pub mod health;
+pub mod keep_alive;
 pub mod keys;
 pub mod kv;
 pub mod lease;

@@ -10,8 +10,8 @@ use tokio::sync::Semaphore;
 
 use crate::front::dispatch::Dispatcher;
 use crate::front::resources::Resources;
+use crate::front::services::keep_alive::KeepAlive;
 use crate::front::services::kv::Kv;
-use crate::front::services::lease::KeepAlive;
 use crate::front::services::watch::Watch;
 use crate::front::thread::{CallContext, Callers, FlushSignal, Proposals, Reads, Replies, attach_watch_hub};
 use crate::front::transport::Status;

@@ -49,7 +49,7 @@ pub async fn ask_leader<T>(
 }
 
 /// Each attempt begins with another URL, because one that is silent uses up all its time.
-fn locate(core: &Core, leader: u64, attempts: usize) -> Leader {
+pub fn locate(core: &Core, leader: u64, attempts: usize) -> Leader {
     if leader == core.config.member_id {
         return Leader::Here;
     }

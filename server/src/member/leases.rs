@@ -1,125 +1,167 @@
 //! Lease renewals and remaining times. Only the leader knows them, from its timers; every other member asks it over the
-//! peer port.
+//! peer port. [`kvorum_replica::renewer`] decides how renewals are batched and repeated; this module sends and waits.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::abortable;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
-use kvorum_node::Role;
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
 use kvorum_replica::Renewed;
+use kvorum_replica::leader_call::PAUSE_MILLISECONDS;
 use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
+use kvorum_replica::renewer::{self, Question, RenewerOutput, Response};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::sync::oneshot;
 
-use crate::limits::RENEWAL_REQUESTS_MAX;
 use crate::member::core::{Core, Waiter};
-use crate::member::leader::{Leader, ask_leader};
+use crate::member::leader::{Leader, ask_leader, locate};
+
+/// Gets the number of each renewal with its TTL, which is 0 if the lease does not exist. Its owner limits their number.
+pub type RenewalAnswers = UnboundedSender<(u64, Result<i64, EtcdError>)>;
 
 /// Renews leases on any member. The renewals of all clients share a few requests to the leader, so neither the round trip
 /// nor the number of connections limits how many leases stay alive.
 pub struct Renewer {
     core: Arc<Core>,
     dialer: Dialer,
-    waiting: Mutex<VecDeque<WaitingRenewals>>,
-    requests: Semaphore,
-    /// When a leader last answered a renewal.
-    answered_at: AtomicU64,
+    forwarded: UnboundedSender<Forwarded>,
+    /// The first connection thread that needs it runs [`forward`].
+    unclaimed: Mutex<Option<UnboundedReceiver<Forwarded>>>,
 }
 
-struct WaitingRenewals {
-    began: u64,
-    ids: Vec<i64>,
-    answer: oneshot::Sender<Renewed>,
-}
+/// Renewals of one stream, by number and lease.
+type Forwarded = (Vec<(u64, i64)>, RenewalAnswers);
 
 impl Renewer {
     pub fn new(core: Arc<Core>, dialer: Dialer) -> Self {
-        Self {
-            core,
-            dialer,
-            waiting: Mutex::default(),
-            requests: Semaphore::new(RENEWAL_REQUESTS_MAX),
-            answered_at: AtomicU64::new(0),
-        }
+        let (forwarded, receiver) = mpsc::unbounded_channel();
+        Self { core, dialer, forwarded, unclaimed: Mutex::new(Some(receiver)) }
     }
 
-    /// Must be called on a connection thread.
-    pub async fn renew(self: &Arc<Self>, ids: &[i64]) -> Renewed {
-        if is_leader(&self.core) {
-            match renew_as_leader(&self.core, ids).await {
-                Err(EtcdError::NoLeader) => {}
-                answered => return answered,
-            }
-        }
-        in_parts(ids, |ids, answer| {
-            self.waiting.lock().push_back(WaitingRenewals { began: self.core.now(), ids: ids.to_vec(), answer });
-            // It may serve other callers too, so it must not end with this one.
-            tokio::task::spawn_local(Arc::clone(self).forward());
-        })
-        .await
-    }
-
-    /// Sends one request with the renewals that have waited longest.
-    async fn forward(self: Arc<Self>) {
-        let _request = self.requests.acquire().await.expect("the semaphore is never closed");
-        let calls = self.take_waiting();
-        let Some(first) = calls.first() else { return };
-        let ids: Vec<i64> = calls.iter().flat_map(|call| &call.ids).copied().collect();
-        let mut ttls = Vec::new();
-        let renewed = self.ask(first.began, &ids, &mut ttls).await;
-        let mut ttls = ttls.into_iter();
-        for WaitingRenewals { ids, answer, .. } in calls {
-            // Sending fails if the client has left.
-            drop(answer.send(renewed.map(|()| ttls.by_ref().take(ids.len()).collect())));
-        }
-    }
-
-    /// Each attempt continues where the previous one ended. A leader that takes one lease per request may need longer than
-    /// the request timeout for all, so that counts from its last answer.
-    async fn ask(&self, began: u64, ids: &[i64], ttls: &mut Vec<i64>) -> Result<(), EtcdError> {
-        let (core, timeout) = (&self.core, self.core.config.request_timeout);
-        while ttls.len() < ids.len() {
-            let known = ttls.len();
-            let asked = ask_leader(core, began.max(self.answered_at.load(Ordering::Relaxed)), async |leader| {
-                let ids = &ids[ttls.len()..];
-                match leader {
-                    Leader::Here => renew_as_leader(core, ids).await.map(|more| ttls.extend(more)).ok(),
-                    Leader::At(urls) => questions::renew_leases(&self.dialer, &urls, ids, ttls, timeout).await.ok(),
-                }
-            })
-            .await;
-            if ttls.len() == known {
-                return asked;
-            }
-            self.answered_at.store(core.now(), Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    fn take_waiting(&self) -> Vec<WaitingRenewals> {
-        let (mut waiting, mut leases) = (self.waiting.lock(), 0);
-        let fits = |call: &&WaitingRenewals| {
-            leases += call.ids.len();
-            leases <= RENEWALS_PER_STEP_MAX
+    /// Begins renewals, which are numbered from `first` on. Waits for no single one. Must be called on a connection thread.
+    pub async fn renew(&self, first: u64, ids: &[i64], answers: &RenewalAnswers) -> Result<(), EtcdError> {
+        let mut ttls = match is_leader(&self.core) {
+            true => renew_as_leader(&self.core, ids).await.or_else(|error| match error {
+                EtcdError::NoLeader => Ok(Vec::new()),
+                error => Err(error),
+            })?,
+            false => Vec::new(),
         };
-        let calls = waiting.iter().take_while(fits).count();
-        waiting.drain(..calls).collect()
+        ttls.resize(ids.len(), None);
+        let mut undecided = Vec::new();
+        for ((number, id), ttl) in (first..).zip(ids).zip(ttls) {
+            match ttl {
+                Some(ttl) => answer(answers, number, Ok(ttl)),
+                None => undecided.push((number, *id)),
+            }
+        }
+        if undecided.is_empty() {
+            return Ok(());
+        }
+        if let Some(receiver) = self.unclaimed.lock().take() {
+            tokio::task::spawn_local(forward(Arc::clone(&self.core), self.dialer.clone(), receiver));
+        }
+        self.forwarded.send((undecided, answers.clone())).map_err(|_| EtcdError::Stopped)
+    }
+}
+
+fn answer(answers: &RenewalAnswers, number: u64, renewed: Result<i64, EtcdError>) {
+    // Sending fails if the client has left.
+    answers.send((number, renewed)).ok();
+}
+
+/// Takes renewals to the leader until the member stops.
+async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiver<Forwarded>) {
+    let mut renewer = renewer::Renewer::new(*core.raft().config());
+    let mut output = RenewerOutput::<(RenewalAnswers, u64)>::default();
+    let mut leader_seen = core.status.watch_leader();
+    let mut stop = core.lifecycle.watch_stop();
+    let mut requests = FuturesUnordered::new();
+    let mut handles = HashMap::new();
+    loop {
+        let now = core.now();
+        let leader = core.leader();
+        let wake_at = renewer.advance(now, leader, &mut output);
+        output.answers.drain(..).for_each(|((answers, number), renewed)| answer(&answers, number, renewed));
+        for question in output.questions.drain(..) {
+            let number = question.number;
+            let (request, handle) = abortable(ask(&core, &dialer, question));
+            requests.push(request.map(move |response| (number, response)));
+            handles.insert(number, handle);
+        }
+        output.cancelled.drain(..).filter_map(|number| handles.remove(&number)).for_each(|handle| handle.abort());
+        let pause = Duration::from_millis(wake_at.map_or(0, |time| time - now));
+        tokio::select! {
+            _ = stop.wait_for(|stopping| *stopping) => break,
+            Some(first) = forwarded.recv() => {
+                let now = core.now();
+                let others = (0..forwarded.len()).map_while(|_| forwarded.try_recv().ok());
+                for (renewals, answers) in std::iter::once(first).chain(others) {
+                    renewals.into_iter().for_each(|(number, id)| renewer.renew(now, id, (answers.clone(), number)));
+                }
+            }
+            Some((number, response)) = requests.next() => {
+                handles.remove(&number);
+                renewer.handle_response(core.now(), number, response.unwrap_or(Response::Failed), &mut output);
+            }
+            _ = leader_seen.wait_for(|_| ![0, leader].contains(&core.leader())) => {}
+            () = tokio::time::sleep(pause), if wake_at.is_some() => {}
+        }
+    }
+    renewer.into_waiters().for_each(|(answers, number)| answer(&answers, number, Err(EtcdError::Stopped)));
+}
+
+async fn ask(core: &Core, dialer: &Dialer, question: Question) -> Response {
+    const NOT_FOUND: LeaseUnanswered = LeaseUnanswered::Refused(LeaseRefusal::NotFound);
+    let Question { leader, ids, is_list, failures, .. } = question;
+    let timeout = core.config.request_timeout;
+    match locate(core, leader, failures) {
+        Leader::Here => renew_as_leader(core, &ids).await.map_or(Response::Failed, Response::Ttls),
+        Leader::At(urls) if is_list => match questions::renew_leases(dialer, &urls, &ids, timeout).await {
+            Ok(ttls) => Response::Ttls(ttls),
+            Err(error) if error == NOT_FOUND => Response::TakesNoLists,
+            Err(_) => Response::Failed,
+        },
+        Leader::At(urls) => match questions::renew_lease(dialer, &urls, ids[0], timeout).await {
+            Ok(ttl) => Response::Ttls(vec![Some(ttl)]),
+            Err(error) if error == NOT_FOUND => Response::Ttls(vec![Some(0)]),
+            Err(_) => Response::Failed,
+        },
     }
 }
 
 /// Renews leases with this member's own timers; fails with "no leader" on a follower.
 pub async fn renew_as_leader(core: &Core, ids: &[i64]) -> Renewed {
     let ttls = in_parts(ids, |ids, answer| {
-        core.with_raft(|raft, now, output| raft.renew(now, ids, Waiter::Renewals(answer), output));
+        core.with_raft(|raft, _, output| raft.renew(ids, Waiter::Renewals(answer), output));
     })
     .await?;
-    core.metrics.lease_renewed_total.add(ttls.iter().filter(|ttl| **ttl > 0).count() as u64);
+    core.metrics.lease_renewed_total.add(ttls.iter().flatten().filter(|ttl| **ttl > 0).count() as u64);
     Ok(ttls)
+}
+
+/// Like [`renew_as_leader`], for members that do not ask again: waits until every lease is decided.
+pub async fn renew_all_as_leader(core: &Core, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
+    let began = tokio::time::Instant::now();
+    let mut ttls = renew_as_leader(core, ids).await?;
+    while ttls.contains(&None) {
+        if began.elapsed() >= core.config.request_timeout {
+            return Err(EtcdError::Timeout);
+        }
+        tokio::time::sleep(Duration::from_millis(PAUSE_MILLISECONDS)).await;
+        let undecided: Vec<i64> = ids.iter().zip(&ttls).filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| *id).collect();
+        let renewed = renew_as_leader(core, &undecided).await?;
+        ttls.iter_mut().filter(|ttl| ttl.is_none()).zip(renewed).for_each(|(ttl, renewed)| *ttl = renewed);
+    }
+    Ok(ttls.into_iter().flatten().collect())
 }
 
 /// Begins all renewals, in parts of limited size, and then waits for their answers.
@@ -167,12 +209,16 @@ pub async fn times_as_leader(
         return Err(EtcdError::NoLeader);
     }
     core.linearize().await?;
-    let now = core.now();
-    let leads = core.raft().consensus().role() == Role::Leader;
-    let found = core.shared.leases().time_to_live(now, request.id);
-    if !leads {
-        return Err(EtcdError::NoLeader);
-    }
+    let term = {
+        let raft = core.raft();
+        (raft.consensus().leader() == core.config.member_id).then(|| raft.consensus().term())
+    };
+    let found = {
+        let timers = core.shared.leases();
+        // After a new election, the timers may still be those of an earlier term.
+        term.filter(|term| timers.run_in(*term)).ok_or(EtcdError::NoLeader)?;
+        timers.time_to_live(core.now(), request.id)
+    };
     let Some((granted_ttl, ttl)) = found else { return Ok(None) };
     let keys = match request.keys {
         true => core.reader.lease_keys(request.id).into_iter().map(Bytes::from).collect(),
@@ -193,10 +239,11 @@ mod tests {
     #[tokio::test]
     async fn a_request_has_at_most_a_thousand_leases() {
         // Each lease gets the size of its part as the answer.
-        let answer = |ids: &[i64], answer: oneshot::Sender<_>| drop(answer.send(Ok(vec![ids.len() as i64; ids.len()])));
+        let answer =
+            |ids: &[i64], answer: oneshot::Sender<_>| drop(answer.send(Ok(vec![Some(ids.len() as i64); ids.len()])));
         for (leases, last_part) in [(1_000, 1_000), (1_001, 1)] {
             let ttls = in_parts(&vec![7; leases], answer).await.expect("answers");
-            assert_eq!((ttls.len(), ttls[0], ttls[leases - 1]), (leases, 1_000, last_part));
+            assert_eq!((ttls.len(), ttls[0], ttls[leases - 1]), (leases, Some(1_000), Some(last_part)));
         }
     }
 }

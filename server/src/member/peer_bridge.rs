@@ -394,6 +394,14 @@ impl PeerAnswers for PeerBridge {
         let core = self.core.upgrade();
         Box::pin(async move {
             let core = core.ok_or(LeaseRefusal::Timeout)?;
+            leases::renew_all_as_leader(&core, &ids).await.map_err(lease_refusal)
+        })
+    }
+
+    fn try_renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<Option<i64>>, LeaseRefusal>> {
+        let core = self.core.upgrade();
+        Box::pin(async move {
+            let core = core.ok_or(LeaseRefusal::Timeout)?;
             leases::renew_as_leader(&core, &ids).await.map_err(lease_refusal)
         })
     }

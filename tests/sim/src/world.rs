@@ -140,7 +140,7 @@ impl World {
             network: Network::new(options.hardware.message_delay()),
             archives: options.archives.then(|| Archives::new(options.seed)),
             script: Script { calls_left: options.scripted_calls, is_waiting: false },
-            leases: Leases::new(&mut random),
+            leases: Leases::new(&mut random, options.theme),
             options,
             random,
             now: 0,
@@ -404,7 +404,7 @@ impl World {
             self.proposal_in_doubt(machine, waiter)?;
         }
         for (waiter, renewed) in output.renewals {
-            self.renewal_ended(machine, waiter, renewed.ok().map(|ttls| ttls[0]))?;
+            self.renewal_ended(machine, waiter, renewed)?;
         }
         for (waiter, confirmed) in output.reads {
             self.read_ended(machine, waiter, confirmed.is_ok())?;

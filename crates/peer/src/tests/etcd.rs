@@ -110,9 +110,8 @@ fn send_all_requests(url: &Url, cluster: u64, our_id: u64, their_id: u64) {
             renew_lease(&dialer(), std::slice::from_ref(url), 99, DEADLINE).await,
             Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound))
         );
-        let mut ttls = Vec::new();
-        let renewed = renew_leases(&dialer(), std::slice::from_ref(url), &[98, 99], &mut ttls, DEADLINE).await;
-        assert_eq!((renewed, ttls), (Ok(()), vec![0, 0]));
+        let renewed = renew_leases(&dialer(), std::slice::from_ref(url), &[98, 99], DEADLINE).await;
+        assert_eq!(renewed, Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)));
         let hash = hash_kv(&dialer(), url, cluster, 0, DEADLINE).await.expect("answered");
         assert_eq!(hash.header.map(|header| header.revision), Some(1));
         assert_eq!(hash_kv(&dialer(), url, cluster, 1000, DEADLINE).await, Err(HashUnanswered::FutureRevision));

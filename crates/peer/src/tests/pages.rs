@@ -57,9 +57,7 @@ async fn lease_requests_try_one_url_after_another() {
     let dead = Url::parse("http://127.0.0.1:1").expect("a URL");
     let urls = [dead.clone(), node.url()];
     assert_eq!(renew_lease(&dialer(), &urls, 7, DEADLINE).await, Ok(60));
-    let mut ttls = Vec::new();
-    assert_eq!(renew_leases(&dialer(), &urls, &[7, -1, 7], &mut ttls, DEADLINE).await, Ok(()));
-    assert_eq!(ttls, [60, 0, 60]);
+    assert_eq!(renew_leases(&dialer(), &urls, &[7, -1, 8], DEADLINE).await, Ok(vec![Some(60), Some(0), None]));
     let refused = |refusal| Err(LeaseUnanswered::Refused(refusal));
     assert_eq!(renew_lease(&dialer(), &urls, 1, DEADLINE).await, refused(LeaseRefusal::NotFound));
     assert_eq!(renew_lease(&dialer(), &urls, 8, DEADLINE).await, refused(LeaseRefusal::Timeout));
@@ -74,6 +72,14 @@ async fn lease_requests_try_one_url_after_another() {
         Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound))
     );
     assert!(matches!(renew_lease(&dialer(), &[dead], 7, DEADLINE).await, Err(LeaseUnanswered::Unanswered(_))));
+}
+
+#[test]
+fn lists_of_renewals_in_the_form_of_release_49e52aa5_are_answered() {
+    let node = Node::start(1);
+    let list = |first: i64, second: i64| [&[10, 16][..], &first.to_le_bytes(), &second.to_le_bytes()].concat();
+    let renewed = ask(node.address, "POST", "/kvorum/leases", &[], &list(7, 1));
+    assert_eq!((renewed.status, renewed.body.as_ref()), (200, &list(60, 0)[..]));
 }
 
 #[tokio::test]

@@ -144,6 +144,11 @@ impl PeerAnswers for Answers {
         Versions { server: "3.7.1".to_owned(), cluster: "3.7.0".to_owned(), storage: "3.7.0".to_owned() }
     }
 
+    fn try_renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<Option<i64>>, LeaseRefusal>> {
+        let renew = |id| (id != 8).then_some(if id == 7 { 60 } else { 0 });
+        Box::pin(async move { Ok(ids.into_iter().map(renew).collect()) })
+    }
+
     fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>> {
         let renew = |id| match id {
             7 => Ok(60),

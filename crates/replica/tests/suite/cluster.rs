@@ -105,7 +105,7 @@ impl Cluster {
         self.propose(member, InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() })
     }
 
-    fn propose(&mut self, member: u64, request: InternalRaftRequest) -> usize {
+    pub fn propose(&mut self, member: u64, request: InternalRaftRequest) -> usize {
         let (id, data) = requests::number(&self.ids, Caller::NOBODY, request);
         self.call(member, |raft, now, waiter, output| {
             raft.propose(std::iter::once(Proposal { id, data, deadline: now + 7_000, waiter }), output);
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     pub fn renew(&mut self, member: u64, ids: &[i64]) -> usize {
-        self.call(member, |raft, now, waiter, output| raft.renew(now, ids, waiter, output))
+        self.call(member, |raft, _, waiter, output| raft.renew(ids, waiter, output))
     }
 
     pub fn move_leader(&mut self, from: u64, to: u64) {

@@ -1,13 +1,41 @@
 //! Timely renewals keep a lease, whatever is slow; abandoned leases end on time.
 
+use std::cell::Cell;
+
 use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
+use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::raftpb::MessageType;
+use kvorum_replica::{ApplyAmount, MachineOutput};
 
 use crate::cluster::{Answer, Cluster, isolates};
 use crate::support::CHECKPOINT_INTERVAL_MILLISECONDS;
 
+/// In place of a TTL: the leader must be asked again.
+const UNDECIDED: i64 = -1;
+
 fn renewed(ttls: &[i64]) -> Option<Answer> {
-    Some(Answer::Renewed(Ok(ttls.to_vec())))
+    Some(Answer::Renewed(Ok(ttls.iter().map(|ttl| (*ttl != UNDECIDED).then_some(*ttl)).collect())))
+}
+
+impl Cluster {
+    fn revoke(&mut self, member: u64, id: i64) {
+        let lease_revoke = Some(LeaseRevokeRequest { id });
+        self.propose(member, InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() });
+    }
+
+    /// The answer that needs no time to pass.
+    fn renew_now(&mut self, member: u64, ids: &[i64]) -> Option<Answer> {
+        let renewal = self.renew(member, ids);
+        self.answer(renewal)
+    }
+
+    /// Returns the new leader.
+    fn move_leader_on(&mut self) -> u64 {
+        let leader = self.leader(1);
+        self.move_leader(leader, leader % 3 + 1);
+        leader % 3 + 1
+    }
 }
 
 #[test]
@@ -21,7 +49,7 @@ fn renewals_need_neither_the_store_nor_a_short_round_trip() {
         cluster.put(2);
         cluster.pass(700);
         let renewal = cluster.renew(1, &[7]);
-        assert_eq!(cluster.answer(renewal), None, "the last confirmation is too old");
+        assert_eq!(cluster.answer(renewal), None, "the leader is not confirmed");
         cluster.holds = |_, _| false;
         cluster.settle();
         assert_eq!(cluster.answer(renewal), renewed(&[2]), "round {round}");
@@ -30,14 +58,13 @@ fn renewals_need_neither_the_store_nor_a_short_round_trip() {
 }
 
 #[test]
-fn a_lease_is_missing_only_after_all_earlier_grants_are_applied() {
+fn a_committed_grant_is_renewed_before_the_leader_has_stored_it() {
     let mut cluster = Cluster::new(3);
-    cluster.stalled_stores = vec![1];
+    cluster.stalls = |member, _| member == 1;
     cluster.grant(2, 7, 5);
-    let renewal = cluster.renew(1, &[7, 8]);
-    assert_eq!(cluster.answer(renewal), None);
+    cluster.grant(2, 9, 0);
+    assert_eq!(cluster.renew_now(1, &[7, 8, 9]), renewed(&[5, 0, 1]));
     cluster.heal();
-    assert_eq!(cluster.answer(renewal), renewed(&[5, 0]));
     cluster.pass(4_900);
     assert!(cluster.has_lease(2, 7));
     cluster.pass(100);
@@ -100,42 +127,149 @@ fn a_renewal_clears_a_checkpoint_that_is_not_applied_yet() {
     cluster.grant(1, 7, 32);
     cluster.stalled_stores = vec![1];
     cluster.pass(CHECKPOINT_INTERVAL_MILLISECONDS);
-    let renewal = cluster.renew(1, &[7]);
-    cluster.heal();
-    assert_eq!(cluster.answer(renewal), renewed(&[32]));
-    cluster.move_leader(1, 2);
+    assert_eq!(cluster.renew_now(1, &[7]), renewed(&[UNDECIDED]));
+    assert_eq!(cluster.renew_now(1, &[7]), renewed(&[32]), "the others have committed the entry that clears it");
+    cluster.holds = isolates::<1>;
     cluster.pass(31_000);
     assert!(cluster.has_lease(2, 7));
 }
 
-/// The renewal of a new lease waits for the leader's log, and later renewals of its stream wait behind it.
 #[test]
-fn a_leader_hands_over_early_if_renewals_wait_for_its_disk_alone() {
+fn late_renewals_hold_up_no_timely_one() {
     let mut cluster = Cluster::new(3);
-    cluster.stalls = |member, _| member == 1;
-    cluster.grant(2, 7, 2);
-    let renewal = cluster.renew(1, &[7]);
-    cluster.pass(400);
-    assert_eq!((cluster.leader(2), cluster.answer(renewal)), (1, None));
-    cluster.pass(200);
-    assert_eq!((cluster.leader(2), cluster.answer(renewal)), (3, Some(Answer::Renewed(Err(EtcdError::NoLeader)))));
-    let renewal = cluster.renew(3, &[7]);
-    assert_eq!(cluster.answer(renewal), renewed(&[2]));
+    cluster.grant(1, 7, 2);
+    cluster.grant(1, 8, 5);
+    cluster.stalls = |_, _| true;
+    cluster.pass(3_000);
+    cluster.grant(1, 9, 5);
+    assert_eq!(cluster.renew_now(1, &[7, 8, 9, 10]), renewed(&[UNDECIDED, 5, UNDECIDED, 0]));
+    cluster.heal();
+    assert_eq!(cluster.renew_now(1, &[7, 8, 9]), renewed(&[0, 5, 5]));
 }
 
 #[test]
-fn a_slow_leader_stays_if_no_renewal_waits_or_the_others_are_slow_too() {
-    for (lease, milliseconds_of_others) in [(7, 0), (8, 700)] {
+fn a_revoked_lease_is_not_renewed_by_a_leader_that_lags() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 60);
+    cluster.grant(1, 8, 60);
+    cluster.stalls = |member, _| member == 1;
+    cluster.revoke(2, 7);
+    cluster.revoke(2, 8);
+    cluster.grant(2, 8, 5);
+    assert!(!cluster.has_lease(2, 7));
+    assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[UNDECIDED; 2]));
+    cluster.heal();
+    assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 5]));
+}
+
+#[test]
+fn a_leader_that_was_deposed_just_now_does_not_renew_what_its_successor_has_revoked() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 60);
+    cluster.holds = |_, message| message.to() == 1;
+    cluster.move_leader(1, 2);
+    cluster.revoke(2, 7);
+    let renewal = cluster.renew(1, &[7]);
+    cluster.heal();
+    assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Err(EtcdError::NoLeader))));
+}
+
+#[test]
+fn a_grant_that_an_alarm_will_refuse_is_not_renewed() {
+    for is_alarm_applied in [false, true] {
         let mut cluster = Cluster::new(3);
+        cluster.stalled_stores = if is_alarm_applied { vec![] } else { vec![1] };
+        let action = AlarmAction::Activate.into();
+        let alarm = Some(AlarmRequest { action, member_id: 2, alarm: AlarmType::Nospace.into() });
+        cluster.propose(2, InternalRaftRequest { alarm, ..InternalRaftRequest::default() });
+        cluster.stalled_stores = vec![1];
         cluster.grant(1, 7, 5);
-        cluster.stalls = |_, _| true;
-        cluster.grant(2, 8, 5);
-        cluster.pass(milliseconds_of_others);
-        cluster.stalls = |member, _| member == 1;
-        cluster.settle();
-        let renewal = cluster.renew(1, &[lease]);
-        cluster.pass(900);
-        cluster.heal();
-        assert_eq!((cluster.leader(2), cluster.answer(renewal)), (1, renewed(&[5])));
+        assert_eq!(cluster.renew_now(1, &[7]), renewed(&[if is_alarm_applied { 0 } else { UNDECIDED }]));
     }
+}
+
+#[test]
+fn an_old_timer_neither_ends_nor_checkpoints_the_next_lease_with_its_id() {
+    for old_ttl_seconds in [25, 32] {
+        let mut cluster = Cluster::new(3);
+        cluster.grant(1, 7, old_ttl_seconds);
+        cluster.pass(24_000);
+        cluster.stalled_stores = vec![1];
+        cluster.revoke(2, 7);
+        cluster.grant(2, 7, 60);
+        cluster.pass(CHECKPOINT_INTERVAL_MILLISECONDS - 23_000);
+        assert_eq!(cluster.members[&2].reader.lease(7).map(|lease| lease.remaining_ttl_seconds), Some(0));
+    }
+}
+
+#[test]
+fn a_timer_starts_when_its_grant_is_applied_however_long_the_entries_before_took() {
+    let mut cluster = Cluster::new(3);
+    cluster.stalled_stores = vec![1];
+    cluster.put(2);
+    cluster.grant(2, 7, 5);
+    let clock = Cell::new(cluster.now);
+    let member = cluster.members.get_mut(&1).expect("a member");
+    let output = &mut MachineOutput::default();
+    let applied = member.machine.apply_each(
+        || clock.get(),
+        &member.shared,
+        ApplyAmount::All,
+        output,
+        |_, _, _| {
+            clock.set(cluster.now + 4_000);
+        },
+    );
+    assert!(!applied.expect("valid entries").is_left);
+    assert_eq!(member.shared.leases().time_to_live(clock.get(), 7), Some((5, 5)));
+}
+
+#[test]
+fn handovers_keep_no_abandoned_lease_and_end_no_renewed_one() {
+    // With a store that stalls, member 3 leads without ever starting its timers.
+    for (pause, stalled_stores) in [(200, vec![]), (1_500, vec![]), (700, vec![3])] {
+        let mut cluster = Cluster::new(3);
+        cluster.grant(1, 7, 10);
+        cluster.grant(1, 8, 2);
+        cluster.stalled_stores = stalled_stores;
+        let granted = cluster.now;
+        while cluster.has_lease(2, 7) {
+            assert!(cluster.now <= granted + 13_000 + pause, "a handover every {pause} ms keeps the lease");
+            let leader = cluster.move_leader_on();
+            assert_eq!(cluster.renew_now(leader, &[8]), renewed(&[2]));
+            cluster.pass(pause);
+        }
+        assert!(cluster.now >= granted + 10_000);
+    }
+}
+
+#[test]
+fn remaining_times_that_arrive_late_undo_no_renewal() {
+    for renewer in [2, 3] {
+        let mut cluster = Cluster::new(3);
+        cluster.grant(1, 7, 10);
+        cluster.pass(8_000);
+        cluster.holds =
+            |from, message| from == 1 && message.r#type() == MessageType::MsgTimeoutNow && message.context.is_some();
+        cluster.move_leader(1, 2);
+        cluster.move_leader(2, renewer);
+        assert_eq!(cluster.renew_now(renewer, &[7]), renewed(&[10]));
+        cluster.move_leader(renewer, 2);
+        assert_eq!(cluster.network.len(), 1);
+        cluster.heal();
+        cluster.pass(9_900);
+        assert!(cluster.has_lease(2, 7));
+    }
+}
+
+#[test]
+fn the_remaining_time_of_a_revoked_lease_is_not_handed_over() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 2);
+    cluster.stalled_stores = vec![1];
+    cluster.revoke(2, 7);
+    cluster.grant(2, 7, 10);
+    cluster.move_leader(1, 2);
+    cluster.pass(9_900);
+    assert!(cluster.has_lease(2, 7));
 }

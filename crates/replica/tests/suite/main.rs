@@ -9,5 +9,6 @@ mod leases;
 mod membership;
 mod proposals;
 mod reads;
+mod renewer;
 mod slow_store;
 mod support;

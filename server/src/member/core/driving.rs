@@ -162,14 +162,20 @@ impl Core {
         let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
         let mut fingerprints = Vec::new();
         let (began, bytes_before, mut is_urgent) = (timing.last(), machine.writer().pending_bytes(), false);
-        let applied = machine.apply_each(now, &self.shared, amount, output, |machine, entry, output| {
-            is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
-            timing.note(machine.last_request(), &entry.data);
-            fingerprints.extend(self.archive.as_ref().map(|_| kvorum_archive::fingerprint(&entry.data)));
-            if let Some(audit) = &self.audit {
-                audit.note(machine, entry, &output.events, timing.last());
-            }
-        });
+        let applied = machine.apply_each(
+            || self.now(),
+            &self.shared,
+            amount,
+            output,
+            |machine, entry, output| {
+                is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
+                timing.note(machine.last_request(), &entry.data);
+                fingerprints.extend(self.archive.as_ref().map(|_| kvorum_archive::fingerprint(&entry.data)));
+                if let Some(audit) = &self.audit {
+                    audit.note(machine, entry, &output.events, timing.last());
+                }
+            },
+        );
         let progress = applied.map_err(|failure| failure.to_string())?;
         if let Some(archive) = &self.archive {
             archive.note(machine.writer().take_changes(), &fingerprints);

@@ -3,7 +3,7 @@ use std::time::Duration;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
-    DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 use kvorum_api::raftpb::ConfChange;
 use kvorum_cluster::reconfiguration;
@@ -87,16 +87,40 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
         std::thread::scope(|scope| {
             scope.spawn(|| renewed.send(runtime.block_on(leases::renew_as_leader(core, &[7]))));
             if is_fast {
-                assert_eq!(result.recv(), Ok(Ok(vec![100])));
+                assert_eq!(result.recv(), Ok(Ok(vec![Some(100)])));
                 drop(applying);
             } else {
                 assert!(result.recv_timeout(Duration::from_millis(50)).is_err(), "the put is not applied yet");
                 drop(applying);
                 core.clock.apply_wanted.set();
-                assert_eq!(result.recv(), Ok(Ok(vec![100])));
+                assert_eq!(result.recv(), Ok(Ok(vec![Some(100)])));
             }
         });
     }
+}
+
+/// Members of etcd and of release 49e52aa5 take any answer as final.
+#[test]
+fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = start(&embed::config(&folder.path().join("data"))).expect("a member starts");
+    let core = member.core();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    for id in [7, 8] {
+        let grant = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id, ttl: 100 }), ..Default::default() };
+        runtime.block_on(core.propose(grant)).expect("the request is applied");
+    }
+    let applying = core.locks.applying.lock();
+    let revoke = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 7 }), ..Default::default() };
+    core.propose_all(&mut vec![core.proposal(core.number(revoke), Waiter::Nobody)]);
+    assert_eq!(runtime.block_on(leases::renew_as_leader(core, &[7, 8])), Ok(vec![None, Some(100)]));
+    let apply = async {
+        drop(applying);
+        core.clock.apply_wanted.set();
+    };
+    // `join` polls the renewals first.
+    let renewed = runtime.block_on(futures_util::future::join(leases::renew_all_as_leader(core, &[7, 8]), apply)).0;
+    assert_eq!(renewed, Ok(vec![0, 100]));
 }
 
 /// A follower may apply a change of the members, and answer its client, before the leader has applied it. The client's

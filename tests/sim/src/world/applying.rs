@@ -45,19 +45,25 @@ impl World {
         let (same_state, reader) = (&mut self.invariants.same_state, &running.reader);
         let (mut output, mut compared, mut batches) = (MachineOutput::default(), Ok(()), Vec::new());
         let (mut entries, mut fingerprints) = (Vec::new(), Vec::new());
-        let applied = running.store.apply_each(now, &running.shared, effort, &mut output, |store, entry, output| {
-            fingerprints.push(kvorum_archive::fingerprint(&entry.data));
-            let first = batches.len();
-            batches.extend(output.events[first..].iter().map(|batch| state::complete(reader, batch)));
-            let (events, members) = (Some(&batches[first..]), store.conf_state());
-            if compared.is_ok() {
-                compared = state::compare(same_state, id, entry.index, reader, members, initial_members, events);
-            }
-            // The initial members' entries count as committed before anybody has written them.
-            if entry.index > initial_members {
-                entries.push((entry.clone(), (entry.kind == EntryType::EntryConfChange).then(|| members.clone())));
-            }
-        });
+        let applied = running.store.apply_each(
+            || now,
+            &running.shared,
+            effort,
+            &mut output,
+            |store, entry, output| {
+                fingerprints.push(kvorum_archive::fingerprint(&entry.data));
+                let first = batches.len();
+                batches.extend(output.events[first..].iter().map(|batch| state::complete(reader, batch)));
+                let (events, members) = (Some(&batches[first..]), store.conf_state());
+                if compared.is_ok() {
+                    compared = state::compare(same_state, id, entry.index, reader, members, initial_members, events);
+                }
+                // The initial members' entries count as committed before anybody has written them.
+                if entry.index > initial_members {
+                    entries.push((entry.clone(), (entry.kind == EntryType::EntryConfChange).then(|| members.clone())));
+                }
+            },
+        );
         compared?;
         let failed = |failure| Violation::new("members keep running", format!("member {id:x}: {failure}"));
         let progress = applied.map_err(failed)?;

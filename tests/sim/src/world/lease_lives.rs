@@ -29,11 +29,10 @@ struct Life {
 
 impl World {
     /// Grants or renews all leases through one member, or revokes one.
-    pub(super) fn use_leases_carelessly(&mut self) {
-        let machine = self.any_machine();
+    pub(super) fn use_leases_carelessly(&mut self, machine: usize) {
         match self.random.below(12) {
             0 => IDS.for_each(|id| self.grant_again(machine, id)),
-            1 | 2 => IDS.for_each(|id| _ = self.call(CARELESS, machine, Request::LeaseKeepAlive { id })),
+            1..=3 => IDS.for_each(|id| _ = self.call(CARELESS, machine, Request::LeaseKeepAlive { id })),
             _ => {
                 let id = IDS.start + self.random.below(3) as i64;
                 self.call(CARELESS, machine, Request::LeaseRevoke { id });

@@ -24,8 +24,8 @@ const HELD_LEASES: usize = 2;
 const HELD_TTL_MILLISECONDS: u64 = 5_000;
 const HOLDER_INTERVAL_MILLISECONDS: u64 = 500;
 
-/// How often, in thousandths, a run has careless clients, and how often it ends with handovers.
-const CARELESS_CHANCE: u64 = 400;
+/// How often, in thousandths, a run without slowness has careless clients, and how often any run ends with handovers.
+const CARELESS_CHANCE: u64 = 300;
 const HANDOVERS_CHANCE: u64 = 250;
 
 /// How late an abandoned lease may end while leadership keeps moving, apart from the time of messages.
@@ -53,8 +53,8 @@ struct LiveLease {
 }
 
 impl Leases {
-    pub fn new(random: &mut Random) -> Self {
-        let has_careless_clients = random.chance(CARELESS_CHANCE);
+    pub fn new(random: &mut Random, theme: Theme) -> Self {
+        let has_careless_clients = theme == Theme::Slowness || random.chance(CARELESS_CHANCE);
         Self { has_careless_clients, ends_with_handovers: random.chance(HANDOVERS_CHANCE), ..Self::default() }
     }
 
@@ -71,9 +71,6 @@ impl World {
         }
         self.after(HOLDER_INTERVAL_MILLISECONDS, Event::HoldLeases);
         self.check_holders_are_answered()?;
-        if self.leases.has_careless_clients {
-            self.use_leases_carelessly();
-        }
         // A client leaves a member that does not answer or has no leader. It cannot know of a slow disk.
         let mut reachable = self.members();
         reachable
@@ -84,10 +81,11 @@ impl World {
             let id = FIRST_HELD_LEASE + self.now as i64;
             requests.push(Request::LeaseGrant { id, ttl_seconds: HELD_TTL_MILLISECONDS as i64 / 1_000 });
         }
-        for request in requests {
-            if let Some(&machine) = self.random.pick(&reachable) {
-                self.call(HOLDER, machine, request);
+        if let Some(&machine) = self.random.pick(&reachable) {
+            if self.leases.has_careless_clients {
+                self.use_leases_carelessly(machine);
             }
+            requests.into_iter().for_each(|request| _ = self.call(HOLDER, machine, request));
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ use kvorum_store::{Reader, Restored, StoreConfig, Writer};
 use super::faults::MachineFaults;
 use super::planted::Planted;
 use super::recovery::Sent;
-use super::renewals::Call;
+use super::renewals::Renewals;
 use super::timing::{ELECTION_MILLISECONDS, ELECTION_TICKS};
 use super::waiters::{Waiter, Waiting};
 use crate::bug::Bug;
@@ -128,7 +128,7 @@ pub struct Running {
     pub checked_applied: u64,
     pub is_fetching: bool,
     pub waiters: BTreeMap<Waiter, Waiting>,
-    pub calls: BTreeMap<Waiter, Call>,
+    pub renewals: Renewals,
     pub compactor: Option<AutoCompactor>,
     pub compaction_waits_until: u64,
     pub evidence: Evidence,
@@ -258,7 +258,7 @@ impl Machine {
             checked_applied: 0,
             is_fetching: false,
             waiters: BTreeMap::new(),
-            calls: BTreeMap::new(),
+            renewals: Renewals::new(config),
             compactor: None,
             compaction_waits_until: 0,
             evidence: Evidence::default(),

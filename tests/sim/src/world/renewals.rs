@@ -1,7 +1,11 @@
-//! Lease renewals, driven as by the server: a [`LeaderCall`] says whom a member asks and for how long, and the leader's
-//! replica answers.
+//! Lease renewals, driven as by the server: a member's [`Renewer`] says what it asks the leader and when, and the leader's
+//! replica answers. Leaders that behave like Go's etcd take no lists, and answer a question only once it is decided.
 
-use kvorum_replica::leader_call::{Attempt, LeaderCall};
+use std::collections::BTreeMap;
+
+use kvorum_replica::leader_call::PAUSE_MILLISECONDS;
+use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response};
+use kvorum_replica::{Renewed, ReplicaConfig};
 
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
 use super::waiters::{Asker, Purpose, Waiter};
@@ -9,143 +13,173 @@ use super::{Event, Step, World, milliseconds};
 use crate::bug::Bug;
 use crate::history::{Outcome, Refusal, Reply, Time, Violation};
 
-/// More attempts and pauses than this in one call are a busy loop.
-const ATTEMPTS_MAX: u64 = 1_000;
+/// More steps than this in one millisecond are a busy loop.
+const STEPS_MAX: u64 = 1_000;
 
-/// A client's renewal, in the member that received it.
-pub struct Call {
-    policy: LeaderCall,
-    operation: usize,
-    /// The current attempt. Answers to earlier ones are lost, since their connections were closed.
-    asker: Asker,
-    /// The leader when that attempt began.
-    leader: u64,
+/// How often, in thousandths, a renewal is read together with the next one of the same millisecond.
+const READ_TOGETHER_CHANCE: u64 = 800;
+
+pub struct Renewals {
+    /// Its waiters also have their position in the history.
+    renewer: Renewer<(Waiter, usize)>,
+    /// When the renewer is called next, by the member's clock.
+    wake_at: Option<u64>,
+    /// The questions that this member's replica is answering.
+    asked: BTreeMap<Asker, Question>,
+    /// A millisecond, and the number of steps in it.
+    steps: (u64, u64),
 }
 
 pub enum RenewalStep {
     /// The question reaches the member that was asked.
-    Asked(Asker),
-    /// The attempt ends, with the TTL if it succeeded.
-    Ended(Asker, Option<i64>),
+    Asked(Asker, Question),
+    Answered(u64, Response),
+    Wake(u64),
+}
+
+impl Renewals {
+    pub fn new(config: ReplicaConfig) -> Self {
+        Self { renewer: Renewer::new(config), wake_at: None, asked: BTreeMap::new(), steps: (0, 0) }
+    }
 }
 
 impl World {
     pub(super) fn renew(&mut self, machine: usize, operation: usize, lease: i64) -> Result<(), Violation> {
-        let (now, start) = (self.machines[machine].local_time(self.now), self.machines[machine].start);
+        let now = self.machines[machine].local_time(self.now);
         let id = self.running(machine).ids.next_id();
-        let call = self.register(machine, id, Purpose::LeaderCall, REQUEST_TIMEOUT_MILLISECONDS);
+        let waiter = (self.register(machine, id, Purpose::LeaderCall, REQUEST_TIMEOUT_MILLISECONDS), operation);
         let answers_itself = self.has(Bug::RenewalByFollower) && !self.running(machine).leads();
         let running = self.running(machine);
-        let asker = Asker { machine, start, call, attempt: 0, lease };
-        let policy = LeaderCall::new(now, running.raft.config());
-        running.calls.insert(call, Call { policy, operation, asker, leader: 0 });
-        let known = running.reader.lease(lease).filter(|_| answers_itself);
-        self.attempt_ended(asker, known.map(|lease| lease.ttl_seconds))
+        let mut output = RenewerOutput::default();
+        match running.reader.lease(lease).filter(|_| answers_itself) {
+            Some(known) => output.answers.push((waiter, Ok(known.ttl_seconds))),
+            None => running.renewals.renewer.renew(now, lease, waiter),
+        }
+        if output.answers.is_empty() && self.random.chance(READ_TOGETHER_CHANCE) {
+            self.wake_renewer(machine, now);
+            return Ok(());
+        }
+        self.advance_renewer(machine, output)
     }
 
     pub(super) fn renewal_step(&mut self, machine: usize, step: RenewalStep) -> Result<(), Violation> {
+        let now = self.machines[machine].local_time(self.now);
+        let renewals = &mut self.running(machine).renewals;
+        renewals.steps = (now, if renewals.steps.0 == now { renewals.steps.1 + 1 } else { 1 });
+        if renewals.steps.1 > STEPS_MAX {
+            return Err(Violation::new("retries pause", format!("the renewals of machine {machine} are a busy loop")));
+        }
+        let mut output = RenewerOutput::default();
         match step {
-            RenewalStep::Asked(asker) if self.has(Bug::RenewalNeedsRecentRead) && self.running(machine).leads() => {
-                self.linearize(machine, Purpose::Renewal(asker))
+            RenewalStep::Asked(asker, question) => return self.take_question(machine, asker, question),
+            RenewalStep::Answered(number, response) => {
+                renewals.renewer.handle_response(now, number, response, &mut output);
             }
-            RenewalStep::Asked(asker) => self.renew_as_leader(machine, asker),
-            RenewalStep::Ended(asker, ttl_seconds) => self.attempt_ended(asker, ttl_seconds),
+            RenewalStep::Wake(time) if renewals.wake_at == Some(time) => renewals.wake_at = None,
+            RenewalStep::Wake(_) => return Ok(()),
         }
+        self.advance_renewer(machine, output)
     }
 
-    /// Ends the attempts of a member that has learned of another leader.
+    /// A member has learned of another leader.
     pub(super) fn redirect_calls(&mut self, machine: usize) {
-        let running = self.running(machine);
-        let leader = running.raft.consensus().leader();
-        let outdated = running.calls.values().filter(|call| leader != 0 && call.leader != leader);
-        for asker in outdated.map(|call| call.asker).collect::<Vec<_>>() {
-            self.after(0, asker.ended(None));
+        self.wake_renewer(machine, 0);
+    }
+
+    fn wake_renewer(&mut self, machine: usize, time: u64) {
+        let now = self.machines[machine].local_time(self.now);
+        let wake_at = &mut self.running(machine).renewals.wake_at;
+        if wake_at.is_none_or(|planned| time < planned) {
+            *wake_at = Some(time);
+            self.step_after(time.saturating_sub(now), machine, Step::Renewal(RenewalStep::Wake(time)));
         }
     }
 
-    /// The replica has answered a renewal.
-    pub(super) fn renewal_ended(&mut self, machine: usize, waiter: Waiter, ttl: Option<i64>) -> Result<(), Violation> {
-        if let Some(Purpose::Renewal(asker)) = self.take_waiter(machine, waiter)?.map(|waiting| waiting.purpose) {
-            self.note_renewed(asker.lease);
-            self.carry(machine, asker.machine, asker.ended(ttl));
+    fn advance_renewer(&mut self, machine: usize, mut output: RenewerOutput<(Waiter, usize)>) -> Result<(), Violation> {
+        let now = self.machines[machine].local_time(self.now);
+        let running = self.running(machine);
+        if let Some(time) = running.renewals.renewer.advance(now, running.raft.consensus().leader(), &mut output) {
+            self.wake_renewer(machine, time);
+        }
+        output.questions.into_iter().for_each(|question| self.ask(machine, question));
+        for ((waiter, operation), renewed) in output.answers {
+            let waiting = self.take_waiter(machine, waiter)?.expect("the member runs");
+            let revision = self.running(machine).reader.revision();
+            let outcome = match renewed {
+                Ok(0) => Outcome::Refused(Refusal::LeaseNotFound),
+                Ok(ttl_seconds) => Outcome::Done { revision, reply: Reply::LeaseKeepAlive { ttl_seconds } },
+                Err(_) => self.check_failure(machine, &waiting).map(|()| Outcome::Unknown)?,
+            };
+            self.answer(operation, outcome);
         }
         Ok(())
+    }
+
+    fn ask(&mut self, machine: usize, question: Question) {
+        let asker = Asker { machine, start: self.machines[machine].start, question: question.number };
+        let leader = self.machine_of(question.leader).expect("every leader has a machine");
+        let asked = &self.machines[leader];
+        if asked.running.is_some() {
+            let step = Step::Renewal(RenewalStep::Asked(asker, question));
+            self.carry(machine, leader, Event::Process { machine: leader, start: asked.start, step });
+        } else if asked.refuses_from <= self.now {
+            self.respond(leader, asker, Response::Failed);
+        }
+    }
+
+    fn respond(&mut self, machine: usize, asker: Asker, response: Response) {
+        let step = Step::Renewal(RenewalStep::Answered(asker.question, response));
+        self.carry(machine, asker.machine, Event::Process { machine: asker.machine, start: asker.start, step });
+    }
+
+    fn take_question(&mut self, machine: usize, asker: Asker, question: Question) -> Result<(), Violation> {
+        let running = self.running(machine);
+        let leads = running.leads();
+        let has_timers = running.shared.leases().run_in(running.raft.consensus().term());
+        if self.has(Bug::RenewalSpins) && leads && !has_timers {
+            self.step_after(0, machine, Step::Renewal(RenewalStep::Asked(asker, question)));
+            return Ok(());
+        }
+        if self.machines[machine].is_go && question.is_list && asker.machine != machine {
+            self.respond(machine, asker, Response::TakesNoLists);
+            return Ok(());
+        }
+        self.running(machine).renewals.asked.insert(asker, question);
+        if self.has(Bug::RenewalNeedsRecentRead) && leads {
+            return self.linearize(machine, Purpose::Renewal(asker));
+        }
+        self.renew_as_leader(machine, asker)
     }
 
     /// For [`Bug::RenewalNeedsRecentRead`]: the read that began at `began` is confirmed.
     pub(super) fn renew_after_read(&mut self, machine: usize, asker: Asker, began: Time) -> Result<(), Violation> {
         if self.now > milliseconds(began) + ELECTION_MILLISECONDS / 2 {
-            return self.renewal_step(machine, RenewalStep::Asked(asker));
+            return self.linearize(machine, Purpose::Renewal(asker));
         }
         self.renew_as_leader(machine, asker)
     }
 
     fn renew_as_leader(&mut self, machine: usize, asker: Asker) -> Result<(), Violation> {
-        self.trace("renewal", machine, asker.lease.unsigned_abs());
-        self.note_renewed(asker.lease);
+        let ids = self.running(machine).renewals.asked[&asker].ids.clone();
+        for id in &ids {
+            self.trace("renewal", machine, id.unsigned_abs());
+            self.note_renewed(*id);
+        }
         let id = self.running(machine).ids.next_id();
         let waiter = self.register(machine, id, Purpose::Renewal(asker), REQUEST_TIMEOUT_MILLISECONDS);
-        self.step_raft(machine, |raft, now, output| raft.renew(now, &[asker.lease], waiter, output))
+        self.step_raft(machine, |raft, _, output| raft.renew(&ids, waiter, output))
     }
 
-    fn attempt_ended(&mut self, asker: Asker, ttl_seconds: Option<i64>) -> Result<(), Violation> {
-        let (machine, may_spin) = (asker.machine, self.has(Bug::RenewalSpins));
-        let now = self.machines[machine].local_time(self.now);
-        let running = self.running(machine);
-        let spins = may_spin && running.leads() && !running.shared.leases().run_in(running.raft.consensus().term());
-        let Some(call) = running.calls.get_mut(&asker.call).filter(|call| call.asker == asker) else { return Ok(()) };
-        if ttl_seconds.is_some() {
-            return self.end_call(asker, ttl_seconds);
+    /// The replica has answered a question.
+    pub(super) fn renewal_ended(&mut self, machine: usize, waiter: Waiter, renewed: Renewed) -> Result<(), Violation> {
+        let purpose = self.take_waiter(machine, waiter)?.map(|waiting| waiting.purpose);
+        let Some(Purpose::Renewal(asker)) = purpose else { return Ok(()) };
+        let question = self.running(machine).renewals.asked.remove(&asker).expect("the question is open");
+        if !question.is_list && renewed.as_ref().is_ok_and(|ttls| ttls.contains(&None)) {
+            self.step_after(PAUSE_MILLISECONDS, machine, Step::Renewal(RenewalStep::Asked(asker, question)));
+        } else {
+            self.respond(machine, asker, renewed.map_or(Response::Failed, Response::Ttls));
         }
-        let asker = Asker { attempt: asker.attempt + 1, ..asker };
-        (call.asker, call.leader) = (asker, running.raft.consensus().leader());
-        if asker.attempt > ATTEMPTS_MAX {
-            return Err(Violation::new("retries pause", format!("{asker:?} is a busy loop")));
-        }
-        let until = match call.policy.next(now, call.leader) {
-            _ if spins => now,
-            Attempt::GiveUp(_) => return self.end_call(asker, None),
-            Attempt::Wait { until } => until,
-            Attempt::Ask { leader, until } => {
-                self.ask(self.machine_of(leader).expect("every leader has a machine"), asker);
-                until
-            }
-        };
-        if until > self.running(machine).waiters[&asker.call].deadline {
-            return Err(Violation::new(super::waiters::GUARANTEE, format!("{asker:?} waits beyond its deadline")));
-        }
-        self.after(until - now, asker.ended(None));
         Ok(())
-    }
-
-    fn ask(&mut self, leader: usize, asker: Asker) {
-        let asked = &self.machines[leader];
-        if asked.running.is_some() {
-            let step = Step::Renewal(RenewalStep::Asked(asker));
-            self.carry(asker.machine, leader, Event::Process { machine: leader, start: asked.start, step });
-        } else if asked.refuses_from <= self.now {
-            self.carry(leader, asker.machine, asker.ended(None));
-        }
-    }
-
-    fn end_call(&mut self, asker: Asker, ttl_seconds: Option<i64>) -> Result<(), Violation> {
-        let running = self.running(asker.machine);
-        let call = running.calls.remove(&asker.call).expect("the call is open");
-        let waiting = running.waiters.remove(&asker.call).expect("an open call waits");
-        let revision = running.reader.revision();
-        let outcome = match ttl_seconds {
-            Some(0) => Outcome::Refused(Refusal::LeaseNotFound),
-            Some(ttl_seconds) => Outcome::Done { revision, reply: Reply::LeaseKeepAlive { ttl_seconds } },
-            None => self.check_failure(asker.machine, &waiting).map(|()| Outcome::Unknown)?,
-        };
-        self.answer(call.operation, outcome);
-        Ok(())
-    }
-}
-
-impl Asker {
-    fn ended(self, ttl_seconds: Option<i64>) -> Event {
-        let step = Step::Renewal(RenewalStep::Ended(self, ttl_seconds));
-        Event::Process { machine: self.machine, start: self.start, step }
     }
 }

@@ -43,14 +43,12 @@ pub enum Purpose {
     Script,
 }
 
-/// One attempt of a member to renew a lease, which is where the leader's answer goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A question of a member about renewals, which is where the leader's answer goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Asker {
     pub machine: usize,
     pub start: u64,
-    pub call: Waiter,
-    pub attempt: u64,
-    pub lease: i64,
+    pub question: u64,
 }
 
 /// How a proposal ended.

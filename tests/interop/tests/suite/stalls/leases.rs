@@ -90,7 +90,7 @@ async fn thousands_of_leases_on_one_stream_survive_at_a_distant_follower() {
     keep_beyond_ttl(&client, &leases, ttl_seconds).await;
 }
 
-/// etcd takes one lease per request, so these take longer than the request timeout.
+/// etcd takes one lease per request.
 #[tokio::test]
 async fn a_burst_of_renewals_is_answered_under_a_distant_leader_of_etcd() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
@@ -102,9 +102,29 @@ async fn a_burst_of_renewals_is_answered_under_a_distant_leader_of_etcd() {
     .await;
     cluster.move_leader(LEADER).await;
     let client = cluster.client(FOLLOWER);
-    let lease = client.grant(600).await;
+    let leases = join_all((0..1_000).map(|_| client.grant(600))).await;
     network.set_round_trip(Duration::from_millis(600));
-    renew(&client, &[lease; 1_000]).await.expect("all renewals are answered");
+    renew(&client, &leases).await.expect("all renewals are answered");
+}
+
+/// The logs of all members stall, so expired leases are not revoked, and their renewals wait.
+#[tokio::test]
+async fn late_renewals_hold_up_no_timely_one_on_their_stream() {
+    // The longest timeout that allows leases of three seconds.
+    let Some(stage) = Stage::start(3, &["--election-timeout=2000"]).await else { return };
+    let client = stage.cluster.client(FOLLOWER);
+    let timely = client.grant(600).await;
+    let late = join_all((0..20).map(|_| client.grant(3))).await;
+    stage.disks.iter().for_each(|disk| disk.stall(ALL_FILES));
+    tokio::time::sleep(Duration::from_millis(3_500)).await;
+    for member in [FOLLOWER, LEADER] {
+        let mut stream = stage.cluster.client(member).keep_alive().await;
+        late.iter().for_each(|id| stream.ask(*id));
+        stream.ask(timely);
+        // On a busy machine, a late one was revoked before the stall, or its expiry was postponed.
+        in_time("the timely renewal is answered", async { while stream.ttl().await != 600 {} }).await;
+    }
+    stage.disks.iter().for_each(SlowDisk::resume);
 }
 
 /// The end of its stream is what sends etcd's client to another member.

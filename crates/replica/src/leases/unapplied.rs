@@ -1,0 +1,91 @@
+//! What the entries in a leader's log that it has not applied yet will do to leases. Other members may have applied them, and
+//! told their clients. The entries are read from memory, and only when a decision needs them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
+use kvorum_api::etcdserverpb::{AlarmRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use kvorum_api::raftpb::EntryType;
+use kvorum_node::Consensus;
+use prost::Message;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Grant(LeaseGrantRequest),
+    /// The store may still refuse it.
+    Revoke,
+    SetCheckpoint,
+    ClearCheckpoint,
+}
+
+#[derive(Default)]
+pub(super) struct Unapplied {
+    /// The last entry that was read.
+    read_index: u64,
+    /// By lease and index.
+    changes: BTreeMap<(i64, u64), Change>,
+    /// The keys of `changes`, in the order of the log.
+    order: VecDeque<(i64, u64)>,
+    /// The last entry that raises or disarms an alarm, while it is not applied.
+    alarm_index: Option<u64>,
+}
+
+/// The fields of an `InternalRaftRequest` that concern leases.
+#[derive(Message)]
+struct LeaseFields {
+    #[prost(message, optional, tag = "8")]
+    grant: Option<LeaseGrantRequest>,
+    #[prost(message, optional, tag = "9")]
+    revoke: Option<LeaseRevokeRequest>,
+    #[prost(message, optional, tag = "10")]
+    alarm: Option<AlarmRequest>,
+    #[prost(message, optional, tag = "11")]
+    checkpoint: Option<LeaseCheckpointRequest>,
+}
+
+impl Unapplied {
+    /// Follows the log. Returns `None` if a snapshot has replaced it, which happens to no leader.
+    pub(super) fn update(&mut self, consensus: &Consensus) -> Option<&Self> {
+        let applied = consensus.applied_index();
+        while let Some(key) = self.order.front().filter(|(_, index)| *index <= applied) {
+            self.changes.remove(key);
+            self.order.pop_front();
+        }
+        self.alarm_index.take_if(|index| *index <= applied);
+        let entries = consensus.unapplied_entries(self.read_index + 1)?;
+        for entry in entries.into_iter().filter(|entry| entry.kind == EntryType::EntryNormal) {
+            self.read(entry.index, LeaseFields::decode(entry.data).unwrap_or_default());
+        }
+        self.read_index = consensus.last_index();
+        Some(self)
+    }
+
+    fn read(&mut self, index: u64, fields: LeaseFields) {
+        if fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
+            self.alarm_index = Some(index);
+        }
+        let grant = fields.grant.map(|grant| (grant.id, Change::Grant(grant)));
+        let revoke = fields.revoke.map(|revoke| (revoke.id, Change::Revoke));
+        let checkpoints = fields.checkpoint.into_iter().flat_map(|request| request.checkpoints).map(|checkpoint| {
+            (checkpoint.id, if checkpoint.remaining_ttl > 0 { Change::SetCheckpoint } else { Change::ClearCheckpoint })
+        });
+        for (id, change) in grant.into_iter().chain(revoke).chain(checkpoints) {
+            self.changes.insert((id, index), change);
+            self.order.push_back((id, index));
+        }
+    }
+
+    /// The changes of a lease with their indexes, in order.
+    pub(super) fn changes(&self, id: i64) -> impl DoubleEndedIterator<Item = (u64, Change)> {
+        self.changes.range((id, 0)..=(id, u64::MAX)).map(|((_, index), change)| (*index, *change))
+    }
+
+    /// If so, the timer of this id may be that of a lease which has ended.
+    pub(super) fn revokes(&self, id: i64) -> bool {
+        self.changes(id).any(|(_, change)| change == Change::Revoke)
+    }
+
+    pub(super) fn changes_alarms(&self) -> bool {
+        self.alarm_index.is_some()
+    }
+}

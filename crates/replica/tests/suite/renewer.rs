@@ -1,0 +1,120 @@
+//! No renewal holds up another one on its way to the leader.
+
+use kvorum_api::EtcdError;
+use kvorum_replica::ReplicaConfig;
+use kvorum_replica::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
+use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response};
+
+const TIMELY: i64 = -7;
+
+/// A member whose waiters are the ids of their leases.
+struct Follower {
+    renewer: Renewer<i64>,
+    output: RenewerOutput<i64>,
+    now: u64,
+    leader: u64,
+}
+
+impl Follower {
+    fn new() -> Self {
+        Self { renewer: Renewer::new(ReplicaConfig::new(1_000)), output: RenewerOutput::default(), now: 0, leader: 2 }
+    }
+
+    fn renew(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
+        ids.into_iter().for_each(|id| self.renewer.renew(self.now, id, id));
+        self.pass(0)
+    }
+
+    fn respond(&mut self, question: &Question, response: Response) -> Vec<Question> {
+        self.renewer.handle_response(self.now, question.number, response, &mut self.output);
+        self.pass(0)
+    }
+
+    /// Returns the new questions.
+    fn pass(&mut self, milliseconds: u64) -> Vec<Question> {
+        self.now += milliseconds;
+        self.renewer.advance(self.now, self.leader, &mut self.output);
+        std::mem::take(&mut self.output.questions)
+    }
+}
+
+#[test]
+fn only_undecided_leases_are_asked_for_again_until_they_time_out() {
+    let mut follower = Follower::new();
+    let first = follower.renew([1, 2, 3]).remove(0);
+    assert_eq!(follower.respond(&first, Response::Ttls(vec![None, Some(5), Some(0)])), []);
+    assert_eq!(follower.output.answers, [(2, Ok(5)), (3, Ok(0))]);
+    for _ in 1..140 {
+        let again = follower.pass(50).remove(0);
+        assert_eq!(again.ids, [1]);
+        follower.respond(&again, Response::Ttls(vec![None]));
+    }
+    assert_eq!(follower.pass(50), []);
+    assert_eq!(follower.output.answers[2..], [(1, Err(EtcdError::Timeout))]);
+}
+
+#[test]
+fn renewals_share_a_limited_number_of_lists() {
+    let mut follower = Follower::new();
+    let lists = follower.renew(0..20_000);
+    assert_eq!(Vec::from_iter(lists.iter().map(|list| list.ids.len())), [RENEWALS_PER_STEP_MAX; RENEWAL_LISTS_MAX]);
+    assert_eq!(follower.respond(&lists[0], Response::Ttls(vec![Some(5); 1_000]))[0].ids[0], 16_000);
+}
+
+#[test]
+fn renewals_that_wait_at_a_leader_of_etcd_give_up_their_slots() {
+    let mut follower = Follower::new();
+    let list = follower.renew(0..300).remove(0);
+    let singles = follower.respond(&list, Response::TakesNoLists);
+    assert_eq!(singles.len(), SINGLE_RENEWALS_MAX);
+    assert!(singles.iter().all(|single| !single.is_list && single.ids.len() == 1));
+    for _ in 0..10 {
+        let mut asked = follower.renew([TIMELY]);
+        asked.extend((0..6).flat_map(|_| follower.pass(50)));
+        let timely = asked.iter().find(|question| question.ids == [TIMELY]).expect("it has got a slot");
+        follower.respond(timely, Response::Ttls(vec![Some(5)]));
+    }
+    assert_eq!(follower.output.answers, [(TIMELY, Ok(5)); 10]);
+}
+
+#[test]
+fn a_burst_may_take_longer_than_the_request_timeout_while_the_leader_answers() {
+    let mut follower = Follower::new();
+    let lists = follower.renew(0..4_000);
+    follower.now += 600;
+    let mut asked = Vec::from_iter(lists.iter().flat_map(|list| follower.respond(list, Response::TakesNoLists)));
+    while !asked.is_empty() {
+        follower.now += 600;
+        asked = asked.iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)]))).collect();
+    }
+    assert!(follower.now > 7_000);
+    assert_eq!(follower.output.answers.iter().filter(|(_, ttl)| *ttl == Ok(5)).count(), 4_000);
+}
+
+#[test]
+fn a_response_answers_only_earlier_renewals_and_a_lost_one_delays_no_later_renewal() {
+    let mut follower = Follower::new();
+    let first = follower.renew([1]).remove(0);
+    let _lost = follower.renew([1]);
+    follower.respond(&first, Response::Ttls(vec![Some(5)]));
+    assert_eq!(follower.output.answers, [(1, Ok(5))]);
+    let third = follower.renew([1]).remove(0);
+    follower.respond(&third, Response::Ttls(vec![Some(0)]));
+    assert_eq!(follower.output.answers[1..], [(1, Ok(0)); 2]);
+}
+
+#[test]
+fn a_new_leader_is_asked_at_once_and_with_a_list() {
+    let mut follower = Follower::new();
+    let list = follower.renew([1]).remove(0);
+    let single = follower.respond(&list, Response::TakesNoLists).remove(0);
+    follower.leader = 0;
+    assert_eq!(follower.renew([2]), []);
+    follower.leader = 3;
+    let list = follower.pass(0).remove(0);
+    assert_eq!((list.leader, list.ids, list.is_list), (3, vec![1, 2], true));
+    assert_eq!(follower.output.cancelled, [single.number]);
+    follower.leader = 0;
+    follower.pass(7_000);
+    assert_eq!(follower.output.answers, [1, 2].map(|id| (id, Err(EtcdError::NoLeader))));
+}
