@@ -174,10 +174,11 @@ impl Shared {
         self.compact_revision.store(revision, Ordering::Release);
     }
 
-    /// The compact revision for a reader with this pin: later compactions do not count while the pin is honoured.
+    /// The compact revision for a reader with this pin: later compactions do not count while the pin is honoured. A
+    /// received state has purged revisions before its compact revision is published.
     pub(crate) fn compact_revision_for(&self, pin: Option<&Pin>) -> i64 {
         let honoured = pin.filter(|pin| pin.check().is_ok());
-        self.compact_revision().min(honoured.map_or(i64::MAX, |pin| pin.revision))
+        self.compact_revision().min(honoured.map_or(i64::MAX, |pin| pin.revision)).max(self.purged_revision())
     }
 
     /// Fails if something that a read at this revision needs may have been removed.

@@ -23,6 +23,9 @@ use std::sync::Arc;
 /// Values of this size or more are passed on by reference.
 pub(super) const SHARE_BYTES_MIN: usize = 16 * 1024;
 
+/// The most that a connection takes at once, so that a client that reads a long response is seen to make progress.
+const TAKEN_BYTES_MAX: usize = 64 * 1024;
+
 struct Chunk {
     bytes: Bytes,
     messages: usize,
@@ -121,7 +124,12 @@ impl OutboxState {
         if self.chunks.is_empty() {
             self.close_tail();
         }
-        let chunk = self.chunks.pop_front()?;
+        let chunk = match &mut self.chunks.front_mut()?.bytes {
+            long if long.len() > TAKEN_BYTES_MAX => {
+                Chunk { bytes: long.split_to(TAKEN_BYTES_MAX), messages: 0, events: 0 }
+            }
+            _ => self.chunks.pop_front()?,
+        };
         self.bytes -= chunk.bytes.len();
         self.messages -= chunk.messages;
         self.last_messages = chunk.messages;

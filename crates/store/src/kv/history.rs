@@ -69,7 +69,7 @@ pub(crate) fn history(
 
 pub(crate) fn check_not_compacted(shared: &Shared, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {
     if from < shared.compact_revision_for(pin) {
-        Err(HistoryError::Compacted(shared.compact_revision()))
+        Err(HistoryError::Compacted(shared.compact_revision_for(None)))
     } else {
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! How long a compaction waits for readers that need what it would remove: as long as one of them makes progress.
 //!
-//! A reader that trickles could keep the database from shrinking until writes are refused, so the whole wait has a
-//! limit too. Time is an argument.
+//! A reader that trickles could keep the database from shrinking until writes are refused, so the wait also ends once the
+//! database has used half of the space that was left, and after a limited time. Time is an argument.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ pub const READ_PATIENCE: Duration = Duration::from_secs(30);
 /// How long a compaction waits in total.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// The same while the database takes more than [`SHORT_OF_SPACE_PERCENT`] of its quota.
-const WAIT_SHORT_OF_SPACE_MAX: Duration = Duration::from_secs(5);
-const SHORT_OF_SPACE_PERCENT: u64 = 75;
+/// The same while the database takes more than [`FULL_PERCENT`] of its quota: it cannot grow, since writes are refused.
+const WAIT_WHILE_FULL_MAX: Duration = Duration::from_secs(5);
+const FULL_PERCENT: u64 = 98;
 
 /// The wait of one compaction.
 #[derive(Default)]
@@ -22,6 +22,8 @@ pub(crate) struct Wait {
     total: Duration,
     /// The time since the last progress of any reader that it waits for.
     idle: Duration,
+    /// The bytes in use at which the wait ends.
+    in_use_bytes_max: Option<u64>,
     is_over: bool,
 }
 
@@ -33,8 +35,13 @@ impl Wait {
     pub(crate) fn add(&mut self, time: Duration, in_use_bytes: u64, quota_bytes: Option<u64>) {
         self.total += time;
         self.idle += time;
-        let is_short_of_space = quota_bytes.is_some_and(|quota| in_use_bytes > quota / 100 * SHORT_OF_SPACE_PERCENT);
-        self.is_over = self.total >= if is_short_of_space { WAIT_SHORT_OF_SPACE_MAX } else { WAIT_MAX };
+        let quota = quota_bytes.unwrap_or(u64::MAX);
+        let in_use_max = *self.in_use_bytes_max.get_or_insert(in_use_bytes.midpoint(quota));
+        self.is_over = if in_use_bytes > quota / 100 * FULL_PERCENT {
+            self.total >= WAIT_WHILE_FULL_MAX
+        } else {
+            self.total >= WAIT_MAX || in_use_bytes > in_use_max
+        };
     }
 
     /// Whether the compaction still waits for a pin with this patience.

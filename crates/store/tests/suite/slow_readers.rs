@@ -322,15 +322,47 @@ fn stalled_readers_delay_all_queued_compactions_for_thirty_seconds() {
 
 #[test]
 fn a_reader_that_trickles_delays_a_compaction_for_an_hour_unless_space_is_short() {
-    for (in_use_bytes, seconds) in [(750_000, 3600), (750_001, 5)] {
+    // The bytes in use when the wait begins, and a second later.
+    for (before, later, seconds) in
+        [(800_000, 900_000, 3600), (800_000, 900_001, 2), (980_000, 980_000, 3600), (980_001, 980_001, 5)]
+    {
         let mut member = filled_member(Some(1_000_000));
         let mut pending = read_single_keys(&member, 4000);
         member.overwrite_and_compact();
-        member.writer.set_backend_size(in_use_bytes);
-        let finished = (1..4000).find(|_| {
+        let finished = (1..4000).find(|second| {
+            member.writer.set_backend_size(if *second == 1 { before } else { later });
             pending.advance(1).expect("the compaction waits");
             member.finishes_compaction(1)
         });
         assert_eq!(finished, Some(seconds));
+    }
+}
+
+/// A watcher's read may run between the switch of the backend and the publication of the new compact revision.
+#[test]
+fn history_that_is_read_while_a_state_is_received_is_complete_or_compacted() {
+    let (mut leader, mut member) = (Member::new(config(0)), Member::new(config(0)));
+    for value in ["one", "two"] {
+        leader.apply(&put_all(value.into()));
+        member.apply(&put_all(value.into()));
+    }
+    leader.overwrite_and_compact();
+    assert!(leader.finishes_compaction(0));
+    let mut read = None;
+    let switch = || {
+        member.backend.replace(&leader.backend);
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let reader = member.reader.clone();
+        std::thread::spawn(move || sender.send(reader.history(2, 250)));
+        // A read that waits for the index is answered after the installation.
+        read = Some(receiver.recv_timeout(Duration::from_millis(200)).map_err(|_| receiver));
+        Ok(())
+    };
+    member.writer.restore(&*leader.backend, switch).expect("the leader's records");
+    let read = read.expect("it has switched").unwrap_or_else(|receiver| receiver.recv().expect("an answer"));
+    if let Ok(history) = read {
+        let revisions: Vec<i64> = history.batches.iter().map(|batch| batch.revision).collect();
+        let continues = member.reader.check_history(history.next).is_ok();
+        assert_eq!(revisions, [2, 3], "next is {}; the watcher continues there: {continues}", history.next);
     }
 }

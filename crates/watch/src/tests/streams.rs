@@ -484,3 +484,18 @@ fn canceled_watches_leave_no_state_behind() {
         assert_eq!((statistics.watchers, statistics.slow_watchers, statistics.pending_events), (0, 0, 0));
     });
 }
+
+/// Only what a client takes counts as its progress, for which a compaction waits.
+#[test]
+fn a_long_response_of_small_values_is_taken_in_pieces() {
+    run(|| async {
+        let world = World::new(WatchConfig::default());
+        let mut client = world.client();
+        client.watched(all_keys()).await;
+        let keys: Vec<String> = (0..200).map(|number| format!("k{number}")).collect();
+        let value = "v".repeat(1_000);
+        world.apply(&keys.iter().map(|key| (key.as_str(), Some(value.as_str()))).collect::<Vec<_>>());
+        assert_eq!(client.chunk().await, Some(64 * 1024));
+        assert_eq!(client.events(200).await.len(), 200);
+    });
+}
