@@ -577,17 +577,7 @@ impl Consensus {
 
     /// Whether the log holds a configuration change that is not applied yet.
     pub fn has_pending_change(&self) -> bool {
-        self.has_change_after(0)
-    }
-
-    pub fn has_uncommitted_change(&self) -> bool {
-        self.has_change_after(self.commit_index())
-    }
-
-    fn has_change_after(&self, index: u64) -> bool {
-        let mut appended = self.raw.raft.raft_log.unstable.entries.iter();
-        self.pending_changes.first_after(index).is_some()
-            || appended.any(|entry| entry.index > index && is_change(entry))
+        !self.pending_changes.is_empty() || self.raw.raft.raft_log.unstable.entries.iter().any(is_change)
     }
 
     /// Bytes of the entries that this leader has appended and that a majority has not stored yet.

@@ -24,6 +24,10 @@ use crate::{Renewed, ReplicaConfig, requests};
 /// The longest time by which a leader postpones an expiry, in election timeouts.
 const POSTPONEMENT_MAX: u64 = 3;
 
+/// The longest time without a leader that counts against leases in a transfer, in election timeouts. Renewals that have
+/// waited for the successor get the rest of [`POSTPONEMENT_MAX`] to reach it.
+const TRANSFER_MAX: u64 = POSTPONEMENT_MAX - 1;
+
 const LEADER_HAS_ITS_LOG: &str = "a leader has its unapplied entries in memory";
 
 pub(crate) struct LeaseKeeper<W> {
@@ -95,7 +99,7 @@ impl<W> LeaseKeeper<W> {
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
         if consensus.transferee() != 0 {
-            self.handing_over_until = now + self.config.request_timeout_milliseconds;
+            self.handing_over_until = now + TRANSFER_MAX * self.config.election_timeout_milliseconds;
         }
         if let Some(message) = self.received.take() {
             self.inherited = RemainingTimes::from_message(now, &message);
@@ -224,14 +228,17 @@ impl<W> LeaseKeeper<W> {
         answers: &mut Vec<(W, Renewed)>,
     ) -> Option<(RemainingTimes, u64)> {
         self.fail(EtcdError::NoLeader, answers);
-        if now >= self.handing_over_until {
+        // Since its last contact with a quorum, this member has acknowledged no renewal.
+        let until =
+            self.handing_over_until.min(self.contact.1 + TRANSFER_MAX * self.config.election_timeout_milliseconds);
+        if now >= until {
             return None;
         }
         let unapplied = self.unapplied.update(consensus)?;
         let inherited = self.inherited.map(|inherited| inherited.deadlines).unwrap_or_default();
         let mut deadlines = shared.leases().final_deadlines(self.term, inherited);
         deadlines.retain(|(id, _)| !unapplied.revokes(*id));
-        (!deadlines.is_empty()).then_some((RemainingTimes { term: self.term, deadlines }, self.handing_over_until))
+        (!deadlines.is_empty()).then_some((RemainingTimes { term: self.term, deadlines }, until))
     }
 
     /// Fails all waiting renewals.

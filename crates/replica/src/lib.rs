@@ -57,6 +57,8 @@ pub struct ReplicaConfig {
     pub prioritizes_revocations: bool,
     /// Whether a renewal need not wait until all committed entries are applied.
     pub fast_lease_keep_alive: bool,
+    /// `--strict-reconfig-check`: the voters change only while a majority of the new ones answers.
+    pub protects_quorum: bool,
     /// Proposals are refused while more entries than this wait for the disk or for a majority, or more bytes.
     pub unsynced_entries_max: usize,
     pub unsynced_bytes_max: usize,
@@ -72,6 +74,7 @@ impl ReplicaConfig {
             request_timeout_milliseconds,
             prioritizes_revocations: false,
             fast_lease_keep_alive: true,
+            protects_quorum: false,
             unsynced_entries_max: limits::UNSYNCED_ENTRIES_MAX,
             unsynced_bytes_max: limits::UNSYNCED_BYTES_MAX,
             database_backlog_bytes_max: limits::DATABASE_BACKLOG_BYTES_MAX,

@@ -8,8 +8,8 @@
 
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,7 +55,7 @@ pub struct Prepared {
 
 impl Snapshots {
     /// Starts a copy of the database, and adds its position and members to the message.
-    pub fn export(&self, core: &Core, message: &mut raftpb::Message) -> Result<SnapshotSource, String> {
+    pub fn export(&self, core: &Arc<Core>, message: &mut raftpb::Message) -> Result<SnapshotSource, String> {
         let wanted = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let wanted_index = wanted.and_then(|metadata| metadata.index).unwrap_or(0);
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
@@ -86,7 +86,8 @@ impl Snapshots {
             member = core.reader.members().describe(message.to.unwrap_or(0)),
             "exported a database snapshot for a member that lags behind"
         );
-        Ok(SnapshotSource::new(CopyReader { events, piece: Bytes::new() }, exported.file_bytes))
+        let reader = CopyReader { core: Arc::downgrade(core), term: message.term(), events, piece: Bytes::new() };
+        Ok(SnapshotSource::new(reader, exported.file_bytes))
     }
 
     /// Imports a received database file and passes its message to raft, which installs or refuses it. Blocks while the
@@ -207,6 +208,9 @@ fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
 
 /// Reads the pieces of a copy, on a thread that may wait for them.
 struct CopyReader {
+    core: Weak<Core>,
+    /// The receiver would ignore the database in a later term, in which the new leader sends its own.
+    term: u64,
     events: mpsc::Receiver<CopyEvent>,
     /// The rest of the last piece.
     piece: Bytes,
@@ -214,6 +218,9 @@ struct CopyReader {
 
 impl Read for CopyReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.core.upgrade().is_none_or(|core| core.term() != self.term) {
+            return Err(io::Error::other("the leader has changed"));
+        }
         if self.piece.is_empty() {
             self.piece = match self.events.blocking_recv() {
                 Some(CopyEvent::Piece(piece)) => piece,

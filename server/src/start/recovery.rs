@@ -145,6 +145,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let replica_config = ReplicaConfig {
         prioritizes_revocations: config.feature_gates.priority_request,
         fast_lease_keep_alive: config.feature_gates.fast_lease_keep_alive,
+        protects_quorum: config.cluster.strict_reconfig_check,
         unsynced_entries_max: config.requests.proposal_limits.count,
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
         ..ReplicaConfig::new(config.election_timeout_milliseconds())

@@ -28,6 +28,8 @@ pub struct Options {
     pub checkpoint_interval: Option<u64>,
     /// Renewals need not wait for apply (feature gate FastLeaseKeepAlive).
     pub fast_lease_keep_alive: bool,
+    /// `--strict-reconfig-check`, as far as the leader decides it.
+    pub protects_quorum: bool,
     /// The period of automatic compaction, if it is on.
     pub compaction_period: Option<u64>,
     /// Members archive, and the run ends by destroying them all.
@@ -89,6 +91,7 @@ impl Options {
             log_read_max: one_of(random, &[20, 20, 300, 1_500]),
             transfer_max: one_of(random, &[600, 600, 6_000]),
             scripted_calls: one_of(random, &[0, 0, 0, 3, 6]),
+            protects_quorum: random.chance(300),
             archives: false,
             bug: None,
             keeps_trace: false,

@@ -116,12 +116,14 @@ impl Consensus {
 
     /// The first entry that the log should keep for members that are catching up.
     pub fn first_entry_needed(&self) -> Option<u64> {
+        let first = self.raw.store().first_available();
         let needed = self.lagging_peers().map(|peer| match peer.state {
-            ProgressState::Replicate => peer.matched + 1,
+            // What is in flight may be purged already.
+            ProgressState::Replicate => first.clamp(peer.matched + 1, peer.next_idx.max(peer.matched + 1)),
             ProgressState::Probe => peer.next_idx,
             ProgressState::Snapshot => peer.pending_snapshot + 1,
         });
-        needed.filter(|index| *index >= self.raw.store().first_available()).min()
+        needed.filter(|index| *index >= first).min()
     }
 
     /// A transfer of the database has ended. Each must be reported, once. One that failed may have arrived nevertheless.
@@ -242,7 +244,6 @@ impl Consensus {
     }
 
     pub(super) fn tick_replication(&mut self) {
-        let last = self.last_index();
         let members = self.raw.raft.prs();
         self.transfers.retain(|id, _| members.get(*id).is_some());
         self.flows.retain(|id, flow| {
@@ -250,7 +251,7 @@ impl Consensus {
             flow.was_asked = false;
             flow.was_repeated = false;
             flow.lagging_ticks = match peer.state {
-                ProgressState::Replicate if peer.next_idx > last => 0,
+                ProgressState::Replicate if peer.matched >= self.applied => 0,
                 // A member of etcd answers no heartbeat while it installs a database.
                 ProgressState::Snapshot => flow.lagging_ticks,
                 _ => flow.lagging_ticks.saturating_sub(1),

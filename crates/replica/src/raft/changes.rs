@@ -19,8 +19,8 @@ pub(super) struct Change<W> {
     deadline: u64,
     /// The request's id and its waiter; `None` if another member forwarded it.
     caller: Option<(u64, W)>,
-    /// The first round of heartbeats after this change was found to overlap with another.
-    overlap_round: Option<u64>,
+    /// The round of heartbeats that a majority of its new voters must answer.
+    round: Option<u64>,
 }
 
 enum Turn {
@@ -71,7 +71,7 @@ impl<W> Raft<W> {
             return output.not_executed.extend(caller.map(|(_, waiter)| (waiter, NotExecuted::Overloaded)));
         }
         let deadline = now + self.config.request_timeout_milliseconds;
-        self.changes.push(Change { message, change, deadline, caller, overlap_round: None });
+        self.changes.push(Change { message, change, deadline, caller, round: None });
     }
 
     /// Gives consensus the changes whose turn has come, and discards those that are refused or too late.
@@ -107,7 +107,7 @@ impl<W> Raft<W> {
     }
 
     fn too_late(&self, change: &Change<W>) -> EtcdError {
-        match change.overlap_round {
+        match change.round {
             _ if self.consensus.leader() == 0 => EtcdError::NoLeader,
             Some(_) => EtcdError::Unhealthy,
             None => EtcdError::DeadlineExceeded,
@@ -118,24 +118,29 @@ impl<W> Raft<W> {
         let subject = change.change.node_id();
         let is_promotion = change.caller.is_some()
             && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
+        let leads = self.consensus.role() == Role::Leader;
+        change.round = change.round.filter(|_| leads);
         if !self.can_propose() {
             return Turn::Wait;
         }
-        if self.consensus.role() != Role::Leader {
-            change.overlap_round = None;
+        if !leads {
             return if is_promotion { Turn::Refuse(EtcdError::NotLeader) } else { Turn::Propose };
-        }
-        if change.overlap_round.is_none() && self.consensus.has_uncommitted_change() {
-            change.overlap_round = Some(self.consensus.request_round());
         }
         if self.consensus.has_pending_change() || !self.consensus.has_committed_in_term() {
             return Turn::Wait;
         }
         let before = self.consensus.conf_state();
         let voters = conf_state::after(&before, &change.change).voters;
-        // Its caller has checked it against the members before the other change. Together they must not cost the quorum.
-        if change.overlap_round.is_some_and(|round| !voters.is_empty() && !self.has_answers(&voters, round)) {
-            return Turn::Wait;
+        if is_promotion && let turn @ (Turn::Wait | Turn::Refuse(_)) = self.turn_of_promotion(subject) {
+            return turn;
+        }
+        // Its caller has checked this too, but another change may have come in between. The only voter may add a second
+        // one, and its own removal is refused when it is applied.
+        if self.config.protects_quorum && voters != before.voters && before.voters.len() > 1 {
+            let round = *change.round.get_or_insert_with(|| self.consensus.request_round());
+            if !self.has_answers(&voters, round) {
+                return Turn::Wait;
+            }
         }
         // If the leader of two voters committed its own removal and left before the other had stored that, the other
         // would wait for its vote for ever. So the other takes over first.
@@ -145,7 +150,7 @@ impl<W> Raft<W> {
             }
             return Turn::Wait;
         }
-        if is_promotion { self.turn_of_promotion(subject) } else { Turn::Propose }
+        Turn::Propose
     }
 
     /// Whether a majority of `voters` has answered the round of heartbeats.

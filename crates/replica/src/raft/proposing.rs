@@ -105,13 +105,19 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Their clients cannot be told that this member is overloaded, so forwarded requests wait meanwhile.
+    /// Their clients cannot be told that this leader is overloaded, so forwarded requests wait meanwhile.
     fn takes_forwarded(&self) -> bool {
-        self.can_propose() && !self.is_store_behind() && !self.is_log_behind(0)
+        let is_overloaded = || self.is_store_behind() || self.is_log_behind(0);
+        self.can_propose() && !(self.consensus.role() == Role::Leader && is_overloaded())
     }
 
     /// Gives consensus what was kept, if it takes proposals.
     pub(super) fn propose_kept(&mut self, now: u64, output: &mut RaftOutput<W>) {
+        if !self.admission.forwarded.is_empty() && self.takes_forwarded() {
+            for message in self.admission.forwarded.take() {
+                self.pass_to_consensus(message, output);
+            }
+        }
         if !self.can_propose() || self.stalls.is_database_full {
             return;
         }
@@ -122,11 +128,6 @@ impl<W> Raft<W> {
             proposed.extend(awaited.map(|Proposal { id, deadline, waiter, .. }| Proposed { id, deadline, waiter }));
         } else {
             self.discard(|_| true, NotExecuted::NoLeader, output);
-        }
-        if !self.admission.forwarded.is_empty() && self.takes_forwarded() {
-            for message in self.admission.forwarded.take() {
-                self.pass_to_consensus(message, output);
-            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! A member that lags catches up while writes go on, and one that stalls costs bounded bytes.
 
 use bytes::Bytes;
+use kvorum_api::raftpb::MessageType;
 use kvorum_replica::NotExecuted;
 use kvorum_replica::stalls::Stuck;
 
@@ -141,4 +142,39 @@ fn a_leader_without_a_majority_of_working_disks_takes_256_mib_from_any_member() 
         let put = cluster.put(1);
         assert_eq!(cluster.answer(put), Some(Answer::NotExecuted(NotExecuted::Overloaded)));
     }
+}
+
+#[test]
+fn the_log_is_kept_until_a_member_has_confirmed_its_backlog() {
+    let mut cluster = Cluster::new(3);
+    cluster.act(1, |raft, _| raft.consensus_mut().limit_log_window(10));
+    cluster.holds = isolates::<3>;
+    for _ in 0..50 {
+        cluster.put(1);
+    }
+    cluster.network.clear();
+    // Member 3 answers the question and the probe. Everything after that is on a slow link.
+    cluster.holds = |_, _| false;
+    cluster.has_stalled_reads = true;
+    cluster.pass(200);
+    cluster.holds = |_, message| message.to() == 3 && message.r#type() == MessageType::MsgApp;
+    cluster.has_stalled_reads = false;
+    cluster.put(1);
+    let probe = cluster.network.remove(0).1;
+    cluster.act(3, |raft, output| raft.handle_message(probe, output));
+    for _ in 0..20 {
+        for _ in 0..50 {
+            cluster.put(1);
+        }
+        cluster.pass(100);
+        // A purge, as the backend thread makes it; the last 100 entries are in a segment that stays.
+        cluster.act(1, |raft, _| {
+            let consensus = raft.consensus_mut();
+            let newest = consensus.applied_index().saturating_sub(100);
+            consensus.release_log_before(consensus.first_entry_needed().map_or(newest, |first| first.min(newest)));
+        });
+    }
+    cluster.heal();
+    cluster.pass(500);
+    assert_eq!(cluster.databases.len(), 0);
 }

@@ -9,10 +9,12 @@ use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start, WantedEntries};
 use kvorum_replica::requests::{self, Proposal};
-use kvorum_replica::{ApplyAmount, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed};
+use kvorum_replica::{
+    ApplyAmount, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed, ReplicaConfig,
+};
 use kvorum_store::Caller;
 
-use crate::support::Member;
+use crate::support::{Member, config};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
@@ -53,11 +55,20 @@ pub struct Cluster {
 impl Cluster {
     /// Members 1 to `size`, of which 1 leads.
     pub fn new(size: u64) -> Self {
+        Self::with_config(size, config())
+    }
+
+    /// With `--strict-reconfig-check`.
+    pub fn strict(size: u64) -> Self {
+        Self::with_config(size, ReplicaConfig { protects_quorum: true, ..config() })
+    }
+
+    fn with_config(size: u64, config: ReplicaConfig) -> Self {
         let initial =
             |id| BootstrapMember { id, name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:2380")] };
         let start = || Start::Bootstrap { members: (1..=size).map(initial).collect() };
         let mut cluster = Self {
-            members: (1..=size).map(|id| (id, Member::with_id(id, start()))).collect(),
+            members: (1..=size).map(|id| (id, Member::with_id(id, start(), config))).collect(),
             now: 0,
             holds: |_, _| false,
             network: Vec::new(),
@@ -120,7 +131,7 @@ impl Cluster {
     pub fn add(&mut self, member: u64, is_learner: bool) -> usize {
         let id = self.members.len() as u64 + 1;
         let start = kvorum_node::restart(Default::default(), &Default::default(), || Ok(Vec::new()));
-        self.members.insert(id, Member::with_id(id, start.expect("an empty log")));
+        self.members.insert(id, Member::with_id(id, start.expect("an empty log"), *self.members[&1].raft.config()));
         let kind =
             if is_learner { ConfChangeType::ConfChangeAddLearnerNode } else { ConfChangeType::ConfChangeAddNode };
         let context = format!(r#"{{"id":{id},"peerURLs":["http://m{id}:2380"],"isLearner":{is_learner}}}"#);

@@ -67,7 +67,7 @@ fn a_leader_whose_database_is_far_behind_hands_over_and_loses_no_write() {
     cluster.pass(3_000);
     assert_eq!((cluster.leader(2), puts.map(|put| cluster.answer(put))), (1, [None, None]));
     cluster.pass(1_000);
-    assert_eq!(cluster.leader(2), 3);
+    assert_eq!((cluster.leader(2), cluster.answer(puts[1])), (3, Some(Answer::Applied)));
     cluster.act(1, |raft, _| raft.note_database_backlog(0));
     cluster.pass(300);
     assert_eq!(puts.map(|put| cluster.answer(put)), [Some(Answer::Applied), Some(Answer::Applied)]);

@@ -273,3 +273,19 @@ fn the_remaining_time_of_a_revoked_lease_is_not_handed_over() {
     cluster.pass(9_900);
     assert!(cluster.has_lease(2, 7));
 }
+
+#[test]
+fn a_slow_transfer_ends_no_lease_whose_renewal_waited_for_the_new_leader() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 2);
+    cluster.stalls = |member, _| member != 2;
+    cluster.ask_to_move(1, Some(2));
+    cluster.pass(5_500);
+    assert_eq!([1, 2, 3].map(|id| cluster.leader(id)), [0; 3], "nobody could take a renewal");
+    cluster.heal();
+    while cluster.leader(1) == 0 {
+        cluster.pass(100);
+    }
+    let renewal = cluster.renew(cluster.leader(1), &[7]);
+    assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![Some(2)]))));
+}

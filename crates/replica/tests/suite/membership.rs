@@ -128,7 +128,7 @@ fn a_change_waits_for_the_successor_of_a_removed_leader() {
 /// Each alone leaves a majority of voters that run.
 #[test]
 fn changes_that_overlap_do_not_cost_the_quorum() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = Cluster::strict(2);
     cluster.holds = |_, message| message.to() > 2;
     cluster.stalls = |member, _| member == 2;
     let additions = [cluster.add(1, false), cluster.add(1, false)];
@@ -207,4 +207,18 @@ fn a_transfer_to_a_member_that_is_down_delays_no_write() {
     assert_eq!(cluster.answer(to_stranger), Some(Answer::Moved(Err(EtcdError::BadLeaderTransferee))));
     let to_any = cluster.ask_to_move(1, None);
     assert_eq!((cluster.answer(to_any), cluster.leader(1)), (Some(Answer::Moved(Ok(()))), 2));
+}
+
+#[test]
+fn a_change_that_arrives_after_the_commit_of_another_does_not_cost_the_quorum() {
+    let mut cluster = Cluster::strict(4);
+    cluster.holds = isolates::<4>;
+    cluster.paused = vec![4];
+    // Both were checked against four voters.
+    cluster.stalled_stores = vec![1, 3];
+    cluster.remove(1, 2);
+    cluster.remove(3, 3);
+    cluster.stalled_stores.clear();
+    cluster.pass(500);
+    assert_eq!(cluster.members[&1].raft.consensus().conf_state().voters.len(), 3);
 }

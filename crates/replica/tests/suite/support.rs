@@ -10,6 +10,10 @@ use kvorum_store::{Reader, StoreConfig};
 
 pub const CHECKPOINT_INTERVAL_MILLISECONDS: u64 = 30_000;
 
+pub fn config() -> ReplicaConfig {
+    ReplicaConfig { prioritizes_revocations: true, ..ReplicaConfig::new(1_000) }
+}
+
 /// One member without a host: the test drives it.
 pub struct Member {
     pub raft: Raft<usize>,
@@ -22,10 +26,10 @@ pub struct Member {
 
 impl Member {
     pub fn new(start: Start) -> Self {
-        Self::with_id(1, start)
+        Self::with_id(1, start, config())
     }
 
-    pub fn with_id(member_id: u64, start: Start) -> Self {
+    pub fn with_id(member_id: u64, start: Start, config: ReplicaConfig) -> Self {
         let store = StoreConfig {
             member_id,
             value_budget_bytes: 0,
@@ -35,9 +39,8 @@ impl Member {
             learners_max: 1,
         };
         let (writer, reader, _) = kvorum_store::open(store, Arc::new(MemoryBackend::new())).expect("an empty backend");
-        let config = ConsensusConfig { member_id, election_ticks: 10, pre_vote: true, seed: member_id };
-        let consensus = Consensus::new(&config, start).expect("a valid start");
-        let config = ReplicaConfig { prioritizes_revocations: true, ..ReplicaConfig::new(1_000) };
+        let consensus = ConsensusConfig { member_id, election_ticks: 10, pre_vote: true, seed: member_id };
+        let consensus = Consensus::new(&consensus, start).expect("a valid start");
         Self {
             machine: Machine::new(writer, consensus.conf_state(), config),
             raft: Raft::new(consensus, Arc::new(RequestIds::new(member_id, 1)), config),

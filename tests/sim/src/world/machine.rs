@@ -225,6 +225,7 @@ impl Machine {
         let config = ReplicaConfig {
             unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
             database_backlog_bytes_max: DATABASE_BACKLOG_BYTES_MAX,
+            protects_quorum: options.protects_quorum,
             fast_lease_keep_alive: options.fast_lease_keep_alive,
             ..ReplicaConfig::new(ELECTION_MILLISECONDS)
         };
