@@ -392,7 +392,7 @@ impl World {
         if output.leader_changed {
             self.redirect_calls(machine);
         }
-        if let Some((successor, _)) = output.handed_over {
+        if let Some((successor, _)) = output.handed_over.filter(|_| !self.has(Bug::StalledLeaderStays)) {
             self.trace("hands over", machine, successor);
             self.count("hand-over");
             self.check_handover(machine, successor)?;
