@@ -198,6 +198,11 @@ impl Consensus {
         let flow = self.flows.entry(id).or_default();
         if !response.reject {
             flow.limit(progress, response.index);
+            // It has caught up, so earlier failures say nothing about the next transfer.
+            if response.index >= self.applied {
+                flow.lagging_ticks = 0;
+                self.transfers.retain(|member, transfers| *member != id || transfers.is_running);
+            }
         }
         let is_probe_lost = response.reject
             && progress.state == ProgressState::Probe
@@ -250,12 +255,10 @@ impl Consensus {
             let Some(peer) = members.get(*id) else { return false };
             flow.was_asked = false;
             flow.was_repeated = false;
-            flow.lagging_ticks = match peer.state {
-                ProgressState::Replicate if peer.matched >= self.applied => 0,
-                // A member of etcd answers no heartbeat while it installs a database.
-                ProgressState::Snapshot => flow.lagging_ticks,
-                _ => flow.lagging_ticks.saturating_sub(1),
-            };
+            // A member of etcd answers no heartbeat while it installs a database.
+            if peer.state != ProgressState::Snapshot {
+                flow.lagging_ticks = flow.lagging_ticks.saturating_sub(1);
+            }
             true
         });
         for (id, transfers) in self.transfers.iter_mut().filter(|(_, transfers)| transfers.pause_ticks_left > 0) {

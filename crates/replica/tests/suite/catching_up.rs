@@ -41,8 +41,9 @@ fn a_slow_read_of_the_log_under_writes_causes_no_copy_of_the_database() {
     let wanted = cluster.members[&1].raft.consensus().wanted_entries().expect("member 3 waits");
     assert_eq!(first_entry_needed(&cluster), Some(wanted.low));
     cluster.heal();
+    assert_eq!(first_entry_needed(&cluster), None, "it may go down before the next tick");
     cluster.pass(100);
-    assert_eq!((revisions(&cluster), cluster.databases.len(), first_entry_needed(&cluster)), ([211, 211], 0, None));
+    assert_eq!((revisions(&cluster), cluster.databases.len()), ([211, 211], 0));
 }
 
 #[test]

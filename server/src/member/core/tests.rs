@@ -143,16 +143,17 @@ fn a_leader_applies_what_it_has_committed_before_it_refuses_a_promotion_or_a_tra
     assert_eq!(moved, Err(EtcdError::TimeoutLeaderTransfer));
 }
 
-/// Begins `request` while `change` is committed but not applied, and returns its result. Its timeouts take no time.
+/// Begins `request` while `change` is committed but not applied, and returns its result.
 fn before_it_is_applied<T>(core: &Core, change: ConfChange, request: impl Future<Output = T>) -> T {
     let applying = core.locks.applying.lock();
-    let id = core.ids.next_id();
-    core.with_raft(|raft, now, output| raft.propose_conf_change(now, id, change, Waiter::Nobody, output));
+    // Past the check whether the learner is ready.
+    let change = prost::Message::encode_to_vec(&change).into();
+    core.with_raft(|raft, _, _| assert!(raft.consensus_mut().propose_conf_change(change)));
     let index = core.raft().consensus().last_index();
     while core.raft().consensus().commit_index() < index {
         std::thread::yield_now();
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let apply = async {
         drop(applying);
         core.clock.apply_wanted.set();
