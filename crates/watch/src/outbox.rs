@@ -30,6 +30,7 @@ struct Chunk {
     bytes: Bytes,
     messages: usize,
     events: u64,
+    ends_message: bool,
 }
 
 /// State shared by a thread's outboxes.
@@ -51,6 +52,7 @@ struct OutboxState {
     messages: usize,
     /// See [`OutboxReceiver::last_messages`].
     last_messages: usize,
+    is_inside_message: bool,
     receiver_waker: Option<Waker>,
     receiver_gone: bool,
     producer_gone: bool,
@@ -83,6 +85,7 @@ pub(super) fn outbox(shared: Rc<OutboxShared>, client: Option<SocketAddr>) -> (O
         bytes: 0,
         messages: 0,
         last_messages: 0,
+        is_inside_message: false,
         receiver_waker: None,
         receiver_gone: false,
         producer_gone: false,
@@ -110,10 +113,14 @@ impl OutboxState {
             && (self.bytes < limits.outbox_bytes_floor || self.shared.thread_bytes.get() < limits.thread_bytes)
     }
 
-    fn close_tail(&mut self) {
+    fn close_tail(&mut self, ends_message: bool) {
         if !self.tail.is_empty() {
-            let chunk =
-                Chunk { bytes: self.tail.split().freeze(), messages: self.tail_messages, events: self.tail_events };
+            let chunk = Chunk {
+                bytes: self.tail.split().freeze(),
+                messages: self.tail_messages,
+                events: self.tail_events,
+                ends_message,
+            };
             self.chunks.push_back(chunk);
             self.tail_messages = 0;
             self.tail_events = 0;
@@ -122,17 +129,18 @@ impl OutboxState {
 
     fn take_chunk(&mut self) -> Option<Bytes> {
         if self.chunks.is_empty() {
-            self.close_tail();
+            self.close_tail(true);
         }
         let chunk = match &mut self.chunks.front_mut()?.bytes {
             long if long.len() > TAKEN_BYTES_MAX => {
-                Chunk { bytes: long.split_to(TAKEN_BYTES_MAX), messages: 0, events: 0 }
+                Chunk { bytes: long.split_to(TAKEN_BYTES_MAX), messages: 0, events: 0, ends_message: false }
             }
             _ => self.chunks.pop_front()?,
         };
         self.bytes -= chunk.bytes.len();
         self.messages -= chunk.messages;
         self.last_messages = chunk.messages;
+        self.is_inside_message = !chunk.ends_message;
         let shared = Rc::clone(&self.shared);
         shared.thread_bytes.set(shared.thread_bytes.get() - chunk.bytes.len());
         shared.counters.add_pending_events(-(chunk.events as i64));
@@ -153,7 +161,7 @@ impl OutboxState {
 
     /// Drops everything queued, and updates the counters.
     fn discard(&mut self) {
-        self.close_tail();
+        self.close_tail(true);
         self.waiting_stream = None;
         while self.take_chunk().is_some() {}
         self.tail = BytesMut::new();
@@ -263,12 +271,13 @@ impl OutboxHandle {
             // The frame ended with a shared value, so it is counted with the last chunk.
             let last = state.chunks.back_mut().expect("the frame's last chunk was just added");
             last.messages += 1;
+            last.ends_message = true;
             last.events += events as u64;
         } else {
             state.tail_messages += 1;
             state.tail_events += events as u64;
             if state.tail.len() >= shared.limits.chunk_bytes {
-                state.close_tail();
+                state.close_tail(true);
             }
         }
         if let Some(waker) = state.receiver_waker.take() {
@@ -307,9 +316,9 @@ impl Sink for FrameWriter<'_> {
     }
 
     fn put_piece(&mut self, bytes: Bytes) {
-        self.state.close_tail();
+        self.state.close_tail(false);
         self.written += bytes.len();
-        self.state.chunks.push_back(Chunk { bytes, messages: 0, events: 0 });
+        self.state.chunks.push_back(Chunk { bytes, messages: 0, events: 0, ends_message: false });
     }
 }
 
@@ -317,6 +326,11 @@ impl OutboxReceiver {
     /// How many messages end in the bytes that were taken last.
     pub fn last_messages(&self) -> usize {
         self.state.borrow().last_messages
+    }
+
+    /// Whether the bytes that were taken last may end inside a message. The rest of it is queued.
+    pub fn is_inside_message(&self) -> bool {
+        self.state.borrow().is_inside_message
     }
 
     /// The next piece of the stream's body: one or more complete frames, or a part of a large one. `None` once the

@@ -496,6 +496,8 @@ fn a_long_response_of_small_values_is_taken_in_pieces() {
         let value = "v".repeat(1_000);
         world.apply(&keys.iter().map(|key| (key.as_str(), Some(value.as_str()))).collect::<Vec<_>>());
         assert_eq!(client.chunk().await, Some(64 * 1024));
+        assert!(client.receiver.as_ref().unwrap().is_inside_message());
         assert_eq!(client.events(200).await.len(), 200);
+        assert!(!client.receiver.as_ref().unwrap().is_inside_message());
     });
 }

@@ -154,10 +154,11 @@ impl Watch {
         // Responses must not restart its timer.
         let mut interrupted = pin!(interruption(&self.context.core, &call));
         loop {
+            let may_end = !receiver.is_inside_message();
             let frames = tokio::select! {
                 frames = poll_fn(|context| receiver.poll_next(context)) => frames,
                 () = poll_fn(|context| stream.poll_reset(context)) => return,
-                status = &mut interrupted => return stream.finish(Err(status)),
+                status = &mut interrupted, if may_end => return stream.finish(Err(status)),
             };
             let Some(frames) = frames else { break };
             self.context.core.metrics.client_sent_bytes_total.add(frames.len() as u64);
