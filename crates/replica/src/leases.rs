@@ -16,6 +16,7 @@ use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
 use kvorum_store::{Caller, GrantRules};
 
+use self::remaining_times::Inherited;
 pub(crate) use self::remaining_times::RemainingTimes;
 use self::unapplied::{Change, Unapplied};
 use crate::shared::Shared;
@@ -49,7 +50,7 @@ pub(crate) struct LeaseKeeper<W> {
     /// From the previous leader, in this step.
     received: Option<raftpb::Message>,
     /// From the previous leader, until the timers run.
-    inherited: Option<RemainingTimes>,
+    inherited: Option<Inherited>,
     /// A leader that follows by this time counts as the result of a transfer.
     handing_over_until: u64,
 }
@@ -63,6 +64,8 @@ struct Unconfirmed<W> {
     round: u64,
     /// The index that must be applied first.
     index: u64,
+    /// The ids of the call, if it waits for that.
+    renewed_again: Vec<i64>,
 }
 
 impl<W> LeaseKeeper<W> {
@@ -102,10 +105,16 @@ impl<W> LeaseKeeper<W> {
             self.handing_over_until = now + TRANSFER_MAX * self.config.election_timeout_milliseconds;
         }
         if let Some(message) = self.received.take() {
-            self.inherited = RemainingTimes::from_message(now, &message);
+            self.inherited = Inherited::from_message(now, &message);
+        }
+        if let Some(inherited) = &mut self.inherited {
+            self.arrived.iter().flat_map(|(_, ids)| ids).for_each(|id| inherited.note_renewal(*id));
+            if !consensus.has_committed_in_term() {
+                inherited.note_unanswered(now, self.config.election_timeout_milliseconds);
+            }
         }
         if let Some(inherited) = self.inherited.take_if(|_| shared.leases().run_in(self.term)) {
-            shared.leases().shorten(&inherited.deadlines);
+            shared.leases().shorten(&inherited.into_deadlines());
             self.postponed_until = now + self.config.election_timeout_milliseconds;
         }
         let has_arrivals = !self.arrived.is_empty();
@@ -117,7 +126,15 @@ impl<W> LeaseKeeper<W> {
             call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()
         };
         let due = self.unconfirmed.iter().take_while(|call| is_due(call)).count();
-        answers.extend(self.unconfirmed.drain(..due).map(|call| (call.waiter, Ok(call.ttls))));
+        let expired_until = self.expired_until(now, consensus);
+        for mut call in self.unconfirmed.drain(..due) {
+            // The wait for the store may have outlasted a lease.
+            for (id, ttl) in call.renewed_again.iter().zip(&mut call.ttls).filter(|(_, ttl)| **ttl > Some(0)) {
+                let renewal = shared.leases().renew(self.term, now, expired_until, *id);
+                *ttl = ttl.filter(|_| matches!(renewal, Renewal::Renewed { .. }));
+            }
+            answers.push((call.waiter, Ok(call.ttls)));
+        }
         let is_uncovered = self.unconfirmed.back().is_some_and(|call| call.round > consensus.current_round());
         let needs_round = is_uncovered && self.requested_round <= confirmed;
         if needs_round {
@@ -139,10 +156,11 @@ impl<W> LeaseKeeper<W> {
             let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expired_until, id));
             self.unconfirmed.push_back(Unconfirmed {
                 waiter,
-                ttls: leases.into_iter().map(renew).collect(),
+                ttls: leases.iter().copied().map(renew).collect(),
                 deadline: now + self.config.request_timeout_milliseconds,
                 round: consensus.current_round() + 1,
                 index: if self.config.fast_lease_keep_alive { 0 } else { commit_index },
+                renewed_again: if self.config.fast_lease_keep_alive { Vec::new() } else { leases },
             });
         }
         if !log.to_clear.is_empty() {
@@ -235,7 +253,7 @@ impl<W> LeaseKeeper<W> {
             return None;
         }
         let unapplied = self.unapplied.update(consensus)?;
-        let inherited = self.inherited.map(|inherited| inherited.deadlines).unwrap_or_default();
+        let inherited = self.inherited.map(Inherited::into_deadlines).unwrap_or_default();
         let mut deadlines = shared.leases().final_deadlines(self.term, inherited);
         deadlines.retain(|(id, _)| !unapplied.revokes(*id));
         (!deadlines.is_empty()).then_some((RemainingTimes { term: self.term, deadlines }, until))

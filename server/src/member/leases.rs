@@ -46,30 +46,38 @@ impl Renewer {
         Self { core, dialer, forwarded, unclaimed: Mutex::new(Some(receiver)) }
     }
 
-    /// Begins renewals, which are numbered from `first` on. Waits for no single one. Must be called on a connection thread.
-    pub async fn renew(&self, first: u64, ids: &[i64], answers: &RenewalAnswers) -> Result<(), EtcdError> {
-        let mut ttls = match is_leader(&self.core) {
-            true => renew_as_leader(&self.core, ids).await.or_else(|error| match error {
-                EtcdError::NoLeader => Ok(Vec::new()),
-                error => Err(error),
-            })?,
-            false => Vec::new(),
+    /// Begins renewals, which are numbered from `first` on. Their stream reads on meanwhile: a renewal counts when it reaches the
+    /// leader. Must be called on a connection thread.
+    pub fn renew(self: &Arc<Self>, first: u64, ids: Vec<i64>, answers: &RenewalAnswers) {
+        if !ids.is_empty() {
+            tokio::task::spawn_local(Arc::clone(self).renew_or_forward(first, ids, answers.clone()));
+        }
+    }
+
+    async fn renew_or_forward(self: Arc<Self>, first: u64, ids: Vec<i64>, answers: RenewalAnswers) {
+        let renewed = if is_leader(&self.core) { renew_as_leader(&self.core, &ids).await } else { Ok(Vec::new()) };
+        let mut ttls = match renewed {
+            Ok(ttls) => ttls,
+            Err(EtcdError::NoLeader) => Vec::new(),
+            Err(error) => return answer(&answers, first, Err(error)),
         };
         ttls.resize(ids.len(), None);
         let mut undecided = Vec::new();
         for ((number, id), ttl) in (first..).zip(ids).zip(ttls) {
             match ttl {
-                Some(ttl) => answer(answers, number, Ok(ttl)),
-                None => undecided.push((number, *id)),
+                Some(ttl) => answer(&answers, number, Ok(ttl)),
+                None => undecided.push((number, id)),
             }
         }
         if undecided.is_empty() {
-            return Ok(());
+            return;
         }
         if let Some(receiver) = self.unclaimed.lock().take() {
             tokio::task::spawn_local(forward(Arc::clone(&self.core), self.dialer.clone(), receiver));
         }
-        self.forwarded.send((undecided, answers.clone())).map_err(|_| EtcdError::Stopped)
+        if self.forwarded.send((undecided, answers.clone())).is_err() {
+            answer(&answers, first, Err(EtcdError::Stopped));
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 //! It does so only after its term has ended, when it can acknowledge no more renewals. The message is a `MsgTimeoutNow` of
 //! that term, which raft ignores as outdated. So members of etcd ignore it too, and restart their timers.
 
+use std::collections::BTreeMap;
+
 use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_node::Consensus;
 use prost::Message as _;
@@ -38,11 +40,36 @@ impl RemainingTimes {
             ..Message::default()
         }
     }
+}
 
+/// The deadlines of the previous leader, until the timers of this one run.
+pub(super) struct Inherited {
+    deadlines: BTreeMap<i64, u64>,
+    arrived: u64,
+    /// Time that does not count against the leases.
+    delay: u64,
+}
+
+impl Inherited {
     /// The time that the message took is added to every lease.
     pub(super) fn from_message(now: u64, message: &Message) -> Option<Self> {
         let context = Context::decode(message.context.clone()?).ok()?;
         let deadlines = context.remaining_milliseconds.into_iter().map(|left| now.saturating_add_signed(left));
-        Some(Self { term: message.term(), deadlines: context.ids.into_iter().zip(deadlines).collect() })
+        Some(Self { deadlines: context.ids.into_iter().zip(deadlines).collect(), arrived: now, delay: 0 })
+    }
+
+    /// The leader has committed nothing yet, so it answers no renewal, and later ones may wait behind those. Only the first
+    /// half of an election timeout of that counts.
+    pub(super) fn note_unanswered(&mut self, now: u64, election_timeout_milliseconds: u64) {
+        self.delay = now.saturating_sub(self.arrived + election_timeout_milliseconds / 2);
+    }
+
+    /// The lease may have no timer yet that could note it.
+    pub(super) fn note_renewal(&mut self, id: i64) {
+        self.deadlines.remove(&id);
+    }
+
+    pub(super) fn into_deadlines(self) -> Vec<(i64, u64)> {
+        self.deadlines.into_iter().map(|(id, deadline)| (id, deadline.saturating_add(self.delay))).collect()
     }
 }

@@ -63,7 +63,7 @@ impl Cluster {
         Self::with_config(size, ReplicaConfig { protects_quorum: true, ..config() })
     }
 
-    fn with_config(size: u64, config: ReplicaConfig) -> Self {
+    pub fn with_config(size: u64, config: ReplicaConfig) -> Self {
         let initial =
             |id| BootstrapMember { id, name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:2380")] };
         let start = || Start::Bootstrap { members: (1..=size).map(initial).collect() };

@@ -10,6 +10,8 @@ use kvorum_replica::{ApplyAmount, MachineOutput};
 
 use crate::cluster::{Answer, Cluster, isolates};
 use crate::support::CHECKPOINT_INTERVAL_MILLISECONDS;
+use crate::support::config;
+use kvorum_replica::ReplicaConfig;
 
 /// In place of a TTL: the leader must be asked again.
 const UNDECIDED: i64 = -1;
@@ -288,4 +290,67 @@ fn a_slow_transfer_ends_no_lease_whose_renewal_waited_for_the_new_leader() {
     }
     let renewal = cluster.renew(cluster.leader(1), &[7]);
     assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![Some(2)]))));
+}
+
+#[test]
+fn a_successor_that_has_not_applied_the_grant_ends_no_lease_that_is_renewed() {
+    let mut cluster = Cluster::new(3);
+    cluster.stalled_stores = vec![2];
+    cluster.grant(1, 7, 2);
+    cluster.move_leader(1, 2);
+    for _ in 0..55 {
+        let renewal = cluster.renew(2, &[7]);
+        assert_ne!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![Some(0)]))));
+        cluster.pass(100);
+    }
+    cluster.heal();
+    cluster.renew(2, &[7]);
+    cluster.pass(200);
+    assert!(cluster.has_lease(3, 7), "it was renewed at the leader every 100 ms");
+}
+
+/// A stream at a member of etcd reads its next renewal only when the leader has answered the one before.
+#[test]
+fn a_successor_that_commits_late_ends_no_lease_whose_renewal_waited_in_its_stream() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 2);
+    cluster.grant(1, 8, 2);
+    cluster.stalls = |_, persist| !persist.entries.is_empty();
+    cluster.move_leader(1, 2);
+    let first = cluster.renew(2, &[7]);
+    cluster.pass(5_500);
+    assert_eq!((cluster.leader(3), cluster.answer(first)), (2, None));
+    cluster.heal();
+    assert_eq!(cluster.answer(first), Some(Answer::Renewed(Ok(vec![Some(2)]))));
+    let second = cluster.renew(2, &[8]);
+    cluster.pass(100);
+    assert_eq!((cluster.answer(second), cluster.has_lease(3, 8)), (Some(Answer::Renewed(Ok(vec![Some(2)]))), true));
+}
+
+#[test]
+fn a_successor_that_never_starts_its_timers_hands_over_no_deadline_that_it_could_not_renew() {
+    let mut cluster = Cluster::new(3);
+    cluster.stalled_stores = vec![2];
+    cluster.grant(1, 7, 2);
+    cluster.move_leader(1, 2);
+    for _ in 0..55 {
+        cluster.renew(2, &[7]);
+        cluster.pass(100);
+    }
+    cluster.move_leader(2, 3);
+    let renewal = cluster.renew(3, &[7]);
+    assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![Some(2)]))));
+}
+
+#[test]
+fn a_renewal_that_waited_for_the_store_is_not_acknowledged_after_its_lease_has_expired() {
+    let mut cluster = Cluster::with_config(3, ReplicaConfig { fast_lease_keep_alive: false, ..config() });
+    cluster.grant(1, 7, 2);
+    cluster.stalled_stores = vec![1];
+    cluster.put(2);
+    let renewal = cluster.renew(1, &[7]);
+    cluster.pass(4_000);
+    assert!(!cluster.has_lease(2, 7));
+    cluster.heal();
+    assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![None]))));
 }

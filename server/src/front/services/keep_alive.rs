@@ -53,11 +53,7 @@ impl KeepAlive {
                     let first = stream.open.next_number;
                     let mut ids = Vec::new();
                     end = stream.read(message, &mut messages, &mut ids).await;
-                    failure = tokio::select! {
-                        biased;
-                        begun = self.renewer.renew(first, &ids, &answers) => begun.err().map(Status::from),
-                        status = &mut interrupted => Some(status),
-                    };
+                    self.renewer.renew(first, ids, &answers);
                 }
             }
             for (number, renewed) in first_answer.into_iter().chain(std::iter::from_fn(|| answered.try_recv().ok())) {
