@@ -635,6 +635,10 @@ impl Consensus {
     /// Rounds of heartbeats, appends and orders count only for the term in which they were sent.
     fn follow_term_and_role(&mut self) {
         let reset = (self.raw.raft.term, self.raw.raft.state);
+        if reset.0 != self.last_reset.0 {
+            // Such a request tells its leader that the sender has not voted in a later term.
+            self.raw.raft.msgs.retain(|message| message.msg_type != MessageType::MsgReadIndex);
+        }
         if reset != self.last_reset {
             self.last_reset = reset;
             self.rounds = Rounds::default();

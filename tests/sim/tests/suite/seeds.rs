@@ -89,3 +89,10 @@ fn a_member_that_needs_another_database_has_not_caught_up() {
     let report = run(&Options::from_seed(1_798_229_581_226_138));
     assert!(report.violation.is_none(), "{:?}", report.violation);
 }
+
+/// A follower asks for a read index, and follows the order to take over in the same tick.
+#[test]
+fn a_request_for_a_read_index_does_not_leave_with_a_later_term() {
+    let report = run(&Options::from_seed(1_798_304_121_912_842));
+    assert!(report.violation.is_none(), "{:?}", report.violation);
+}
