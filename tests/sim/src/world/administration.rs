@@ -3,6 +3,7 @@
 
 use kvorum_api::EtcdError;
 
+use super::machine::Machine;
 use super::waiters::Purpose;
 use super::{Event, World};
 use crate::history::Violation;
@@ -21,13 +22,17 @@ impl World {
         if !self.script.is_waiting {
             return Ok(());
         }
+        let voters: Vec<usize> = self.roster.voters.iter().filter_map(|id| self.machine_of(*id)).collect();
+        // A new voter may be needed for the majority, and its data take as long as they take.
+        if !voters.iter().all(|machine| self.has_joined(*machine)) {
+            self.after(100, Event::ScriptedCall);
+            return Ok(());
+        }
         self.script.calls_left -= 1;
         self.count("scripted call");
-        let mut voters = self.roster.voters.iter().filter_map(|id| self.machine_of(*id)).collect::<Vec<_>>();
-        voters.retain(|machine| self.machines[*machine].running.is_some());
         // The newest voter is the one that a change may not have reached.
         let chosen = if self.random.chance(500) { voters.last() } else { self.random.pick(&voters) };
-        let machine = *chosen.expect("a steady cluster has a voter that runs");
+        let machine = *chosen.expect("a voter remains");
         // As in the server, the member first catches up with the calls before.
         self.linearize(machine, Purpose::Script)
     }
@@ -36,7 +41,7 @@ impl World {
         let is_complete = self.members().into_iter().all(|member| self.machines[member].running.is_some());
         let is_made = match self.leader() {
             Some(leader) if self.random.chance(400) => self.move_leader(leader, machine, Purpose::Script)?,
-            // A voter that has not started must not be needed for the majority.
+            // A learner that has not started must not be promoted.
             _ => is_complete && self.change_members(machine, Purpose::Script)?,
         };
         if !is_made {
@@ -58,6 +63,11 @@ impl World {
                 Err(Violation::new("administrative calls work", text))
             }
         }
+    }
+
+    fn has_joined(&self, machine: usize) -> bool {
+        let Machine { id, running, .. } = &self.machines[machine];
+        running.as_ref().is_some_and(|running| running.reader.members().members.contains_key(id))
     }
 
     fn has_new_learner(&self) -> bool {

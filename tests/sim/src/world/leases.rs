@@ -116,7 +116,8 @@ impl World {
         // A member confirms a leader only once it has stored the term.
         let is_connected = |machine: &super::Machine| {
             let follows = |running: &super::machine::Running| {
-                running.started < settled && running.raft.consensus().durable_term() == term
+                let consensus = running.raft.consensus();
+                running.started < settled && consensus.durable_term() == term && consensus.term() == term
             };
             machine.faults.paused_until.max(machine.faults.isolated_until) < settled
                 && machine.running.as_ref().is_some_and(follows)

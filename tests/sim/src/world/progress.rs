@@ -135,7 +135,9 @@ impl World {
     }
 
     fn update_steady(&mut self) -> Result<Option<Steady>, Violation> {
-        if self.now <= self.progress.disturbed_until || self.script.is_waiting {
+        if self.now <= self.progress.disturbed_until
+            || (self.script.is_waiting && self.now <= self.progress.disturbed_until + RECOVERY_MILLISECONDS_MAX)
+        {
             return Ok(None);
         }
         let leadership = self.common_leadership();
