@@ -5,6 +5,7 @@
 //! the answer waits, until a quorum has confirmed the leader. If the fate of a lease is open, the answer says so.
 //! No proposal from here is ever forwarded: another leader may know of later renewals.
 
+mod hold;
 mod remaining_times;
 mod unapplied;
 
@@ -16,6 +17,7 @@ use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
 use kvorum_store::{Caller, GrantRules};
 
+use self::hold::Hold;
 use self::remaining_times::Inherited;
 pub(crate) use self::remaining_times::RemainingTimes;
 use self::unapplied::{Change, Unapplied};
@@ -47,6 +49,7 @@ pub(crate) struct LeaseKeeper<W> {
     contact: (u64, u64),
     /// Renewals may not have reached this member for a while. They get until this time to arrive.
     postponed_until: u64,
+    hold: Hold,
     /// From the previous leader, in this step.
     received: Option<raftpb::Message>,
     /// From the previous leader, until the timers run.
@@ -82,6 +85,7 @@ impl<W> LeaseKeeper<W> {
             requested_round: 0,
             contact: (0, now),
             postponed_until: 0,
+            hold: Hold::default(),
             received: None,
             inherited: None,
             handing_over_until: 0,
@@ -117,11 +121,15 @@ impl<W> LeaseKeeper<W> {
             shared.leases().shorten(&inherited.into_deadlines());
             self.postponed_until = now + self.config.election_timeout_milliseconds;
         }
-        let has_arrivals = !self.arrived.is_empty();
-        if has_arrivals {
+        let arrivals = self.arrived.len();
+        if arrivals > 0 {
             self.decide_arrived(now, consensus, ids, shared);
         }
         let confirmed = consensus.confirmed_round();
+        let waits = |call: &Unconfirmed<W>| call.index > consensus.applied_index() || call.ttls.contains(&None);
+        if self.unconfirmed.iter().rev().take(arrivals.max(1)).any(waits) {
+            self.hold.note_waiting(now, consensus, self.config.election_timeout_milliseconds);
+        }
         let is_due = |call: &Unconfirmed<W>| {
             call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()
         };
@@ -140,7 +148,7 @@ impl<W> LeaseKeeper<W> {
         if needs_round {
             self.requested_round = consensus.request_round();
         }
-        has_arrivals || needs_round
+        arrivals > 0 || needs_round
     }
 
     fn decide_arrived(&mut self, now: u64, consensus: &mut Consensus, ids: &RequestIds, shared: &Shared<W>) {
@@ -163,7 +171,8 @@ impl<W> LeaseKeeper<W> {
                 renewed_again: if self.config.fast_lease_keep_alive { Vec::new() } else { leases },
             });
         }
-        if !log.to_clear.is_empty() {
+        // The log of a leader that leaves one voter behind must not grow, or it could not vote for that one.
+        if !log.to_clear.is_empty() && !consensus.is_leaving_one_voter() {
             propose(consensus, ids, requests::clear_checkpoints(log.to_clear));
         }
     }
@@ -216,11 +225,8 @@ impl<W> LeaseKeeper<W> {
     /// The time up to which deadlines count as passed.
     fn expired_until(&self, now: u64, consensus: &Consensus) -> u64 {
         let is_postponed = now < self.postponed_until || self.has_lost_contact(now, consensus);
-        if is_postponed {
-            now.saturating_sub(POSTPONEMENT_MAX * self.config.election_timeout_milliseconds)
-        } else {
-            now
-        }
+        let postponement = if is_postponed { POSTPONEMENT_MAX * self.config.election_timeout_milliseconds } else { 0 };
+        now.saturating_sub(postponement).min(self.hold.since(now).unwrap_or(now))
     }
 
     /// Whether the next confirmation is half an election timeout overdue.
@@ -256,6 +262,8 @@ impl<W> LeaseKeeper<W> {
         let inherited = self.inherited.map(Inherited::into_deadlines).unwrap_or_default();
         let mut deadlines = shared.leases().final_deadlines(self.term, inherited);
         deadlines.retain(|(id, _)| !unapplied.revokes(*id));
+        let held = self.hold.since(now).map_or(0, |since| now - since);
+        deadlines.iter_mut().for_each(|(_, deadline)| *deadline += held);
         (!deadlines.is_empty()).then_some((RemainingTimes { term: self.term, deadlines }, until))
     }
 

@@ -343,14 +343,83 @@ fn a_successor_that_never_starts_its_timers_hands_over_no_deadline_that_it_could
 }
 
 #[test]
-fn a_renewal_that_waited_for_the_store_is_not_acknowledged_after_its_lease_has_expired() {
+fn a_renewal_that_waited_for_the_store_counts_from_its_answer() {
     let mut cluster = Cluster::with_config(3, ReplicaConfig { fast_lease_keep_alive: false, ..config() });
     cluster.grant(1, 7, 2);
     cluster.stalled_stores = vec![1];
     cluster.put(2);
     let renewal = cluster.renew(1, &[7]);
     cluster.pass(4_000);
-    assert!(!cluster.has_lease(2, 7));
     cluster.heal();
-    assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![None]))));
+    assert_eq!(cluster.answer(renewal), renewed(&[2]));
+    cluster.pass(1_900);
+    assert!(cluster.has_lease(2, 7));
+}
+
+/// A stream at a member of etcd reads its next renewal only when the leader has decided the one before.
+#[test]
+fn a_successor_that_applies_late_ends_no_lease_whose_renewal_waited_behind_a_new_lease() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 2);
+    cluster.stalled_stores = vec![2];
+    cluster.move_leader(1, 2);
+    cluster.grant(3, 8, 60);
+    for _ in 0..55 {
+        assert_eq!(cluster.renew_now(2, &[8]), renewed(&[UNDECIDED]));
+        cluster.pass(100);
+    }
+    cluster.heal();
+    assert_eq!(cluster.renew_now(2, &[8]), renewed(&[60]));
+    assert_eq!(cluster.renew_now(2, &[7]), renewed(&[2]));
+}
+
+#[test]
+fn a_renewal_does_not_lengthen_the_log_of_a_leader_of_two_that_inherits_its_own_removal() {
+    for renews in [false, true] {
+        let mut cluster = Cluster::new(2);
+        cluster.grant(1, 7, 600);
+        cluster.pass(CHECKPOINT_INTERVAL_MILLISECONDS + 100);
+        assert_eq!(cluster.members[&1].raft.consensus().last_index(), 5, "the checkpoint");
+        cluster.stalls = |member, _| member == 1;
+        cluster.remove(1, 2);
+        cluster.act(1, |raft, _| raft.consensus_mut().transfer_leader(2));
+        // Member 2 wins and commits its removal, entry 6. Member 1 does not hear of that.
+        cluster.holds = |from, message| from == 2 && message.commit() >= 6;
+        cluster.stalls = |_, _| false;
+        cluster.settle();
+        assert_eq!((cluster.leader(2), cluster.members[&2].raft.consensus().commit_index()), (2, 7));
+        if renews {
+            cluster.renew(2, &[7]);
+        }
+        cluster.holds = |from, message| from == 2 && message.term() == 3 && message.commit() >= 6;
+        cluster.pass(6_000);
+        cluster.network.clear();
+        cluster.heal();
+        cluster.pass(60_000);
+        let put = cluster.put(1);
+        let states =
+            [1, 2].map(|id| cluster.members[&id].raft.consensus()).map(|c| (c.role(), c.term(), c.last_index()));
+        assert_eq!(cluster.answer(put), Some(Answer::Applied), "renews: {renews}, {states:?}");
+    }
+}
+
+/// A member of etcd reads no further renewal of a stream until the one before is decided.
+#[test]
+fn a_stalled_leader_that_cannot_decide_a_renewal_ends_no_lease_that_may_wait_behind_it() {
+    for successor in [1, 3] {
+        let mut cluster = Cluster::new(3);
+        cluster.grant(1, 7, 2);
+        cluster.grant(1, 8, 2);
+        cluster.stalled_stores = vec![1];
+        cluster.revoke(2, 8);
+        for _ in 0..65 {
+            let renewal = cluster.renew(1, &[8]);
+            assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![None]))));
+            cluster.pass(100);
+        }
+        cluster.move_leader(1, successor);
+        cluster.heal();
+        cluster.pass(200);
+        assert_eq!(cluster.renew_now(successor, &[7]), renewed(&[2]));
+    }
 }
