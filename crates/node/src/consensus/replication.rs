@@ -59,7 +59,7 @@ pub(super) struct Flow {
 #[derive(Default)]
 pub(super) struct Transfers {
     is_running: bool,
-    /// The pause after the last failure, and what is left of it.
+    /// The pause after the last failure, and the ticks until the member is asked what it has.
     pause_ticks: usize,
     pause_ticks_left: usize,
 }
@@ -133,10 +133,10 @@ impl Consensus {
         };
         let longest = TRANSFER_PAUSE_ELECTION_TIMEOUTS_MAX * self.election_ticks;
         let pause_ticks = if arrived { 0 } else { (2 * transfers.pause_ticks).clamp(1, longest) };
-        *transfers = Transfers { is_running: false, pause_ticks, pause_ticks_left: pause_ticks };
-        if arrived {
-            self.raw.report_snapshot(member_id, SnapshotStatus::Finish);
-        }
+        // A member that has the database says so by itself, after its answers to the appends from before. One of those would
+        // look like the answer to a question that is asked at once.
+        let pause_ticks_left = if arrived { self.election_ticks } else { pause_ticks };
+        *transfers = Transfers { is_running: false, pause_ticks, pause_ticks_left };
     }
 
     /// Whether this follower would replace its store by the database of a `MsgSnap`.

@@ -96,3 +96,10 @@ fn a_request_for_a_read_index_does_not_leave_with_a_later_term() {
     let report = run(&Options::from_seed(1_798_304_121_912_842));
     assert!(report.violation.is_none(), "{:?}", report.violation);
 }
+
+/// The rejection of an append arrives after the report that a database with the same index has arrived.
+#[test]
+fn a_late_rejection_causes_no_second_database() {
+    let report = run(&Options::from_seed(1_798_304_779_509_678));
+    assert!(report.violation.is_none(), "{:?}", report.violation);
+}
