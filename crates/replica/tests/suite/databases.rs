@@ -53,3 +53,26 @@ fn a_read_that_waits_for_a_database_does_not_block_raft() {
     synced.expect("raft continues");
     assert_eq!(output.reads, [(7, Ok(()))]);
 }
+
+/// A leader of etcd sends a database again if it did not get the response.
+#[test]
+fn a_database_that_the_member_has_or_that_a_former_leader_sent_is_not_installed() {
+    for (index, term, is_needed) in [(INDEX, 2, false), (INDEX + 1, 1, false), (INDEX + 1, 2, true)] {
+        let conf_state = raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() };
+        let metadata =
+            raftpb::SnapshotMetadata { conf_state: Some(conf_state.clone()), index: Some(index), term: Some(term) };
+        let snapshot = Some(raftpb::Snapshot { metadata: Some(metadata), data: None });
+        let message = raftpb::Message { snapshot, term: Some(term), ..from_leader(MessageType::MsgSnap, 0) };
+        let hard_state = HardState { term: 2, vote: 2, commit: INDEX };
+        let mut member = Member::new(Start::Restart {
+            hard_state,
+            conf_state,
+            snapshot: (INDEX, 2),
+            entries: Vec::new(),
+            applied: INDEX,
+        });
+        let output = member.step(|raft, output| assert_eq!(raft.offer_database(message, output).is_some(), is_needed));
+        assert_eq!(output.messages.first().map(raftpb::Message::index), (index == INDEX).then_some(INDEX));
+        assert_eq!(member.raft.consensus().commit_index(), INDEX);
+    }
+}

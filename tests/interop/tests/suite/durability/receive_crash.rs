@@ -113,12 +113,13 @@ async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
         // This also compares the `HashKV` of all members.
         cluster.agree().await;
         assert!(keys(&cluster, VICTIM).await == expected, "{name}: an acknowledged write is missing");
+        if name.starts_with("record") || name.starts_with("retired") {
+            let log = cluster.members[VICTIM].log();
+            let (_, last_run) = log.rsplit_once("starting local member").expect("the member has started");
+            assert!(!last_run.contains("receiving database snapshot"), "{name}: the database was sent again");
+        }
         println!("{name}: passed");
     }
     let log = cluster.members[VICTIM].log();
     assert!(log.contains("Recovering from snapshot backend"), "no start wrote the record that the log lacked");
-    assert!(
-        log.contains("this member has its data already"),
-        "a snapshot that the leader sends again must not be applied twice"
-    );
 }
