@@ -192,8 +192,11 @@ impl World {
 
     /// Starts to commit applied entries to the backend; the commit ends some time later.
     pub(super) fn begin_commit(&mut self, machine: usize) {
+        // The server starts its backend's thread once the bootstrap is durable.
+        let founders = self.machines[machine].initial_members.len() as u64;
+        let is_bootstrapping = self.invariants.durable_first.synced(self.machines[machine].id).index < founders;
         let running = self.running(machine);
-        if running.is_committing || running.is_snapshotting {
+        if is_bootstrapping || running.is_committing || running.is_snapshotting {
             return;
         }
         let commit = running.store.take_commit();
