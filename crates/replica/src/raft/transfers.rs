@@ -27,7 +27,10 @@ impl<W> Raft<W> {
     }
 
     pub(super) fn begin_transfer(&mut self, target: Option<u64>, deadline: u64, waiter: Option<W>) {
-        let proof = Proof { index: self.consensus.commit_index(), round: self.consensus.request_round() };
+        let next_round = self.consensus.request_round();
+        // A member that was named need only have answered one of the last rounds.
+        let round = if target.is_some() { next_round.saturating_sub(3) } else { next_round };
+        let proof = Proof { index: self.consensus.commit_index(), round };
         self.transfers.push(Transfer { target, proof, deadline, waiter });
     }
 

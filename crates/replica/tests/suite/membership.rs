@@ -198,6 +198,7 @@ fn a_new_leader_promotes_a_learner_that_it_has_not_heard_from_yet() {
 fn a_transfer_to_a_member_that_is_down_delays_no_write() {
     let mut cluster = Cluster::new(3);
     cluster.holds = isolates::<3>;
+    cluster.pass(300);
     let in_vain = cluster.ask_to_move(1, Some(3));
     let put = cluster.put(1);
     assert_eq!(cluster.answer(put), Some(Answer::Applied));
