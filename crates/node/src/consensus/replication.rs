@@ -5,7 +5,8 @@
 //!   to one only leads to a question: an append without entries.
 //! - Entries that have left memory are read from the log, however long that takes. While a member catches up, the log
 //!   keeps what it needs.
-//! - A member gets one database at a time. However a transfer ends, the member is then asked what it has.
+//! - A member gets a database only for entries that it lacks, and one at a time. However a transfer ends, the member is then
+//!   asked what it has.
 
 use std::collections::VecDeque;
 
@@ -48,6 +49,8 @@ pub(super) struct Flow {
     inflight_bytes: usize,
     /// The last entry of the last append.
     sent_until: u64,
+    /// The highest entry that was sent since the member last rejected an append.
+    may_have: u64,
     /// Each happens at most once in a tick.
     was_asked: bool,
     was_repeated: bool,
@@ -151,22 +154,30 @@ impl Consensus {
 
     /// Counts a message of this leader. Returns false if it must not be sent.
     pub(super) fn admit(&mut self, message: &Message) -> bool {
+        let first_available = self.raw.store().first_available();
         let Some(progress) = self.raw.raft.mut_prs().get_mut(message.to) else { return true };
+        let flow = self.flows.entry(message.to).or_default();
         match (message.msg_type, message.entries.last()) {
             (MessageType::MsgAppend, Some(last)) => {
-                let flow = self.flows.entry(message.to).or_default();
                 let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
                 flow.forget_from(message.index + 1);
                 flow.inflight.push_back((last.index, bytes));
                 flow.inflight_bytes += bytes;
                 flow.sent_until = last.index;
+                flow.may_have = flow.may_have.max(last.index);
                 flow.limit(progress, progress.matched);
                 true
             }
-            // If it is held back, raft waits for the end of the other transfer or of the pause instead.
             (MessageType::MsgSnapshot, _) => {
-                self.flows.entry(message.to).or_default().lagging_ticks =
-                    LAGGING_ELECTION_TIMEOUTS_MAX * self.election_ticks;
+                flow.lagging_ticks = LAGGING_ELECTION_TIMEOUTS_MAX * self.election_ticks;
+                // After a broken link, raft goes back to the last confirmed entry, although later ones may have arrived.
+                let next = flow.may_have.max(progress.matched) + 1;
+                if next >= first_available {
+                    progress.become_probe();
+                    progress.next_idx = next;
+                    return false;
+                }
+                // If it is held back, raft waits for the end of the other transfer or of the pause instead.
                 let transfers = self.transfers.entry(message.to).or_default();
                 transfers.pause_ticks_left == 0 && !std::mem::replace(&mut transfers.is_running, true)
             }
@@ -196,7 +207,9 @@ impl Consensus {
         let id = response.from;
         let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else { return };
         let flow = self.flows.entry(id).or_default();
-        if !response.reject {
+        if response.reject {
+            flow.may_have = 0;
+        } else {
             flow.limit(progress, response.index);
             // It has caught up, so earlier failures say nothing about the next transfer.
             if response.index >= self.applied {

@@ -469,6 +469,37 @@ fn a_slow_peer_gets_older_entries_from_the_log_or_else_a_snapshot() {
     assert_eq!(cluster.member(2).applied_index(), cluster.member(1).applied_index());
 }
 
+/// Member 3 has been sent ten entries, its link has broken, and the leader has purged them.
+fn purge_what_is_in_flight(cluster: &mut Cluster) {
+    cluster.propose(1, 10);
+    cluster.member(1).report_unreachable(3);
+    cluster.member(1).release_applied_log();
+    cluster.propose(1, 1);
+}
+
+#[test]
+fn entries_that_were_purged_in_flight_cost_a_copy_only_if_they_were_lost() {
+    let mut slow = Cluster::new();
+    slow.slow = vec![3];
+    purge_what_is_in_flight(&mut slow);
+    slow.slow.clear();
+    for (id, number) in std::mem::take(&mut slow.unfinished_writes) {
+        slow.member(id).handle_persisted(number);
+    }
+    let mut lost = Cluster::new();
+    lost.isolated = vec![3];
+    purge_what_is_in_flight(&mut lost);
+    lost.isolated.clear();
+    for cluster in [&mut slow, &mut lost] {
+        cluster.run();
+        cluster.member(1).tick();
+        cluster.run();
+    }
+    assert_eq!(slow.snapshot_messages, []);
+    assert_eq!(slow.applied[2], slow.applied[0]);
+    assert_eq!(lost.snapshot_messages.len(), 1);
+}
+
 #[test]
 fn messages_that_would_make_the_raft_crate_panic_are_refused() {
     let mut cluster = Cluster::new();
