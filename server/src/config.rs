@@ -220,7 +220,8 @@ pub struct Bootstrap {
 }
 
 /// Why a configuration is invalid. `Display` is etcd's message if etcd has one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct ConfigError(String);
 
 impl ConfigError {
@@ -228,14 +229,6 @@ impl ConfigError {
         ConfigError(reason.to_string())
     }
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// The action that a command line requests.
 #[derive(Clone, Debug)]

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
 const NAMES: [&str; 3] = ["infra1", "infra2", "infra3"];
@@ -35,19 +36,19 @@ struct Member {
 }
 
 impl Member {
-    fn start(&mut self, program: &Path) -> Result<(), String> {
-        let failed = |error: std::io::Error| format!("{}: {error}", self.log.display());
-        let log = File::options().create(true).append(true).open(&self.log).map_err(failed)?;
+    fn start(&mut self, program: &Path) -> anyhow::Result<()> {
+        let log_name = || self.log.display().to_string();
+        let log = File::options().create(true).append(true).open(&self.log).with_context(log_name)?;
         let child = Command::new(program)
             .args(&self.arguments)
             .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(failed)?)
+            .stdout(log.try_clone().with_context(log_name)?)
             .stderr(log)
             .spawn()
-            .map_err(|error| format!("{}: {error}", program.display()))?;
+            .with_context(|| program.display().to_string())?;
         let process = self.child.insert(child).id();
         let file = self.pid_file();
-        fs::write(&file, format!("{process}\n")).map_err(|error| format!("{}: {error}", file.display()))
+        fs::write(&file, format!("{process}\n")).with_context(|| file.display().to_string())
     }
 
     /// Has the id of the process while it runs, for `kill`.
@@ -89,8 +90,8 @@ pub fn run(arguments: &[String]) -> ExitCode {
     };
     match serve(ports) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            eprintln!("{reason}");
+        Err(error) => {
+            eprintln!("{error:#}");
             ExitCode::FAILURE
         }
     }
@@ -106,12 +107,11 @@ fn ports(arguments: &[String]) -> Option<[u16; 3]> {
     ports?.try_into().ok()
 }
 
-fn serve(ports: [u16; 3]) -> Result<(), String> {
-    let program = std::env::current_exe().map_err(|error| error.to_string())?;
+fn serve(ports: [u16; 3]) -> anyhow::Result<()> {
+    let program = std::env::current_exe()?;
     let folder = Path::new(FOLDER);
-    fs::create_dir_all(folder).map_err(|error| format!("{FOLDER}: {error}"))?;
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    fs::create_dir_all(folder).context(FOLDER)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let cluster: Vec<String> =
         NAMES.iter().zip(ports).map(|(name, port)| format!("{name}=http://127.0.0.1:{}", port + 1)).collect();
     let cluster = cluster.join(",");
@@ -141,11 +141,10 @@ fn new_member(folder: &Path, name: &'static str, client_port: u16, cluster: &str
 }
 
 /// Prints the cluster's state and every process exit, until a signal arrives.
-async fn watch(members: &mut [Member], program: &Path) -> Result<(), String> {
+async fn watch(members: &mut [Member], program: &Path) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
-    let failed = |error: std::io::Error| error.to_string();
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut announced = false;
     let mut checks = 0;
     loop {
@@ -157,11 +156,11 @@ async fn watch(members: &mut [Member], program: &Path) -> Result<(), String> {
         for member in members.iter_mut() {
             let Some(status) = member.take_exit_status() else { continue };
             if !announced {
-                return Err(format!(
+                bail!(
                     "{} ended ({status}) before the cluster was ready; see its log {}",
                     member.name,
                     member.log.display()
-                ));
+                );
             }
             println!("{} ended ({status}); to start it again:\n  {}", member.name, command(program, &member.arguments));
         }
@@ -171,7 +170,7 @@ async fn watch(members: &mut [Member], program: &Path) -> Result<(), String> {
         }
         checks += 1;
         if !announced && checks > READY_CHECKS_MAX {
-            return Err(format!("the members did not become ready in time; see their logs in {FOLDER}"));
+            bail!("the members did not become ready in time; see their logs in {FOLDER}");
         }
     }
 }

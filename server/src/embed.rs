@@ -55,9 +55,9 @@ pub fn start_with_flags(data_dir: impl AsRef<Path>, flags: &[impl AsRef<str>]) -
             }
             start::start(&config)
         }
-        Ok(Command::Version | Command::Help) => Err(StartError("--version and --help start no member".to_owned())),
+        Ok(Command::Version | Command::Help) => Err(StartError::of("--version and --help start no member")),
         Err(Failure::Usage { message } | Failure::Refused { message, .. } | Failure::Fatal { message, .. }) => {
-            Err(StartError(message))
+            Err(StartError::of(message))
         }
     }
 }

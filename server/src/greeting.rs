@@ -76,17 +76,15 @@ fn is_secure(url: &Url) -> bool {
     matches!(url.scheme(), Scheme::Https | Scheme::Unixs)
 }
 
+/// What to do about an address that is in use.
+pub fn hint_for_taken_address(address: &str, config: &Config) -> String {
+    let is_peer_port = config.listen.listen_peer_urls.iter().any(|url| url.host_port() == address);
+    let flags = if is_peer_port { "--listen-peer-urls" } else { "--listen-client-urls and --advertise-client-urls" };
+    format!("stop the program that uses this port (`ss -tlnp` lists it), or choose another port with {flags}")
+}
+
 /// What to do about an error at start whose text, which is etcd's, does not say it.
-pub fn hint(error: &str, config: Option<&Config>) -> Option<String> {
-    if error.ends_with("address already in use") {
-        let is_for_members = |url: &Url| error.contains(&format!(" {}:", url.host_port()));
-        let is_peer_port = config.is_some_and(|config| config.listen.listen_peer_urls.iter().any(is_for_members));
-        let flags =
-            if is_peer_port { "--listen-peer-urls" } else { "--listen-client-urls and --advertise-client-urls" };
-        return Some(format!(
-            "stop the program that uses this port (`ss -tlnp` lists it), or choose another port with {flags}"
-        ));
-    }
+pub fn hint(error: &str) -> Option<String> {
     let hint = if error.ends_with("is not a valid flag") {
         "`kvorum` alone starts a server; `kvorum --help` lists all flags, which begin with --"
     } else if error.starts_with("--advertise-client-urls is required") {
@@ -166,9 +164,7 @@ mod tests {
     #[test]
     fn the_port_in_use_names_its_flag() {
         let config = Config::default();
-        let hint = |address: &str| {
-            hint(&format!("listen tcp {address}: bind: address already in use"), Some(&config)).unwrap_or_default()
-        };
+        let hint = |address| hint_for_taken_address(address, &config);
         assert!(hint("localhost:2379").ends_with("with --listen-client-urls and --advertise-client-urls"));
         assert!(hint("localhost:2380").ends_with("with --listen-peer-urls"));
     }

@@ -78,7 +78,7 @@ fn run_command() -> ExitCode {
     let Some(stop_requests) = catch_signals(signals::START_WAIT_MAX) else { return ExitCode::FAILURE };
     if let Some(text) = find_invalid_text() {
         let error = format!("{text} is not UTF-8; if it is a path, give a symbolic link to it whose name is");
-        log::emit(Level::Warn, "failed to verify flags", &with_hint(error, None));
+        log::emit(Level::Warn, "failed to verify flags", &with_hint(error));
         return ExitCode::FAILURE;
     }
     let is_check = |argument: &String| matches!(argument.as_str(), "--check" | "-check" | "--check=true");
@@ -102,7 +102,7 @@ fn run_command() -> ExitCode {
         Err(Failure::Refused { message, notices, log }) => {
             start_log(&log);
             announce(&notices);
-            log::emit(Level::Warn, "failed to verify flags", &with_hint(message, None));
+            log::emit(Level::Warn, "failed to verify flags", &with_hint(message));
             ExitCode::FAILURE
         }
         Err(Failure::Fatal { message, fields, notices }) => {
@@ -117,7 +117,7 @@ fn run_command() -> ExitCode {
 /// `None`, after logging why, if that is impossible.
 fn catch_signals(patience: Duration) -> Option<StopRequests> {
     let report =
-        |error: std::io::Error| log::emit(Level::Fatal, "cannot handle signals", &with_hint(error.to_string(), None));
+        |error: std::io::Error| log::emit(Level::Fatal, "cannot handle signals", &with_hint(error.to_string()));
     StopRequests::catch(patience).map_err(report).ok()
 }
 
@@ -183,15 +183,19 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
             run(running, config, stop_requests)
         }
         Err(error) => {
-            log::emit(Level::Fatal, "failed to start", &with_hint(error.to_string(), Some(config)));
+            let mut fields = with_hint(error.to_string());
+            if let Some(address) = error.address_in_use() {
+                fields.push(("hint", Value::Text(greeting::hint_for_taken_address(address, config))));
+            }
+            log::emit(Level::Fatal, "failed to start", &fields);
             last_error::tell(config, &last_error::configured_others(config), &error.to_string());
             ExitCode::FAILURE
         }
     }
 }
 
-fn with_hint(error: String, config: Option<&Config>) -> Vec<(&'static str, Value)> {
-    let hint = greeting::hint(&error, config);
+fn with_hint(error: String) -> Vec<(&'static str, Value)> {
+    let hint = greeting::hint(&error);
     std::iter::once(("error", Value::Text(error))).chain(hint.map(|hint| ("hint", Value::Text(hint)))).collect()
 }
 

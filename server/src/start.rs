@@ -20,10 +20,10 @@ mod srv_records;
 mod stored_versions;
 mod take_over;
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
@@ -51,6 +51,7 @@ use crate::start::client_port::{PendingClientPort, worker_count, worker_options}
 use crate::start::ports::Ports;
 use crate::start::recovery::{checkpoint_interval, open};
 use kvorum_auth::Authenticator;
+use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::Url;
 use kvorum_config::Config;
 use kvorum_net::listener::Listener;
@@ -64,22 +65,36 @@ use kvorum_watch::WatchPublisher;
 pub use running::Running;
 
 /// Why a member did not start. The text names the file, flag or address.
-#[derive(Debug)]
-pub struct StartError(pub(crate) String);
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct StartError {
+    text: String,
+    address_in_use: Option<String>,
+}
 
 impl StartError {
+    /// The address on which the member could not listen because another socket has it: `host:port`, or a path.
+    pub fn address_in_use(&self) -> Option<&str> {
+        self.address_in_use.as_deref()
+    }
+
+    /// For an error that already says what failed.
+    pub(crate) fn of(error: impl fmt::Display) -> Self {
+        Self { text: error.to_string(), address_in_use: None }
+    }
+
     pub(crate) fn new(what: &str, error: impl fmt::Display) -> Self {
-        Self(format!("{what}: {error}"))
+        Self::of(format_args!("{what}: {error}"))
+    }
+
+    /// `network` is `tcp` or `unix`, as in Go's text.
+    fn bind(network: &str, address: &str, error: &io::Error) -> Self {
+        Self {
+            text: format!("listen {network} {address}: bind: {}", io_error_text(error)),
+            address_in_use: (error.kind() == io::ErrorKind::AddrInUse).then(|| address.to_owned()),
+        }
     }
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// Starts a member and returns once it serves clients. The configuration must be valid. A member of a larger cluster
 /// only serves once a majority of the members is running; this waits for as long as that takes.
@@ -97,11 +112,11 @@ pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
 /// [`begin`], with the server's own form of the configuration.
 #[doc(hidden)]
 pub fn launch(config: &Config) -> Result<Running, StartError> {
-    let shares = descriptors::shares().map_err(StartError)?;
-    let archive = archive::destination(config).map_err(StartError)?;
+    let shares = descriptors::shares().map_err(StartError::of)?;
+    let archive = archive::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
     let with_members = if is_first_start(config)? {
         // As in etcd, later starts do not even parse it.
-        config.initial_cluster().named_members().map_err(|error| StartError(error.to_string()))?;
+        config.initial_cluster().named_members().map_err(StartError::of)?;
         srv_records::find_members(config)?
     } else {
         None
@@ -122,7 +137,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     core.backend.note_size(opened.backend.size_bytes(), opened.backend.size_in_use_bytes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
     if let Some(destination) = archive {
-        let origin = archive::origin(config, &core).map_err(StartError)?;
+        let origin = archive::origin(config, &core)?;
         destination.attach(&core, &opened.backend, opened.snapshots.wal_directory.clone(), origin);
     }
     let resources = resources(config, &core, &opened.backend, &dialer)?;
@@ -287,7 +302,7 @@ fn lock_memory() -> Result<(), StartError> {
             .map_err(|error| StartError::new(failed, error))
     }
     #[cfg(not(target_os = "linux"))]
-    Err(StartError("--memory-mlock is only supported on Linux".to_owned()))
+    Err(StartError::of("--memory-mlock is only supported on Linux"))
 }
 
 fn nonzero(interval: Duration) -> Option<Duration> {
@@ -363,10 +378,10 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
     core.run_until_idle();
     while core.leader() != core.config.member_id {
         if let Some(reason) = core.lifecycle.failure() {
-            return Err(StartError(reason.to_owned()));
+            return Err(StartError::of(reason));
         }
         if began.elapsed() > BECOME_LEADER_TIME_MAX {
-            return Err(StartError(format!(
+            return Err(StartError::of(format!(
                 "this member is the only voting member, but did not become leader within {BECOME_LEADER_TIME_MAX:?}: is the disk slow?"
             )));
         }
@@ -382,7 +397,7 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
         core.propose_own(version, Waiter::Nobody);
     }
     core.run_until_idle();
-    core.lifecycle.failure().map_or(Ok(()), |reason| Err(StartError(reason.to_owned())))
+    core.lifecycle.failure().map_or(Ok(()), |reason| Err(StartError::of(reason)))
 }
 
 /// The request that publishes this member's name and client URLs.

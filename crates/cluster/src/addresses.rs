@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use kvorum_base::golang::quote;
-use kvorum_base::urls::{Scheme, Url, split_host_port};
+use kvorum_base::urls::{Scheme, Url, UrlError, split_host_port};
 
 /// How long resolving the names of one comparison may take, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -14,10 +14,35 @@ const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Pause before a failed lookup is retried.
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
+/// Why a host has no address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ResolveError {
+    #[error("address {0}: invalid port")]
+    InvalidPort(String),
+    #[error("lookup {host_port}: {reason}")]
+    Lookup { host_port: String, reason: String },
+    /// The address that was found cannot be part of a URL.
+    #[error(transparent)]
+    InvalidAddress(UrlError),
+}
+
+/// Why two lists of URLs do not match, in etcd's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EndpointMismatch {
+    #[error("len({}) != len({})", quoted_list(.0), quoted_list(.1))]
+    Count(Vec<String>, Vec<String>),
+    #[error("failed to parse string to URL: {}", quote(.0))]
+    InvalidUrl(String),
+    #[error("failed to resolve {} ({error})", quote(.url))]
+    Unresolved { url: String, error: ResolveError },
+    #[error("resolved urls: {} != {}", quote(.0), quote(.1))]
+    Different(String, String),
+}
+
 /// Resolves host names.
 pub trait Resolve {
     /// The first address of `host:port`. Blocks, and may retry until `deadline`.
-    fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, String>;
+    fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, ResolveError>;
 }
 
 /// Uses the system's resolver and retries every second until the deadline: when a whole cluster starts, the names of
@@ -26,9 +51,9 @@ pub trait Resolve {
 pub struct SystemResolver;
 
 impl Resolve for SystemResolver {
-    fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, String> {
+    fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, ResolveError> {
         let parts = split_host_port(host_port).and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-        let parts = parts.ok_or_else(|| format!("address {host_port}: invalid port"))?;
+        let parts = parts.ok_or_else(|| ResolveError::InvalidPort(host_port.to_owned()))?;
         loop {
             let reason = match parts.to_socket_addrs().map(|mut addresses| addresses.next()) {
                 Ok(Some(address)) => return Ok(address),
@@ -37,17 +62,17 @@ impl Resolve for SystemResolver {
             };
             tracing::warn!(host = host_port, error = %reason, "failed to resolve URL Host");
             if Instant::now() + RESOLVE_PAUSE > deadline {
-                return Err(format!("lookup {host_port}: {reason}"));
+                return Err(ResolveError::Lookup { host_port: host_port.to_owned(), reason });
             }
             std::thread::sleep(RESOLVE_PAUSE);
         }
     }
 }
 
-/// Checks that both lists name the same endpoints, in any order. The error is etcd's text.
-pub fn same_endpoints(left: &[String], right: &[String], resolver: &impl Resolve) -> Result<(), String> {
+/// Checks that both lists name the same endpoints, in any order.
+pub fn same_endpoints(left: &[String], right: &[String], resolver: &impl Resolve) -> Result<(), EndpointMismatch> {
     if left.len() != right.len() {
-        return Err(format!("len({}) != len({})", quoted_list(left), quoted_list(right)));
+        return Err(EndpointMismatch::Count(left.to_vec(), right.to_vec()));
     }
     let (left, right) = (parsed(left)?, parsed(right)?);
     if are_equal(&left, &right) {
@@ -57,7 +82,7 @@ pub fn same_endpoints(left: &[String], right: &[String], resolver: &impl Resolve
     let (left, right) = (resolved(left, resolver, deadline)?, resolved(right, resolver, deadline)?);
     match left.iter().zip(&right).find(|(left, right)| endpoint(left) != endpoint(right)) {
         None => Ok(()),
-        Some((left, right)) => Err(format!("resolved urls: {} != {}", quote(left.as_str()), quote(right.as_str()))),
+        Some((left, right)) => Err(EndpointMismatch::Different(left.to_string(), right.to_string())),
     }
 }
 
@@ -75,10 +100,10 @@ fn quoted_list(urls: &[String]) -> String {
     format!("[{}]", quoted.join(" "))
 }
 
-fn parsed(texts: &[String]) -> Result<Vec<Url>, String> {
+fn parsed(texts: &[String]) -> Result<Vec<Url>, EndpointMismatch> {
     let mut urls = texts
         .iter()
-        .map(|text| Url::parse(text).map_err(|_| format!("failed to parse string to URL: {}", quote(text))))
+        .map(|text| Url::parse(text).map_err(|_| EndpointMismatch::InvalidUrl(text.clone())))
         .collect::<Result<Vec<_>, _>>()?;
     urls.sort();
     Ok(urls)
@@ -100,17 +125,17 @@ fn endpoint(url: &Url) -> (Scheme, String, &str) {
 }
 
 /// Replaces host names by their addresses and sorts again. `localhost` and sockets stay, as in etcd.
-fn resolved(urls: Vec<Url>, resolver: &impl Resolve, deadline: Instant) -> Result<Vec<Url>, String> {
+fn resolved(urls: Vec<Url>, resolver: &impl Resolve, deadline: Instant) -> Result<Vec<Url>, EndpointMismatch> {
     let mut resolved = Vec::with_capacity(urls.len());
     for url in urls {
         if url.host() == "localhost" || matches!(url.scheme(), Scheme::Unix | Scheme::Unixs) {
             resolved.push(url);
             continue;
         }
-        let failed = |error: String| format!("failed to resolve {} ({error})", quote(url.as_str()));
+        let failed = |error| EndpointMismatch::Unresolved { url: url.to_string(), error };
         let address = resolver.resolve(&url.host_port(), deadline).map_err(failed)?;
         let text = format!("{}://{address}", url.scheme().as_str());
-        resolved.push(Url::parse(&text).map_err(|error| failed(error.to_string()))?);
+        resolved.push(Url::parse(&text).map_err(|error| failed(ResolveError::InvalidAddress(error)))?);
     }
     resolved.sort();
     Ok(resolved)
@@ -139,7 +164,7 @@ mod tests {
             ("http://a:1", "http://zz:1", Err(r#"failed to resolve "http://zz:1" (lookup zz:1: no such host)"#)),
         ] {
             assert_eq!(
-                same_endpoints(&list(left), &list(right), &names),
+                same_endpoints(&list(left), &list(right), &names).map_err(|error| error.to_string()),
                 expected.map_err(str::to_owned),
                 "{left} {right}"
             );

@@ -4,14 +4,13 @@
 //! Nothing is written here, and other members are only queried through [`Peers`] and [`Resolve`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvorum_store::Member;
 
-use super::addresses::{Resolve, same_endpoints, same_texts};
+use super::addresses::{EndpointMismatch, Resolve, same_endpoints, same_texts};
 use super::versions::{self, Answer};
 use super::{PeerMembers, Peers};
 use kvorum_base::golang::quote;
@@ -98,16 +97,9 @@ pub enum BootstrapPlan {
 }
 
 /// Why a member cannot start as configured. `Display` is etcd's text.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct BootstrapError(String);
-
-impl fmt::Display for BootstrapError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for BootstrapError {}
 
 fn refuse<T>(reason: impl Into<String>) -> Result<T, BootstrapError> {
     Err(BootstrapError(reason.into()))
@@ -346,15 +338,28 @@ async fn plan_join(
     })
 }
 
+/// Why the configured members are not those of the cluster, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum MemberMismatch {
+    #[error("member count is unequal")]
+    Count,
+    #[error(
+        "PeerURLs: no match found for existing member ({id:x}, [{}]), last resolver error ({})",
+        .peer_urls.join(" "),
+        .last.as_ref().map(ToString::to_string).unwrap_or_default()
+    )]
+    Unmatched { id: u64, peer_urls: Vec<String>, last: Option<EndpointMismatch> },
+}
+
 /// Gives the configured members their ids in the cluster, matching them by their URLs. Both lists are sorted by id.
 /// Only names that differ between the lists are resolved: that of a member that is down may no longer exist.
 fn adopt_cluster_ids(
     local: &mut ConfiguredMembers,
     existing: &[Member],
     resolver: &impl Resolve,
-) -> Result<(), String> {
+) -> Result<(), MemberMismatch> {
     if local.members.len() != existing.len() {
-        return Err("member count is unequal".to_owned());
+        return Err(MemberMismatch::Count);
     }
     let mut unmatched: Vec<&mut Member> = local.members.iter_mut().collect();
     let mut written_differently = Vec::new();
@@ -365,24 +370,14 @@ fn adopt_cluster_ids(
         }
     }
     for known in written_differently {
-        let mut last = String::new();
-        let found =
-            unmatched.iter().position(|member| match same_endpoints(&known.peer_urls, &member.peer_urls, resolver) {
-                Ok(()) => true,
-                Err(reason) => {
-                    last = reason;
-                    false
-                }
-            });
+        let mut last = None;
+        let found = unmatched.iter().position(|member| {
+            last = same_endpoints(&known.peer_urls, &member.peer_urls, resolver).err();
+            last.is_none()
+        });
         match found {
             Some(place) => unmatched.remove(place).id = known.id,
-            None => {
-                let urls = known.peer_urls.join(" ");
-                return Err(format!(
-                    "PeerURLs: no match found for existing member ({:x}, [{urls}]), last resolver error ({last})",
-                    known.id
-                ));
-            }
+            None => return Err(MemberMismatch::Unmatched { id: known.id, peer_urls: known.peer_urls.clone(), last }),
         }
     }
     local.members.sort_by_key(|member| member.id);

@@ -6,6 +6,8 @@
 //!
 //! Nothing is written here; the caller must write the new entries to the log before anything else.
 
+use std::fmt::Display;
+
 use kvorum_api::raftpb::{ConfChange, ConfState, Entry, EntryType};
 use kvorum_node::{HardState, RecoveredLog};
 use kvorum_store::{Member, MemberChange};
@@ -28,11 +30,16 @@ pub struct Forced {
     pub hard_state: HardState,
 }
 
+/// A change of the membership in the log cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} of the write-ahead log: {reason}")]
+pub struct UnreadableEntry {
+    pub index: u64,
+    reason: String,
+}
+
 /// Computes the new log of the member `own_id`. `log` must match its backend, which holds the entries up to `applied`.
-///
-/// # Errors
-/// An entry cannot be read; the text names it.
-pub fn force(log: RecoveredLog, applied: u64, own_id: u64) -> Result<Forced, String> {
+pub fn force(log: RecoveredLog, applied: u64, own_id: u64) -> Result<Forced, UnreadableEntry> {
     let last = (log.last_index(), log.entries.last().map_or(log.snapshot.1, Entry::term));
     let mut kept = log.entries;
     let mut members = Members::new(&log.conf_state);
@@ -67,13 +74,13 @@ pub fn force(log: RecoveredLog, applied: u64, own_id: u64) -> Result<Forced, Str
     Ok(Forced { kept, written, hard_state })
 }
 
-fn read_change(entry: &Entry) -> Result<Option<MemberChange>, String> {
+fn read_change(entry: &Entry) -> Result<Option<MemberChange>, UnreadableEntry> {
     if entry.r#type() != EntryType::EntryConfChange {
         return Ok(None);
     }
-    let failed = |error: String| format!("entry {} of the write-ahead log: {error}", entry.index());
-    let change = ConfChange::decode(entry.data()).map_err(|error| failed(error.to_string()))?;
-    MemberChange::from_conf_change(&change).map(Some).map_err(failed)
+    let failed = |error: &dyn Display| UnreadableEntry { index: entry.index(), reason: error.to_string() };
+    let change = ConfChange::decode(entry.data()).map_err(|error| failed(&error))?;
+    MemberChange::from_conf_change(&change).map(Some).map_err(|error| failed(&error))
 }
 
 /// The members as raft counts them. A change that the membership will refuse may add one too many; its removal will be

@@ -16,6 +16,7 @@ pub mod versions;
 
 use std::fmt;
 use std::future::Future;
+use std::num::ParseIntError;
 use std::time::Duration;
 
 use kvorum_store::{Member, members_from_json};
@@ -34,17 +35,19 @@ pub const VERSION_PATH: &str = "/version";
 /// The path at which a peer says whether its cluster is being downgraded.
 pub const DOWNGRADE_ENABLED_PATH: &str = "/downgrade/enabled";
 
-/// Queries to other members. `url` is one of their peer URLs, without a path; redirects are not followed. The error
-/// says why there was no answer, for the log.
+/// Queries to other members. `url` is one of their peer URLs, without a path; redirects are not followed.
 pub trait Peers {
+    /// Why there was no answer, for the log.
+    type Error: fmt::Display;
+
     /// GET [`MEMBERS_PATH`], read with [`PeerMembers::read`].
-    fn members_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<PeerMembers, String>>;
+    fn members_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<PeerMembers, Self::Error>>;
 
     /// GET [`VERSION_PATH`], read with [`Versions::from_json`].
-    fn versions_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<Versions, String>>;
+    fn versions_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<Versions, Self::Error>>;
 
     /// GET [`DOWNGRADE_ENABLED_PATH`], parsed as Go parses booleans.
-    fn downgrade_enabled_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<bool, String>>;
+    fn downgrade_enabled_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<bool, Self::Error>>;
 }
 
 /// A peer's answer about its cluster.
@@ -54,12 +57,21 @@ pub struct PeerMembers {
     pub members: Vec<Member>,
 }
 
+/// Why a peer's answer about its cluster cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidMemberList {
+    #[error("{0}")]
+    Body(String),
+    #[error("{CLUSTER_ID_HEADER} {value:?}: {error}")]
+    ClusterId { value: String, error: ParseIntError },
+}
+
 impl PeerMembers {
     /// Reads an answer: the value of [`CLUSTER_ID_HEADER`] and the body.
-    pub fn read(cluster_id: &str, body: &[u8]) -> Result<Self, String> {
-        let members = members_from_json(body)?;
+    pub fn read(cluster_id: &str, body: &[u8]) -> Result<Self, InvalidMemberList> {
+        let members = members_from_json(body).map_err(|error| InvalidMemberList::Body(error.to_string()))?;
         let cluster_id = u64::from_str_radix(cluster_id, 16)
-            .map_err(|error| format!("{CLUSTER_ID_HEADER} {cluster_id:?}: {error}"))?;
+            .map_err(|error| InvalidMemberList::ClusterId { value: cluster_id.to_owned(), error })?;
         Ok(Self { cluster_id, members })
     }
 

@@ -4,6 +4,7 @@
 //! first commit of a term, and [`Monitor::finish_downgrade`] every `--downgrade-check-time`.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::future::Future;
 use std::time::Duration;
 
@@ -20,14 +21,17 @@ pub const CLUSTER_VERSION_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The member that runs the monitor.
 pub trait Observer {
+    /// Why a proposal may not have been applied, for the log.
+    type Error: Display;
+
     fn member_id(&self) -> u64;
     fn is_leader(&self) -> bool;
     /// All members, this one included.
     fn members(&self) -> Vec<Member>;
     fn cluster_version(&self) -> Option<Version>;
     fn downgrade(&self) -> Downgrade;
-    /// Proposes a request and waits until it is applied. The error, for the log, says why that is not certain.
-    fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = Result<(), String>>;
+    /// Proposes a request and waits until it is applied.
+    fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = Result<(), Self::Error>>;
 }
 
 pub struct Monitor<O, P> {
@@ -141,6 +145,8 @@ mod tests {
     }
 
     impl Observer for &Scripted {
+        type Error = std::convert::Infallible;
+
         fn member_id(&self) -> u64 {
             1
         }
@@ -161,7 +167,7 @@ mod tests {
             self.downgrade.clone()
         }
 
-        async fn propose(&self, request: InternalRaftRequest) -> Result<(), String> {
+        async fn propose(&self, request: InternalRaftRequest) -> Result<(), Self::Error> {
             self.proposed.borrow_mut().push(request);
             Ok(())
         }

@@ -4,8 +4,6 @@
 //! Under `/_etcd/registry/TOKEN`, an operator puts the number of members at `_config/size`. Each member puts its name and
 //! peer URLs at `members/ID` and waits until there are enough. Nothing here sends a request.
 
-use std::fmt;
-
 use kvorum_base::ids::to_hex;
 use kvorum_base::urls::Url;
 
@@ -22,23 +20,16 @@ pub const ENTRIES_MAX: usize = 2 * SIZE_MAX;
 pub const ENTRY_BYTES_MAX: usize = 16 * 1024;
 
 /// Why a member cannot join. `Display` is etcd's text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
+    #[error("discovery: invalid peer URL")]
     InvalidUrl,
+    #[error("discovery: size key is bad")]
     BadSize,
+    #[error("discovery: size key not found")]
     NoSize,
+    #[error("discovery: cluster is full")]
     Full,
-}
-
-impl fmt::Display for RegistryError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::InvalidUrl => "discovery: invalid peer URL",
-            Self::BadSize => "discovery: size key is bad",
-            Self::NoSize => "discovery: size key not found",
-            Self::Full => "discovery: cluster is full",
-        })
-    }
 }
 
 /// The keys of one token.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::addresses::Resolve;
+use super::addresses::{Resolve, ResolveError};
 use super::versions::Versions;
 use super::{PeerMembers, Peers};
 
@@ -13,9 +13,11 @@ use super::{PeerMembers, Peers};
 pub struct Names(pub &'static [(&'static str, &'static str)]);
 
 impl Resolve for Names {
-    fn resolve(&self, host_port: &str, _deadline: Instant) -> Result<SocketAddr, String> {
+    fn resolve(&self, host_port: &str, _deadline: Instant) -> Result<SocketAddr, ResolveError> {
         let known = self.0.iter().find(|(name, _)| *name == host_port).map_or(host_port, |(_, address)| address);
-        known.parse().map_err(|_| format!("lookup {host_port}: no such host"))
+        known
+            .parse()
+            .map_err(|_| ResolveError::Lookup { host_port: host_port.to_owned(), reason: "no such host".to_owned() })
     }
 }
 
@@ -31,23 +33,25 @@ pub struct Answers {
 }
 
 impl Answers {
-    fn look_up<T: Clone>(&self, table: &BTreeMap<String, T>, url: &str, path: &str) -> Result<T, String> {
+    fn look_up<T: Clone>(&self, table: &BTreeMap<String, T>, url: &str, path: &str) -> Result<T, &'static str> {
         self.asked.borrow_mut().push(format!("{url}{path}"));
-        table.get(url).cloned().ok_or_else(|| "connection refused".to_owned())
+        table.get(url).cloned().ok_or("connection refused")
     }
 }
 
 impl Peers for Answers {
-    async fn members_of(&self, url: &str, _timeout: Duration) -> Result<PeerMembers, String> {
+    type Error = &'static str;
+
+    async fn members_of(&self, url: &str, _timeout: Duration) -> Result<PeerMembers, &'static str> {
         let answer = self.look_up(&self.members, url, super::MEMBERS_PATH);
         if self.is_silent { std::future::pending().await } else { answer }
     }
 
-    async fn versions_of(&self, url: &str, _timeout: Duration) -> Result<Versions, String> {
+    async fn versions_of(&self, url: &str, _timeout: Duration) -> Result<Versions, &'static str> {
         self.look_up(&self.versions, url, super::VERSION_PATH)
     }
 
-    async fn downgrade_enabled_of(&self, url: &str, _timeout: Duration) -> Result<bool, String> {
+    async fn downgrade_enabled_of(&self, url: &str, _timeout: Duration) -> Result<bool, &'static str> {
         self.look_up(&self.downgrade_enabled, url, super::DOWNGRADE_ENABLED_PATH)
     }
 }

@@ -5,19 +5,28 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::addresses::Resolve;
+use super::addresses::{Resolve, ResolveError};
 use kvorum_base::urls::{Scheme, Url};
 
 /// How long resolving the hosts of all records may take.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Why the records of a service give no members.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoMembers {
-    /// None can be used, for this reason. Those of another service may be.
-    Unusable(String),
-    /// Some were not tried. The member must not start: it would found a cluster of part of the members.
-    TooSlow(String),
+    #[error("no such host")]
+    NoRecords,
+    #[error(transparent)]
+    Unresolved(ResolveError),
+    #[error("bootstrap at {url} from DNS for {service} has scheme mismatch with expected peer {own}")]
+    SchemeMismatch { url: String, service: String, own: String },
+    /// Some records were not tried. After the other errors, another service may be used; after this one, the member
+    /// must not start: it would bootstrap a cluster of part of the members.
+    #[error(
+        "resolving the hosts in the SRV records of _{service} took longer than {time_max:?}, and {host} was not tried: \
+         repair the name service, delete records of hosts that do not exist, or use --initial-cluster"
+    )]
+    TooSlow { service: String, time_max: Duration, host: String },
 }
 
 /// This member's name, and its advertised peer URLs by their addresses.
@@ -29,10 +38,10 @@ pub struct OwnAddresses<'a> {
 
 impl<'a> OwnAddresses<'a> {
     /// Resolves the hosts of the advertised URLs. Sockets in the file system have none.
-    pub fn resolve(name: &'a str, advertised: &'a [Url], resolver: &impl Resolve) -> Result<Self, String> {
+    pub fn resolve(name: &'a str, advertised: &'a [Url], resolver: &impl Resolve) -> Result<Self, ResolveError> {
         let with_host = advertised.iter().filter(|url| !url.host().is_empty());
         let urls = with_host.map(|url| Ok((resolver.resolve(&url.host_port(), Instant::now())?, url)));
-        Ok(Self { name, urls: urls.collect::<Result<_, String>>()?, time_max: RESOLVE_TIME_MAX })
+        Ok(Self { name, urls: urls.collect::<Result<_, ResolveError>>()?, time_max: RESOLVE_TIME_MAX })
     }
 
     /// The members of one service, given as host and port, in the form of `--initial-cluster`. The record with an address
@@ -46,20 +55,20 @@ impl<'a> OwnAddresses<'a> {
         resolver: &impl Resolve,
     ) -> Result<Vec<String>, NoMembers> {
         let (mut members, mut unnamed) = (Vec::new(), 0);
-        let mut last = "no such host".to_owned();
+        let mut last = NoMembers::NoRecords;
         let began = Instant::now();
         for (host, port) in records {
             if began.elapsed() > self.time_max {
-                return Err(NoMembers::TooSlow(format!(
-                    "resolving the hosts in the SRV records of _{service} took longer than {:?}, and {host} was not tried: \
-                     repair the name service, delete records of hosts that do not exist, or use --initial-cluster",
-                    self.time_max
-                )));
+                return Err(NoMembers::TooSlow {
+                    service: service.to_owned(),
+                    time_max: self.time_max,
+                    host: host.clone(),
+                });
             }
             let address = match resolver.resolve(&format!("{host}:{port}"), Instant::now()) {
                 Ok(address) => address,
-                Err(reason) => {
-                    last = reason;
+                Err(error) => {
+                    last = NoMembers::Unresolved(error);
                     continue;
                 }
             };
@@ -75,14 +84,12 @@ impl<'a> OwnAddresses<'a> {
             let url = format!("{}://{host}:{port}", scheme.as_str());
             match own.filter(|own| own.scheme() != scheme) {
                 Some(own) => {
-                    last = format!(
-                        "bootstrap at {url} from DNS for {service} has scheme mismatch with expected peer {own}"
-                    );
+                    last = NoMembers::SchemeMismatch { url, service: service.to_owned(), own: own.to_string() }
                 }
                 None => members.push(format!("{name}={url}")),
             }
         }
-        if members.is_empty() { Err(NoMembers::Unusable(last)) } else { Ok(members) }
+        if members.is_empty() { Err(last) } else { Ok(members) }
     }
 }
 
@@ -101,11 +108,10 @@ mod tests {
     fn members(name: &str, advertised: &str, scheme: Scheme, hosts: &[&str]) -> Result<Vec<String>, String> {
         let advertised = [Url::parse(advertised).expect("a valid URL")];
         let records: Vec<(String, u16)> = hosts.iter().map(|host| ((*host).to_owned(), 2380)).collect();
-        let found = OwnAddresses::resolve(name, &advertised, &NAMES)?.members("etcd-server", scheme, &records, &NAMES);
-        found.map_err(|error| match error {
-            NoMembers::Unusable(reason) => reason,
-            NoMembers::TooSlow(reason) => panic!("{reason}"),
-        })
+        let own = OwnAddresses::resolve(name, &advertised, &NAMES).map_err(|error| error.to_string())?;
+        let found = own.members("etcd-server", scheme, &records, &NAMES);
+        assert!(!matches!(found, Err(NoMembers::TooSlow { .. })), "{found:?}");
+        found.map_err(|error| error.to_string())
     }
 
     #[test]
@@ -113,7 +119,7 @@ mod tests {
         const TIME_MAX: Duration = Duration::from_millis(50);
         struct Slow;
         impl Resolve for Slow {
-            fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, String> {
+            fn resolve(&self, host_port: &str, deadline: Instant) -> Result<SocketAddr, ResolveError> {
                 std::thread::sleep(TIME_MAX * 2);
                 NAMES.resolve(host_port, deadline)
             }
@@ -121,7 +127,8 @@ mod tests {
         let own = OwnAddresses { name: "me", urls: HashMap::new(), time_max: TIME_MAX };
         let records = ["a.org", "b.org"].map(|host| (host.to_owned(), 2380));
         let found = own.members("etcd-server", Scheme::Http, &records, &Slow);
-        let Err(NoMembers::TooSlow(reason)) = &found else { panic!("{found:?}") };
+        let Err(error @ NoMembers::TooSlow { .. }) = &found else { panic!("{found:?}") };
+        let reason = error.to_string();
         assert!(reason.contains("longer than 50ms") && reason.contains("--initial-cluster"), "{reason}");
     }
 

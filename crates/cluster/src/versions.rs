@@ -1,6 +1,7 @@
 //! Version rules, as pure functions over the members' answers: which versions may run in one cluster, and which cluster
 //! version it agrees on.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use kvorum_api::EtcdError;
@@ -28,8 +29,8 @@ pub struct Versions {
 }
 
 impl Versions {
-    pub fn from_json(body: &[u8]) -> Result<Self, String> {
-        serde_json::from_slice(body).map_err(|error| error.to_string())
+    pub fn from_json(body: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(body)
     }
 
     /// This member's own versions, for decisions as the leader. As in etcd, there is no storage version.
@@ -51,20 +52,30 @@ pub struct Answer {
     pub versions: Option<Versions>,
 }
 
+/// Why a member did not return its versions.
+#[derive(Debug, thiserror::Error)]
+pub enum NoVersions<E> {
+    #[error("it has no peer URL")]
+    NoUrl,
+    #[error("{0}")]
+    Unanswered(E),
+}
+
 /// Asks a member for its versions at one URL after the other. The error is that of the last one.
-pub async fn ask(member: &Member, timeout: Duration, peers: &impl Peers) -> Result<Versions, String> {
-    let mut last = "it has no peer URL".to_owned();
+pub async fn ask<P: Peers>(member: &Member, timeout: Duration, peers: &P) -> Result<Versions, NoVersions<P::Error>> {
+    let mut last = NoVersions::NoUrl;
     for url in &member.peer_urls {
         match peers.versions_of(url, timeout).await {
             Ok(versions) => return Ok(versions),
-            Err(error) => last = error,
+            Err(error) => last = NoVersions::Unanswered(error),
         }
     }
     Err(last)
 }
 
 /// Logs that a member did not return its version.
-pub fn warn_unanswered(member: &Member, error: &str) {
+pub fn warn_unanswered(member: &Member, error: &NoVersions<impl Display>) {
+    let error = error.to_string();
     tracing::warn!(remote_member_id = %format!("{:x}", member.id), member = %member, error, "failed to get version");
 }
 
@@ -73,7 +84,7 @@ pub async fn ask_downgrade_enabled(member: &Member, timeout: Duration, peers: &i
     for url in &member.peer_urls {
         match peers.downgrade_enabled_of(url, timeout).await {
             Ok(enabled) => return Some(enabled),
-            Err(error) => warn_unreachable(url, super::DOWNGRADE_ENABLED_PATH, member, &error),
+            Err(error) => warn_unreachable(url, super::DOWNGRADE_ENABLED_PATH, member, &error.to_string()),
         }
     }
     let id = format!("{:x}", member.id);
@@ -145,16 +156,9 @@ pub fn lowest_server_version(answers: &[Answer]) -> Option<Version> {
 }
 
 /// The target of the active downgrade cannot be reached by the cluster and its members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid downgrade target")]
 pub struct InvalidDowngradeTarget;
-
-impl std::fmt::Display for InvalidDowngradeTarget {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("invalid downgrade target")
-    }
-}
-
-impl std::error::Error for InvalidDowngradeTarget {}
 
 /// The cluster version the leader should propose now, as `major.minor.0`; `None` to leave it as it is.
 pub fn decide(
@@ -232,15 +236,19 @@ pub fn check_downgrade_cancel(downgrade: &Downgrade) -> Result<(), EtcdError> {
     if downgrade.enabled { Ok(()) } else { Err(EtcdError::NoInflightDowngrade) }
 }
 
+/// The cluster has agreed on this version, which is newer than this release.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid downgrade; server version is lower than determined cluster version (current-server-version \
+     {CLUSTER_VERSION_MAX}, determined-cluster-version {})",
+    .0.major_minor_text()
+)]
+pub struct NewerCluster(Version);
+
 /// A member must not run in a cluster whose agreed version is newer than its own. Checked at a restart.
-pub fn check_cluster_version(cluster: Option<&Version>) -> Result<(), String> {
+pub fn check_cluster_version(cluster: Option<&Version>) -> Result<(), NewerCluster> {
     match cluster {
-        Some(cluster) if *cluster > CLUSTER_VERSION_MAX => Err(format!(
-            "invalid downgrade; server version is lower than determined cluster version (current-server-version {}, \
-             determined-cluster-version {})",
-            CLUSTER_VERSION_MAX,
-            cluster.major_minor_text()
-        )),
+        Some(cluster) if *cluster > CLUSTER_VERSION_MAX => Err(NewerCluster(cluster.clone())),
         _ => Ok(()),
     }
 }

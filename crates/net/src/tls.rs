@@ -11,6 +11,7 @@
 //! certificate do not match, connections are refused, never accepted unchecked. Nothing here logs a key or any content
 //! of its file.
 
+mod error;
 mod files;
 mod incoming;
 mod lifetimes;
@@ -25,6 +26,7 @@ mod versions;
 
 use std::time::Duration;
 
+pub use error::SetupError;
 pub use incoming::{Accepted, Checks, IncomingTls};
 pub use lifetimes::{Lifetime, Lifetimes, Origin};
 pub use options::TlsOptions;

@@ -30,7 +30,11 @@ pub struct Dialer {
 impl Dialer {
     /// `options` apply to https URLs. Returns an error if their files cannot be used.
     pub fn new(options: TlsOptions) -> Result<Self, String> {
-        Ok(Self { tls: Arc::new(OutgoingTls::new(options)?), local_address: None, idle_connections: Arc::default() })
+        Ok(Self {
+            tls: Arc::new(OutgoingTls::new(options).map_err(|error| error.to_string())?),
+            local_address: None,
+            idle_connections: Arc::default(),
+        })
     }
 
     /// Connects from this address, so that other members see it and not another one of this machine.

@@ -87,13 +87,13 @@ pub async fn members_of(dialer: &Dialer, url: &Url, deadline: Duration) -> Resul
     let answer = send_request(dialer, url, PeerRequest::get(MEMBERS_PATH), deadline).await?;
     // etcd ignores the status as well; only the body decides.
     let cluster_id = identity::text(&answer.headers, &CLUSTER_ID).unwrap_or_default();
-    PeerMembers::read(cluster_id, &answer.body).map_err(Unanswered::Unclear)
+    PeerMembers::read(cluster_id, &answer.body).map_err(|error| Unanswered::Unclear(error.to_string()))
 }
 
 /// Requests `/version`.
 pub async fn version_of(dialer: &Dialer, url: &Url, deadline: Duration) -> Result<Versions, Unanswered> {
     let answer = send_request(dialer, url, PeerRequest::get(VERSION_PATH), deadline).await?;
-    Versions::from_json(&answer.body).map_err(Unanswered::Unclear)
+    Versions::from_json(&answer.body).map_err(|error| Unanswered::Unclear(error.to_string()))
 }
 
 /// Requests `/downgrade/enabled`.
@@ -107,6 +107,8 @@ pub async fn downgrade_enabled(dialer: &Dialer, url: &Url, deadline: Duration) -
 pub struct HttpPeers(pub Dialer);
 
 impl Peers for HttpPeers {
+    type Error = String;
+
     async fn members_of(&self, url: &str, timeout: Duration) -> Result<PeerMembers, String> {
         members_of(&self.0, &parse(url)?, timeout).await.map_err(|unanswered| unanswered.to_string())
     }

@@ -192,7 +192,7 @@ fn with_generated_certificate(parsed: &Parsed, options: Option<TlsOptions>) -> R
 }
 
 fn incoming(options: Option<TlsOptions>, checks: Checks) -> Result<Option<IncomingTls>, String> {
-    options.map(|options| IncomingTls::new(options, checks)).transpose()
+    options.map(|options| IncomingTls::new(options, checks)).transpose().map_err(|error| error.to_string())
 }
 
 /// TLS for the cluster; None if no flag asks for it.

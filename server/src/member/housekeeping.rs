@@ -197,6 +197,8 @@ impl Housekeeping {
 struct CoreObserver(Arc<Core>);
 
 impl Observer for CoreObserver {
+    type Error = String;
+
     fn member_id(&self) -> u64 {
         self.0.config.member_id
     }

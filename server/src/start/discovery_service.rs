@@ -49,24 +49,18 @@ pub fn join(config: &Config, member_id: u64, own: &str) -> Result<String, StartE
         }
         joined
     });
-    let failed = |reason: String| StartError(format!("failed to join discovery cluster ({reason})"));
+    let failed = |reason: String| StartError::of(format!("failed to join discovery cluster ({reason})"));
     joined.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))
 }
 
 /// Why a member gives up. All other failures are retried.
+#[derive(Debug, thiserror::Error)]
 enum Stop {
+    #[error(transparent)]
     Registry(RegistryError),
     /// The client's configuration is unusable, or the service refuses user and password.
+    #[error(transparent)]
     Unusable(kvorum_client::Error),
-}
-
-impl std::fmt::Display for Stop {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Stop::Registry(error) => error.fmt(formatter),
-            Stop::Unusable(error) => error.fmt(formatter),
-        }
-    }
 }
 
 /// The state of the service: how many members the cluster shall have, and which are there.

@@ -9,7 +9,6 @@ use crate::front::accepting::Listeners;
 use crate::front::connection::PROTOCOLS;
 use crate::front::transport::{Port, PortContent};
 use crate::start::StartError;
-use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_config::Config;
 use kvorum_net::listener::{BindOptions, Listener, bind_tcp, listen_address};
@@ -54,7 +53,7 @@ impl Ports {
         let secured = |options: &TlsOptions, checks, listeners: &[&[BoundPort]]| {
             let is_used = listeners.iter().any(|listeners| listeners.iter().any(|listener| listener.secure));
             let tls = is_used.then(|| IncomingTls::new(options.clone(), checks)).transpose();
-            tls.map(|tls| tls.map(Arc::new)).map_err(StartError)
+            tls.map(|tls| tls.map(Arc::new)).map_err(StartError::of)
         };
         let client_tls = secured(&client_options, CLIENT_CHECKS, &[&client_listeners, &http_listeners])?;
         let metrics_tls = secured(&client_options, METRICS_CHECKS, &[&metrics_listeners])?;
@@ -83,7 +82,7 @@ impl Ports {
             clients: clients.chain(http).collect(),
             metrics: metrics.collect(),
             peers: peers.map(|peer| (peer_tls.clone().filter(|_| peer.secure), peer.socket)).collect(),
-            dialer: Dialer::new(peer_options).map_err(StartError)?.from_address(config.local_peer_address()),
+            dialer: Dialer::new(peer_options).map_err(StartError::of)?.from_address(config.local_peer_address()),
         })
     }
 }
@@ -100,7 +99,7 @@ fn client_options(config: &Config) -> Result<TlsOptions, StartError> {
             let folder = config.files.data_dir.join("fixtures").join("client");
             let years = config.listen.self_signed_cert_validity_years;
             let urls = [&config.listen.listen_client_urls[..], &config.listen.listen_client_http_urls].concat();
-            self_signed(&folder, &urls, years, options).map_err(StartError)?
+            self_signed(&folder, &urls, years, options).map_err(StartError::of)?
         }
         false => options.clone(),
     };
@@ -116,7 +115,7 @@ fn peer_options(config: &Config) -> Result<TlsOptions, StartError> {
         true => {
             let folder = config.files.data_dir.join("fixtures").join("peer");
             let years = config.listen.self_signed_cert_validity_years;
-            self_signed(&folder, &config.listen.listen_peer_urls, years, options).map_err(StartError)?
+            self_signed(&folder, &config.listen.listen_peer_urls, years, options).map_err(StartError::of)?
         }
         false => options.clone(),
     };
@@ -188,9 +187,7 @@ fn has_ipv6_listener(port: u16, config: &Config) -> bool {
 /// Opens the port of a URL. Returns the URL with the port that the system chose, if it was 0.
 fn bind(url: &Url, config: &Config) -> Result<(Url, Listener), StartError> {
     if let Some(path) = url.socket_path() {
-        let what = format!("listen unix {path}");
-        let listener = Listener::bind_local(&path);
-        let listener = listener.map_err(|error| StartError::new(&what, format!("bind: {}", io_error_text(&error))))?;
+        let listener = Listener::bind_local(&path).map_err(|error| StartError::bind("unix", &path, &error))?;
         return Ok((url.clone(), listener));
     }
     let what = format!("listen tcp {}", url.host_port());
@@ -198,8 +195,7 @@ fn bind(url: &Url, config: &Config) -> Result<(Url, Listener), StartError> {
     let address = listen_address(url.host(), port).map_err(|error| StartError::new(&what, error))?;
     let options =
         BindOptions { reuse_port: config.listen.socket_reuse_port, leaves_ipv6: has_ipv6_listener(port, config) };
-    let listener = bind_tcp(address, options)
-        .map_err(|error| StartError::new(&what, format!("bind: {}", io_error_text(&error))))?;
+    let listener = bind_tcp(address, options).map_err(|error| StartError::bind("tcp", &url.host_port(), &error))?;
     let port = listener.local_addr().map_err(|error| StartError::new(&what, error))?.port();
     Ok((url.with_port(port), listener.into()))
 }

@@ -50,7 +50,7 @@ fn check_data_loss(file_system: &dyn FileSystem, config: &Config) -> Result<(), 
         return data_loss::remove_note(file_system, &directory).map_err(failed);
     }
     match data_loss::read_note(file_system, &directory).map_err(failed)? {
-        Some(description) => Err(StartError(description)),
+        Some(description) => Err(StartError::of(description)),
         None => Ok(()),
     }
 }
@@ -69,13 +69,13 @@ pub struct Opened {
 }
 
 pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
-    descriptors::check_threads(config.requests.connection_threads).map_err(StartError)?;
+    descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
     let wal_directory = config.effective_wal_dir();
     let snapshot_directory = config.snapshot_dir();
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     create_durable_directories(&*file_system, &config.files.data_dir)
         .map_err(|error| StartError::new("data directory", error))?;
-    let lock = FolderLock::take(&config.files.data_dir).map_err(StartError)?;
+    let lock = FolderLock::take(&config.files.data_dir).map_err(StartError::of)?;
     // Again, under the lock: a later release may have used the directory since the first check.
     check_format(config)?;
     check_data_loss(&*file_system, config)?;
@@ -88,11 +88,11 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     take_over::take_over_if_etcd(config)?;
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
     let backend = open_backend(&config.member_dir().join("backend"), lmdb_options)?;
-    check_stored_versions(&*backend.generation(), &backend.generation().path()).map_err(StartError)?;
+    check_stored_versions(&*backend.generation(), &backend.generation().path()).map_err(StartError::of)?;
     crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
     let backend = Arc::new(backend);
     defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
-        .map_err(StartError)?;
+        .map_err(StartError::of)?;
     let heartbeat = config.cluster.heartbeat_interval.as_millis();
     let lease_ttl_milliseconds_min = u128::from(config.election_ticks()) * 3 / 2 * heartbeat;
     let store_config = StoreConfig {
@@ -120,11 +120,10 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let initial_peers = std::mem::take(&mut log.initial_peers);
     let store_config = StoreConfig { member_id: log.metadata.node_id, ..store_config };
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
-    let (writer, reader, restored) =
-        kvorum_store::open(store_config, store_backend).map_err(|error| StartError(error.to_string()))?;
+    let (writer, reader, restored) = kvorum_store::open(store_config, store_backend).map_err(StartError::of)?;
     check_membership(&reader, config)?;
     if config.cluster.force_new_cluster && reader.members().removed.contains(&log.metadata.node_id) {
-        return Err(StartError(REMOVED_IS_FORCED.to_owned()));
+        return Err(StartError::of(REMOVED_IS_FORCED));
     }
     let newest_snapshot = log.snapshot.0;
     let start = log.into_start(&restored, config, &backend)?;
@@ -228,10 +227,9 @@ pub fn checkpoint_interval(config: &Config) -> Option<u64> {
 /// Checks the cluster that a restarting member finds in its data, as etcd does: it must not have more learners than
 /// allowed, or a newer version than this member.
 fn check_membership(reader: &kvorum_store::Reader, config: &Config) -> Result<(), StartError> {
-    bootstrap::check_learners(reader.members().learners(), config.cluster.max_learners)
-        .map_err(|error| StartError(error.to_string()))?;
+    bootstrap::check_learners(reader.members().learners(), config.cluster.max_learners).map_err(StartError::of)?;
     let version = reader.cluster_version().and_then(|text| text.parse::<Version>().ok());
-    versions::check_cluster_version(version.as_ref()).map_err(StartError)
+    versions::check_cluster_version(version.as_ref()).map_err(StartError::of)
 }
 
 fn unix_milliseconds() -> u64 {
@@ -365,7 +363,7 @@ fn open_backend(directory: &Path, options: LmdbOptions) -> Result<LmdbBackend, S
         let text = error.to_string();
         // LMDB's errors for a file that is damaged or not an LMDB file.
         let is_damage = ["MDB_INVALID", "MDB_CORRUPTED", "MDB_VERSION_MISMATCH"].iter().any(|name| text.contains(name));
-        StartError(if is_damage { format!("{text}. {REPLACE}") } else { text })
+        StartError::of(if is_damage { format!("{text}. {REPLACE}") } else { text })
     };
     for path in LmdbBackend::unused_folders(directory).map_err(failed)? {
         tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
@@ -382,8 +380,8 @@ fn reopen_log(
 ) -> Result<Log, StartError> {
     let reopened =
         kvorum_disk::reopen(file_system, directory, snap, wal_options(config)).map_err(|error| match &error {
-            ReopenError::Wal(cause) if cause.is_damage() => StartError(format!("{error}. {REPLACE}")),
-            _ => StartError(error.to_string()),
+            ReopenError::Wal(cause) if cause.is_damage() => StartError::of(format!("{error}. {REPLACE}")),
+            _ => StartError::of(error),
         })?;
     let Reopened { wal, recovered, snapshot, conf_state, broken, is_file_missing } = reopened;
     for (path, reason) in &broken {
@@ -422,7 +420,7 @@ impl Log {
     ) -> Result<StartedLog, StartError> {
         let Some(recovered) = self.recovered.take() else {
             if restored.consistent_index > 0 {
-                return Err(StartError(format!(
+                return Err(StartError::of(format!(
                     "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
                      lost, remove this member from its cluster, add it again, and start it on an empty data directory; if it is \
                      the only member, restore a snapshot",
@@ -431,7 +429,7 @@ impl Log {
                 )));
             }
             let founders = || Ok(self.bootstrap_members);
-            let start = kvorum_node::restart(RecoveredLog::default(), restored, founders).map_err(StartError)?;
+            let start = kvorum_node::restart(RecoveredLog::default(), restored, founders).map_err(StartError::of)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
         };
         let mut log = RecoveredLog {
@@ -441,31 +439,31 @@ impl Log {
             entries: recovered.entries,
         };
         if backend.has_received_mark() {
-            let received = durable::record_received(&mut self.wal, &mut log, restored).map_err(StartError)?;
+            let received = durable::record_received(&mut self.wal, &mut log, restored).map_err(StartError::of)?;
             if let Some(position) = received {
                 tracing::info!(snapshot_index = position.index, "Recovering from snapshot backend");
             }
-            backend.clear_received_mark().map_err(|error| StartError(error.to_string()))?;
+            backend.clear_received_mark().map_err(StartError::of)?;
         }
         if config.cluster.force_new_cluster {
             log = self.force(log, restored)?;
         }
-        let founders = || self.founders_again(config).map_err(|error| error.0);
-        let start = kvorum_node::restart(log, restored, founders).map_err(StartError)?;
+        let founders = || self.founders_again(config).map_err(|error| error.to_string());
+        let start = kvorum_node::restart(log, restored, founders).map_err(StartError::of)?;
         Ok(StartedLog { metadata: self.metadata, wal: self.wal, start })
     }
 
     /// Implements `--force-new-cluster`: all entries of the log are kept and count as committed, followed by changes
     /// that remove all other members. These are written to the log before anything else happens.
     fn force(&mut self, mut log: RecoveredLog, restored: &Restored) -> Result<RecoveredLog, StartError> {
-        log.match_backend(restored).map_err(StartError)?;
+        log.match_backend(restored).map_err(StartError::of)?;
         let RecoveredLog { snapshot, hard_state: before, .. } = log;
         let conf_state = log.conf_state.clone();
         let own = self.metadata.node_id;
         let Forced { kept, written, hard_state } =
-            forced::force(log, restored.consistent_index, own).map_err(StartError)?;
+            forced::force(log, restored.consistent_index, own).map_err(StartError::of)?;
         let added: Result<Vec<LogEntry>, _> = written.iter().cloned().map(LogEntry::from_message).collect();
-        let added = added.map_err(StartError)?;
+        let added = added.map_err(StartError::of)?;
         let written_out = self.wal.append(&added, Some(&hard_state)).and_then(|_| self.wal.sync());
         written_out.map_err(|error| StartError::new("write-ahead log", error))?;
         tracing::warn!(

@@ -174,7 +174,7 @@ impl Running {
         if self.core.lifecycle.wait_until_ready() {
             return Ok(());
         }
-        Err(StartError(self.core.lifecycle.failure().unwrap_or("the member stopped before it was ready").to_owned()))
+        Err(StartError::of(self.core.lifecycle.failure().unwrap_or("the member stopped before it was ready")))
     }
 
     /// Waits until the member has stopped. Returns the reason if it stopped because of a failure.

@@ -24,14 +24,14 @@ pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {
         let service = service_name("etcd-server", scheme == Scheme::Https, &config.discovery.srv_name);
         let unusable = |reason: String| format!("error querying DNS SRV records for _{service} {reason}");
         let found = match (&own, records) {
-            (Err(reason), _) => Err(reason.clone()),
+            (Err(error), _) => Err(error.to_string()),
             (_, Err(error)) => Err(unusable(error.to_string())),
             (Ok(own), Ok(records)) => {
                 let hosts: Vec<_> = records.into_iter().map(|record| (record.target, record.port)).collect();
                 match own.members(&service, scheme, &hosts, &SystemResolver) {
                     Ok(named) => Ok(named),
-                    Err(NoMembers::Unusable(reason)) => Err(unusable(reason)),
-                    Err(NoMembers::TooSlow(reason)) => return Err(failed(reason)),
+                    Err(error @ NoMembers::TooSlow { .. }) => return Err(failed(error.to_string())),
+                    Err(error) => Err(unusable(error.to_string())),
                 }
             }
         };
@@ -52,7 +52,7 @@ pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {
     }
     let mut config = config.clone();
     config.cluster.initial_cluster = members.join(",");
-    let named = config.initial_cluster().named_members().map_err(|error| StartError(error.to_string()))?;
+    let named = config.initial_cluster().named_members().map_err(StartError::of)?;
     if !named.iter().any(|(name, _)| *name == config.name) {
         return Err(failed(format!("cannot find local etcd member {} in SRV records", quote(&config.name))));
     }

@@ -77,7 +77,7 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
                 check_entry: &check_entry,
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
-                    check_stored_versions(generation, &places.database())?;
+                    check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
                     check_store(config, generation)
                 },
                 progress: &mut progress,

@@ -90,10 +90,9 @@ impl Member {
             self.stop();
         }
         // Another test process may be looking for a free port, and hold this one for a moment.
-        let is_taken = |error: &StartError| error.to_string().contains("address already in use");
         let began = Instant::now();
         while let Err(error) = self.begin() {
-            assert!(is_taken(&error) && began.elapsed() < LONG, "the member does not start: {error}");
+            assert!(error.address_in_use().is_some() && began.elapsed() < LONG, "the member does not start: {error}");
             std::thread::sleep(POLL_INTERVAL);
         }
         self.wait_until_ready().expect("the member serves");

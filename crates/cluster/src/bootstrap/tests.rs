@@ -1,4 +1,5 @@
 use super::*;
+use crate::addresses::ResolveError;
 use crate::scripted::{Answers, Names, local, run};
 use crate::versions::Versions;
 
@@ -216,7 +217,7 @@ fn joining() {
 fn a_join_resolves_only_names_that_differ_from_those_in_the_cluster() {
     struct Existing(Names);
     impl Resolve for Existing {
-        fn resolve(&self, host_port: &str, deadline: std::time::Instant) -> Result<std::net::SocketAddr, String> {
+        fn resolve(&self, host_port: &str, deadline: std::time::Instant) -> Result<std::net::SocketAddr, ResolveError> {
             Ok(self.0.resolve(host_port, deadline).expect("the name exists"))
         }
     }

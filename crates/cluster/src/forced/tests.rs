@@ -146,5 +146,5 @@ fn an_entry_that_cannot_be_read_is_named() {
     let mut broken = entry(6, 1, &add(1));
     broken.data = Some(b"\xff".as_slice().into());
     let error = force(log(&[1], 5, vec![broken]), 5, 1).expect_err("no change");
-    assert!(error.starts_with("entry 6 of the write-ahead log: "), "{error}");
+    assert!(error.to_string().starts_with("entry 6 of the write-ahead log: "), "{error}");
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
+use super::SetupError;
 use crate::identity::{IdentityError, certified_key};
 
 /// Coarsest resolution of file times: some file systems store them in steps of two seconds.
@@ -22,7 +23,8 @@ const TIME_GRANULARITY: Duration = Duration::from_secs(2);
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Why a file is unusable. The message names the file, but never quotes its content.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{path}: {reason}")]
 pub struct FileError {
     path: PathBuf,
     reason: String,
@@ -33,14 +35,6 @@ impl FileError {
         Self { path: path.to_owned(), reason: reason.to_string() }
     }
 }
-
-impl fmt::Display for FileError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.path.display(), self.reason)
-    }
-}
-
-impl std::error::Error for FileError {}
 
 /// Identifies the version of a file that was read.
 #[derive(Debug, PartialEq, Eq)]
@@ -120,13 +114,12 @@ impl<T> Cached<T> {
 pub fn load_certified_key(
     reader: &mut FileReader,
     (certificate_file, key_file): (&Path, &Path),
-) -> Result<CertifiedKey, String> {
-    let mut read = |path| reader.read(path).map_err(|error| error.to_string());
-    certified_key(&read(certificate_file)?, &read(key_file)?).map_err(|error| match error {
-        IdentityError::Certificate(_) => format!("{}: {error}", certificate_file.display()),
-        IdentityError::Key(_) => format!("{}: {error}", key_file.display()),
+) -> Result<CertifiedKey, SetupError> {
+    certified_key(&reader.read(certificate_file)?, &reader.read(key_file)?).map_err(|error| match error {
+        IdentityError::Certificate(_) => FileError::new(certificate_file, error).into(),
+        IdentityError::Key(_) => FileError::new(key_file, error).into(),
         IdentityError::Mismatch { .. } => {
-            format!("{} and {} cannot be used together: {error}", certificate_file.display(), key_file.display())
+            SetupError::Mismatch { certificate: certificate_file.to_owned(), key: key_file.to_owned(), error }
         }
     })
 }

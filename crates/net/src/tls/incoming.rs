@@ -16,12 +16,12 @@ use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError, InvalidMessage, ServerConfig};
 
-use super::HANDSHAKE_TIMEOUT;
 use super::files::{Cached, FileReader, load_certified_key};
 use super::lifetimes::Lifetimes;
 use super::names::check_address;
 use super::options::TlsOptions;
 use super::verify::{ClientVerifier, RevocationList, load_trusted, name_not_allowed};
+use super::{HANDSHAKE_TIMEOUT, SetupError};
 use kvorum_base::repeats::RepeatLimits;
 
 /// Settings that differ between ports.
@@ -63,7 +63,7 @@ pub struct Accepted {
 
 impl IncomingTls {
     /// Reads all files once, so that startup fails if they are unusable.
-    pub fn new(options: TlsOptions, checks: Checks) -> Result<Self, String> {
+    pub fn new(options: TlsOptions, checks: Checks) -> Result<Self, SetupError> {
         let revocation_list = options.crl_file.as_deref().map(|path| Arc::new(RevocationList::new(path)));
         let tls = Self {
             lifetimes: Arc::new(Lifetimes::new(options.clone())),
@@ -91,19 +91,17 @@ impl IncomingTls {
         Arc::clone(&self.lifetimes)
     }
 
-    fn current(&self) -> Result<Arc<ServerConfig>, String> {
+    fn current(&self) -> Result<Arc<ServerConfig>, SetupError> {
         self.config.get(|reader| self.load(reader))
     }
 
-    fn load(&self, reader: &mut FileReader) -> Result<ServerConfig, String> {
+    fn load(&self, reader: &mut FileReader) -> Result<ServerConfig, SetupError> {
         let options = &self.options;
         let certificate = load_certified_key(reader, options.server_certificate_files()?)?;
         let builder = ServerConfig::builder_with_provider(options.versions.provider())
-            .with_protocol_versions(&options.versions.protocols())
-            .map_err(|error| error.to_string())?;
+            .with_protocol_versions(&options.versions.protocols())?;
         let builder = if options.demands_certificates() {
-            let trusted =
-                load_trusted(reader, options.trusted_ca_file.as_deref()).map_err(|error| error.to_string())?;
+            let trusted = load_trusted(reader, options.trusted_ca_file.as_deref())?;
             let verifier = ClientVerifier::new(trusted, options.allowed_names(), self.revocation_list.clone());
             builder.with_client_cert_verifier(Arc::new(verifier))
         } else {

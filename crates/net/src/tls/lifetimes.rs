@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
+use super::SetupError;
 use super::files::{Cached, FileReader, load_certified_key};
 use super::options::TlsOptions;
 use super::verify::{RevocationList, load_trusted};
@@ -76,7 +77,7 @@ impl Lifetimes {
     ///
     /// # Errors
     /// If a file is unusable: then handshakes fail too.
-    pub fn list(&self, now: i64) -> Result<Vec<Lifetime>, String> {
+    pub fn list(&self, now: i64) -> Result<Vec<Lifetime>, SetupError> {
         let files = self.files.get(|reader| Files::load(reader, &self.options))?;
         let (mut lifetimes, mut issuers) = (files.lifetimes.clone(), files.issuers.clone());
         let mut presented = self.presented.lock();
@@ -123,7 +124,7 @@ impl Lifetimes {
 }
 
 impl Files {
-    fn load(reader: &mut FileReader, options: &TlsOptions) -> Result<Self, String> {
+    fn load(reader: &mut FileReader, options: &TlsOptions) -> Result<Self, SetupError> {
         let mut files = Self::default();
         let own = if options.self_signed { Origin::SelfSigned } else { Origin::CertFile };
         files.add_chain(reader, own, options.server_certificate_files()?)?;
@@ -131,12 +132,12 @@ impl Files {
             files.add_chain(reader, Origin::ClientCertFile, pair)?;
         }
         if let Some(path) = &options.trusted_ca_file {
-            let trusted = load_trusted(reader, Some(path)).map_err(|error| error.to_string())?;
+            let trusted = load_trusted(reader, Some(path))?;
             files.authorities = Some((path.clone(), trusted));
         }
         if let Some(path) = &options.crl_file {
-            let content = reader.read(path).map_err(|error| error.to_string())?;
-            RevocationList::new(path).serials().map_err(|error| error.to_string())?;
+            let content = reader.read(path)?;
+            RevocationList::new(path).serials()?;
             let blocks = blocks(&content);
             let lists = blocks.iter().map(|block| &block.content).chain([&content]);
             files.lifetimes.extend(lists.filter_map(|der| revocation_list_validity(der)).map(|valid| Lifetime {
@@ -148,7 +149,7 @@ impl Files {
         Ok(files)
     }
 
-    fn add_chain(&mut self, reader: &mut FileReader, origin: Origin, pair: (&Path, &Path)) -> Result<(), String> {
+    fn add_chain(&mut self, reader: &mut FileReader, origin: Origin, pair: (&Path, &Path)) -> Result<(), SetupError> {
         let chain = load_certified_key(reader, pair)?.cert;
         for (position, certificate) in chain.iter().filter_map(|der| Certificate::parse(der).ok()).enumerate() {
             // The other side uses its own copy of a root.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::SetupError;
 use super::names::AllowedNames;
 use super::versions::Versions;
 
@@ -55,35 +56,35 @@ impl TlsOptions {
         }
     }
 
-    /// Certificate and key for incoming connections. The error text is etcd's.
-    pub(super) fn server_certificate_files(&self) -> Result<(&Path, &Path), String> {
+    /// Certificate and key for incoming connections.
+    pub(super) fn server_certificate_files(&self) -> Result<(&Path, &Path), SetupError> {
         match (&self.cert_file, &self.key_file) {
             (Some(certificate), Some(key)) => Ok((certificate, key)),
-            _ => Err(format!(
-                "KeyFile and CertFile must both be present[key: {}, cert: {}]",
-                path_text(self.key_file.as_deref()),
-                path_text(self.cert_file.as_deref())
-            )),
+            _ => Err(SetupError::IncompletePair {
+                key: path_text(self.key_file.as_deref()),
+                certificate: path_text(self.cert_file.as_deref()),
+            }),
         }
     }
 
-    /// Separate certificate and key for outgoing connections, if configured. The error text is etcd's.
-    pub(super) fn client_certificate_files(&self) -> Result<Option<(&Path, &Path)>, String> {
+    /// Separate certificate and key for outgoing connections, if configured.
+    pub(super) fn client_certificate_files(&self) -> Result<Option<(&Path, &Path)>, SetupError> {
         match (&self.client_cert_file, &self.client_key_file) {
             (None, None) => Ok(None),
             (Some(certificate), Some(key)) => Ok(Some((certificate, key))),
-            _ => Err(format!(
-                "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}]",
-                path_text(self.client_key_file.as_deref()),
-                path_text(self.client_cert_file.as_deref())
-            )),
+            _ => Err(SetupError::IncompleteClientPair {
+                key: path_text(self.client_key_file.as_deref()),
+                certificate: path_text(self.client_cert_file.as_deref()),
+            }),
         }
     }
 
     /// Checks that each certificate is configured together with its key.
     pub fn check_pairs(&self) -> Result<(), String> {
-        self.server_certificate_files()?;
-        self.client_certificate_files().map(drop)
+        self.server_certificate_files()
+            .and(self.client_certificate_files())
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
     /// Formats the options as in etcd's log.

@@ -14,10 +14,10 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error as TlsError, InvalidMessage, SignatureScheme};
 
-use super::HANDSHAKE_TIMEOUT;
 use super::files::{Cached, FileReader, load_certified_key};
 use super::options::TlsOptions;
 use super::verify::{AllowedServerVerifier, load_trusted, name_not_allowed};
+use super::{HANDSHAKE_TIMEOUT, SetupError};
 
 /// TLS for connections to members with `https://` peer URLs. It exists even if no certificate is configured: then this
 /// member presents none, and trusts the system's authorities.
@@ -28,7 +28,7 @@ pub struct OutgoingTls {
 
 impl OutgoingTls {
     /// Reads the files once if any are configured, so that startup fails if they are unusable.
-    pub fn new(options: TlsOptions) -> Result<Self, String> {
+    pub fn new(options: TlsOptions) -> Result<Self, SetupError> {
         let tls = Self { options, config: Cached::new() };
         if !tls.options.is_empty() || tls.options.trusted_ca_file.is_some() {
             tls.current()?;
@@ -36,21 +36,19 @@ impl OutgoingTls {
         Ok(tls)
     }
 
-    fn current(&self) -> Result<Arc<ClientConfig>, String> {
+    fn current(&self) -> Result<Arc<ClientConfig>, SetupError> {
         self.config.get(|reader| self.load(reader))
     }
 
-    fn load(&self, reader: &mut FileReader) -> Result<ClientConfig, String> {
+    fn load(&self, reader: &mut FileReader) -> Result<ClientConfig, SetupError> {
         let options = &self.options;
         let builder = ClientConfig::builder_with_provider(options.versions.provider())
-            .with_protocol_versions(&options.versions.protocols())
-            .map_err(|error| error.to_string())?;
+            .with_protocol_versions(&options.versions.protocols())?;
         let builder = builder.dangerous();
         let builder = if options.self_signed {
             builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         } else {
-            let trusted =
-                load_trusted(reader, options.trusted_ca_file.as_deref()).map_err(|error| error.to_string())?;
+            let trusted = load_trusted(reader, options.trusted_ca_file.as_deref())?;
             let verifier = AllowedServerVerifier::new(trusted, options.allowed_names(), options.domain.as_deref())?;
             builder.with_custom_certificate_verifier(Arc::new(verifier))
         };

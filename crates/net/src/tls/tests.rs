@@ -231,7 +231,11 @@ fn unusable_files_fail_the_start_and_are_named() {
     let fails = |change: &dyn Fn(&mut TlsOptions)| {
         let mut options = pki.options();
         change(&mut options);
-        IncomingTls::new(options, CHECKS).err().expect("refused").replace(&pki.folder.path().display().to_string(), "")
+        IncomingTls::new(options, CHECKS)
+            .err()
+            .expect("refused")
+            .to_string()
+            .replace(&pki.folder.path().display().to_string(), "")
     };
     assert!(fails(&|options| options.cert_file = pki.file("none.crt")).starts_with("/none.crt: No such file"));
     assert_eq!(

@@ -16,6 +16,7 @@ use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, ProtocolVersion, SignatureScheme,
 };
 
+use super::SetupError;
 use super::files::{Cached, FileError, FileReader};
 use super::names::AllowedNames;
 
@@ -148,9 +149,9 @@ pub struct AllowedServerVerifier {
 }
 
 impl AllowedServerVerifier {
-    pub fn new(trusted: Trusted, allowed: AllowedNames, domain: Option<&str>) -> Result<Self, String> {
+    pub fn new(trusted: Trusted, allowed: AllowedNames, domain: Option<&str>) -> Result<Self, SetupError> {
         let domain = domain.map(|name| ServerName::try_from(name.to_owned())).transpose();
-        Ok(Self { trusted, allowed, domain: domain.map_err(|error| error.to_string())? })
+        Ok(Self { trusted, allowed, domain: domain? })
     }
 }
 

@@ -26,7 +26,8 @@ impl SecurePorts {
         {
             match port.list(now) {
                 Ok(lifetimes) => all.extend(lifetimes.into_iter().filter_map(|lifetime| dated(lifetime, is_peer, now))),
-                Err(detail) => {
+                Err(error) => {
+                    let detail = error.to_string();
                     let name = if is_peer { "peers" } else { "clients" };
                     all.push(Reserve { detail, has_end: true, ..reserves::reserve(Kind::TlsFiles, name, 0, 0) });
                 }

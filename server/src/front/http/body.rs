@@ -14,16 +14,9 @@ use crate::front::transport::{BufferedBytes, Payload};
 use crate::limits::REQUEST_END_SECONDS_MAX;
 
 /// The connection failed, or the rest of a response cannot be supplied.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted")]
 pub struct Interrupted;
-
-impl std::fmt::Display for Interrupted {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("interrupted")
-    }
-}
-
-impl std::error::Error for Interrupted {}
 
 /// The data of a request body as they arrive.
 pub type RequestBody = Pin<Box<dyn Stream<Item = Result<Bytes, Interrupted>>>>;

@@ -4,7 +4,7 @@ use kvorum_api::etcdserverpb::{AlarmMember, AlarmType};
 use kvorum_base::ids::to_hex;
 use kvorum_telemetry::metrics::{Labels, Metrics};
 
-use super::pages::HealthSource;
+use super::pages::{HealthSource, Unhealthy};
 use super::variables;
 use crate::front::thread::linearize;
 use crate::member::core::Core;
@@ -23,17 +23,17 @@ impl HealthSource for Core {
         self.reader.alarms().iter().map(|alarm| alarm_kind(alarm.alarm)).collect()
     }
 
-    async fn linearizable_read(&self) -> Result<(), String> {
+    async fn linearizable_read(&self) -> Result<(), Unhealthy> {
         // Reads need no disk, so by themselves they say nothing about writes.
         if let Some(reason) = self.stuck() {
-            return Err(format!("this member cannot take writes: {reason}"));
+            return Err(Unhealthy::Stuck(reason));
         }
-        linearize(self).await.map_err(|status| status.message.into_owned())
+        linearize(self).await.map_err(|status| Unhealthy::ReadFailed(status.message))
     }
 
-    async fn serializable_read(&self) -> Result<(), String> {
+    async fn serializable_read(&self) -> Result<(), Unhealthy> {
         if self.is_stopping() {
-            return Err(kvorum_api::EtcdError::Stopped.text().to_owned());
+            return Err(Unhealthy::ReadFailed(kvorum_api::EtcdError::Stopped.text().into()));
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 //!
 //! The only state that pages change are the counters of health checks.
 
+use std::borrow::Cow;
 use std::future::Future;
 use std::sync::LazyLock;
 
@@ -15,6 +16,20 @@ use kvorum_base::urls::parse_query;
 use kvorum_net::pages::{METRICS_TEXT, TEXT, answer, failure, health_body, set_nosniff};
 use kvorum_telemetry::metrics::{Labels, Metrics};
 
+/// Why a check of a member's health failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Unhealthy {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
+    #[error("this member cannot take writes: {0}")]
+    Stuck(String),
+    /// The message of the status that a client would get.
+    #[error("{0}")]
+    ReadFailed(Cow<'static, str>),
+}
+
 /// Supplies a member's state to the pages.
 pub trait HealthSource {
     /// Whether a leader is known.
@@ -24,9 +39,9 @@ pub trait HealthSource {
     fn alarms(&self) -> Vec<&'static str>;
     /// Does a linearizable read of one key, within the request timeout; its error is etcd's text. Also fails while the
     /// member is stuck and cannot take writes.
-    fn linearizable_read(&self) -> impl Future<Output = Result<(), String>>;
+    fn linearizable_read(&self) -> impl Future<Output = Result<(), Unhealthy>>;
     /// Does a serializable read, from this member alone.
-    fn serializable_read(&self) -> impl Future<Output = Result<(), String>>;
+    fn serializable_read(&self) -> impl Future<Output = Result<(), Unhealthy>>;
     /// The cluster version such as `3.7.0`, once decided.
     fn cluster_version(&self) -> Option<String>;
     /// The storage version such as `3.7.0`, once known.
@@ -61,10 +76,10 @@ impl Check {
         }
     }
 
-    async fn run(self, source: &impl HealthSource) -> Result<(), String> {
+    async fn run(self, source: &impl HealthSource) -> Result<(), Unhealthy> {
         match self {
-            Check::DataCorruption if source.alarms().contains(&"CORRUPT") => Err("alarm activated: CORRUPT".to_owned()),
-            Check::NonLearner if source.is_learner() => Err("not supported for learner".to_owned()),
+            Check::DataCorruption if source.alarms().contains(&"CORRUPT") => Err(Unhealthy::Corrupt),
+            Check::NonLearner if source.is_learner() => Err(Unhealthy::Learner),
             Check::DataCorruption | Check::NonLearner => Ok(()),
             Check::SerializableRead => source.serializable_read().await,
             Check::LinearizableRead => source.linearizable_read().await,

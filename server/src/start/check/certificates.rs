@@ -31,18 +31,18 @@ pub(super) fn check(config: &Config, members: Option<usize>, findings: &mut Find
                 findings.confirm("the files for clients are usable; the clients' own certificates are not known here");
             }
             Ok(_) => findings.confirm("the files for clients are usable"),
-            Err(reason) => findings.refuse(format!("for clients: {reason}")),
+            Err(error) => findings.refuse(format!("for clients: {error:#}")),
         }
     } else {
         findings.confirm("no port for clients has TLS");
     }
     let is_alone = members.map_or_else(|| config.cluster.initial_cluster == config.named_urls(), |count| count <= 1);
-    if let Err(reason) = check_peers(config, is_alone, findings) {
-        findings.refuse(format!("for members: {reason}"));
+    if let Err(error) = check_peers(config, is_alone, findings) {
+        findings.refuse(format!("for members: {error:#}"));
     }
 }
 
-fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> Result<(), String> {
+fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> anyhow::Result<()> {
     let listen = &config.listen;
     let Some(mut options) = effective(config, &listen.peer_tls, listen.peer_auto_tls, "peer")? else {
         findings.confirm("the certificate for members will be generated");
@@ -68,7 +68,7 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
     for url in listen.initial_advertise_peer_urls.iter().filter(|url| is_secure(url) && !url.host().is_empty()) {
         let outcome =
             wait_for(async || shake_hands(&incoming, &outgoing, url).await.map_err(|error| error.to_string()));
-        if let Err(reason) = outcome.map_err(|error| error.to_string())? {
+        if let Err(reason) = outcome? {
             let text = format!("a member with the same settings cannot connect to this one at {url}: {reason}");
             // Each member may trust only the authorities of the others.
             findings.add(
@@ -87,22 +87,22 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
 }
 
 /// The options with the certificate that the member generated earlier; `None` if it has yet to generate one.
-fn effective(config: &Config, options: &TlsOptions, is_auto: bool, side: &str) -> Result<Option<TlsOptions>, String> {
+fn effective(config: &Config, options: &TlsOptions, is_auto: bool, side: &str) -> anyhow::Result<Option<TlsOptions>> {
     if !is_auto || !options.is_empty() {
         return Ok(Some(options.clone()));
     }
     let folder = config.files.data_dir.join("fixtures").join(side);
     let years = config.listen.self_signed_cert_validity_years;
     if years == 0 {
-        return Err("--self-signed-cert-validity must be at least 1".to_owned());
+        anyhow::bail!("--self-signed-cert-validity must be at least 1");
     }
     // With both files there, nothing is written.
     let exists = folder.join("cert.pem").exists() && folder.join("key.pem").exists();
-    exists.then(|| self_signed(&folder, &[], years, options)).transpose()
+    exists.then(|| self_signed(&folder, &[], years, options)).transpose().map_err(anyhow::Error::msg)
 }
 
 /// Loads all files, and warns if the certificate is not valid today.
-fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> Result<IncomingTls, String> {
+fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> anyhow::Result<IncomingTls> {
     let incoming = IncomingTls::new(options.clone(), CHECKS)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     if let Some(path) = options.cert_file.as_ref().filter(|_| !options.self_signed)

@@ -1,14 +1,16 @@
 //! Reads the data directory as a take-over would, without its lock. A running etcd reuses pages and appends to its log
 //! meanwhile, so what cannot be read is tried again, and counts as damaged only if nobody writes.
 
+use std::convert::Infallible;
+use std::fmt::Display;
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvorum_base::units;
 use kvorum_cluster::{bootstrap, versions};
-use kvorum_disk::bolt::BoltFile;
+use kvorum_disk::bolt::{BoltError, BoltFile};
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
-use kvorum_disk::{LmdbBackend, REPLACE, RealFileSystem, wal};
+use kvorum_disk::{ExchangeError, LmdbBackend, REPLACE, RealFileSystem, WalOpenError, wal};
 use kvorum_store::backend::Bucket;
 use kvorum_store::keyspace::{alarm, cluster, members};
 use kvorum_store::{Member, Version};
@@ -35,6 +37,19 @@ struct Facts {
     cluster_version: Option<Version>,
     members: Vec<Member>,
     alarms: Vec<&'static str>,
+}
+
+/// Why etcd's files could not be read. The cause may be that etcd is writing them.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    File(#[from] BoltError),
+    #[error(transparent)]
+    Database(#[from] ExchangeError),
+    #[error("{path}: bucket {}: {reason}", .bucket.name())]
+    Record { path: PathBuf, bucket: Bucket, reason: String },
+    #[error("write-ahead log: {0}")]
+    Log(WalOpenError),
 }
 
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stored> {
@@ -128,7 +143,7 @@ struct Reading<'a, 'b> {
 
 impl Reading<'_, '_> {
     /// `None`, with a finding, if no attempt succeeds.
-    fn repeat<T>(&mut self, read: impl Fn() -> Result<T, String>) -> Option<T> {
+    fn repeat<T>(&mut self, read: impl Fn() -> Result<T, ReadError>) -> Option<T> {
         let modified = || std::fs::metadata(self.path).and_then(|metadata| metadata.modified()).ok();
         let before = modified();
         let mut result = read();
@@ -148,34 +163,35 @@ impl Reading<'_, '_> {
     }
 }
 
-fn open(path: &Path) -> Result<BoltFile, String> {
-    BoltFile::open(&RealFileSystem, path).map_err(|error| error.to_string())
+fn open(path: &Path) -> Result<BoltFile, ReadError> {
+    Ok(BoltFile::open(&RealFileSystem, path)?)
 }
 
 /// Visits the records of a bucket; a missing one has none.
-fn each_record(
+fn each_record<E: Display>(
     file: &BoltFile,
     bucket: Bucket,
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), String>,
-) -> Result<(), String> {
-    let Some(found) = file.bucket(bucket.name().as_bytes()).map_err(|error| error.to_string())? else { return Ok(()) };
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+) -> Result<(), ReadError> {
+    let Some(found) = file.bucket(bucket.name().as_bytes())? else { return Ok(()) };
     let mut cursor = file.cursor(&found);
-    while cursor.advance().map_err(|error| error.to_string())? {
-        if let Some(entry) = cursor.entry().map_err(|error| error.to_string())? {
-            let invalid = |reason| format!("{}: bucket {}: {reason}", file.path().display(), bucket.name());
+    while cursor.advance()? {
+        if let Some(entry) = cursor.entry()? {
+            let invalid =
+                |error: E| ReadError::Record { path: file.path().to_owned(), bucket, reason: error.to_string() };
             visit(entry.key, entry.value).map_err(invalid)?;
         }
     }
     Ok(())
 }
 
-fn read_facts(file: &BoltFile) -> Result<Facts, String> {
+fn read_facts(file: &BoltFile) -> Result<Facts, ReadError> {
     let mut facts = Facts::default();
     each_record(file, Bucket::Cluster, |key, value| {
         if key == cluster::CLUSTER_VERSION {
             facts.cluster_version = String::from_utf8_lossy(value).parse().ok();
         }
-        Ok(())
+        Ok::<(), Infallible>(())
     })?;
     each_record(file, Bucket::Members, |_, value| {
         members::parse_value(value).map(|member| facts.members.push(member))
@@ -186,7 +202,7 @@ fn read_facts(file: &BoltFile) -> Result<Facts, String> {
     Ok(facts)
 }
 
-fn measure(file: &BoltFile) -> Result<Sizes, String> {
+fn measure(file: &BoltFile) -> Result<Sizes, ReadError> {
     let mut sizes = Sizes::of_empty_file(file.size_bytes());
     for bucket in Bucket::ALL {
         each_record(file, bucket, |key, value| sizes.add(bucket, key, value))?;
@@ -195,12 +211,12 @@ fn measure(file: &BoltFile) -> Result<Sizes, String> {
 }
 
 /// The release of etcd that wrote the data, or why a take-over would refuse them. The outer error may be temporary.
-fn examine(places: &MemberPaths) -> Result<Result<&'static str, String>, String> {
+fn examine(places: &MemberPaths) -> Result<Result<&'static str, DirectoryError>, ReadError> {
     match directory::examine(places, &check_entry, 1) {
         Ok(source) => Ok(Ok(source.release)),
         // Without the advice for damage, which this may not be.
-        Err(DirectoryError::Database(error)) => Err(error.to_string()),
-        Err(DirectoryError::Log(error)) => Err(format!("write-ahead log: {error}")),
-        Err(refusal) => Ok(Err(refusal.to_string())),
+        Err(DirectoryError::Database(error)) => Err(error.into()),
+        Err(DirectoryError::Log(error)) => Err(ReadError::Log(error)),
+        Err(refusal) => Ok(Err(refusal)),
     }
 }

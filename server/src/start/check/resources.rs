@@ -46,7 +46,7 @@ impl Sizes {
         Sizes { file_bytes, record_bytes: file_bytes, copy_bytes: file_bytes, index_bytes: 0, is_upper_bound: true }
     }
 
-    pub fn add(&mut self, bucket: Bucket, key: &[u8], value: &[u8]) -> Result<(), String> {
+    pub fn add(&mut self, bucket: Bucket, key: &[u8], value: &[u8]) -> Result<(), prost::DecodeError> {
         let (page, value_bytes) = (rustix::param::page_size() as u64, value.len() as u64);
         // LMDB needs a little less for a record.
         let bytes = kvorum_disk::lmdb::record_bytes(key, value);
@@ -57,7 +57,7 @@ impl Sizes {
             records => page.div_ceil(records),
         };
         if bucket == Bucket::Key {
-            let stored = KeyValue::decode(value).map_err(|error| error.to_string())?;
+            let stored = KeyValue::decode(value)?;
             self.index_bytes += INDEX_ENTRY_BYTES + stored.key.len() as u64;
         }
         Ok(())

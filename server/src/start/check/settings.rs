@@ -6,7 +6,7 @@ use std::path::Path;
 
 use kvorum_base::urls::Url;
 use kvorum_cluster::addresses::SystemResolver;
-use kvorum_cluster::bootstrap;
+use kvorum_cluster::bootstrap::{self, BootstrapError};
 
 use super::{Findings, Verdict};
 use crate::start::{archive, descriptors, is_first_start};
@@ -38,11 +38,14 @@ pub(super) fn with_fields(message: &str, fields: &[(&str, Value)]) -> String {
 
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     let auth = &config.auth;
-    let tokens = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost);
-    let threads = descriptors::check_threads(config.requests.connection_threads);
-    let results = [threads, tokens.map(drop), check_initial_cluster(config)];
-    for reason in results.into_iter().filter_map(Result::err) {
-        findings.refuse(reason);
+    if let Err(error) = descriptors::check_threads(config.requests.connection_threads) {
+        findings.refuse(error);
+    }
+    if let Err(error) = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost) {
+        findings.refuse(error);
+    }
+    if let Err(error) = check_initial_cluster(config) {
+        findings.refuse(error);
     }
     check_addresses(config, findings);
     check_outputs(config, findings);
@@ -59,7 +62,7 @@ pub(super) fn check_archive(config: &Config, findings: &mut Findings<'_>) {
     let location = match archive::destination(config) {
         Ok(Some(destination)) => destination.location,
         Ok(None) => return,
-        Err(reason) => return findings.refuse(reason),
+        Err(error) => return findings.refuse(format_args!("{error:#}")),
     };
     match location.folder().map(check_writable) {
         None => findings.confirm(format!("there are credentials for {location}; it was not contacted")),
@@ -69,13 +72,11 @@ pub(super) fn check_archive(config: &Config, findings: &mut Findings<'_>) {
 }
 
 /// Only a first start reads the initial cluster.
-fn check_initial_cluster(config: &Config) -> Result<(), String> {
+fn check_initial_cluster(config: &Config) -> Result<(), BootstrapError> {
     if !is_first_start(config).unwrap_or(false) || !config.discovery.srv_domain.is_empty() {
         return Ok(());
     }
-    bootstrap::configured_members(&config.initial_cluster(), &SystemResolver)
-        .map(drop)
-        .map_err(|error| error.to_string())
+    bootstrap::configured_members(&config.initial_cluster(), &SystemResolver).map(drop)
 }
 
 /// etcd may have the ports, so this only tries whether the addresses belong to this machine and whether this user may

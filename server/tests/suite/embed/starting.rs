@@ -94,6 +94,7 @@ fn a_port_serves_one_member_at_a_time() {
         let error = second.begin().expect_err("the port is in use");
         let expected = format!("listen tcp {}: bind: address already in use", first.client().address);
         assert_eq!(error.to_string(), expected);
+        assert_eq!(error.address_in_use(), Some(first.client().address.to_string().as_str()));
         // A member that failed to start leaves no files.
         assert_eq!(std::fs::read_dir(second.folder()).expect("the folder").count(), 0);
         // The port is free immediately after a stop.

@@ -8,8 +8,8 @@ struct Member {
     has_leader: bool,
     is_learner: bool,
     alarms: Vec<&'static str>,
-    linearizable: Result<(), String>,
-    serializable: Result<(), String>,
+    linearizable: Result<(), Unhealthy>,
+    serializable: Result<(), Unhealthy>,
     versions: Option<String>,
 }
 
@@ -39,11 +39,11 @@ impl HealthSource for Member {
         self.alarms.clone()
     }
 
-    async fn linearizable_read(&self) -> Result<(), String> {
+    async fn linearizable_read(&self) -> Result<(), Unhealthy> {
         self.linearizable.clone()
     }
 
-    async fn serializable_read(&self) -> Result<(), String> {
+    async fn serializable_read(&self) -> Result<(), Unhealthy> {
         self.serializable.clone()
     }
 
@@ -141,9 +141,11 @@ fn health_of_an_unhealthy_member() {
     let failed = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
     let good = (200, r#"{"health":"true","reason":""}"#.to_owned());
     let alarmed = |alarms: &[&'static str]| Member { alarms: alarms.to_vec(), ..Member::default() };
-    let leaderless = Member { has_leader: false, linearizable: Err("no".to_owned()), ..Member::default() };
-    let slow = Member { linearizable: Err("etcdserver: <timed out>".to_owned()), ..Member::default() };
-    let broken = Member { serializable: Err("x".to_owned()), ..Member::default() };
+    let leaderless =
+        Member { has_leader: false, linearizable: Err(Unhealthy::ReadFailed("no".into())), ..Member::default() };
+    let slow =
+        Member { linearizable: Err(Unhealthy::ReadFailed("etcdserver: <timed out>".into())), ..Member::default() };
+    let broken = Member { serializable: Err(Unhealthy::ReadFailed("x".into())), ..Member::default() };
     for (member, target, expected) in [
         (alarmed(&["NOSPACE"]), "/health", failed("ALARM NOSPACE")),
         (alarmed(&["NOSPACE"]), "/health?exclude=NOSPACE", good.clone()),
@@ -169,8 +171,11 @@ fn health_of_an_unhealthy_member() {
 #[test]
 fn readiness_of_an_unhealthy_member() {
     let corrupt = Member { alarms: vec!["CORRUPT"], ..Member::default() };
-    let learner =
-        Member { is_learner: true, linearizable: Err("rpc not supported for learner".to_owned()), ..Member::default() };
+    let learner = Member {
+        is_learner: true,
+        linearizable: Err(Unhealthy::ReadFailed("rpc not supported for learner".into())),
+        ..Member::default()
+    };
     for (member, target, status, body) in [
         (
             &corrupt,

@@ -127,8 +127,9 @@ async fn unusual_certificates_complete_a_handshake_if_they_do_in_go() {
 }
 
 async fn handshake(server: TlsOptions, client: TlsOptions) -> Result<(), String> {
-    let incoming = IncomingTls::new(server, Checks { endpoint: "client", addresses: false, protocols: &[] })?;
-    let outgoing = OutgoingTls::new(client)?;
+    let incoming = IncomingTls::new(server, Checks { endpoint: "client", addresses: false, protocols: &[] })
+        .map_err(|error| error.to_string())?;
+    let outgoing = OutgoingTls::new(client).map_err(|error| error.to_string())?;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let socket = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
     let (other_end, _) = listener.accept().await.expect("accepted");
