@@ -124,7 +124,8 @@ fn serve(ports: [u16; 3]) -> anyhow::Result<()> {
 }
 
 fn new_member(folder: &Path, name: &'static str, client_port: u16, cluster: &str) -> Member {
-    let (client, peer) = (format!("http://127.0.0.1:{client_port}"), format!("http://127.0.0.1:{}", client_port + 1));
+    let client = format!("http://127.0.0.1:{client_port}");
+    let peer = format!("http://127.0.0.1:{}", client_port + 1);
     let flags = [
         ("name", name.to_owned()),
         ("data-dir", folder.join(name).display().to_string()),

@@ -27,7 +27,8 @@ pub fn show_when_ready(running: &Running, config: &Config) {
     let has_own_certificate = config.listen.client_auto_tls;
     let has_pages = config.listen.listen_client_http_urls.is_empty() && url.socket_path().is_none();
     let has_console = has_pages && config.requests.has_console();
-    let (lifecycle, reader) = (Arc::clone(&running.core().lifecycle), running.core().reader.clone());
+    let lifecycle = Arc::clone(&running.core().lifecycle);
+    let reader = running.core().reader.clone();
     let wait = move || {
         if lifecycle.wait_until_ready() {
             let has_users = reader.auth().is_enabled();

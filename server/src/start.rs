@@ -355,7 +355,8 @@ fn start_transport(
     bridge: &Arc<PeerBridge>,
     listeners: Vec<(Option<Arc<IncomingTls>>, Listener)>,
 ) -> Result<PeerTransport, StartError> {
-    let (events, answers) = (Arc::clone(bridge) as Arc<dyn PeerEvents>, Arc::clone(bridge) as Arc<dyn PeerAnswers>);
+    let events = Arc::clone(bridge) as Arc<dyn PeerEvents>;
+    let answers = Arc::clone(bridge) as Arc<dyn PeerAnswers>;
     PeerTransport::start(config, listeners, events, answers)
         .map_err(|error| StartError::new("cannot start the peer port", error))
 }

@@ -74,12 +74,14 @@ pub fn same_endpoints(left: &[String], right: &[String], resolver: &impl Resolve
     if left.len() != right.len() {
         return Err(EndpointMismatch::Count(left.to_vec(), right.to_vec()));
     }
-    let (left, right) = (parsed(left)?, parsed(right)?);
+    let left = parsed(left)?;
+    let right = parsed(right)?;
     if are_equal(&left, &right) {
         return Ok(());
     }
     let deadline = Instant::now() + RESOLVE_TIME_MAX;
-    let (left, right) = (resolved(left, resolver, deadline)?, resolved(right, resolver, deadline)?);
+    let left = resolved(left, resolver, deadline)?;
+    let right = resolved(right, resolver, deadline)?;
     match left.iter().zip(&right).find(|(left, right)| endpoint(left) != endpoint(right)) {
         None => Ok(()),
         Some((left, right)) => Err(EndpointMismatch::Different(left.to_string(), right.to_string())),

@@ -319,7 +319,8 @@ async fn plan_join(
     let member_id = local.own(&config.name)?.id;
     // Only a member without a log gets here.
     if existing.has_run(member_id) || has_run(member_id, &urls, peers).await {
-        let (own, directory) = (local.own(&config.name)?, quote(&*config.data_dir.to_string_lossy()));
+        let own = local.own(&config.name)?;
+        let directory = quote(&*config.data_dir.to_string_lossy());
         return refuse(format!(
             "data loss: member {own} has run in this cluster before, but {directory} holds no log, so it may lack writes that it \
              confirmed. Wrong --data-dir? If the data is lost, {}",

@@ -54,7 +54,8 @@ impl<'a> OwnAddresses<'a> {
         records: &[(String, u16)],
         resolver: &impl Resolve,
     ) -> Result<Vec<String>, NoMembers> {
-        let (mut members, mut unnamed) = (Vec::new(), 0);
+        let mut members = Vec::new();
+        let mut unnamed = 0;
         let mut last = NoMembers::NoRecords;
         let began = Instant::now();
         for (host, port) in records {

@@ -93,7 +93,8 @@ pub async fn ask_downgrade_enabled(member: &Member, timeout: Duration, peers: &i
 }
 
 fn warn_unreachable(url: &str, path: &str, member: &Member, error: &str) {
-    let (address, id) = (format!("{url}{path}"), format!("{:x}", member.id));
+    let address = format!("{url}{path}");
+    let id = format!("{:x}", member.id);
     tracing::warn!(address = %address, remote_member_id = %id, member = %member, error, "failed to reach the peer URL");
 }
 
@@ -207,7 +208,8 @@ fn is_downgrade(from: &Version, to: &Version) -> bool {
 }
 
 fn is_cluster_version_change(from: &Version, to: &Version) -> bool {
-    let (from, to) = (from.cluster(), to.cluster());
+    let from = from.cluster();
+    let to = to.cluster();
     is_downgrade(&from, &to) || (from.major == to.major && from < to)
 }
 

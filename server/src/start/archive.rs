@@ -49,7 +49,8 @@ pub fn origin(config: &Config, core: &Core) -> Result<Option<Origin>, StartError
 }
 
 fn check_folder(folder: &Path, own: &[(&str, PathBuf)]) -> anyhow::Result<()> {
-    let (shown, archive) = (folder.display(), resolved(folder));
+    let shown = folder.display();
+    let archive = resolved(folder);
     for (flag, path) in own {
         let own = resolved(path);
         if archive.starts_with(&own) {

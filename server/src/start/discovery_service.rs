@@ -155,7 +155,8 @@ impl<'a> Registration<'a> {
     fn add(&self, members: &mut Registered, key: &[u8], value: &[u8], create_revision: i64) {
         let [key, value] = [key, value].map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
         let added = members.add(&key, &value, create_revision);
-        let (key, shown) = (key.as_str(), value.chars().take(SHOWN_CHARACTERS_MAX).collect::<String>());
+        let key = key.as_str();
+        let shown = value.chars().take(SHOWN_CHARACTERS_MAX).collect::<String>();
         match added {
             Ok(()) => report!(info, self, memberKey = key, memberInfo = shown, "found peer from discovery service"),
             Err(reason) => self.ignored.report(|repeated| {
@@ -178,7 +179,8 @@ impl<'a> Registration<'a> {
 
     /// Waits until enough members have registered. Fails if the watch ends.
     async fn wait_for_members(&self, status: &mut Status) -> Result<(), ()> {
-        let (size, found) = (status.size, status.members.len());
+        let size = status.size;
+        let found = status.members.len();
         report!(info, self, clusterSize = size, "found-peers" = found, "waiting for peers from discovery service");
         let watch = self.client.watch(self.keys.members.as_str()).prefix().from_revision(status.revision + 1);
         let failed = |error: String| {

@@ -85,7 +85,8 @@ impl Running {
 
     /// Starts the threads that watch reserves and note incidents.
     pub(super) fn start_outlook(&mut self, observer: Observer) -> Result<(), StartError> {
-        let (files, (sender, stop)) = (Arc::clone(&observer.files), mpsc::channel());
+        let files = Arc::clone(&observer.files);
+        let (sender, stop) = mpsc::channel();
         self.outlook = Some((Arc::clone(&files), sender));
         let thread = std::thread::Builder::new().name("outlook-files".to_owned());
         thread.spawn(move || files.run(&stop)).map_err(|error| StartError::new("cannot start a thread", error))?;
@@ -102,8 +103,8 @@ impl Running {
 
     /// Starts the threads that compact.
     pub(super) fn start_compactions(&mut self, config: &Config) -> Result<(), StartError> {
-        let (limit, pause) =
-            (clamp(config.store.compaction_batch_limit).max(1), config.store.compaction_sleep_interval);
+        let limit = clamp(config.store.compaction_batch_limit).max(1);
+        let pause = config.store.compaction_sleep_interval;
         self.start_thread("compaction", move |core| compaction::run_compactions(core, limit, pause))?;
         match config.store.auto_compaction {
             AutoCompaction::Off => Ok(()),

@@ -18,7 +18,8 @@ pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {
         return Ok(None);
     }
     let failed = |reason: String| StartError::new("error setting up initial cluster", reason);
-    let (mut members, mut errors) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut errors = Vec::new();
     let own = OwnAddresses::resolve(&config.name, &config.listen.initial_advertise_peer_urls, &SystemResolver);
     for (scheme, records) in look_up(config).map_err(|error| failed(error.to_string()))? {
         let service = service_name("etcd-server", scheme == Scheme::Https, &config.discovery.srv_name);

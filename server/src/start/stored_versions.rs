@@ -36,7 +36,8 @@ pub fn check_format(config: &Config) -> Result<(), StartError> {
 /// Checks that the database was written by this release or an older one, before anything in it is changed. Errors
 /// mention `path`.
 pub fn check_stored_versions(database: &dyn Backend, path: &Path) -> Result<(), StoredVersionError> {
-    let (mut storage, mut cluster) = (None, None);
+    let mut storage = None;
+    let mut cluster = None;
     let version = |value: &[u8]| std::str::from_utf8(value).ok().and_then(|text| text.parse::<Version>().ok());
     database.read(&mut |transaction| {
         transaction.fetch(Bucket::Meta, meta::STORAGE_VERSION, &mut |value| storage = version(value))?;

@@ -53,7 +53,8 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
         }
         DirectoryContents::Etcd => {
             let began = Instant::now();
-            let (mut total, mut last_report) = (0, Instant::now());
+            let mut total = 0;
+            let mut last_report = Instant::now();
             let mut progress = |step| match step {
                 TakeOverStep::Begun { database, bytes } => {
                     total = bytes;

@@ -47,8 +47,8 @@ struct FileVersion {
 
 impl FileVersion {
     fn of(path: &Path, metadata: &Metadata) -> Self {
-        let (modified, changed) =
-            ((metadata.mtime(), metadata.mtime_nsec()), (metadata.ctime(), metadata.ctime_nsec()));
+        let modified = (metadata.mtime(), metadata.mtime_nsec());
+        let changed = (metadata.ctime(), metadata.ctime_nsec());
         let identity = (metadata.dev(), metadata.ino(), metadata.size(), modified, changed);
         let newest = u64::try_from(modified.0.max(changed.0)).unwrap_or_default();
         let newest = SystemTime::UNIX_EPOCH + Duration::from_secs(newest) + TIME_GRANULARITY;

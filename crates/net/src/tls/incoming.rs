@@ -155,7 +155,8 @@ impl IncomingTls {
 
     fn log_rejection(&self, address: SocketAddr, rejection: &Rejection) {
         let endpoint = self.checks.endpoint;
-        let (host, address) = (address.ip(), address.to_string());
+        let host = address.ip();
+        let address = address.to_string();
         let error = explain_handshake_error(&rejection.error, endpoint).unwrap_or_else(|| rejection.to_string());
         // A connection closed before any handshake, as by a port scan or a health check, does not deserve a warning.
         if rejection.error.kind() == io::ErrorKind::UnexpectedEof {

@@ -79,7 +79,8 @@ impl Lifetimes {
     /// If a file is unusable: then handshakes fail too.
     pub fn list(&self, now: i64) -> Result<Vec<Lifetime>, SetupError> {
         let files = self.files.get(|reader| Files::load(reader, &self.options))?;
-        let (mut lifetimes, mut issuers) = (files.lifetimes.clone(), files.issuers.clone());
+        let mut lifetimes = files.lifetimes.clone();
+        let mut issuers = files.issuers.clone();
         let mut presented = self.presented.lock();
         presented.retain(|_, client| client.at.elapsed() < PRESENTED_TIME_MAX);
         for client in presented.values() {

@@ -72,7 +72,8 @@ fn outgoing(options: TlsOptions) -> OutgoingTls {
 
 #[tokio::test]
 async fn members_accept_only_certificates_of_their_authority() {
-    let (pki, foreign) = (TestPki::new(), TestPki::new());
+    let pki = TestPki::new();
+    let foreign = TestPki::new();
     let incoming = IncomingTls::new(pki.options(), CHECKS).expect("usable TLS files");
     assert_eq!(handshake(&incoming, &outgoing(pki.options())).await.as_deref(), Some("member"));
     assert_eq!(handshake(&incoming, &outgoing(foreign.options())).await, None);
@@ -188,10 +189,12 @@ async fn a_certificate_can_be_trusted_directly() {
 
 #[tokio::test]
 async fn members_with_self_signed_certificates_accept_each_other() {
-    let (first, second) = (Folder::new(), Folder::new());
+    let first = Folder::new();
+    let second = Folder::new();
     let url = [kvorum_base::urls::Url::parse("https://127.0.0.1:0").expect("a URL")];
     let generate = |folder: &Folder| self_signed(folder.path(), &url, 1, &TlsOptions::default()).expect("generated");
-    let (own, other) = (generate(&first), generate(&second));
+    let own = generate(&first);
+    let other = generate(&second);
     let incoming = IncomingTls::new(own.clone(), CHECKS).expect("usable TLS files");
     assert_eq!(handshake(&incoming, &outgoing(other)).await.as_deref(), Some(""));
     // The same files are reused after a restart.
@@ -217,7 +220,8 @@ async fn ghsa_6vch_q96h_7gc3_a_silent_handshake_ends() {
     assert!(incoming.accept(listener.accept().await.expect("accepted").0).await.is_none());
     assert_eq!(started.elapsed().as_secs(), 10);
     // The same applies to an outgoing connection to a member that sends nothing.
-    let (outgoing, started) = (outgoing(pki.options()), tokio::time::Instant::now());
+    let outgoing = outgoing(pki.options());
+    let started = tokio::time::Instant::now();
     let socket = TcpStream::connect(address).await.expect("connected");
     assert!(outgoing.connect(socket, "127.0.0.1").await.is_err());
     assert_eq!(started.elapsed().as_secs(), 10);
@@ -270,7 +274,8 @@ async fn a_certificate_is_refused_without_its_key() {
     let load = |issued: &Issued| {
         crate::identity::certified_key(issued.certificate.as_bytes(), issued.key.as_bytes()).expect("a pair")
     };
-    let (own, other) = (load(&pki.issue("own", &["127.0.0.1"])), load(&pki.issue("other", &[])));
+    let own = load(&pki.issue("own", &["127.0.0.1"]));
+    let other = load(&pki.issue("other", &[]));
     let sockets = async || {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
         let socket = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
@@ -310,7 +315,8 @@ async fn a_certificate_is_refused_without_its_key() {
 #[test]
 fn a_damaged_revocation_list_is_not_skipped() {
     let pki = TestPki::new();
-    let (first, second) = (pki.authority.revoke(&[1]).1, pki.authority.revoke(&[2]).1);
+    let first = pki.authority.revoke(&[1]).1;
+    let second = pki.authority.revoke(&[2]).1;
     let serials = |text: String| verify::RevocationList::new(&write(pki.folder.path(), "crl", text)).serials();
     assert_eq!(serials(format!("Issuer: authority\n{first}{second}")).expect("two lists").len(), 2);
     let error = serials(format!("{first}{}", &second[..100])).expect_err("the second one is cut");
@@ -367,7 +373,8 @@ async fn large_transfers_arrive_intact() {
 /// Authorities with the same name and other keys are tried before the right one.
 #[test]
 fn a_hundred_issuers_are_tried() {
-    let (right, other) = (Authority::new("same"), Authority::new("same"));
+    let right = Authority::new("same");
+    let other = Authority::new("same");
     let leaf =
         crate::pem::blocks(right.issue(CertificateSpec::default()).certificate.as_bytes()).remove(0).content.into();
     let is_trusted = [99, 100].map(|others| {

@@ -112,7 +112,8 @@ fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> anyhow::Result<Inc
     {
         let day =
             |seconds: i64| utc_text(UNIX_EPOCH + Duration::from_secs(seconds.max(0).unsigned_abs()))[..10].to_owned();
-        let (from, until) = (day(fields.valid.0), day(fields.valid.1));
+        let from = day(fields.valid.0);
+        let until = day(fields.valid.1);
         findings.warn(format!("{} has expired or is not yet valid ({from} to {until}): renew it", path.display()));
     }
     Ok(incoming)

@@ -53,7 +53,8 @@ enum ReadError {
 }
 
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stored> {
-    let (places, data_dir) = (config.member_paths(), &config.files.data_dir);
+    let places = config.member_paths();
+    let data_dir = &config.files.data_dir;
     if data_dir.exists() && !data_dir.is_dir() {
         findings.refuse(format!("{} is no directory", data_dir.display()));
         return None;
@@ -92,7 +93,8 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
             // Only a log without a snapshot still has all entries.
             let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal);
             let is_whole = snapshots.is_ok_and(|snapshots| snapshots.iter().all(|snapshot| snapshot.index == 0));
-            let (log, data) = (places.wal.display(), data_dir.display());
+            let log = places.wal.display();
+            let data = data_dir.display();
             let text = format!("{log} holds a log, but {data} no database: check --data-dir");
             findings.add(if is_whole { Verdict::Warning } else { Verdict::Refused }, text);
         }
@@ -130,7 +132,8 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
         findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
     }
     if let Some(release) = release {
-        let (size, members) = (units::size(sizes.map_or(0, |sizes| sizes.file_bytes)), facts.members.len());
+        let size = units::size(sizes.map_or(0, |sizes| sizes.file_bytes));
+        let members = facts.members.len();
         findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
     }
     Some(Stored { members: facts.members.len(), sizes })

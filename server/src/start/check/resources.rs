@@ -47,7 +47,8 @@ impl Sizes {
     }
 
     pub fn add(&mut self, bucket: Bucket, key: &[u8], value: &[u8]) -> Result<(), prost::DecodeError> {
-        let (page, value_bytes) = (rustix::param::page_size() as u64, value.len() as u64);
+        let page = rustix::param::page_size() as u64;
+        let value_bytes = value.len() as u64;
         // LMDB needs a little less for a record.
         let bytes = kvorum_disk::lmdb::record_bytes(key, value);
         self.record_bytes += bytes;
@@ -87,7 +88,8 @@ pub(super) fn check_disk(config: &Config, sizes: Option<Sizes>, findings: &mut F
         findings.confirm(text);
     }
     if free_for_log < log_bytes {
-        let (free, needed) = (size(free_for_log), size(log_bytes));
+        let free = size(free_for_log);
+        let needed = size(log_bytes);
         findings.warn(format!("{free} are free for the write-ahead log, whose next files take {needed}: make room"));
     }
 }
