@@ -50,14 +50,9 @@ impl Ports {
         let metrics_listeners = listen(&config.listen.listen_metrics_urls, config)?;
         let client_options = client_options(config)?;
         let peer_options = peer_options(config)?;
-        let secured = |options: &TlsOptions, checks, listeners: &[&[BoundPort]]| {
-            let is_used = listeners.iter().any(|listeners| listeners.iter().any(|listener| listener.secure));
-            let tls = is_used.then(|| IncomingTls::new(options.clone(), checks)).transpose();
-            tls.map(|tls| tls.map(Arc::new)).map_err(StartError::of)
-        };
-        let client_tls = secured(&client_options, CLIENT_CHECKS, &[&client_listeners, &http_listeners])?;
-        let metrics_tls = secured(&client_options, METRICS_CHECKS, &[&metrics_listeners])?;
-        let peer_tls = secured(&peer_options, PEER_CHECKS, &[&peer_listeners])?;
+        let client_tls = incoming_tls(&client_options, CLIENT_CHECKS, &[&client_listeners, &http_listeners])?;
+        let metrics_tls = incoming_tls(&client_options, METRICS_CHECKS, &[&metrics_listeners])?;
+        let peer_tls = incoming_tls(&peer_options, PEER_CHECKS, &[&peer_listeners])?;
         let urls = |listeners: &[BoundPort]| listeners.iter().flat_map(|listener| listener.urls.clone()).collect();
         let urls = PortUrls {
             clients: urls(&client_listeners),
@@ -65,13 +60,10 @@ impl Ports {
             metrics: urls(&metrics_listeners),
         };
         let calls = if http_listeners.is_empty() { PortContent::Everything } else { PortContent::Calls };
-        let port = |listener: BoundPort, serves, tls: &Option<Arc<IncomingTls>>| {
-            let tls = tls.clone().filter(|_| listener.secure);
-            (Arc::new(Port { serves, plain: listener.plain, tls }), listener.socket)
-        };
-        let clients = client_listeners.into_iter().map(|listener| port(listener, calls, &client_tls));
-        let http = http_listeners.into_iter().map(|listener| port(listener, PortContent::Pages, &client_tls));
-        let metrics = metrics_listeners.into_iter().map(|listener| port(listener, PortContent::Metrics, &metrics_tls));
+        let clients = client_listeners.into_iter().map(|listener| listener.serving(calls, client_tls.as_ref()));
+        let http = http_listeners.into_iter().map(|listener| listener.serving(PortContent::Pages, client_tls.as_ref()));
+        let metrics =
+            metrics_listeners.into_iter().map(|listener| listener.serving(PortContent::Metrics, metrics_tls.as_ref()));
         let peers = peer_listeners.into_iter();
         Ok(Self {
             urls,
@@ -90,6 +82,16 @@ impl Ports {
 /// A dialer for a member that has failed. Generates no certificate: the data directory may not be its own.
 pub fn dialer_without_files(config: &Config) -> Option<Dialer> {
     Some(Dialer::new(config.listen.peer_tls.clone()).ok()?.from_address(config.local_peer_address()))
+}
+
+/// `None`, without reading a file, if no listener has TLS.
+fn incoming_tls(
+    options: &TlsOptions,
+    checks: Checks,
+    listeners: &[&[BoundPort]],
+) -> Result<Option<Arc<IncomingTls>>, StartError> {
+    let is_used = listeners.iter().any(|listeners| listeners.iter().any(|listener| listener.secure));
+    is_used.then(|| IncomingTls::new(options.clone(), checks).map(Arc::new)).transpose().map_err(StartError::of)
 }
 
 fn client_options(config: &Config) -> Result<TlsOptions, StartError> {
@@ -139,6 +141,13 @@ struct BoundPort {
     plain: bool,
     secure: bool,
     socket: Listener,
+}
+
+impl BoundPort {
+    fn serving(self, serves: PortContent, tls: Option<&Arc<IncomingTls>>) -> (Arc<Port>, Listener) {
+        let tls = tls.filter(|_| self.secure).cloned();
+        (Arc::new(Port { serves, plain: self.plain, tls }), self.socket)
+    }
 }
 
 /// Binds every URL. Two URLs with the same address share a port, which accepts both plain and TLS connections if their

@@ -52,26 +52,7 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
             Ok(())
         }
         DirectoryContents::Etcd => {
-            let began = Instant::now();
-            let mut total = 0;
-            let mut last_report = Instant::now();
-            let mut progress = |step| match step {
-                TakeOverStep::Begun { database, bytes } => {
-                    total = bytes;
-                    service_manager::extend_timeout();
-                    tracing::info!(path = %database.display(), bytes, "taking over the data of etcd");
-                }
-                TakeOverStep::Copied { bytes } => {
-                    if last_report.elapsed() >= PROGRESS_INTERVAL {
-                        last_report = Instant::now();
-                        service_manager::extend_timeout();
-                        tracing::info!(bytes, of = total, "taking over: copying");
-                    }
-                }
-                TakeOverStep::Prepared => tracing::info!("taking over: the copy is complete and verified"),
-                TakeOverStep::Switched => tracing::info!("taking over: removing etcd's database"),
-                TakeOverStep::Removed => tracing::info!(took = ?began.elapsed(), "took over the data of etcd"),
-            };
+            let mut progress = Progress { began: Instant::now(), last_report: Instant::now(), total_bytes: 0 };
             directory::take_over(TakeOver {
                 places: &places,
                 options: LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync },
@@ -81,11 +62,40 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
                     check_store(config, generation)
                 },
-                progress: &mut progress,
+                progress: &mut |step| progress.report(step),
             })
             .map_err(failed)?;
             make_all_private(&places);
             Ok(())
+        }
+    }
+}
+
+/// Logs the steps of a take-over, and keeps the service manager waiting.
+struct Progress {
+    began: Instant,
+    last_report: Instant,
+    total_bytes: u64,
+}
+
+impl Progress {
+    fn report(&mut self, step: TakeOverStep) {
+        match step {
+            TakeOverStep::Begun { database, bytes } => {
+                self.total_bytes = bytes;
+                service_manager::extend_timeout();
+                tracing::info!(path = %database.display(), bytes, "taking over the data of etcd");
+            }
+            TakeOverStep::Copied { bytes } => {
+                if self.last_report.elapsed() >= PROGRESS_INTERVAL {
+                    self.last_report = Instant::now();
+                    service_manager::extend_timeout();
+                    tracing::info!(bytes, of = self.total_bytes, "taking over: copying");
+                }
+            }
+            TakeOverStep::Prepared => tracing::info!("taking over: the copy is complete and verified"),
+            TakeOverStep::Switched => tracing::info!("taking over: removing etcd's database"),
+            TakeOverStep::Removed => tracing::info!(took = ?self.began.elapsed(), "took over the data of etcd"),
         }
     }
 }

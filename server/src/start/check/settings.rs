@@ -89,7 +89,7 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
         &listen.listen_client_http_urls,
         &listen.listen_metrics_urls,
     ];
-    let mut taken: Vec<(&Url, IpAddr, bool)> = Vec::new();
+    let mut taken: Vec<Socket<'_>> = Vec::new();
     for (list, url) in lists.into_iter().flat_map(|list| list.iter().map(move |url| (list, url))) {
         if let Some(path) = url.socket_path() {
             if !path.starts_with('@') && !folder_of(Path::new(&path)).is_dir() {
@@ -112,20 +112,36 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
             findings.refuse(format!("cannot listen on {url}: its port is privileged; {remedy}"));
         }
         let is_for_clients = std::ptr::eq(list, lists[0]) || std::ptr::eq(list, lists[2]);
-        let collides = |(other, other_address, is_other_for_clients): &&(&Url, IpAddr, bool)| {
-            // URLs of one list with the same address share one socket, and so do all for clients.
-            let is_same = address == *other_address || (address.is_unspecified() && other_address.is_unspecified());
-            let is_shared = (is_same && list.iter().any(|own| std::ptr::eq(own, *other)))
-                || (is_for_clients && *is_other_for_clients && other.host_port() == url.host_port());
-            // `0.0.0.0` leaves the addresses of IPv6 to a URL that names one.
-            let covers = |one: IpAddr, other: IpAddr| one.is_unspecified() && (one.is_ipv6() || other.is_ipv4());
-            let overlaps = is_same || covers(address, *other_address) || covers(*other_address, address);
-            other.port() == url.port() && url.port() != Some(0) && overlaps && !is_shared
-        };
-        if let Some((other, ..)) = taken.iter().find(collides).filter(|_| !listen.socket_reuse_port) {
+        let socket = Socket { list, url, address, is_for_clients };
+        if let Some(other) =
+            taken.iter().find(|other| socket.collides_with(other)).filter(|_| !listen.socket_reuse_port)
+        {
+            let other = other.url;
             findings.refuse(format!("cannot listen on both {other} and {url}, which have the same port: remove one"));
         }
-        taken.push((url, address, is_for_clients));
+        taken.push(socket);
+    }
+}
+
+/// A TCP socket that a start would open, for a URL of `list`.
+struct Socket<'a> {
+    list: &'a [Url],
+    url: &'a Url,
+    address: IpAddr,
+    is_for_clients: bool,
+}
+
+impl Socket<'_> {
+    fn collides_with(&self, other: &Self) -> bool {
+        // URLs of one list with the same address share one socket, and so do all for clients.
+        let is_same =
+            self.address == other.address || (self.address.is_unspecified() && other.address.is_unspecified());
+        let is_shared = (is_same && std::ptr::eq(self.list, other.list))
+            || (self.is_for_clients && other.is_for_clients && other.url.host_port() == self.url.host_port());
+        // `0.0.0.0` leaves the addresses of IPv6 to a URL that names one.
+        let covers = |one: IpAddr, other: IpAddr| one.is_unspecified() && (one.is_ipv6() || other.is_ipv4());
+        let overlaps = is_same || covers(self.address, other.address) || covers(other.address, self.address);
+        other.url.port() == self.url.port() && self.url.port() != Some(0) && overlaps && !is_shared
     }
 }
 
