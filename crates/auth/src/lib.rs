@@ -233,7 +233,7 @@ impl Authenticator {
 
     /// Verifies a token that is not cached. This may wait for a thread that verifies signatures. If the token is newer than
     /// the store, it may also wait for `linearize`, which ends when the store has all that was committed before.
-    pub async fn prove(
+    pub async fn verify_token(
         &self,
         now: u64,
         reader: &Reader,
@@ -292,7 +292,7 @@ impl Authenticator {
         linearize: impl Future<Output = Result<(), EtcdError>>,
     ) -> Result<Option<Identity>, EtcdError> {
         let Some(token) = credentials.token() else { return Ok(certified(credentials, reader.auth().revision())) };
-        let proven = self.prove(now, reader, token, linearize).await?;
+        let proven = self.verify_token(now, reader, token, linearize).await?;
         self.confirm(now, &proven).map(Some).ok_or(EtcdError::InvalidAuthToken)
     }
 }

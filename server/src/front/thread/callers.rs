@@ -91,7 +91,8 @@ impl Callers {
         if credentials.has_password() {
             return Err(EtcdError::InvalidAuthToken);
         }
-        let proof = self.core.authenticator.prove(self.core.now(), &self.core.reader, token, self.core.linearize());
+        let proof =
+            self.core.authenticator.verify_token(self.core.now(), &self.core.reader, token, self.core.linearize());
         let verified_token = proof.await.inspect_err(|error| {
             self.core.authenticator.refusals.report(|repeated| {
                 let token_fingerprint = kvorum_auth::fingerprint(token);
