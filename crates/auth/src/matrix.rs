@@ -90,7 +90,7 @@ pub fn row(method: GrpcMethod) -> (RequiredIdentity, DeferredCheck) {
 }
 
 /// Authorizes a call before its request is handled.
-pub fn check_door(
+pub fn authorize_method(
     auth: &AuthState,
     method: GrpcMethod,
     caller: Option<Caller<'_>>,

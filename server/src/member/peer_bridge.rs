@@ -425,7 +425,7 @@ impl PeerAnswers for PeerBridge {
                 let identity =
                     core.authenticator.identify(&core.reader, core.now(), &credentials, core.linearize()).await?;
                 let caller = identity.as_ref().map(Identity::caller);
-                matrix::check_door(&core.reader.auth(), GrpcMethod::MemberPromote, caller, &[])?;
+                matrix::authorize_method(&core.reader.auth(), GrpcMethod::MemberPromote, caller, &[])?;
             }
             membership_changes::promote_here(&core, member_id).await
         })

@@ -126,7 +126,7 @@ impl Callers {
     pub fn admit(&self, call: &mut Call, identity: Option<Identity>, message: &[u8]) -> Result<(), EtcdError> {
         call.identity = identity;
         let Some(auth) = self.auth() else { return Ok(()) };
-        matrix::check_door(&auth, call.method, call.identity.as_ref().map(Identity::caller), message)
+        matrix::authorize_method(&auth, call.method, call.identity.as_ref().map(Identity::caller), message)
     }
 
     /// Identifies the caller of a stream, and admits it.
