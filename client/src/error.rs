@@ -40,7 +40,8 @@ const HISTORY_CHANGED: &str = "the cluster has another history, as after a resto
 /// }
 /// # }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, thiserror::Error)]
+#[error("{}{}", .0.text, .0.hint.map(|hint| format!("; {hint}")).unwrap_or_default())]
 pub struct Error(Box<Inner>);
 
 #[derive(Clone)]
@@ -283,13 +284,6 @@ impl From<Failure> for Error {
     }
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0.text)?;
-        self.0.hint.map_or(Ok(()), |hint| write!(formatter, "; {hint}"))
-    }
-}
-
 impl fmt::Debug for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
@@ -302,8 +296,6 @@ impl fmt::Debug for Error {
             .finish()
     }
 }
-
-impl std::error::Error for Error {}
 
 #[cfg(test)]
 mod tests {

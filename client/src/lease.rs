@@ -20,7 +20,6 @@
 mod guard;
 mod task;
 
-use std::fmt;
 use std::future::IntoFuture;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -252,34 +251,21 @@ impl Drop for KeepAlive {
 }
 
 /// Why a lease is no longer kept alive, or a lock or leadership no longer held.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaseEnd {
     /// The server has no such lease: it was revoked or has expired.
+    #[error("{}", EtcdError::LeaseNotFound)]
     NotFound,
     /// The server did not answer for as long as the lease lasts: it may have expired, and must be treated as expired.
+    #[error("the lease could not be kept alive in time")]
     Expired,
     /// The lease cannot be kept alive, because of this error.
-    Failed(Error),
+    #[error("the lease cannot be kept alive: {0}")]
+    Failed(#[source] Error),
     /// The key of a lock or leadership was deleted, although its lease may still exist. Only their guards report this.
+    #[error("the key of the lock or leadership was deleted")]
     KeyDeleted,
-}
-
-impl fmt::Display for LeaseEnd {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotFound => formatter.write_str(EtcdError::LeaseNotFound.text()),
-            Self::Expired => formatter.write_str("the lease could not be kept alive in time"),
-            Self::Failed(error) => write!(formatter, "the lease cannot be kept alive: {error}"),
-            Self::KeyDeleted => formatter.write_str("the key of the lock or leadership was deleted"),
-        }
-    }
-}
-
-impl std::error::Error for LeaseEnd {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        if let Self::Failed(error) = self { Some(error) } else { None }
-    }
 }
 
 impl From<LeaseEnd> for Error {

@@ -41,7 +41,6 @@
 pub(crate) mod history;
 mod task;
 
-use std::fmt;
 use std::future::IntoFuture;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -288,10 +287,11 @@ impl WatchResponse {
 }
 
 /// Why a watch ended.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchError {
     /// The history that the watch needs is compacted: read the keys again and watch from the revision after that read.
+    #[error("the history before revision {revision} is compacted")]
     Compacted {
         /// The revision up to which the history is compacted; later events can still be watched.
         revision: i64,
@@ -299,12 +299,15 @@ pub enum WatchError {
         header: ResponseHeader,
     },
     /// The server cancelled the watch for this reason.
-    Cancelled(Error),
+    #[error("the watch was cancelled: {0}")]
+    Cancelled(#[source] Error),
     /// The watch could not be created or re-created.
-    Failed(Error),
+    #[error("cannot watch: {0}")]
+    Failed(#[source] Error),
     /// The cluster has [another history](self#another-history), as after a restore from a snapshot. Earlier events may
     /// be undone: read the keys again and watch from the revision after that read.
-    HistoryChanged(Error),
+    #[error("the watch cannot continue: {0}")]
+    HistoryChanged(#[source] Error),
 }
 
 impl WatchError {
@@ -315,25 +318,6 @@ impl WatchError {
             Self::Compacted { .. } => None,
             Self::Cancelled(error) | Self::Failed(error) | Self::HistoryChanged(error) => Some(error),
         }
-    }
-}
-
-impl fmt::Display for WatchError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Compacted { revision, .. } => {
-                write!(formatter, "the history before revision {revision} is compacted")
-            }
-            Self::Cancelled(error) => write!(formatter, "the watch was cancelled: {error}"),
-            Self::Failed(error) => write!(formatter, "cannot watch: {error}"),
-            Self::HistoryChanged(error) => write!(formatter, "the watch cannot continue: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for WatchError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.error().map(|error| error as _)
     }
 }
 

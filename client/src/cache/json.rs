@@ -44,6 +44,14 @@ impl JsonExt for KeyValue {
 }
 
 /// A value that cannot be decoded. Its text names the key and the position, but quotes nothing from the value.
+#[derive(thiserror::Error)]
+#[error(
+    "the value of \"{}\" is not a valid {} value (line {}, column {})",
+    .key.escape_ascii(),
+    if .cause.classify() == Category::Data { .type_name } else { "JSON" },
+    .cause.line(),
+    .cause.column()
+)]
 pub struct DecodeError {
     key: Bytes,
     type_name: &'static str,
@@ -64,18 +72,8 @@ impl DecodeError {
     }
 }
 
-impl fmt::Display for DecodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let expected = if self.cause.classify() == Category::Data { self.type_name } else { "JSON" };
-        let (key, line, column) = (self.key.escape_ascii(), self.cause.line(), self.cause.column());
-        write!(formatter, "the value of \"{key}\" is not a valid {expected} value (line {line}, column {column})")
-    }
-}
-
 impl fmt::Debug for DecodeError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, formatter)
     }
 }
-
-impl std::error::Error for DecodeError {}

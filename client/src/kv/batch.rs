@@ -112,8 +112,9 @@ impl Kv {
 
 /// Why a batch stopped, and where: the first `done.len()` operations were executed, the next `in_doubt` may have been,
 /// and the rest were not.
-#[derive(Clone)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
+#[error("{}: {error}", self.progress())]
 pub struct BatchError {
     /// The answers to the operations that were executed.
     pub done: Vec<OpResponse>,
@@ -130,20 +131,12 @@ impl BatchError {
     }
 }
 
-impl fmt::Display for BatchError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.progress(), self.error)
-    }
-}
-
 /// Leaves out the answers, which contain values.
 impl fmt::Debug for BatchError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}: {:?}", self.progress(), self.error)
     }
 }
-
-impl std::error::Error for BatchError {}
 
 /// The error of the batch as a whole: it is not safe to retry once any part was executed.
 impl From<BatchError> for Error {

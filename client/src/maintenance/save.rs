@@ -1,6 +1,5 @@
 //! Saves a snapshot to a file. The file gets its name only after its checksum is verified and it is on disk.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -40,12 +39,14 @@ impl Maintenance {
 }
 
 /// Why a snapshot was not saved.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SaveError {
     /// The download failed, or its checksum is wrong.
+    #[error("cannot download the snapshot: {0}")]
     Download(Error),
     /// The file could not be written.
+    #[error("cannot save the snapshot as {path}: {error}")]
     File {
         /// Where the snapshot was to be saved.
         path: PathBuf,
@@ -59,17 +60,6 @@ impl From<Error> for SaveError {
         Self::Download(error)
     }
 }
-
-impl fmt::Display for SaveError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Download(error) => write!(formatter, "cannot download the snapshot: {error}"),
-            Self::File { path, error } => write!(formatter, "cannot save the snapshot as {}: {error}", path.display()),
-        }
-    }
-}
-
-impl std::error::Error for SaveError {}
 
 /// Keeps a slow disk from delaying the runtime's other tasks, such as the renewal of leases.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {

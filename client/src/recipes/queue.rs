@@ -107,8 +107,9 @@ impl PriorityQueue {
 }
 
 /// Why a `pop` failed. `?` converts it to an [`Error`], and discards the value in doubt.
-#[derive(Clone)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
+#[error("{error}{}", if .in_doubt.is_some() { "; an entry may have been removed from the queue" } else { "" })]
 pub struct PopError {
     /// The cause.
     pub error: Error,
@@ -129,21 +130,12 @@ impl From<PopError> for Error {
     }
 }
 
-impl fmt::Display for PopError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let doubt = if self.in_doubt.is_some() { "; an entry may have been removed from the queue" } else { "" };
-        write!(formatter, "{}{doubt}", self.error)
-    }
-}
-
 /// Values stay out of logs.
 impl fmt::Debug for PopError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("PopError").field("error", &self.error).finish_non_exhaustive()
     }
 }
-
-impl std::error::Error for PopError {}
 
 /// The keys of either kind of queue.
 #[derive(Clone)]

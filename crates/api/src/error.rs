@@ -23,9 +23,9 @@ pub enum Code {
 macro_rules! error_table {
     ($($name:ident = $code:ident, $text:literal;)*) => {
         /// One row of etcd's `rpctypes` table.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
         pub enum EtcdError {
-            $($name,)*
+            $(#[error($text)] $name,)*
         }
 
         impl EtcdError {
@@ -119,14 +119,6 @@ error_table! {
     // Only Kvorum has an audit file.
     AuditUnwritable = ResourceExhausted, "etcdserver: the audit file cannot be written, so writes are refused";
 }
-
-impl std::fmt::Display for EtcdError {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(self.text())
-    }
-}
-
-impl std::error::Error for EtcdError {}
 
 #[cfg(test)]
 mod tests {
