@@ -63,9 +63,9 @@ impl Source {
         if parsed.value(&ARCHIVE).is_empty() {
             return Err(Failure::usage(format!("--archive is required: {}", ARCHIVE.about)));
         }
-        let location = Location::parse(parsed.value(&ARCHIVE)).map_err(|error| refused(&ARCHIVE, error.0))?;
+        let location = Location::parse(parsed.value(&ARCHIVE)).map_err(|error| refused(&ARCHIVE, error.to_string()))?;
         let access = Access::from_environment(parsed.is_set(&INSTANCE_CREDENTIALS));
-        let objects = location.open(&access).map_err(|error| refused(&ARCHIVE, error.0))?;
+        let objects = location.open(&access).map_err(|error| refused(&ARCHIVE, error.to_string()))?;
         let files: Vec<&str> = parsed.value(&IDENTITY).split(',').filter(|file| !file.is_empty()).collect();
         let identities = Identities::load(&files).map_err(|error| refused(&IDENTITY, error.0))?;
         let cipher = encryption::cipher(Recipients::default(), identities);

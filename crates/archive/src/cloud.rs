@@ -1,7 +1,7 @@
 //! An archive in S3, Google Cloud Storage or Azure Blob Storage, through the crate `object_store`.
 //!
 //! In reading order: the URL (`address`), variables and files (`settings`), what each provider makes of them (`s3`,
-//! `google`, `azure`), requests (`transport`) over connections (`dial`), and the texts of failures (`failure`).
+//! `google`, `azure`), requests (`transport`) over connections (`dial`), and the texts of failures (`error`, `failure`).
 //!
 //! It contacts only the store and the service that its chosen credentials need, follows no redirect, and puts no secret
 //! into an error.
@@ -9,6 +9,7 @@
 mod address;
 mod azure;
 mod dial;
+mod error;
 mod failure;
 mod google;
 mod s3;
@@ -30,6 +31,7 @@ use crate::objects::{Creation, Listed, Objects, StoreError};
 pub use address::Address;
 use address::Provider;
 use dial::{Dial, Network};
+pub use error::{AddressError, OpenError};
 use settings::Settings;
 
 /// Most names in one list. That is over three months of segments that were never merged.
@@ -42,11 +44,11 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn open(address: &Address, access: &Access) -> Result<Self, String> {
+    pub fn open(address: &Address, access: &Access) -> Result<Self, OpenError> {
         Self::open_with(address, access, Arc::new(Network))
     }
 
-    fn open_with(address: &Address, access: &Access, dial: Arc<dyn Dial>) -> Result<Self, String> {
+    fn open_with(address: &Address, access: &Access, dial: Arc<dyn Dial>) -> Result<Self, OpenError> {
         let settings = Settings { address, access, dial };
         let store = match address.provider {
             Provider::S3 => s3::open(&settings)?,

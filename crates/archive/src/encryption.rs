@@ -36,15 +36,20 @@ pub struct Identities {
 }
 
 /// A key or its file is unusable. The text says what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct KeyError(pub String);
 
 /// Why an object cannot be decrypted. The text follows the object's name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptError {
+    #[error("is encrypted, and no private key was given")]
     NoIdentity,
+    #[error("is encrypted for another key than those in {files}")]
     WrongKey { files: String },
+    #[error("cannot be decrypted: {0}")]
     Damaged(String),
+    #[error("is encrypted, and {NOT_BUILT}")]
     NotBuilt,
 }
 
@@ -215,24 +220,3 @@ impl fmt::Debug for Identities {
         formatter.debug_tuple("Identities").field(&self.files).finish()
     }
 }
-
-impl fmt::Display for KeyError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for KeyError {}
-
-impl fmt::Display for DecryptError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoIdentity => formatter.write_str("is encrypted, and no private key was given"),
-            Self::WrongKey { files } => write!(formatter, "is encrypted for another key than those in {files}"),
-            Self::Damaged(reason) => write!(formatter, "cannot be decrypted: {reason}"),
-            Self::NotBuilt => write!(formatter, "is encrypted, and {NOT_BUILT}"),
-        }
-    }
-}
-
-impl std::error::Error for DecryptError {}

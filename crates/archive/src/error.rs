@@ -1,63 +1,46 @@
 //! Why an archive cannot give what was asked for.
 
-use std::fmt;
-
 use crate::catalog::Timeline;
 use crate::fault::ObjectError;
 use crate::objects::StoreError;
 use crate::point::{Gap, Point};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    Store(StoreError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
     /// `last_good` is the last point before the wanted one that can be restored without the object.
-    Object {
-        error: ObjectError,
-        last_good: Option<Point>,
-    },
+    #[error("{error}; {}", restorable(.last_good.as_ref()))]
+    Object { error: ObjectError, last_good: Option<Point> },
+    #[error("there is no archive at this location")]
     Empty,
+    #[error("the archive has no timeline {0}")]
     NoSuchTimeline(u32),
     /// The caller must name one of them.
+    #[error("the archive has several timelines that could be meant: {}", numbers(.0))]
     SeveralTimelines(Vec<Timeline>),
-    OutOfRange {
-        first: Option<Point>,
-        last: Option<Point>,
-    },
+    #[error("the archive does not have this point{}", reach(.first.as_ref().zip(.last.as_ref())))]
+    OutOfRange { first: Option<Point>, last: Option<Point> },
+    #[error("this point was not archived: it lies in the {0}")]
     Gap(Gap),
+    #[error("the two points are on different timelines")]
     DifferentTimelines,
     /// The caller's callback failed.
+    #[error("{0}")]
     Receiver(String),
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Store(error) => write!(formatter, "{error}"),
-            Self::Object { error, last_good: Some(point) } => {
-                write!(formatter, "{error}; the last point that can be restored is {point}")
-            }
-            Self::Object { error, last_good: None } => write!(formatter, "{error}; no earlier point can be restored"),
-            Self::Empty => write!(formatter, "there is no archive at this location"),
-            Self::NoSuchTimeline(number) => write!(formatter, "the archive has no timeline {number}"),
-            Self::SeveralTimelines(timelines) => {
-                let numbers: Vec<String> = timelines.iter().map(|timeline| timeline.number.to_string()).collect();
-                write!(formatter, "the archive has several timelines that could be meant: {}", numbers.join(", "))
-            }
-            Self::OutOfRange { first: Some(first), last: Some(last) } => {
-                write!(formatter, "the archive does not have this point; it reaches from {first} to {last}")
-            }
-            Self::OutOfRange { .. } => write!(formatter, "the archive does not have this point"),
-            Self::Gap(gap) => write!(formatter, "this point was not archived: it lies in the {gap}"),
-            Self::DifferentTimelines => write!(formatter, "the two points are on different timelines"),
-            Self::Receiver(reason) => formatter.write_str(reason),
-        }
+fn restorable(last_good: Option<&Point>) -> String {
+    match last_good {
+        Some(point) => format!("the last point that can be restored is {point}"),
+        None => "no earlier point can be restored".to_owned(),
     }
 }
 
-impl std::error::Error for Error {}
+fn numbers(timelines: &[Timeline]) -> String {
+    timelines.iter().map(|timeline| timeline.number.to_string()).collect::<Vec<_>>().join(", ")
+}
 
-impl From<StoreError> for Error {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
+fn reach(ends: Option<(&Point, &Point)>) -> String {
+    ends.map(|(first, last)| format!("; it reaches from {first} to {last}")).unwrap_or_default()
 }

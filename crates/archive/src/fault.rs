@@ -1,22 +1,26 @@
 //! What can be wrong with one object.
 
-use std::fmt;
-
 use crate::objects::StoreError;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The text follows the object's name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
+    #[error("is missing")]
     Missing,
+    #[error("is damaged: {}", .0.escape_debug())]
     Damaged(String),
     /// It is sound, but belongs to another archive, timeline or name.
+    #[error("is foreign: it belongs to another archive, timeline or name")]
     Foreign,
-    Newer {
-        format: u32,
-    },
+    #[error("has the newer format {format}: use a later release")]
+    Newer { format: u32 },
+    #[error("is encrypted, and no key was given")]
     KeyNeeded,
     /// The cipher's reason.
+    #[error("{0}")]
     WrongKey(String),
     /// The restored keys, leases or users do not have the hash that the object records.
+    #[error("records a hash of the {0} that the restored {0} lack")]
     Differs(&'static str),
 }
 
@@ -30,34 +34,20 @@ impl Fault {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("object {name} {fault}")]
 pub struct ObjectError {
     pub name: String,
     pub fault: Fault,
 }
 
-impl fmt::Display for ObjectError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "object {} ", self.name)?;
-        match &self.fault {
-            Fault::Missing => write!(formatter, "is missing"),
-            Fault::Damaged(reason) => write!(formatter, "is damaged: {}", reason.escape_debug()),
-            Fault::Foreign => write!(formatter, "is foreign: it belongs to another archive, timeline or name"),
-            Fault::Newer { format } => write!(formatter, "has the newer format {format}: use a later release"),
-            Fault::KeyNeeded => write!(formatter, "is encrypted, and no key was given"),
-            Fault::WrongKey(reason) => write!(formatter, "{reason}"),
-            Fault::Differs(what) => write!(formatter, "records a hash of the {what} that the restored {what} lack"),
-        }
-    }
-}
-
-impl std::error::Error for ObjectError {}
-
 /// Why an object could not be read. Only a fault of the object says something about the archive.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Unreadable {
-    Store(StoreError),
-    Object(ObjectError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Object(#[from] ObjectError),
 }
 
 impl Unreadable {
@@ -68,17 +58,5 @@ impl Unreadable {
             Err(Self::Object(error)) => Ok(Err(error)),
             Err(Self::Store(error)) => Err(error),
         }
-    }
-}
-
-impl From<StoreError> for Unreadable {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
-}
-
-impl From<ObjectError> for Unreadable {
-    fn from(error: ObjectError) -> Self {
-        Self::Object(error)
     }
 }

@@ -31,8 +31,31 @@ enum Place {
 }
 
 /// A location is malformed, or its credentials are missing or unusable. The text says what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocationError(pub String);
+#[derive(Debug, thiserror::Error)]
+pub enum LocationError {
+    #[error("the location is empty, or has control characters or spaces at its ends; {FORMS}")]
+    Blank,
+    #[error("a URL needs :// after its scheme; {FORMS}. A folder with a colon in its name begins with ./")]
+    NoSlashes,
+    #[error("a file URL has an absolute path and nothing else, as in file:///var/backups/kvorum")]
+    FileUrl,
+    #[error("{FORMS}; a server's URL is an option: s3://BUCKET?endpoint=https://HOST:PORT")]
+    ServerUrl,
+    #[error("unknown scheme {0}://; {FORMS}")]
+    UnknownScheme(String),
+    #[cfg(not(feature = "cloud"))]
+    #[error(
+        "this program was built without support for {0}://; give a folder, or build it with the feature archive-cloud of \
+         kvorum-server"
+    )]
+    NotBuilt(String),
+    #[cfg(feature = "cloud")]
+    #[error(transparent)]
+    Address(#[from] cloud::AddressError),
+    #[cfg(feature = "cloud")]
+    #[error(transparent)]
+    Open(#[from] cloud::OpenError),
+}
 
 impl Location {
     /// Reads a path or URL, without any I/O.
@@ -40,7 +63,7 @@ impl Location {
     /// # Errors
     /// If it is malformed, holds credentials, or names a bucket in a build without the feature `cloud`.
     pub fn parse(text: &str) -> Result<Self, LocationError> {
-        Ok(Self { text: text.to_owned(), place: place(text).map_err(LocationError)? })
+        Ok(Self { text: text.to_owned(), place: place(text)? })
     }
 
     /// The path, unless this is a bucket.
@@ -62,14 +85,14 @@ impl Location {
         match &self.place {
             Place::Folder(path) => Ok(Arc::new(Folder::new(path))),
             #[cfg(feature = "cloud")]
-            Place::Bucket(address) => Ok(Arc::new(cloud::Bucket::open(address, access).map_err(LocationError)?)),
+            Place::Bucket(address) => Ok(Arc::new(cloud::Bucket::open(address, access)?)),
         }
     }
 }
 
-fn place(text: &str) -> Result<Place, String> {
+fn place(text: &str) -> Result<Place, LocationError> {
     if text.is_empty() || text.trim() != text || text.contains(char::is_control) {
-        return Err(format!("the location is empty, or has control characters or spaces at its ends; {FORMS}"));
+        return Err(LocationError::Blank);
     }
     // `s3:/bucket` must not become a folder on the member's own disk.
     let is_scheme = |(scheme, _): &(&str, _)| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c));
@@ -77,28 +100,21 @@ fn place(text: &str) -> Result<Place, String> {
         return Ok(Place::Folder(text.into()));
     };
     let Some(rest) = rest.strip_prefix("//") else {
-        return Err(format!(
-            "a URL needs :// after its scheme; {FORMS}. A folder with a colon in its name begins with ./"
-        ));
+        return Err(LocationError::NoSlashes);
     };
     match scheme.to_ascii_lowercase().as_str() {
         "file" => match rest.strip_prefix("localhost").unwrap_or(rest) {
             path if path.starts_with('/') && !path.contains(['?', '#']) => {
                 Ok(Place::Folder(percent_decoded(path.as_bytes()).into()))
             }
-            _ => Err("a file URL has an absolute path and nothing else, as in file:///var/backups/kvorum".to_owned()),
+            _ => Err(LocationError::FileUrl),
         },
         #[cfg(feature = "cloud")]
-        scheme @ ("s3" | "gs" | "az") => cloud::Address::parse(scheme, rest).map(Place::Bucket),
+        scheme @ ("s3" | "gs" | "az") => Ok(Place::Bucket(cloud::Address::parse(scheme, rest)?)),
         #[cfg(not(feature = "cloud"))]
-        scheme @ ("s3" | "gs" | "az") => Err(format!(
-            "this program was built without support for {scheme}://; give a folder, or build it with the feature \
-             archive-cloud of kvorum-server"
-        )),
-        "http" | "https" => {
-            Err(format!("{FORMS}; a server's URL is an option: s3://BUCKET?endpoint=https://HOST:PORT"))
-        }
-        other => Err(format!("unknown scheme {other}://; {FORMS}")),
+        scheme @ ("s3" | "gs" | "az") => Err(LocationError::NotBuilt(scheme.to_owned())),
+        "http" | "https" => Err(LocationError::ServerUrl),
+        other => Err(LocationError::UnknownScheme(other.to_owned())),
     }
 }
 
@@ -115,14 +131,6 @@ impl fmt::Display for Location {
         formatter.write_str(&self.text)
     }
 }
-
-impl fmt::Display for LocationError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for LocationError {}
 
 #[cfg(test)]
 mod tests {
@@ -153,7 +161,7 @@ mod tests {
             ("https://host/bucket?sig=SECRET", "?endpoint="),
             ("file://SECRET/var", "an absolute path"),
         ] {
-            let error = Location::parse(text).expect_err(text).0;
+            let error = Location::parse(text).expect_err(text).to_string();
             assert!(error.contains(expected) && !error.contains("SECRET"), "{text}: {error}");
         }
     }

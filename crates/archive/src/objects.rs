@@ -1,7 +1,5 @@
 //! Where an archive is kept: named objects that are created once and never changed.
 
-use std::fmt;
-
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
@@ -9,16 +7,9 @@ use futures_util::future::BoxFuture;
 pub const OBJECT_BYTES_MAX: u64 = 256 << 20;
 
 /// A request to the store failed or was not answered in time. It may have taken effect, or take effect later.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct StoreError(pub String);
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for StoreError {}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Creation {

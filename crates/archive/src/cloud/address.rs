@@ -7,6 +7,8 @@ use kvorum_api::framing::percent_decoded;
 use object_store::path::Path;
 use url::Url;
 
+use super::error::{AddressError, InvalidSetting};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Provider {
     S3,
@@ -29,25 +31,20 @@ pub struct Address {
 
 impl Address {
     /// Reads what follows `s3://`, `gs://` or `az://`.
-    pub fn parse(scheme: &str, rest: &str) -> Result<Self, String> {
+    pub fn parse(scheme: &str, rest: &str) -> Result<Self, AddressError> {
         let (provider, known) = match scheme {
             "s3" => (Provider::S3, "endpoint, ca-file and region"),
             "gs" => (Provider::Google, "endpoint and ca-file"),
             _ => (Provider::Azure, "endpoint, ca-file and account"),
         };
         if rest.contains(['@', '#']) {
-            return Err(
-                "the URL must not hold credentials, which come from variables or files; in a prefix, write %40 \
-                        for @ and %23 for #"
-                    .to_owned(),
-            );
+            return Err(AddressError::Credentials);
         }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        let bucket = name("the bucket", bucket)
-            .map_err(|error| format!("{error}, as in {scheme}://BUCKET/PREFIX?endpoint=https://HOST:PORT"))?;
-        let prefix = Path::from_url_path(prefix)
-            .map_err(|_| "a part of the prefix is empty, is . or .., or has a control character".to_owned())?;
+        let bucket =
+            name("the bucket", bucket).map_err(|error| AddressError::Bucket { scheme: scheme.to_owned(), error })?;
+        let prefix = Path::from_url_path(prefix).map_err(|_| AddressError::Prefix)?;
         let mut address = Self { provider, bucket, prefix, endpoint: None, ca_file: None, region: None, account: None };
         for (index, option) in query.split('&').filter(|option| !option.is_empty()).enumerate() {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
@@ -57,16 +54,10 @@ impl Address {
                 ("ca-file", _) => address.ca_file.replace(value.into()).is_some(),
                 ("region", Provider::S3) => address.region.replace(name("the region", &value)?).is_some(),
                 ("account", Provider::Azure) => address.account.replace(name("the account", &value)?).is_some(),
-                _ => {
-                    let number = index + 1;
-                    return Err(format!(
-                        "option {number} of the URL is unknown; {scheme}:// has {known}, and credentials come from \
-                         variables or files"
-                    ));
-                }
+                _ => return Err(AddressError::UnknownOption { number: index + 1, scheme: scheme.to_owned(), known }),
             };
             if is_repeated {
-                return Err(format!("the URL has the option {key} twice"));
+                return Err(AddressError::RepeatedOption(key.to_owned()));
             }
         }
         Ok(address)
@@ -74,15 +65,15 @@ impl Address {
 }
 
 /// A name that is safe in a host name and in a path.
-pub fn name(what: &str, text: &str) -> Result<String, String> {
+pub fn name(what: &str, text: &str) -> Result<String, InvalidSetting> {
     let is_valid = text.len() <= 255
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-    if is_valid { Ok(text.to_owned()) } else { Err(format!("{what} must be a name of letters, digits, -, . and _")) }
+    if is_valid { Ok(text.to_owned()) } else { Err(InvalidSetting::Name(what.to_owned())) }
 }
 
 /// The URL of a server in normal form, without a slash at its end.
-pub fn endpoint(what: &str, text: &str) -> Result<String, String> {
+pub fn endpoint(what: &str, text: &str) -> Result<String, InvalidSetting> {
     let is_plain = |url: &Url| {
         matches!(url.scheme(), "http" | "https")
             && (url.username(), url.password(), url.query(), url.fragment()) == ("", None, None, None)
@@ -90,6 +81,6 @@ pub fn endpoint(what: &str, text: &str) -> Result<String, String> {
     };
     match Url::parse(text).ok().filter(is_plain) {
         Some(url) => Ok(url.as_str().trim_end_matches('/').to_owned()),
-        None => Err(format!("{what} must be a URL such as https://HOST:PORT, in ASCII and without a user or a query")),
+        None => Err(InvalidSetting::Endpoint(what.to_owned())),
     }
 }

@@ -4,14 +4,15 @@ use object_store::ObjectStore;
 use object_store::azure::{AzureAccessKey, AzureConfigKey as Key, MicrosoftAzureBuilder, authority_hosts};
 
 use super::address::{endpoint, name};
+use super::error::{InvalidSetting, OpenError};
 use super::settings::{METADATA_SERVICE, RETRY, Settings, secret};
 
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> {
     let account = match settings.address.account.clone() {
         Some(account) => account,
         None => settings
             .checked(&["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"], name)?
-            .ok_or("no storage account for Azure: add ?account=NAME to the URL, or set AZURE_STORAGE_ACCOUNT")?,
+            .ok_or(OpenError::NoAzureAccount)?,
     };
     let url = match settings.endpoint(&[])? {
         Some(url) => url,
@@ -22,23 +23,22 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
     let builder = MicrosoftAzureBuilder::new().with_account(account).with_container_name(&settings.address.bucket);
     let builder = credentials.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
     let store = builder.with_endpoint(url).with_retry(RETRY).with_http_connector(transport).build();
-    Ok(Box::new(store.map_err(|error| format!("the credentials for Azure are unusable: {error}"))?))
+    Ok(Box::new(store.map_err(|error| OpenError::UnusableCredentials { provider: "Azure", error })?))
 }
 
 /// The credentials, and the service that issues tokens for them.
-fn credentials(settings: &Settings<'_>) -> Result<(Vec<(Key, String)>, Option<String>), String> {
+fn credentials(settings: &Settings<'_>) -> Result<(Vec<(Key, String)>, Option<String>), OpenError> {
     if let Some(key) = settings.checked(&["AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"], secret)? {
-        AzureAccessKey::try_new(&key)
-            .map_err(|_| "the key of the Azure storage account is not base64; copy it again")?;
+        AzureAccessKey::try_new(&key).map_err(|_| InvalidSetting::Base64("the key of the Azure storage account"))?;
         return Ok((vec![(Key::AccessKey, key)], None));
     }
     if let Some(token) = settings.checked(&["AZURE_STORAGE_SAS_TOKEN"], secret)? {
         return Ok((vec![(Key::SasKey, token)], None));
     }
     let client = settings.checked(&["AZURE_CLIENT_ID"], name)?.map(|id| (Key::ClientId, id));
-    let application = |proof: Key, variable: &str, value: &str| {
+    let application = |proof: Key, variable: &'static str, value: &str| {
         let (Some(client), Some(tenant)) = (client.clone(), settings.checked(&["AZURE_TENANT_ID"], name)?) else {
-            return Err(format!("{variable} needs AZURE_CLIENT_ID and AZURE_TENANT_ID"));
+            return Err(OpenError::MissingVariable { given: variable, needed: "AZURE_CLIENT_ID and AZURE_TENANT_ID" });
         };
         let url = settings.checked(&["AZURE_AUTHORITY_HOST"], endpoint)?;
         let url = url.unwrap_or_else(|| authority_hosts::AZURE_PUBLIC_CLOUD.to_owned());

@@ -2,7 +2,6 @@
 //! rest may repeat the request with its tokens.
 
 use std::error::Error;
-use std::fmt;
 
 use http::{HeaderMap, StatusCode};
 use object_store::client::{HttpError, HttpErrorKind};
@@ -18,16 +17,9 @@ pub const FINAL: HttpErrorKind = HttpErrorKind::Unknown;
 /// Longest error code or region that is shown.
 const WORD_BYTES_MAX: usize = 64;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct Failure(String);
-
-impl fmt::Display for Failure {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl Error for Failure {}
 
 pub fn failure(kind: HttpErrorKind, text: String) -> HttpError {
     HttpError::new(kind, Failure(text))

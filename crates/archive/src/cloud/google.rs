@@ -3,6 +3,7 @@
 use object_store::ObjectStore;
 use object_store::gcp::GoogleCloudStorageBuilder;
 
+use super::error::OpenError;
 use super::settings::{METADATA_SERVICE, RETRY, Settings};
 
 const STORE: &str = "https://storage.googleapis.com";
@@ -12,7 +13,7 @@ const USER_TOKEN_SERVICE: &str = "https://accounts.google.com";
 
 const VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> {
     let url = settings.endpoint(&[])?.unwrap_or_else(|| STORE.to_owned());
     let builder = GoogleCloudStorageBuilder::new().with_bucket_name(&settings.address.bucket).with_base_url(&url);
     let (builder, issuers) = match settings.file(VARIABLE, ".config/gcloud/application_default_credentials.json")? {
@@ -22,10 +23,7 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
             let issuers = match content["type"].as_str() {
                 Some("service_account") => Vec::new(),
                 Some("authorized_user") => vec![USER_TOKEN_SERVICE.to_owned()],
-                _ => {
-                    let path = path.display();
-                    return Err(format!("{path} is no JSON file of the type service_account or authorized_user"));
-                }
+                _ => return Err(OpenError::GoogleFileType(path)),
             };
             (builder.with_application_credentials(path.to_string_lossy()), issuers)
         }
@@ -40,5 +38,5 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
         }
     };
     let store = builder.with_retry(RETRY).with_http_connector(settings.transport(&url, &issuers, None)?).build();
-    Ok(Box::new(store.map_err(|error| format!("the credentials for Google Cloud Storage are unusable: {error}"))?))
+    Ok(Box::new(store.map_err(|error| OpenError::UnusableCredentials { provider: "Google Cloud Storage", error })?))
 }

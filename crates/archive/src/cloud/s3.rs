@@ -6,12 +6,13 @@ use object_store::ObjectStore;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
 use super::address::{endpoint, name};
+use super::error::{InvalidSetting, OpenError};
 use super::settings::{METADATA_SERVICE, RETRY, Settings, secret};
 
 /// Where a task of ECS gets its credentials.
 const CONTAINER_SERVICE: &str = "http://169.254.170.2";
 
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> {
     let profile = profile(settings)?;
     let region = match settings.address.region.clone() {
         Some(region) => region,
@@ -46,14 +47,14 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, String> {
     let transport = settings.transport(&url, &issuers, Some("AWS_CA_BUNDLE"))?;
     let builder = credentials.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
     let store = builder.with_endpoint(url).with_retry(RETRY).with_http_connector(transport).build();
-    Ok(Box::new(store.map_err(|error| error.to_string())?))
+    Ok(Box::new(store.map_err(OpenError::Library)?))
 }
 
 type Profile = BTreeMap<String, String>;
 type Credentials = Vec<(Key, String)>;
 
 /// An access key from the variables, or else from the profile.
-fn keys(settings: &Settings<'_>, profile: &Profile) -> Result<Option<Credentials>, String> {
+fn keys(settings: &Settings<'_>, profile: &Profile) -> Result<Option<Credentials>, OpenError> {
     const VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
     const ENTRIES: [&str; 3] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
     let from_variables = VARIABLES.map(|name| settings.variable(name));
@@ -65,23 +66,20 @@ fn keys(settings: &Settings<'_>, profile: &Profile) -> Result<Option<Credentials
                 let keys = [Key::AccessKeyId, Key::SecretAccessKey, Key::Token].into_iter().zip(names).zip(values);
                 let given =
                     keys.filter_map(|((key, name), value)| Some(secret(name, value?).map(|value| (key, value))));
-                return given.collect::<Result<_, _>>().map(Some);
+                return Ok(Some(given.collect::<Result<_, _>>()?));
             }
-            _ => return Err(format!("only one of {} and {} is set; set both", names[0], names[1])),
+            _ => return Err(OpenError::HalfOfKey(names[0], names[1])),
         }
     }
     // A role of the instance would be another identity than the one that was asked for.
     match settings.variable("AWS_PROFILE") {
-        Some(name) => Err(format!(
-            "the profile {name:?} of AWS_PROFILE has no aws_access_key_id; profiles with roles, SSO or programs are not \
-             supported, but `aws configure export-credentials --format env` prints their keys"
-        )),
+        Some(name) => Err(OpenError::ProfileWithoutKey(name.to_owned())),
         None => Ok(None),
     }
 }
 
 /// The role of the pod, the container or the instance, and the service that issues its credentials.
-fn role(settings: &Settings<'_>, token_service: &str) -> Result<(Credentials, String), String> {
+fn role(settings: &Settings<'_>, token_service: &str) -> Result<(Credentials, String), OpenError> {
     let others = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them into ~/.aws/credentials";
     settings.require_instance_credentials("S3", others)?;
     let variable = |name| settings.variable(name).map(str::to_owned);
@@ -93,13 +91,15 @@ fn role(settings: &Settings<'_>, token_service: &str) -> Result<(Credentials, St
     }
     if let Some(path) = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
         if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
-            return Err("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI must be the path of a URL".to_owned());
+            return Err(InvalidSetting::UrlPath("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").into());
         }
         return Ok((vec![(Key::ContainerCredentialsRelativeUri, path)], CONTAINER_SERVICE.to_owned()));
     }
     if let Some(url) = settings.checked(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"], endpoint)? {
-        let file = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
-            .ok_or("AWS_CONTAINER_CREDENTIALS_FULL_URI needs AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
+        let file = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").ok_or(OpenError::MissingVariable {
+            given: "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+            needed: "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        })?;
         let pod = vec![(Key::ContainerCredentialsFullUri, url.clone()), (Key::ContainerAuthorizationTokenFile, file)];
         return Ok((pod, url));
     }
@@ -109,7 +109,7 @@ fn role(settings: &Settings<'_>, token_service: &str) -> Result<(Credentials, St
 }
 
 /// The chosen profile's entries. Those in the file of credentials win.
-fn profile(settings: &Settings<'_>) -> Result<Profile, String> {
+fn profile(settings: &Settings<'_>) -> Result<Profile, OpenError> {
     let name = settings.variable("AWS_PROFILE").unwrap_or("default");
     let mut entries = Profile::new();
     for (variable, usual) in [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")] {

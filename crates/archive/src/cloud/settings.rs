@@ -1,6 +1,6 @@
 //! What the three providers share: variables, files, and how the library reaches the network.
 
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use object_store::{BackoffConfig, RetryConfig};
 
 use super::address::{self, Address};
 use super::dial::Dial;
+use super::error::{InvalidSetting, OpenError};
 use super::transport::Transport;
 use crate::access::Access;
 
@@ -42,68 +43,65 @@ impl Settings<'_> {
     pub fn checked(
         &self,
         names: &[&str],
-        check: fn(&str, &str) -> Result<String, String>,
-    ) -> Result<Option<String>, String> {
+        check: fn(&str, &str) -> Result<String, InvalidSetting>,
+    ) -> Result<Option<String>, InvalidSetting> {
         names.iter().find_map(|name| Some(check(name, self.variable(name)?))).transpose()
     }
 
     /// The option `endpoint`, or else one of these variables.
-    pub fn endpoint(&self, names: &[&str]) -> Result<Option<String>, String> {
+    pub fn endpoint(&self, names: &[&str]) -> Result<Option<String>, InvalidSetting> {
         self.address.endpoint.clone().map_or_else(|| self.checked(names, address::endpoint), |url| Ok(Some(url)))
     }
 
     /// The path and text of the file that a variable names, or else of the usual one in the home folder, if that exists.
-    pub fn file(&self, variable: &str, usual: &str) -> Result<Option<(PathBuf, String)>, String> {
+    pub fn file(&self, variable: &'static str, usual: &str) -> Result<Option<(PathBuf, String)>, OpenError> {
         if let Some(path) = self.variable(variable) {
-            // The variable may hold the credentials themselves, by mistake.
-            let text = read(Path::new(path))
-                .map_err(|error| format!("cannot read the file that {variable} names: {error}"))?;
+            let text = read(Path::new(path)).map_err(|error| OpenError::NamedFile { variable, error })?;
             return Ok(Some((path.into(), text)));
         }
         let path = self.variable("HOME").map(|home| Path::new(home).join(usual)).filter(|path| path.exists());
         let Some(path) = path else { return Ok(None) };
-        let text = read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        let text = read(&path).map_err(|error| OpenError::UsualFile { path: path.clone(), error })?;
         Ok(Some((path, text)))
     }
 
     /// Fails unless the user has allowed the credentials of the instance.
-    pub fn require_instance_credentials(&self, provider: &str, others: &str) -> Result<(), String> {
+    pub fn require_instance_credentials(&self, provider: &'static str, others: &str) -> Result<(), OpenError> {
         if self.access.instance_credentials {
             return Ok(());
         }
-        Err(format!(
-            "no credentials for {provider}: {others}; or allow those of the instance or pod with \
-             --archive-instance-credentials"
-        ))
+        Err(OpenError::NoCredentials { provider, others: others.to_owned() })
     }
 
     /// A transport that reaches the store, the services that issue its credentials, and nothing else.
-    pub fn transport(&self, store: &str, issuers: &[String], ca_variable: Option<&str>) -> Result<Transport, String> {
+    pub fn transport(
+        &self,
+        store: &str,
+        issuers: &[String],
+        ca_variable: Option<&str>,
+    ) -> Result<Transport, OpenError> {
         let ca_file = self.address.ca_file.as_deref().or_else(|| self.variable(ca_variable?).map(Path::new));
         let private = ca_file.map(|path| {
-            let trusted =
-                read(path).and_then(|pem| Trusted::from_pem(pem.as_bytes()).map_err(|error| error.to_string()));
-            trusted.map_err(|error| format!("the CA file {}: {error}", path.display()))
+            let trusted = read(path).and_then(|pem| Trusted::from_pem(pem.as_bytes()).map_err(io::Error::other));
+            trusted.map_err(|error| OpenError::CaFile { path: path.to_owned(), error })
         });
         Transport::new(store, issuers, private.transpose()?, self.dial.clone())
     }
 }
 
 /// A credential that can be sent in a header.
-pub fn secret(what: &str, text: &str) -> Result<String, String> {
+pub fn secret(what: &str, text: &str) -> Result<String, InvalidSetting> {
     if text.chars().all(|c| c.is_ascii_graphic()) {
         return Ok(text.to_owned());
     }
-    Err(format!("{what} has a space, a control character or one that is not ASCII; copy it again"))
+    Err(InvalidSetting::Secret(what.to_owned()))
 }
 
-fn read(path: &Path) -> Result<String, String> {
+fn read(path: &Path) -> io::Result<String> {
     let mut content = Vec::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
-        .map_err(|error| error.to_string())?;
+    std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))?;
     if content.len() as u64 > FILE_BYTES_MAX {
-        return Err("it is too long".to_owned());
+        return Err(io::Error::other("it is too long"));
     }
     Ok(String::from_utf8_lossy(&content).into_owned())
 }

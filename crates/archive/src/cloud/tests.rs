@@ -51,7 +51,8 @@ impl FakeNetwork {
         let (scheme, rest) = url.split_once("://").unwrap();
         let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
         let access = Access { instance_credentials, variables };
-        Bucket::open_with(&Address::parse(scheme, rest)?, &access, Arc::new(self.clone()))
+        let address = Address::parse(scheme, rest).map_err(|error| error.to_string())?;
+        Bucket::open_with(&address, &access, Arc::new(self.clone())).map_err(|error| error.to_string())
     }
 
     fn s3(&self) -> Bucket {

@@ -22,6 +22,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::dial::{Dial, Origin, Trust};
+use super::error::OpenError;
 use super::failure::{FINAL, TRANSIENT, failure, judge};
 use crate::objects::OBJECT_BYTES_MAX;
 
@@ -61,12 +62,17 @@ struct Connection {
 }
 
 impl Transport {
-    pub fn new(store: &str, issuers: &[String], private: Option<Trusted>, dial: Arc<dyn Dial>) -> Result<Self, String> {
+    pub fn new(
+        store: &str,
+        issuers: &[String],
+        private: Option<Trusted>,
+        dial: Arc<dyn Dial>,
+    ) -> Result<Self, OpenError> {
         let origins = std::iter::once((store, private))
             .chain(issuers.iter().map(|url| (url.as_str(), None)))
             .map(|(url, private)| Some((Origin::of(url)?, Trust::new(private))))
             .collect::<Option<_>>()
-            .ok_or("the variable that names the service for credentials has no valid host and port")?;
+            .ok_or(OpenError::InvalidIssuer)?;
         Ok(Self(Arc::new(Shared { origins, dial, idle: Mutex::default() })))
     }
 

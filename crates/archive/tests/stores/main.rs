@@ -20,7 +20,7 @@ fn open(url: &str, secret_key: &str) -> std::sync::Arc<dyn kvorum_archive::objec
 #[test]
 fn a_feature_that_was_not_built_is_named() {
     let bucket = kvorum_archive::location::Location::parse("s3://b");
-    assert_eq!(bucket.is_err_and(|error| error.0.contains("archive-cloud")), cfg!(not(feature = "cloud")));
+    assert_eq!(bucket.is_err_and(|error| error.to_string().contains("archive-cloud")), cfg!(not(feature = "cloud")));
     let error = kvorum_archive::encryption::Recipients::load(&["age1"]).unwrap_err();
     assert_eq!(error.0.contains("archive-encryption"), cfg!(not(feature = "encryption")));
 }
