@@ -4,6 +4,7 @@
 //!
 //! Tokens are always verified with the configured method. A token that names another method is refused.
 
+use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::{digest, hmac};
@@ -13,7 +14,7 @@ use serde_json::Value;
 
 use kvorum_base::golang::parse_duration;
 use kvorum_base::ids::bytes_to_hex;
-use kvorum_net::keys::{Curve, Hash, Key, KeyKind, Signing, private_key, public_key};
+use kvorum_net::keys::{Curve, Hash, Key, KeyError, KeyKind, Signing, private_key, public_key};
 
 /// etcd's default for `ttl`.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);
@@ -92,15 +93,36 @@ pub struct Jwt {
     key: TokenKey,
 }
 
+/// Why the options of JSON Web Tokens are unusable. The text shows no key.
+#[derive(Debug, thiserror::Error)]
+pub enum JwtOptionError {
+    #[error("ttl: {0}")]
+    Ttl(String),
+    #[error("no sign-method is given")]
+    NoMethod,
+    #[error("invalid auth signature method {0:?}")]
+    UnknownMethod(String),
+    /// The options that can name the key.
+    #[error("auth: missing key data ({0})")]
+    NoKey(&'static str),
+    #[error("{option}: {path}: {error}")]
+    Unreadable { option: &'static str, path: String, error: io::Error },
+    #[error("{option}: {error}")]
+    UnusableKey { option: &'static str, error: KeyError },
+    #[error("{option}: {method} needs another kind of key than {kind:?}")]
+    WrongKind { option: &'static str, method: &'static str, kind: KeyKind },
+    #[error("auth: public and private keys don't match")]
+    Mismatch,
+    #[error("priv-key: {method} cannot sign with this key of {bits} bits: use a longer one")]
+    ShortKey { method: &'static str, bits: usize },
+}
+
 impl Jwt {
     /// Parses the options after `jwt,`. `read` reads a file.
-    ///
-    /// # Errors
-    /// A text for the operator, which shows no key.
     pub fn from_options(
         options: &[(&str, &str)],
-        read: impl Fn(&str) -> Result<Vec<u8>, String>,
-    ) -> Result<Self, String> {
+        read: impl Fn(&str) -> io::Result<Vec<u8>>,
+    ) -> Result<Self, JwtOptionError> {
         let option = |name: &str| options.iter().find(|(key, value)| *key == name && !value.is_empty());
         for (name, _) in options {
             if !["sign-method", "pub-key", "priv-key", "ttl"].contains(name) {
@@ -109,19 +131,21 @@ impl Jwt {
         }
         let ttl = match option("ttl") {
             Some((_, text)) => {
-                let nanoseconds = parse_duration(text).map_err(|error| format!("ttl: {error}"))?;
+                let nanoseconds = parse_duration(text).map_err(JwtOptionError::Ttl)?;
                 // A token with a negative lifetime expires at once.
                 Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0))
             }
             None => DEFAULT_TTL,
         };
-        let (_, name) = option("sign-method").ok_or("no sign-method is given")?;
+        let (_, name) = option("sign-method").ok_or(JwtOptionError::NoMethod)?;
         let method = METHODS
             .iter()
             .find(|method| method.name == *name)
-            .ok_or_else(|| format!("invalid auth signature method {name:?}"))?;
-        let file = |name: &str| {
-            let load = |path: &str| read(path).map_err(|error| format!("{name}: {path}: {error}"));
+            .ok_or_else(|| JwtOptionError::UnknownMethod((*name).to_owned()))?;
+        let file = |name: &'static str| {
+            let load = |path: &str| {
+                read(path).map_err(|error| JwtOptionError::Unreadable { option: name, path: path.to_owned(), error })
+            };
             option(name).map(|(_, path)| load(path)).transpose()
         };
         let (public, private) = (file("pub-key")?, file("priv-key")?);
@@ -205,10 +229,10 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-fn read_keys(method: &Method, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<TokenKey, String> {
+fn read_keys(method: &Method, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<TokenKey, JwtOptionError> {
     let (kind, signing) = match method.family {
         Family::Hmac => {
-            let secret = private.filter(|secret| !secret.is_empty()).ok_or("auth: missing key data (priv-key)")?;
+            let secret = private.filter(|secret| !secret.is_empty()).ok_or(JwtOptionError::NoKey("priv-key"))?;
             return Ok(TokenKey::Hmac(Box::new(hmac::Key::new(hmac_algorithm(method.hash), secret))));
         }
         Family::RsaPkcs1 => (KeyKind::Rsa, Signing::RsaPkcs1(method.hash)),
@@ -216,22 +240,21 @@ fn read_keys(method: &Method, public: Option<&[u8]>, private: Option<&[u8]>) -> 
         Family::Elliptic(curve) => (KeyKind::Elliptic(curve), Signing::EcdsaFixed(method.hash)),
         Family::Ed25519 => (KeyKind::Ed25519, Signing::Ed25519),
     };
-    let suitable = |option: &str, key: Result<Key, _>| match key {
+    let suitable = |option, key: Result<Key, _>| match key {
         Ok(key) if key.kind() == kind => Ok(key),
-        Ok(key) => Err(format!("{option}: {} needs another kind of key than {:?}", method.name, key.kind())),
-        Err(error) => Err(format!("{option}: {error}")),
+        Ok(key) => Err(JwtOptionError::WrongKind { option, method: method.name, kind: key.kind() }),
+        Err(error) => Err(JwtOptionError::UnusableKey { option, error }),
     };
     let public = public.map(|file| suitable("pub-key", public_key(&unindented(file)))).transpose()?;
     let Some(private) = private else {
-        return Ok(TokenKey::Public(public.ok_or("auth: missing key data (priv-key or pub-key)")?, signing));
+        return Ok(TokenKey::Public(public.ok_or(JwtOptionError::NoKey("priv-key or pub-key"))?, signing));
     };
     let private = suitable("priv-key", private_key(&unindented(private)))?;
     if public.is_some_and(|public| !public.matches(&private)) {
-        return Err("auth: public and private keys don't match".to_owned());
+        return Err(JwtOptionError::Mismatch);
     }
     if private.sign(signing, b"").is_none() {
-        let (name, bits) = (method.name, private.bits());
-        return Err(format!("priv-key: {name} cannot sign with this key of {bits} bits: use a longer one"));
+        return Err(JwtOptionError::ShortKey { method: method.name, bits: private.bits() });
     }
     Ok(TokenKey::Private(private, signing))
 }

@@ -141,13 +141,23 @@ pub struct Authenticator {
     last_password: Mutex<Vec<u8>>,
 }
 
+/// Why `--auth-token` is unusable. The text shows no key.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenOptionError {
+    #[error("--auth-token: invalid auth options: {0:?} is not name=value")]
+    NoPair(String),
+    #[error("--auth-token: invalid auth options: {0:?} is given twice")]
+    Repeated(String),
+    #[error("--auth-token: invalid auth options: unknown kind {0:?}")]
+    UnknownKind(String),
+    #[error("--auth-token: {0}")]
+    Jwt(jwt::JwtOptionError),
+}
+
 impl Authenticator {
     /// From `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`.
-    ///
-    /// # Errors
-    /// A text for the operator, which shows no key.
-    pub fn new(token: &str, ttl_seconds: u64, bcrypt_cost: u64) -> Result<Self, String> {
-        let tokens = Tokens::from_option(token, ttl_seconds).map_err(|error| format!("--auth-token: {error}"))?;
+    pub fn new(token: &str, ttl_seconds: u64, bcrypt_cost: u64) -> Result<Self, TokenOptionError> {
+        let tokens = Tokens::from_option(token, ttl_seconds)?;
         let usable = u32::try_from(bcrypt_cost).ok().filter(|_| BCRYPT_COSTS.contains(&bcrypt_cost));
         if usable.is_none() {
             tracing::warn!(
@@ -312,7 +322,7 @@ pub enum Signer {
 }
 
 impl Tokens {
-    fn from_option(option: &str, ttl_seconds: u64) -> Result<Self, String> {
+    fn from_option(option: &str, ttl_seconds: u64) -> Result<Self, TokenOptionError> {
         let mut parts = option.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut options: Vec<(&str, &str)> = Vec::new();
@@ -320,9 +330,9 @@ impl Tokens {
             let (name, value) = part
                 .split_once('=')
                 .filter(|(_, value)| !value.contains('='))
-                .ok_or_else(|| format!("invalid auth options: {part:?} is not name=value"))?;
+                .ok_or_else(|| TokenOptionError::NoPair(part.to_owned()))?;
             if options.iter().any(|(other, _)| *other == name) {
-                return Err(format!("invalid auth options: {name:?} is given twice"));
+                return Err(TokenOptionError::Repeated(name.to_owned()));
             }
             options.push((name, value));
         }
@@ -334,10 +344,10 @@ impl Tokens {
                 Ok(Self::Simple(SimpleTokens::new(seconds.saturating_mul(1000).min(u64::MAX / 4))))
             }
             "jwt" => {
-                let read = |path: &str| std::fs::read(path).map_err(|error| error.to_string());
-                Ok(Self::Jwt(Arc::new(Jwt::from_options(&options, read)?)))
+                let jwt = Jwt::from_options(&options, |path| std::fs::read(path)).map_err(TokenOptionError::Jwt)?;
+                Ok(Self::Jwt(Arc::new(jwt)))
             }
-            other => Err(format!("invalid auth options: unknown kind {other:?}")),
+            other => Err(TokenOptionError::UnknownKind(other.to_owned())),
         }
     }
 }
@@ -375,7 +385,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_option() {
-        let refusal = |option: &str| Authenticator::new(option, 300, 10).err().unwrap_or_default();
+        let refusal =
+            |option: &str| Authenticator::new(option, 300, 10).err().map(|error| error.to_string()).unwrap_or_default();
         assert_eq!(refusal("simple"), "");
         assert_eq!(refusal(""), "");
         for (option, text) in [

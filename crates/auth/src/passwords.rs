@@ -140,16 +140,22 @@ fn work(shared: &Shared) {
     }
 }
 
+/// Why a password has no hash. The text is that of etcd's answer.
+#[derive(Debug, thiserror::Error)]
+pub enum HashError {
+    #[error("bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("bcrypt: {0}")]
+    Failed(bcrypt::BcryptError),
+}
+
 /// Hashes a password for storage, in Go's notation.
-///
-/// # Errors
-/// The text that etcd answers with.
-pub fn hash(password: &str, cost: u32) -> Result<String, String> {
+pub fn hash(password: &str, cost: u32) -> Result<String, HashError> {
     if password.len() > PASSWORD_BYTES_MAX {
-        return Err(format!("bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"));
+        return Err(HashError::TooLong);
     }
     let salt: [u8; 16] = super::random();
-    let parts = bcrypt::hash_with_salt(password, cost, salt).map_err(|error| format!("bcrypt: {error}"))?;
+    let parts = bcrypt::hash_with_salt(password, cost, salt).map_err(HashError::Failed)?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA))
 }
 
@@ -182,7 +188,10 @@ mod tests {
         }
         let longest = "x".repeat(PASSWORD_BYTES_MAX);
         assert!(hash(&longest, QUICK).is_ok());
-        assert_eq!(hash(&(longest + "x"), QUICK), Err("bcrypt: password length exceeds 72 bytes".to_owned()));
+        assert_eq!(
+            hash(&(longest + "x"), QUICK).map_err(|error| error.to_string()),
+            Err("bcrypt: password length exceeds 72 bytes".to_owned())
+        );
     }
 
     #[tokio::test]

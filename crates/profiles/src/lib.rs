@@ -39,15 +39,30 @@ const PROFILE_SECONDS_DEFAULT: u64 = 30;
 /// There is one timer for profiles in a process, and symbol tables are large: one request at a time.
 static IS_RUNNING: AtomicBool = AtomicBool::new(false);
 
+/// Why a page cannot be made.
+#[derive(Debug, thiserror::Error)]
+#[allow(dead_code, reason = "a platform has either a sampler or none")]
+enum ProfileError {
+    /// Go's text, for scripts that try again.
+    #[error("Could not enable CPU profiling: cpu profiling already in use")]
+    Busy,
+    #[error("CPU profiles are only supported on Linux with x86_64 or aarch64")]
+    Unsupported,
+    /// The step that failed, and why.
+    #[error("{0}: {1}")]
+    Sampler(&'static str, std::io::Error),
+    #[error(transparent)]
+    NoThread(std::io::Error),
+    #[error("the profiler's thread panicked; this is a bug")]
+    Panicked,
+}
+
 struct Running;
 
 impl Running {
-    fn begin() -> Result<Running, String> {
+    fn begin() -> Result<Running, ProfileError> {
         let is_free = !IS_RUNNING.swap(true, Ordering::AcqRel);
-        // Go's text, for scripts that try again.
-        is_free
-            .then_some(Running)
-            .ok_or_else(|| "Could not enable CPU profiling: cpu profiling already in use".to_owned())
+        is_free.then_some(Running).ok_or(ProfileError::Busy)
     }
 }
 
@@ -160,8 +175,8 @@ async fn cpu_profile(seconds: Option<&str>) -> Response<Bytes> {
 
 /// Runs work that takes long on a thread of its own. Its argument waits, but not longer than the client does.
 async fn in_thread<T: Send + 'static>(
-    work: impl FnOnce(&dyn Fn(Duration)) -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce(&dyn Fn(Duration)) -> Result<T, ProfileError> + Send + 'static,
+) -> Result<T, ProfileError> {
     let running = Running::begin()?;
     let (done, result) = oneshot::channel();
     let (_request, client) = sync_channel::<()>(0);
@@ -175,8 +190,8 @@ async fn in_thread<T: Send + 'static>(
         // An error means that the client is gone.
         let _gone = done.send(result);
     };
-    std::thread::Builder::new().name("profiler".to_owned()).spawn(run).map_err(|error| error.to_string())?;
-    result.await.unwrap_or_else(|_| Err("the profiler's thread panicked; this is a bug".to_owned()))
+    std::thread::Builder::new().name("profiler".to_owned()).spawn(run).map_err(ProfileError::NoThread)?;
+    result.await.unwrap_or(Err(ProfileError::Panicked))
 }
 
 /// The threads of this process, with their names.
@@ -223,8 +238,8 @@ fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes>
     response
 }
 
-fn fail(reason: String) -> Response<Bytes> {
-    failure(StatusCode::INTERNAL_SERVER_ERROR, &reason)
+fn fail(error: ProfileError) -> Response<Bytes> {
+    failure(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
 }
 
 fn failure(status: StatusCode, reason: &str) -> Response<Bytes> {

@@ -28,8 +28,8 @@ mod unsupported {
     pub struct Sampler;
 
     impl Sampler {
-        pub fn start() -> Result<Sampler, String> {
-            Err("CPU profiles are only supported on Linux with x86_64 or aarch64".to_owned())
+        pub fn start() -> Result<Sampler, crate::ProfileError> {
+            Err(crate::ProfileError::Unsupported)
         }
 
         pub fn stop(self) -> Vec<Sample> {
@@ -70,14 +70,15 @@ mod supported {
     }
 
     impl Sampler {
-        pub fn start() -> Result<Sampler, String> {
-            let memory = File::open("/proc/self/mem").map_err(|error| format!("/proc/self/mem: {error}"))?;
+        pub fn start() -> Result<Sampler, crate::ProfileError> {
+            let memory =
+                File::open("/proc/self/mem").map_err(|error| crate::ProfileError::Sampler("/proc/self/mem", error))?;
             used_frames().iter().for_each(|frame| frame.store(0, Ordering::Relaxed));
             SAMPLES.store(0, Ordering::Release);
-            install_handler().map_err(|error| format!("cannot handle SIGPROF: {error}"))?;
+            install_handler().map_err(|error| crate::ProfileError::Sampler("cannot handle SIGPROF", error))?;
             MEMORY.store(memory.as_raw_fd(), Ordering::Release);
             let sampler = Sampler { memory };
-            set_timer(PERIOD).map_err(|error| format!("cannot start a timer: {error}"))?;
+            set_timer(PERIOD).map_err(|error| crate::ProfileError::Sampler("cannot start a timer", error))?;
             Ok(sampler)
         }
 

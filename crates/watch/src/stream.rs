@@ -29,9 +29,19 @@ const NO_WATCH_ID: i64 = -1;
 /// Watchers of one stream that wait at the same time; further ones start immediately.
 const WAITING_MAX: usize = 1024;
 
-/// etcd's errors for watches that it refuses; they are not in its error table.
-const RANGE_EMPTY: &str = "mvcc: watcher range is empty";
-const ID_DUPLICATE: &str = "mvcc: duplicate watch ID provided on the WatchStream";
+/// Why a watcher is not created. The text is etcd's `cancel_reason`.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    /// The reason of the [`WatchGate`].
+    #[error("{0}")]
+    Gate(String),
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    #[error("mvcc: watcher range is empty")]
+    EmptyRange,
+    #[error("mvcc: duplicate watch ID provided on the WatchStream")]
+    DuplicateId,
+}
 
 /// Formats an error as etcd does in the reason of a cancellation: like its gRPC library.
 pub fn reason(error: EtcdError) -> String {
@@ -175,17 +185,17 @@ impl OpenStream<'_> {
             || state.streams[self.index].watches.len() >= limits.stream_watches
             || (key_bytes > limits.key_bytes_floor && state.key_bytes + key_bytes > limits.thread_key_bytes);
         let checked = match is_full {
-            true => Err(EtcdError::RequestTooManyRequests.text().to_owned()),
+            true => Err(EtcdError::RequestTooManyRequests.into()),
             false => self.check(&mut state.streams[self.index], &request),
         };
         match checked {
-            Err(reason) => {
+            Err(refusal) => {
                 let revision = state.current_revision();
                 let response = WatchResponse {
                     watch_id: NO_WATCH_ID,
                     created: true,
                     canceled: true,
-                    cancel_reason: reason,
+                    cancel_reason: refusal.to_string(),
                     ..WatchResponse::default()
                 };
                 state.send_control(self.index, revision, response);
@@ -216,17 +226,17 @@ impl OpenStream<'_> {
         &self,
         stream: &mut super::state::StreamState,
         request: &WatchCreateRequest,
-    ) -> Result<(i64, Option<Arc<str>>, Watch), String> {
+    ) -> Result<(i64, Option<Arc<str>>, Watch), Refusal> {
         // An empty key means the smallest key.
         let key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
-        let user = (self.gate)(key, &request.range_end)?;
+        let user = (self.gate)(key, &request.range_end).map_err(Refusal::Gate)?;
         if request.start_revision < 0 {
-            return Err(EtcdError::Compacted.text().to_owned());
+            return Err(EtcdError::Compacted.into());
         }
         let end = match &request.range_end[..] {
             [] => WatchEnd::Single,
             [0] => WatchEnd::Unbounded,
-            end if key >= end => return Err(RANGE_EMPTY.to_owned()),
+            end if key >= end => return Err(Refusal::EmptyRange),
             end => WatchEnd::Before(Arc::from(end)),
         };
         let watch_id = if request.watch_id == 0 {
@@ -236,7 +246,7 @@ impl OpenStream<'_> {
             stream.next_id += 1;
             stream.next_id - 1
         } else if stream.watches.contains_key(&request.watch_id) {
-            return Err(ID_DUPLICATE.to_owned());
+            return Err(Refusal::DuplicateId);
         } else {
             request.watch_id
         };

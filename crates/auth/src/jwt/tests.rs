@@ -1,7 +1,7 @@
 use super::*;
 
 fn from(options: &[(&str, &str)]) -> Result<Jwt, String> {
-    Jwt::from_options(options, |path| std::fs::read(path).map_err(|error| error.to_string()))
+    Jwt::from_options(options, |path| std::fs::read(path)).map_err(|error| error.to_string())
 }
 
 /// Keys made with OpenSSL for these tests only.
@@ -149,7 +149,7 @@ fn key_files_may_be_indented() {
     let indented =
         |path: &str| Ok(format!("\n{}", std::fs::read_to_string(path).expect("a file")).replace('\n', "\n  ").into());
     let options = [("sign-method", "ES256"), ("priv-key", &pem("p256-sec1")), ("pub-key", &pem("p256-public"))];
-    assert_eq!(Jwt::from_options(&options, indented).err(), None);
+    assert_eq!(Jwt::from_options(&options, indented).err().map(|error| error.to_string()), None);
 }
 
 /// The content of a key file's last block.

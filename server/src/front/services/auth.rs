@@ -80,7 +80,7 @@ pub async fn propose_with_password(core: &Core, call: &Call, message: Bytes) -> 
     let hashed = |password: String| async move {
         let cost = core.authenticator.bcrypt_cost;
         let hashed = core.authenticator.passwords.run(move || passwords::hash(&password, cost)).await?;
-        hashed.map(|hash| STANDARD.encode(hash)).map_err(|text| Status::new(Code::Unknown, text))
+        hashed.map(|hash| STANDARD.encode(hash)).map_err(|error| Status::new(Code::Unknown, error.to_string()))
     };
     if let Some(add) = &mut request.auth_user_add
         && !add.options.is_some_and(|options| options.no_password)
