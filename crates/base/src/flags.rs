@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::golang;
+use crate::golang::{self, NumberError};
 
 /// Every command has this flag.
 pub const HELP: Flag = Flag::switch("help", "show this help").short('h');
@@ -67,13 +67,13 @@ impl Flag {
         self
     }
 
-    /// Validates a value. Returns it as [`Parsed`] stores it, or Go's error text.
-    fn check(&self, value: &str) -> Result<String, String> {
+    /// Validates a value. Returns it as [`Parsed`] stores it.
+    fn check(&self, value: &str) -> Result<String, InvalidValue> {
         match self.value {
-            None => golang::parse_bool(value).map(|value| value.to_string()).map_err(String::from),
-            Some("int") => golang::parse_int(value, 0).map(|value| value.to_string()).map_err(String::from),
-            Some("uint") => golang::parse_uint(value, 0).map(|value| value.to_string()).map_err(String::from),
-            Some("duration") => golang::parse_duration(value).map(|_| value.to_owned()),
+            None => golang::parse_bool(value).map(|value| value.to_string()).map_err(InvalidValue::Number),
+            Some("int") => golang::parse_int(value, 0).map(|value| value.to_string()).map_err(InvalidValue::Number),
+            Some("uint") => golang::parse_uint(value, 0).map(|value| value.to_string()).map_err(InvalidValue::Number),
+            Some("duration") => golang::parse_duration(value).map(|_| value.to_owned()).map_err(InvalidValue::Duration),
             Some(_) => Ok(value.to_owned()),
         }
     }
@@ -171,20 +171,40 @@ impl Parsed {
     }
 
     /// Sets a flag as if it had been given on the command line.
-    ///
-    /// # Errors
-    /// Go's error text if the value is invalid.
-    pub fn set(&mut self, flag: &Flag, value: &str) -> Result<(), String> {
+    pub fn set(&mut self, flag: &Flag, value: &str) -> Result<(), InvalidValue> {
         self.values.insert(flag.name, flag.check(value)?);
         Ok(())
     }
 }
 
+/// Why a value does not have the type of its flag, in Go's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidValue {
+    #[error(transparent)]
+    Number(NumberError),
+    #[error("{0}")]
+    Duration(String),
+}
+
+/// Why a command line cannot be parsed, in the words of etcd's tools.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FlagError {
+    #[error("bad flag syntax: {0}")]
+    Syntax(String),
+    #[error("unknown flag: --{0}")]
+    Unknown(String),
+    #[error("unknown shorthand flag: '{letter}' in {word}")]
+    UnknownShort { letter: char, word: String },
+    #[error("flag needs an argument: --{0}")]
+    NoValue(&'static str),
+    #[error("flag needs an argument: '{letter}' in {word}")]
+    NoValueOfShort { letter: char, word: String },
+    #[error("invalid argument {} for \"{names}\" flag: {error}", golang::quote(.value))]
+    Invalid { names: String, value: String, error: InvalidValue },
+}
+
 /// Parses arguments that may contain these flags and `--help`.
-///
-/// # Errors
-/// The error text of etcd's tools.
-pub fn parse(flags: &[&Flag], words: &[Word]) -> Result<Parsed, String> {
+pub fn parse(flags: &[&Flag], words: &[Word]) -> Result<Parsed, FlagError> {
     let mut parsed = Parsed::default();
     let mut rest = words.iter();
     while let Some(word) = rest.next() {
@@ -212,20 +232,20 @@ fn parse_long_flag<'a>(
     long: &str,
     rest: &mut impl Iterator<Item = &'a Word>,
     parsed: &mut Parsed,
-) -> Result<(), String> {
+) -> Result<(), FlagError> {
     let (name, value) = match long.split_once('=') {
         Some((name, value)) => (name, Some(value)),
         None => (long, None),
     };
     if name.is_empty() || name.starts_with('-') {
-        return Err(format!("bad flag syntax: {word}"));
+        return Err(FlagError::Syntax(word.to_owned()));
     }
     let flag = flags.iter().copied().chain([&HELP]).find(|flag| flag.name == name);
-    let flag = flag.ok_or_else(|| format!("unknown flag: --{name}"))?;
+    let flag = flag.ok_or_else(|| FlagError::Unknown(name.to_owned()))?;
     let value = match (value, flag.value) {
         (Some(value), _) => value,
         (None, None) => "true",
-        (None, Some(_)) => rest.next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
+        (None, Some(_)) => rest.next().ok_or(FlagError::NoValue(flag.name))?,
     };
     set_flag(flag, value, parsed)
 }
@@ -236,11 +256,11 @@ fn parse_short_flags<'a>(
     word: &str,
     rest: &mut impl Iterator<Item = &'a Word>,
     parsed: &mut Parsed,
-) -> Result<(), String> {
+) -> Result<(), FlagError> {
     let mut letters = word[1..].chars();
     while let Some(letter) = letters.next() {
         let flag = flags.iter().copied().chain([&HELP]).find(|flag| flag.short == Some(letter));
-        let flag = flag.ok_or_else(|| format!("unknown shorthand flag: '{letter}' in {word}"))?;
+        let flag = flag.ok_or_else(|| FlagError::UnknownShort { letter, word: word.to_owned() })?;
         let remainder = letters.as_str();
         if let Some(value) = remainder.strip_prefix('=') {
             return set_flag(flag, value, parsed);
@@ -252,16 +272,16 @@ fn parse_short_flags<'a>(
         if !remainder.is_empty() {
             return set_flag(flag, remainder, parsed);
         }
-        let value = rest.next().ok_or_else(|| format!("flag needs an argument: '{letter}' in {word}"))?;
+        let value = rest.next().ok_or_else(|| FlagError::NoValueOfShort { letter, word: word.to_owned() })?;
         return set_flag(flag, value, parsed);
     }
     Ok(())
 }
 
-fn set_flag(flag: &Flag, value: &str, parsed: &mut Parsed) -> Result<(), String> {
+fn set_flag(flag: &Flag, value: &str, parsed: &mut Parsed) -> Result<(), FlagError> {
     let checked = flag.check(value).map_err(|error| {
-        let name = flag.short.map_or(String::new(), |short| format!("-{short}, ")) + "--" + flag.name;
-        format!("invalid argument {} for \"{name}\" flag: {error}", golang::quote(value.as_bytes()))
+        let names = flag.short.map_or(String::new(), |short| format!("-{short}, ")) + "--" + flag.name;
+        FlagError::Invalid { names, value: value.to_owned(), error }
     })?;
     match parsed.values.get_mut(flag.name) {
         // A list may be given several times.

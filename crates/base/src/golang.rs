@@ -9,7 +9,7 @@ mod quoting;
 pub use numbers::{
     NumberError, NumberErrorReason, duration_text, out_of_range, parse_bool, parse_duration, parse_int, parse_uint,
 };
-pub use quoting::{printable, quote, unquote_first};
+pub use quoting::{UnquoteError, printable, quote, unquote_first};
 
 /// Formats an I/O error as Go does: in lower case, without the error number that Rust appends.
 #[must_use]

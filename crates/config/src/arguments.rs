@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::flags::{self, FLAGS, Flag, Kind};
+use super::flags::{self, FLAGS, Flag, Kind, ValueError};
 use super::gates::GateSettings;
 use super::old_names::{self, OldName};
 use super::{Failure, Notice};
-use kvorum_base::golang::{self, NumberError, quote};
+use kvorum_base::golang::{self, NumberError, NumberErrorReason, quote};
 use kvorum_base::urls::{self, Url};
 use kvorum_telemetry::log::{Level, Value as LogValue};
 
@@ -251,7 +251,7 @@ impl Values {
     }
 
     /// Sets a flag by its name, or by its name in an older etcd. There must be such a flag.
-    pub fn set_by_name(&mut self, name: &str, text: &str) -> Result<(), String> {
+    pub fn set_by_name(&mut self, name: &str, text: &str) -> Result<(), ValueError> {
         if let Some(flag) = flags::find(name) {
             return self.set(flag, text);
         }
@@ -268,7 +268,7 @@ impl Values {
         self.given.insert(flag.name);
     }
 
-    pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), String> {
+    pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), ValueError> {
         let old = self.values.get(flag.name).expect("defaults cover the table");
         let value = parse_value(flag, text, old)?;
         self.values.insert(flag.name, value);
@@ -305,8 +305,8 @@ fn default_of(flag: &Flag) -> Value {
     parse_value(flag, flag.default, &empty).expect("the defaults in the table parse; a test parses them all")
 }
 
-fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, String> {
-    let flag_error = |error: NumberError| error.reason.flag_text().to_owned();
+fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, ValueError> {
+    let flag_error = |error: NumberError| ValueError::Unparsable(error.reason);
     Ok(match flag.kind {
         Kind::Text => Value::Text(text.to_owned()),
         Kind::Bool => Value::Bool(golang::parse_bool(text).map_err(flag_error)?),
@@ -319,10 +319,12 @@ fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, String> {
                 Err(_) => return Err(golang::out_of_range("ParseUint", text).into()),
             }
         }
-        Kind::Duration => Value::Signed(golang::parse_duration(text).map_err(|_| "parse error".to_owned())?),
+        Kind::Duration => {
+            Value::Signed(golang::parse_duration(text).map_err(|_| ValueError::Unparsable(NumberErrorReason::Syntax))?)
+        }
         // An empty text is allowed and keeps the old value.
         Kind::Urls if text.is_empty() => old.clone(),
-        Kind::Urls => Value::Urls(urls::parse_list(text).map_err(|error| error.to_string())?),
+        Kind::Urls => Value::Urls(urls::parse_list(text)?),
         Kind::TextSet => {
             let mut texts: Vec<String> = text.split(',').map(str::to_owned).collect();
             // Origins are URLs, which may have spaces around them.
@@ -338,9 +340,9 @@ fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, String> {
             Value::Texts(texts)
         }
         Kind::OneOf(allowed) if allowed.contains(&text) => Value::Text(text.to_owned()),
-        Kind::OneOf(_) => return Err("invalid value".to_owned()),
+        Kind::OneOf(_) => return Err(ValueError::NotAllowed),
         Kind::SomeOf(allowed) => match text.split(',').find(|part| !allowed.contains(part)) {
-            Some(part) => return Err(format!("invalid value {}", quote(part))),
+            Some(part) => return Err(ValueError::PartNotAllowed(part.to_owned())),
             None => Value::Texts(text.split(',').map(str::to_owned).collect()),
         },
         Kind::Gates => {

@@ -9,9 +9,9 @@ use std::collections::HashMap;
 use super::Notice;
 use super::arguments::Values;
 use super::discovery::FileOnlyDiscovery;
-use super::flags::{self, Flag, Kind};
+use super::flags::{self, Flag, Kind, ValueError};
 use super::old_names::{self, OldName};
-use super::yaml::{self, Entries, Node, Type, Value};
+use super::yaml::{self, Entries, Node, Type, Value, YamlError};
 use kvorum_base::golang::{self, quote};
 use kvorum_net::tls::TlsOptions;
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -94,8 +94,28 @@ const DISCOVERY_AUTH: &[(&str, &str)] = &[("username", "discovery-user"), ("pass
 const UNSUPPORTED_TLS_FIELDS: &[&str] =
     &["allowedcn", "allowedhostname", "ciphersuites", "emptycn", "insecureskipverify", "servername"];
 
-/// Reads the file into `values`, which contain the defaults. Errors mention the line, but not the file.
-pub(super) fn read(bytes: &[u8], values: &mut Values, notices: &mut Vec<Notice>) -> Result<FileOnlySettings, String> {
+/// Why a file is refused. The text mentions the line, but not the file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FileError {
+    #[error(transparent)]
+    Yaml(#[from] YamlError),
+    #[error("line {line}: {name} must be {wanted}")]
+    WrongType { line: usize, name: String, wanted: String },
+    #[error("line {line}: invalid value {} of {name}: {error}", quote(.text))]
+    InvalidValue { line: usize, name: &'static str, text: String, error: ValueError },
+    #[error(
+        "line {line}: {name} is a field of etcd's Go code that Kvorum does not have; remove it, and use the settings of \
+         {side}-transport-security"
+    )]
+    UnsupportedField { line: usize, name: String, side: &'static str },
+}
+
+/// Reads the file into `values`, which contain the defaults.
+pub(super) fn read(
+    bytes: &[u8],
+    values: &mut Values,
+    notices: &mut Vec<Notice>,
+) -> Result<FileOnlySettings, FileError> {
     let document = yaml::parse(bytes)?;
     let mut reader = Reader { values, notices, extras: FileOnlySettings::default() };
     for repeat in &document.repeats {
@@ -125,7 +145,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn setting(&mut self, name: &str, node: &Node) -> Result<(), String> {
+    fn setting(&mut self, name: &str, node: &Node) -> Result<(), FileError> {
         match name {
             "client-transport-security" => self.section(name, node, |this, name, node| this.tls(name, node, false)),
             "peer-transport-security" => self.section(name, node, |this, name, node| this.tls(name, node, true)),
@@ -160,7 +180,7 @@ impl Reader<'_> {
         }
     }
 
-    fn tls(&mut self, name: &str, node: &Node, is_for_peers: bool) -> Result<(), String> {
+    fn tls(&mut self, name: &str, node: &Node, is_for_peers: bool) -> Result<(), FileError> {
         let Some((_, clients, peers)) = SECURITY.iter().find(|(known, _, _)| *known == name) else {
             self.extras.misplaced.extend(Misplaced::of(name, node, is_for_peers));
             let known: Vec<&str> = SECURITY.iter().map(|(known, _, _)| *known).collect();
@@ -177,20 +197,18 @@ impl Reader<'_> {
 
     /// etcd also reads the fields of its own structure by their names in Go. That is the only way to name a revocation
     /// list in a file.
-    fn tls_info(&mut self, name: &str, node: &Node, side: &str) -> Result<(), String> {
+    fn tls_info(&mut self, name: &str, node: &Node, side: &'static str) -> Result<(), FileError> {
         match name {
             "crlfile" => self.set(&format!("{side}-crl-file"), node),
             _ if is_off(node) => Ok(()),
-            _ if UNSUPPORTED_TLS_FIELDS.contains(&name) => Err(format!(
-                "line {}: {name} is a field of etcd's Go code that Kvorum does not have; remove it, and use the settings of \
-                 {side}-transport-security",
-                node.line
-            )),
+            _ if UNSUPPORTED_TLS_FIELDS.contains(&name) => {
+                Err(FileError::UnsupportedField { line: node.line, name: name.to_owned(), side })
+            }
             _ => self.ignore(name, node, &format!("use the section {side}-transport-security")),
         }
     }
 
-    fn discovery(&mut self, name: &str, node: &Node) -> Result<(), String> {
+    fn discovery(&mut self, name: &str, node: &Node) -> Result<(), FileError> {
         let size = |name: &str, node: &Node| match node.value {
             Value::Null => Ok(0),
             _ => integer(name, node).map(|bytes| u64::try_from(bytes).unwrap_or(0)),
@@ -214,7 +232,7 @@ impl Reader<'_> {
         }
     }
 
-    fn set_listed(&mut self, table: &[(&str, &str)], name: &str, node: &Node) -> Result<(), String> {
+    fn set_listed(&mut self, table: &[(&str, &str)], name: &str, node: &Node) -> Result<(), FileError> {
         match table.iter().find(|(known, _)| *known == name) {
             Some((_, flag)) => self.set(flag, node),
             None => self.ignore(name, node, "correct its name, or remove it"),
@@ -225,8 +243,8 @@ impl Reader<'_> {
         &mut self,
         name: &str,
         node: &Node,
-        read: impl FnMut(&mut Self, &str, &Node) -> Result<(), String>,
-    ) -> Result<(), String> {
+        read: impl FnMut(&mut Self, &str, &Node) -> Result<(), FileError>,
+    ) -> Result<(), FileError> {
         match &node.value {
             Value::Null => Ok(()),
             Value::Map(entries) => self.each(entries, read),
@@ -238,8 +256,8 @@ impl Reader<'_> {
     fn each(
         &mut self,
         entries: &Entries,
-        mut read: impl FnMut(&mut Self, &str, &Node) -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut read: impl FnMut(&mut Self, &str, &Node) -> Result<(), FileError>,
+    ) -> Result<(), FileError> {
         let mut lines = HashMap::new();
         for (name, node) in entries {
             let name = name.to_lowercase();
@@ -254,7 +272,7 @@ impl Reader<'_> {
     }
 
     /// Sets a flag from a node, which must have the right type, as Go's decoder requires.
-    fn set(&mut self, name: &str, node: &Node) -> Result<(), String> {
+    fn set(&mut self, name: &str, node: &Node) -> Result<(), FileError> {
         let flag: &'static Flag = flags::find(name).expect("the tables of this module name flags");
         let text = match flag.kind {
             _ if matches!(node.value, Value::Null) => return Ok(()),
@@ -270,12 +288,16 @@ impl Reader<'_> {
         if matches!((name, text.as_str()), ("initial-cluster-state", "") | ("self-signed-cert-validity", "0")) {
             return Ok(());
         }
-        let invalid = |reason| format!("line {}: invalid value {} of {name}: {reason}", node.line, quote(&text));
-        self.values.set(flag, &text).map_err(invalid)
+        self.values.set(flag, &text).map_err(|error| FileError::InvalidValue {
+            line: node.line,
+            name: flag.name,
+            text,
+            error,
+        })
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "it ends the functions that read a setting")]
-    fn ignore(&mut self, name: &str, node: &Node, advice: &str) -> Result<(), String> {
+    fn ignore(&mut self, name: &str, node: &Node, advice: &str) -> Result<(), FileError> {
         let fields =
             vec![("name", LogValue::text(name)), line_field("line", node.line), ("advice", LogValue::text(advice))];
         self.notices.push(Notice::new(Level::Warn, "ignored an unknown setting in the configuration file", fields));
@@ -310,12 +332,12 @@ fn leftover(old: OldName, node: &Node) -> Option<String> {
     }
 }
 
-fn wrong(name: &str, node: &Node, wanted: &str) -> String {
-    format!("line {}: {name} must be {wanted}", node.line)
+fn wrong(name: &str, node: &Node, wanted: &str) -> FileError {
+    FileError::WrongType { line: node.line, name: name.to_owned(), wanted: wanted.to_owned() }
 }
 
 /// A number or a truth value counts as the text that is written.
-fn text(name: &str, node: &Node) -> Result<String, String> {
+fn text(name: &str, node: &Node) -> Result<String, FileError> {
     match &node.value {
         Value::Null => Ok(String::new()),
         Value::Scalar(text, _) => Ok(text.to_string()),
@@ -324,7 +346,7 @@ fn text(name: &str, node: &Node) -> Result<String, String> {
     }
 }
 
-fn texts(name: &str, node: &Node) -> Result<Vec<String>, String> {
+fn texts(name: &str, node: &Node) -> Result<Vec<String>, FileError> {
     match &node.value {
         Value::Null => Ok(Vec::new()),
         Value::List(items) => items.iter().map(|item| text(name, item)).collect(),
@@ -332,14 +354,14 @@ fn texts(name: &str, node: &Node) -> Result<Vec<String>, String> {
     }
 }
 
-fn integer(name: &str, node: &Node) -> Result<i128, String> {
+fn integer(name: &str, node: &Node) -> Result<i128, FileError> {
     match node.value {
         Value::Scalar(_, Type::Integer(value)) => Ok(value),
         _ => Err(wrong(name, node, "a whole number, without quotes or a unit")),
     }
 }
 
-fn nanoseconds(name: &str, node: &Node) -> Result<i128, String> {
+fn nanoseconds(name: &str, node: &Node) -> Result<i128, FileError> {
     integer(name, node).map_err(|_| {
         let written = text(name, node).unwrap_or_default();
         let example = golang::parse_duration(&written).map(|value| format!(": write {value} for {written}"));
@@ -347,7 +369,7 @@ fn nanoseconds(name: &str, node: &Node) -> Result<i128, String> {
     })
 }
 
-fn bool(name: &str, node: &Node) -> Result<bool, String> {
+fn bool(name: &str, node: &Node) -> Result<bool, FileError> {
     match node.value {
         Value::Null => Ok(false),
         Value::Scalar(_, Type::Bool(value)) => Ok(value),

@@ -1,6 +1,9 @@
 //! The table of all flags of etcd 3.7 and of Kvorum: type, default, and whether a value has an effect. Parsing,
 //! environment variables, checks and the help text are all based on this table.
 
+use kvorum_base::golang::{NumberError, NumberErrorReason, quote};
+use kvorum_base::urls::UrlError;
+
 /// The type of a flag's value. Comments name the Go type where it affects error texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -48,6 +51,30 @@ pub(super) enum Group {
     Own,
     /// Not shown in the help.
     Hidden,
+}
+
+/// Why a text is no value of a flag, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ValueError {
+    #[error("{}", .0.flag_text())]
+    Unparsable(NumberErrorReason),
+    #[error(transparent)]
+    Number(#[from] NumberError),
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error("invalid value")]
+    NotAllowed,
+    #[error("invalid value {}", quote(.0))]
+    PartNotAllowed(String),
+    #[error("missing bool value for {0}")]
+    GateWithoutValue(String),
+    #[error("invalid value of {name}={value}, err: {error}")]
+    GateValue { name: String, value: String, error: Box<NumberError> },
+    #[error("unrecognized feature gate: {0}")]
+    UnknownGate(String),
+    /// Why a value of an older etcd is no longer accepted.
+    #[error("{0}")]
+    Obsolete(&'static str),
 }
 
 pub(super) struct Flag {

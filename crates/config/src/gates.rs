@@ -2,6 +2,8 @@
 
 use kvorum_base::golang;
 
+use super::flags::ValueError;
+
 /// The feature gates of etcd 3.7. The defaults are etcd's, except that CompactHashCheck is on, because it costs almost
 /// nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,21 +72,24 @@ impl GateSettings {
         self.0.iter().any(|(name, _)| name == gate)
     }
 
-    /// Parses `A=true,B=false` and adds it to the earlier settings. Errors have etcd's texts.
-    pub fn add(&mut self, text: &str) -> Result<(), String> {
+    /// Parses `A=true,B=false` and adds it to the earlier settings.
+    pub fn add(&mut self, text: &str) -> Result<(), ValueError> {
         let mut parsed = Vec::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
             let Some((name, value)) = pair.split_once('=') else {
-                return Err(format!("missing bool value for {}", pair.trim()));
+                return Err(ValueError::GateWithoutValue(pair.trim().to_owned()));
             };
             let (name, value) = (name.trim(), value.trim());
-            let enabled =
-                golang::parse_bool(value).map_err(|error| format!("invalid value of {name}={value}, err: {error}"))?;
+            let enabled = golang::parse_bool(value).map_err(|error| ValueError::GateValue {
+                name: name.to_owned(),
+                value: value.to_owned(),
+                error: Box::new(error),
+            })?;
             parsed.push((name.to_owned(), enabled));
         }
         for (name, _) in &parsed {
             if !GATES.iter().any(|gate| gate.name == name) && !STAGES.iter().any(|(stage, _)| stage == name) {
-                return Err(format!("unrecognized feature gate: {name}"));
+                return Err(ValueError::UnknownGate(name.clone()));
             }
         }
         self.0.extend(parsed);

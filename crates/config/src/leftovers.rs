@@ -5,6 +5,8 @@ use kvorum_telemetry::log::Value;
 
 use super::arguments::Values;
 use super::file::FileOnlySettings;
+use super::flags::ValueError;
+use super::machine::Obstacle;
 use super::old_names::{Now, OldName};
 use super::{Config, ConfigError, Notice, logging, machine, notices};
 
@@ -13,7 +15,7 @@ pub(super) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notic
     let leftovers = std::mem::take(&mut values.leftovers).into_iter();
     let apply = |(old, text): (OldName, String)| {
         let applied = with_leftover(values, extras, old, &text).map(|changed| *values = changed);
-        let mut notice = notices::old_name(old, applied.as_ref().err().map(String::as_str));
+        let mut notice = notices::old_name(old, applied.as_ref().err().map(Ignored::to_string).as_deref());
         if applied.is_ok() && old.translate(&text).is_ok_and(|flag| flag.is_some()) {
             notice.fields.push(("effect", Value::text("it takes effect here, although etcd 3.7 ignores it")));
         }
@@ -22,8 +24,22 @@ pub(super) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notic
     leftovers.map(apply).collect()
 }
 
-/// The error says why the leftover is ignored.
-fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text: &str) -> Result<Values, String> {
+/// Why a leftover has no effect.
+#[derive(Debug, thiserror::Error)]
+enum Ignored {
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error("--{0} has precedence")]
+    Shadowed(&'static str),
+    #[error(transparent)]
+    Invalid(#[from] ConfigError),
+    #[error("a limit below the default can prevent a start")]
+    FewerLearners,
+    #[error(transparent)]
+    Obstacle(#[from] Obstacle),
+}
+
+fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text: &str) -> Result<Values, Ignored> {
     let mut changed = values.clone();
     let Some((flag, text)) = old.translate(text)? else { return Ok(changed) };
     let is_shadowed = match old.now {
@@ -31,24 +47,24 @@ fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text:
         _ => values.is_given(flag.name),
     };
     if is_shadowed {
-        return Err(format!("--{} has precedence", flag.name));
+        return Err(Ignored::Shadowed(flag.name));
     }
     changed.set(flag, &text)?;
     let validate = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
-    if let Err(ConfigError(reason)) = validate(&changed)
+    if let Err(error) = validate(&changed)
         && validate(values).is_ok()
     {
-        return Err(reason);
+        return Err(error.into());
     }
     match flag.name {
-        "max-learners" if changed.signed(flag.name) < values.signed(flag.name) => {
-            Err("a limit below the default can prevent a start".into())
+        "max-learners" if changed.signed(flag.name) < values.signed(flag.name) => return Err(Ignored::FewerLearners),
+        "memory-mlock" if changed.bool(flag.name) => machine::check_memory_lock()?,
+        "log-outputs" => {
+            if let Ok(log) = logging::config(&changed) {
+                log.outputs.iter().try_for_each(|output| machine::check_log_output(output, log.rotation.is_some()))?;
+            }
         }
-        "memory-mlock" if changed.bool(flag.name) => machine::check_memory_lock(),
-        "log-outputs" => logging::config(&changed).map_or(Ok(()), |log| {
-            log.outputs.iter().try_for_each(|output| machine::check_log_output(output, log.rotation.is_some()))
-        }),
-        _ => Ok(()),
+        _ => {}
     }
-    .map(|()| changed)
+    Ok(changed)
 }

@@ -1,9 +1,25 @@
-//! Whether this machine lets this process do what its settings ask for. Nothing here changes anything. Errors name cause and
-//! remedy.
+//! Whether this machine lets this process do what its settings ask for. Nothing here changes anything.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvorum_telemetry::log::{self, LogOutput};
+
+/// What keeps this process from doing it, and the remedy.
+#[derive(Debug, thiserror::Error)]
+pub enum Obstacle {
+    #[error("cannot create {path}: {existing} is no directory")]
+    FileInPath { path: PathBuf, existing: PathBuf },
+    #[error("cannot write to {path}: {error}. Run as the user of the member, who must own it")]
+    NotWritable { path: PathBuf, error: rustix::io::Errno },
+    #[error("{0} is a directory; name a file in it")]
+    IsDirectory(PathBuf),
+    #[error("the directory {0} does not exist")]
+    NoDirectory(PathBuf),
+    #[error("{0}: log to stderr or to a file")]
+    NoJournal(String),
+    #[error("--memory-mlock locks all memory of the process: run with CAP_IPC_LOCK or `ulimit -l unlimited`")]
+    MemoryLock,
+}
 
 /// The path itself, or else the directory in which its first missing part would be created.
 pub fn nearest_existing(path: &Path) -> &Path {
@@ -17,24 +33,23 @@ pub fn folder_of(path: &Path) -> &Path {
 }
 
 /// Whether this user may write to a path, or create it.
-pub fn check_writable(path: &Path) -> Result<(), String> {
+pub fn check_writable(path: &Path) -> Result<(), Obstacle> {
     let existing = nearest_existing(path);
     if existing != path && !existing.is_dir() {
-        return Err(format!("cannot create {}: {} is no directory", path.display(), existing.display()));
+        return Err(Obstacle::FileInPath { path: path.to_owned(), existing: existing.to_owned() });
     }
-    rustix::fs::access(existing, rustix::fs::Access::WRITE_OK).map_err(|error| {
-        format!("cannot write to {}: {error}. Run as the user of the member, who must own it", existing.display())
-    })
+    rustix::fs::access(existing, rustix::fs::Access::WRITE_OK)
+        .map_err(|error| Obstacle::NotWritable { path: existing.to_owned(), error })
 }
 
 /// Whether an output of the log can be opened. Rotation creates missing directories.
-pub fn check_log_output(output: &LogOutput, is_rotated: bool) -> Result<(), String> {
+pub fn check_log_output(output: &LogOutput, is_rotated: bool) -> Result<(), Obstacle> {
     match output {
         LogOutput::Stderr | LogOutput::Stdout => Ok(()),
-        LogOutput::Journal => log::check_journal().map_err(|reason| format!("{reason}: log to stderr or to a file")),
-        LogOutput::File(path) if path.is_dir() => Err(format!("{} is a directory; name a file in it", path.display())),
+        LogOutput::Journal => log::check_journal().map_err(|error| Obstacle::NoJournal(error.to_string())),
+        LogOutput::File(path) if path.is_dir() => Err(Obstacle::IsDirectory(path.clone())),
         LogOutput::File(path) if !is_rotated && !folder_of(path).is_dir() => {
-            Err(format!("the directory {} does not exist", folder_of(path).display()))
+            Err(Obstacle::NoDirectory(folder_of(path).to_owned()))
         }
         LogOutput::File(path) => check_writable(path),
     }
@@ -42,7 +57,7 @@ pub fn check_log_output(output: &LogOutput, is_rotated: bool) -> Result<(), Stri
 
 /// Whether the process has no limit for locked memory, or Linux's capability to exceed it. Other limits are too low,
 /// because the database's whole address range counts.
-pub fn check_memory_lock() -> Result<(), String> {
+pub fn check_memory_lock() -> Result<(), Obstacle> {
     const CAP_IPC_LOCK: u32 = 14;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let capabilities =
@@ -52,8 +67,6 @@ pub fn check_memory_lock() -> Result<(), String> {
     let is_unlimited = rustix::process::getrlimit(rustix::process::Resource::Memlock).current.is_none();
     match capabilities {
         Some(bits) if is_unlimited || (bits >> CAP_IPC_LOCK & 1 == 1 && !is_confined) => Ok(()),
-        _ => {
-            Err("--memory-mlock locks all memory of the process: run with CAP_IPC_LOCK or `ulimit -l unlimited`".into())
-        }
+        _ => Err(Obstacle::MemoryLock),
     }
 }

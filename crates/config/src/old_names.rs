@@ -1,7 +1,7 @@
 //! Flags of etcd 3.4 to 3.6 that have another name in 3.7, or no longer exist. They are accepted with a warning, on the
 //! command line, as variables and in files, so that a member starts with what was written for an older etcd.
 
-use super::flags::{self, Flag, Kind};
+use super::flags::{self, Flag, Kind, ValueError};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OldName {
@@ -112,18 +112,19 @@ impl OldName {
         }
     }
 
-    /// Translates a value: to the flag that replaces this one with its value, or to nothing. The error says why the
-    /// value is no longer accepted.
-    pub fn translate(self, value: &str) -> Result<Option<(&'static Flag, String)>, String> {
+    /// Translates a value: to the flag that replaces this one with its value, or to nothing.
+    pub fn translate(self, value: &str) -> Result<Option<(&'static Flag, String)>, ValueError> {
         let switch = kvorum_base::golang::parse_bool(value);
         let is_off = matches!(switch, Ok(false));
         match self.now {
-            Now::LogLevel if switch.is_err() => Err("parse error".to_owned()),
+            Now::LogLevel if switch.is_err() => {
+                Err(ValueError::Unparsable(kvorum_base::golang::NumberErrorReason::Syntax))
+            }
             Now::LogLevel if is_off => Ok(None),
             Now::LogLevel => Ok(self.successor().map(|(flag, _)| (flag, "debug".to_owned()))),
             Now::NoSwitch(_) if is_off => Ok(None),
             Now::Nothing(accepted, _) if value == accepted => Ok(None),
-            Now::NoSwitch(reason) | Now::Nothing(_, reason) => Err(reason.to_owned()),
+            Now::NoSwitch(reason) | Now::Nothing(_, reason) => Err(ValueError::Obsolete(reason)),
             Now::Flag(_) | Now::Gate(_) => Ok(self.successor().map(|(flag, start)| (flag, start + value))),
         }
     }

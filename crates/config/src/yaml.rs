@@ -12,7 +12,7 @@ use std::rc::Rc;
 use base64::Engine as _;
 use kvorum_base::golang::{self, quote};
 
-use events::{Event, Events};
+use events::{Event, Events, Malformed};
 
 /// Largest nesting depth of lists and mappings, including those behind aliases.
 const DEPTH_MAX: usize = 64;
@@ -68,8 +68,33 @@ pub enum Type {
     Fraction,
 }
 
-/// Parses a file that contains a mapping or nothing. Errors mention the line.
-pub fn parse(bytes: &[u8]) -> Result<Document, String> {
+/// Why a file gives no tree of values. The number is that of the line.
+#[derive(Debug, thiserror::Error)]
+pub enum YamlError {
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error("line {0}: expected `name: value`")]
+    NoMapping(usize),
+    #[error("line {0}: expected a value")]
+    NoValue(usize),
+    #[error("line {0}: more than {DEPTH_MAX} levels of lists and sections")]
+    TooDeep(usize),
+    #[error("line {0}: no anchor &{1} comes before; put a text with * in quotes")]
+    UnknownAnchor(usize, String),
+    #[error("line {0}: a name must be a text; put a value that begins with {{{{ in quotes")]
+    NameIsNoText(usize),
+    #[error("line {0}: << needs a section or a list of sections")]
+    MergeOfNoSection(usize),
+    #[error("line {0}: << copies more than {MERGED_ENTRIES_MAX} settings")]
+    MergeTooLarge(usize),
+    #[error("line {line}: {} is no !!{tag}", quote(.text))]
+    WrongTag { line: usize, text: String, tag: String },
+    #[error("line {0}: !!binary must be text in base64")]
+    InvalidBinary(usize),
+}
+
+/// Parses a file that contains a mapping or nothing.
+pub fn parse(bytes: &[u8]) -> Result<Document, YamlError> {
     let mut tree = Tree { events: Events::new(bytes), anchors: HashMap::new(), repeats: Vec::new(), merged: 0 };
     let mut content = None;
     loop {
@@ -82,7 +107,7 @@ pub fn parse(bytes: &[u8]) -> Result<Document, String> {
     let entries = match content {
         None | Some(Node { value: Value::Null, .. }) => Rc::default(),
         Some(Node { value: Value::Map(entries), .. }) => entries,
-        Some(Node { line, .. }) => return Err(format!("line {line}: expected `name: value`")),
+        Some(Node { line, .. }) => return Err(YamlError::NoMapping(line)),
     };
     Ok(Document { entries, ignored_from: tree.further_content(), repeats: tree.repeats })
 }
@@ -96,21 +121,18 @@ struct Tree<'a> {
 
 impl Tree<'_> {
     /// Builds the value that starts with an event, including all events that belong to it.
-    fn node(&mut self, first: Event, line: usize, depth: usize) -> Result<Node, String> {
-        let too_deep = || format!("line {line}: more than {DEPTH_MAX} levels of lists and sections");
+    fn node(&mut self, first: Event, line: usize, depth: usize) -> Result<Node, YamlError> {
         if depth > DEPTH_MAX {
-            return Err(too_deep());
+            return Err(YamlError::TooDeep(line));
         }
         let above = |nodes: &mut dyn Iterator<Item = &Node>| nodes.map(|node| node.height).max().unwrap_or(0) + 1;
         let (anchor, height, value) = match first {
             Event::Alias(name) => {
-                let unknown = || format!("line {line}: no anchor &{name} comes before; put a text with * in quotes");
-                let node = self.anchors.get(&name).ok_or_else(unknown)?;
+                let node = self.anchors.get(&name).ok_or(YamlError::UnknownAnchor(line, name))?;
                 (None, node.height, node.value.clone())
             }
             Event::Scalar { anchor, tag, text, is_plain } => {
-                let value = scalar(&text, tag.as_deref(), is_plain);
-                (anchor, 0, value.map_err(|reason| format!("line {line}: {reason}"))?)
+                (anchor, 0, scalar(line, &text, tag.as_deref(), is_plain)?)
             }
             Event::ListStart { anchor } => {
                 let items = self.items(depth)?;
@@ -120,17 +142,17 @@ impl Tree<'_> {
                 let entries = self.entries(depth)?;
                 (anchor, above(&mut entries.values()), Value::Map(entries.into()))
             }
-            _ => return Err(format!("line {line}: expected a value")),
+            _ => return Err(YamlError::NoValue(line)),
         };
         if height > DEPTH_MAX {
-            return Err(too_deep());
+            return Err(YamlError::TooDeep(line));
         }
         let node = Node { line, value, height };
         self.anchors.extend(anchor.map(|anchor| (anchor, node.clone())));
         Ok(node)
     }
 
-    fn items(&mut self, depth: usize) -> Result<Vec<Node>, String> {
+    fn items(&mut self, depth: usize) -> Result<Vec<Node>, YamlError> {
         let mut items = Vec::new();
         loop {
             match self.events.next()? {
@@ -140,7 +162,7 @@ impl Tree<'_> {
         }
     }
 
-    fn entries(&mut self, depth: usize) -> Result<Entries, String> {
+    fn entries(&mut self, depth: usize) -> Result<Entries, YamlError> {
         let (mut entries, mut lines) = (Entries::new(), HashMap::new());
         loop {
             let (first, line) = self.events.next()?;
@@ -150,7 +172,7 @@ impl Tree<'_> {
                 _ => false,
             };
             let Value::Scalar(name, _) = self.node(first, line, depth + 1)?.value else {
-                return Err(format!("line {line}: a name must be a text; put a value that begins with {{{{ in quotes"));
+                return Err(YamlError::NameIsNoText(line));
             };
             let (first, first_line) = self.events.next()?;
             let node = Node { line, ..self.node(first, first_line, depth + 1)? };
@@ -166,18 +188,18 @@ impl Tree<'_> {
     }
 
     /// As in etcd, merged entries replace those before them. Of several mappings, the first has precedence.
-    fn merge(&mut self, node: &Node, entries: &mut Entries) -> Result<(), String> {
+    fn merge(&mut self, node: &Node, entries: &mut Entries) -> Result<(), YamlError> {
         let sources = match &node.value {
             Value::List(items) => items,
             _ => std::slice::from_ref(node),
         };
         for source in sources.iter().rev() {
             let Value::Map(source) = &source.value else {
-                return Err(format!("line {}: << needs a section or a list of sections", node.line));
+                return Err(YamlError::MergeOfNoSection(node.line));
             };
             self.merged += source.len() + 1;
             if self.merged > MERGED_ENTRIES_MAX {
-                return Err(format!("line {}: << copies more than {MERGED_ENTRIES_MAX} settings", node.line));
+                return Err(YamlError::MergeTooLarge(node.line));
             }
             entries.extend(source.iter().map(|(name, node)| (Rc::clone(name), node.clone())));
         }
@@ -199,7 +221,7 @@ impl Tree<'_> {
     }
 }
 
-fn scalar(text: &str, tag: Option<&str>, is_plain: bool) -> Result<Value, String> {
+fn scalar(line: usize, text: &str, tag: Option<&str>, is_plain: bool) -> Result<Value, YamlError> {
     let as_text = |text: &str| Value::Scalar(text.into(), Type::Text);
     let Some(tag) = tag else { return Ok(if is_plain { resolve(text) } else { as_text(text) }) };
     match (tag.strip_prefix("tag:yaml.org,2002:").unwrap_or_default(), resolve(text)) {
@@ -207,11 +229,13 @@ fn scalar(text: &str, tag: Option<&str>, is_plain: bool) -> Result<Value, String
         | ("bool", value @ Value::Scalar(_, Type::Bool(_)))
         | ("int" | "float", value @ Value::Scalar(_, Type::Integer(_)))
         | ("float", value @ Value::Scalar(_, Type::Fraction)) => Ok(value),
-        (name @ ("null" | "bool" | "int" | "float"), _) => Err(format!("{} is no !!{name}", quote(text))),
+        (name @ ("null" | "bool" | "int" | "float"), _) => {
+            Err(YamlError::WrongTag { line, text: text.to_owned(), tag: name.to_owned() })
+        }
         ("binary", _) => {
             let bytes = base64::engine::general_purpose::STANDARD.decode(text.replace(['\r', '\n'], ""));
             let decoded = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
-            decoded.map(|text| as_text(&text)).ok_or_else(|| "!!binary must be text in base64".to_owned())
+            decoded.map(|text| as_text(&text)).ok_or(YamlError::InvalidBinary(line))
         }
         _ => Ok(as_text(text)),
     }

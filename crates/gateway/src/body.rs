@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kvorum_api::descriptors::Fields;
 
 pub use crate::request::Encoder;
+use crate::request::JsonError;
 use crate::scanner::{Scanned, Scanner};
 
 /// Reads the messages of one request.
@@ -22,14 +23,14 @@ impl BodyReader {
 
     /// Reads up to the end of the next value, and removes what it has read from `chunk`. Returns `None` when it needs
     /// more. After an error, the rest of the body has no meaning.
-    pub fn read(&mut self, chunk: &mut Bytes) -> Option<Result<Encoder, String>> {
+    pub fn read(&mut self, chunk: &mut Bytes) -> Option<Result<Encoder, JsonError>> {
         match self.scanner.scan(chunk) {
             Scanned::More => {
                 self.incomplete.extend_from_slice(chunk);
                 chunk.clear();
                 None
             }
-            Scanned::Invalid(error) => Some(Err(error)),
+            Scanned::Invalid(error) => Some(Err(error.into())),
             Scanned::End(end) => {
                 let last = chunk.split_to(end);
                 if self.incomplete.is_empty() {
@@ -42,11 +43,11 @@ impl BodyReader {
     }
 
     /// Call at the end of the body. Returns its last value if only the end completes it, as for a number.
-    pub fn finish(&mut self) -> Option<Result<Encoder, String>> {
+    pub fn finish(&mut self) -> Option<Result<Encoder, JsonError>> {
         match self.scanner.finish() {
             Ok(false) => None,
             Ok(true) => Some(Ok(self.encoder())),
-            Err(error) => Some(Err(error)),
+            Err(error) => Some(Err(error.into())),
         }
     }
 
@@ -66,11 +67,11 @@ mod tests {
     use super::*;
     use kvorum_api::descriptors::method;
 
-    fn encode(mut encoder: Encoder) -> Result<Vec<u8>, String> {
+    fn encode(mut encoder: Encoder) -> Result<Vec<u8>, JsonError> {
         encoder.advance(usize::MAX).expect("all is read at once")
     }
 
-    fn messages(body: &str, size: usize) -> Vec<Result<Vec<u8>, String>> {
+    fn messages(body: &str, size: usize) -> Vec<Result<Vec<u8>, JsonError>> {
         let mut reader = BodyReader::new(method("/etcdserverpb.KV/Put").expect("a method").request);
         let mut messages = Vec::new();
         for chunk in body.as_bytes().chunks(size) {
@@ -94,7 +95,7 @@ mod tests {
         for size in [1, 2, 5, 14, 100] {
             let expected = [b"\x0a\x01a".to_vec(), Vec::new(), b"\x0a\x01b\x18\x01".to_vec()];
             assert_eq!(messages(body, size), expected.map(Ok), "chunks of {size}");
-            assert_eq!(messages("{\"key\":", size), [Err("unexpected EOF".to_owned())]);
+            assert_eq!(messages("{\"key\":", size), [Err(crate::SyntaxError::IncompleteStream.into())]);
             assert_eq!(messages("{} x", size).len(), 2);
             assert_eq!(messages("", size), []);
         }

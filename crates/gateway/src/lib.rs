@@ -15,5 +15,6 @@ mod request;
 mod response;
 mod scanner;
 
+pub use request::JsonError;
 pub use response::json_of;
-pub use scanner::check as check_json;
+pub use scanner::{SyntaxError, check as check_json};

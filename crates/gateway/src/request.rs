@@ -4,6 +4,7 @@
 //! The [`scanner`](crate::scanner) has checked the syntax, so commas and colons can be skipped.
 
 use std::borrow::Cow;
+use std::fmt;
 
 use base64::Engine as _;
 use base64::alphabet::{self, Alphabet};
@@ -13,6 +14,8 @@ use kvorum_api::descriptors::{FieldDescriptor, Fields, Kind};
 use kvorum_api::nested;
 use kvorum_api::prost::encoding::encode_varint;
 use kvorum_base::golang::quote;
+
+use crate::scanner::SyntaxError;
 
 /// Go's limit for nested messages.
 const DEPTH_MAX: usize = 10_000;
@@ -35,9 +38,9 @@ impl Encoder {
         Self { json, at: 0, open: vec![Open::new(fields, 0)], skipping: None, encoded }
     }
 
-    /// Continues until about `bytes` more of the JSON are read. Returns the message when it is complete, or Go's error
-    /// text if the value does not match the message. Must not be called again after that.
-    pub fn advance(&mut self, bytes: usize) -> Option<Result<Vec<u8>, String>> {
+    /// Continues until about `bytes` more of the JSON are read. Returns the message when it is complete, or an error
+    /// if the value does not match the message. Must not be called again after that.
+    pub fn advance(&mut self, bytes: usize) -> Option<Result<Vec<u8>, JsonError>> {
         match self.advance_to(self.at.saturating_add(bytes)) {
             Ok(false) => None,
             Ok(true) => Some(Ok(std::mem::take(&mut self.encoded))),
@@ -46,7 +49,7 @@ impl Encoder {
     }
 
     /// Returns true when the message is complete.
-    fn advance_to(&mut self, until: usize) -> Result<bool, String> {
+    fn advance_to(&mut self, until: usize) -> Result<bool, JsonError> {
         let Self { json, at, open, skipping, encoded } = self;
         let mut reader = Reader { json, at: *at };
         if reader.at == 0 {
@@ -72,7 +75,7 @@ impl Encoder {
                 Step::Skip => *skipping = Some(0),
                 Step::Enter(field, within) => {
                     if open.len() == DEPTH_MAX {
-                        return Err("proto: exceeded max recursion depth".to_owned());
+                        return Err(JsonError::TooDeep);
                     }
                     let content = nested::begin(field.number, encoded);
                     open.push(Open::new(within, content));
@@ -88,6 +91,42 @@ impl Encoder {
             }
         }
         Ok(true)
+    }
+}
+
+/// Why a request body is no message, in Go's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JsonError {
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
+    #[error("proto: exceeded max recursion depth")]
+    TooDeep,
+    #[error("proto: syntax error {0}: unexpected token {1}")]
+    UnexpectedToken(Position, String),
+    #[error("proto: syntax error {0}: invalid UTF-8 in string")]
+    InvalidUtf8(Position),
+    #[error("proto: syntax error {at}: invalid escape code {} in string", quote(.1), at = .0)]
+    InvalidEscape(Position, Vec<u8>),
+    #[error("proto: unexpected EOF")]
+    IncompleteEscape,
+    #[error("proto: {0}: duplicate field {1}")]
+    DuplicateField(Position, String),
+    #[error("proto: {at}: error parsing {field}, oneof {oneof} is already set")]
+    OneofIsSet { at: Position, field: String, oneof: &'static str },
+    #[error("proto: {at}: invalid value for {kind} field {field}: {value}")]
+    InvalidValue { at: Position, kind: &'static str, field: &'static str, value: String },
+}
+
+/// A place in a JSON value, counted in characters from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    line: usize,
+    column: usize,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "(line {}:{})", self.line, self.column)
     }
 }
 
@@ -141,18 +180,18 @@ impl<'a> Reader<'a> {
         self.json.get(self.at).copied().unwrap_or_default()
     }
 
-    fn expect(&mut self, first: u8) -> Result<(), String> {
+    fn expect(&mut self, first: u8) -> Result<(), JsonError> {
         let found = self.peek();
         if found != first {
             let at = self.at;
             let token = self.token()?.raw;
-            return Err(format!("proto: syntax error {}: unexpected token {token}", self.position(at)));
+            return Err(JsonError::UnexpectedToken(self.position(at), token.to_owned()));
         }
         self.at += 1;
         Ok(())
     }
 
-    fn next_in_list(&mut self, field: &'static FieldDescriptor, encoded: &mut Vec<u8>) -> Result<Step, String> {
+    fn next_in_list(&mut self, field: &'static FieldDescriptor, encoded: &mut Vec<u8>) -> Result<Step, JsonError> {
         if self.peek() == b']' {
             self.at += 1;
             return Ok(Step::EndList);
@@ -164,7 +203,7 @@ impl<'a> Reader<'a> {
         Ok(Step::Enter(field, fields))
     }
 
-    fn next_field(&mut self, current: &mut Open, encoded: &mut Vec<u8>) -> Result<Step, String> {
+    fn next_field(&mut self, current: &mut Open, encoded: &mut Vec<u8>) -> Result<Step, JsonError> {
         if self.peek() == b'}' {
             self.at += 1;
             return Ok(Step::EndMessage);
@@ -179,7 +218,7 @@ impl<'a> Reader<'a> {
         };
         let field = &fields[index];
         if current.seen >> index & 1 == 1 {
-            return Err(format!("proto: {}: duplicate field {}", self.position(at), name.raw));
+            return Err(JsonError::DuplicateField(self.position(at), name.raw.to_owned()));
         }
         current.seen |= 1 << index;
         if self.peek() == b'n' {
@@ -187,8 +226,7 @@ impl<'a> Reader<'a> {
             return Ok(Step::Continue);
         }
         if let Some(oneof) = field.oneof.filter(|oneof| current.has_oneof(oneof)) {
-            let (position, raw) = (self.position(at), name.raw);
-            return Err(format!("proto: {position}: error parsing {raw}, oneof {oneof} is already set"));
+            return Err(JsonError::OneofIsSet { at: self.position(at), field: name.raw.to_owned(), oneof });
         }
         current.set |= 1 << index;
         match (field.is_list, field.kind) {
@@ -206,13 +244,17 @@ impl<'a> Reader<'a> {
     }
 
     /// Appends a field with the next value. Zero is omitted unless it is in a list or a oneof.
-    fn scalar(&mut self, field: &FieldDescriptor, encoded: &mut Vec<u8>) -> Result<(), String> {
+    fn scalar(&mut self, field: &FieldDescriptor, encoded: &mut Vec<u8>) -> Result<(), JsonError> {
         self.peek();
         let at = self.at;
         let token = self.token()?;
         let Some(value) = value_of(&token, field.kind) else {
-            let (position, kind, name) = (self.position(at), kind_name(field.kind), field.json_name);
-            return Err(format!("proto: {position}: invalid value for {kind} field {name}: {}", token.raw));
+            return Err(JsonError::InvalidValue {
+                at: self.position(at),
+                kind: kind_name(field.kind),
+                field: field.json_name,
+                value: token.raw.to_owned(),
+            });
         };
         let is_needed = field.is_list || field.oneof.is_some();
         let tag = u64::from(field.number) << 3;
@@ -233,7 +275,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips one token of a value. Returns true at the end of the value.
-    fn skip_token(&mut self, depth: &mut usize) -> Result<bool, String> {
+    fn skip_token(&mut self, depth: &mut usize) -> Result<bool, JsonError> {
         match self.peek() {
             b'{' | b'[' => {
                 *depth += 1;
@@ -249,7 +291,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next string, number, literal or bracket.
-    fn token(&mut self) -> Result<Token<'a>, String> {
+    fn token(&mut self) -> Result<Token<'a>, JsonError> {
         let first = self.peek();
         let start = self.at;
         let text = match first {
@@ -264,13 +306,13 @@ impl<'a> Reader<'a> {
                 None
             }
         };
-        let raw = str::from_utf8(&self.json[start..self.at])
-            .map_err(|_| self.syntax_error(start, "invalid UTF-8 in string"))?;
+        let raw =
+            str::from_utf8(&self.json[start..self.at]).map_err(|_| JsonError::InvalidUtf8(self.position(start)))?;
         Ok(Token { raw, text })
     }
 
     /// Reads the contents of a string.
-    fn string(&mut self) -> Result<Cow<'a, str>, String> {
+    fn string(&mut self) -> Result<Cow<'a, str>, JsonError> {
         let json = self.json;
         let start = self.at;
         self.at += 1;
@@ -278,7 +320,7 @@ impl<'a> Reader<'a> {
         if json[self.at + plain] == b'"' {
             let text = &json[self.at..self.at + plain];
             self.at += plain + 1;
-            let text = str::from_utf8(text).map_err(|_| self.syntax_error(start, "invalid UTF-8 in string"))?;
+            let text = str::from_utf8(text).map_err(|_| JsonError::InvalidUtf8(self.position(start)))?;
             return Ok(text.into());
         }
         let mut text = Vec::new();
@@ -305,22 +347,22 @@ impl<'a> Reader<'a> {
                 other => text.push(other),
             }
         }
-        let text = String::from_utf8(text).map_err(|_| self.syntax_error(start, "invalid UTF-8 in string"))?;
+        let text = String::from_utf8(text).map_err(|_| JsonError::InvalidUtf8(self.position(start)))?;
         Ok(text.into())
     }
 
     /// Reads the digits of `\uXXXX`, and a second escape if it is a surrogate pair.
-    fn escaped(&mut self, start: usize) -> Result<char, String> {
+    fn escaped(&mut self, start: usize) -> Result<char, JsonError> {
         let first = self.digits(self.at).unwrap_or_default();
         self.at += 4;
         if let Some(character) = char::from_u32(first) {
             return Ok(character);
         }
-        let Some(next) = self.json.get(self.at..self.at + 6) else { return Err("proto: unexpected EOF".to_owned()) };
+        let Some(next) = self.json.get(self.at..self.at + 6) else { return Err(JsonError::IncompleteEscape) };
         let second = if next.starts_with(b"\\u") { self.digits(self.at + 2) } else { None };
         let pair = second.and_then(|second| char::decode_utf16([first as u16, second as u16]).next()?.ok());
         let Some(character) = pair else {
-            return Err(self.syntax_error(start, &format!("invalid escape code {} in string", quote(next))));
+            return Err(JsonError::InvalidEscape(self.position(start), next.to_vec()));
         };
         self.at += 6;
         Ok(character)
@@ -331,16 +373,11 @@ impl<'a> Reader<'a> {
         u32::from_str_radix(digits, 16).ok()
     }
 
-    fn syntax_error(&self, at: usize, text: &str) -> String {
-        format!("proto: syntax error {}: {text}", self.position(at))
-    }
-
-    /// Formats a position as `(line 1:8)`, counted in characters.
-    fn position(&self, at: usize) -> String {
+    fn position(&self, at: usize) -> Position {
         let before = &self.json[..at];
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let begin = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
-        format!("(line {line}:{})", String::from_utf8_lossy(&before[begin..]).chars().count() + 1)
+        Position { line, column: String::from_utf8_lossy(&before[begin..]).chars().count() + 1 }
     }
 }
 
@@ -483,7 +520,7 @@ mod tests {
         let encoded = encode(usize::MAX);
         assert_eq!(encode(1), encoded);
         assert_eq!(encode(7), encoded);
-        encoded
+        encoded.map_err(|error| error.to_string())
     }
 
     fn read<M: Message + Default>(path: &str, json: &str) -> Result<M, String> {

@@ -13,8 +13,21 @@ pub enum Scanned {
     More,
     /// The value ends before this byte of the chunk.
     End(usize),
-    /// Invalid JSON, with Go's error text.
-    Invalid(String),
+    Invalid(SyntaxError),
+}
+
+/// Why text is not JSON, in Go's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SyntaxError {
+    /// A byte, and where it was found.
+    #[error("invalid character {} {context}", quoted(*.0), context = .1)]
+    Character(u8, &'static str),
+    #[error("invalid character {} in literal {word} (expecting {})", quoted(*.byte), quoted(*.letter))]
+    Literal { byte: u8, word: &'static str, letter: u8 },
+    #[error("unexpected EOF")]
+    IncompleteStream,
+    #[error("unexpected end of JSON input")]
+    IncompleteText,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,7 +86,7 @@ impl Scanner {
                 Ok(Step::Continue) => index += 1,
                 Ok(Step::EndBefore) => return self.end(index),
                 Ok(Step::EndWith) => return self.end(index + 1),
-                Err(context) => return Scanned::Invalid(format!("invalid character {} {context}", quoted(*byte))),
+                Err(error) => return Scanned::Invalid(error),
             }
             if matches!(self.expected, Expected::InString) {
                 // Nearly all of a long body is in strings.
@@ -85,16 +98,13 @@ impl Scanner {
     }
 
     /// Call at the end of the body, which completes a number. Returns false if there was no value.
-    ///
-    /// # Errors
-    /// Go's error text for an incomplete value.
-    pub fn finish(&mut self) -> Result<bool, String> {
+    pub fn finish(&mut self) -> Result<bool, SyntaxError> {
         if !self.has_begun {
             return Ok(false);
         }
         match self.step(b' ') {
             Ok(Step::EndBefore) => Ok(true),
-            _ => Err("unexpected EOF".to_owned()),
+            _ => Err(SyntaxError::IncompleteStream),
         }
     }
 
@@ -103,7 +113,7 @@ impl Scanner {
         Scanned::End(index)
     }
 
-    fn step(&mut self, byte: u8) -> Result<Step, String> {
+    fn step(&mut self, byte: u8) -> Result<Step, SyntaxError> {
         use Expected as E;
         let is_space = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         match self.expected {
@@ -112,28 +122,30 @@ impl Scanner {
             E::Value | E::ValueOrEnd => return self.begin_value(byte),
             E::KeyOrEnd if byte == b'}' => return Ok(self.close()),
             E::Key | E::KeyOrEnd if byte == b'"' => self.expected = E::InString,
-            E::Key | E::KeyOrEnd => return Err("looking for beginning of object key string".to_owned()),
+            E::Key | E::KeyOrEnd => {
+                return Err(SyntaxError::Character(byte, "looking for beginning of object key string"));
+            }
             E::Next => return self.after_value(byte),
             E::InString => match byte {
                 b'"' => return Ok(self.end_value()),
                 b'\\' => self.expected = E::Escape,
-                0..b' ' => return Err("in string literal".to_owned()),
+                0..b' ' => return Err(SyntaxError::Character(byte, "in string literal")),
                 _ => {}
             },
             E::Escape => match byte {
                 b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => self.expected = E::InString,
                 b'u' => self.expected = E::EscapeDigits(4),
-                _ => return Err("in string escape code".to_owned()),
+                _ => return Err(SyntaxError::Character(byte, "in string escape code")),
             },
             E::EscapeDigits(_) if !byte.is_ascii_hexdigit() => {
-                return Err("in \\u hexadecimal character escape".to_owned());
+                return Err(SyntaxError::Character(byte, "in \\u hexadecimal character escape"));
             }
             E::EscapeDigits(1) => self.expected = E::InString,
             E::EscapeDigits(left) => self.expected = E::EscapeDigits(left - 1),
             E::Literal(word, at) => {
                 let letter = word.as_bytes()[at];
                 if byte != letter {
-                    return Err(format!("in literal {word} (expecting {})", quoted(letter)));
+                    return Err(SyntaxError::Literal { byte, word, letter });
                 }
                 if at + 1 == word.len() {
                     return Ok(self.end_value());
@@ -143,17 +155,19 @@ impl Scanner {
             E::Minus => match byte {
                 b'0' => self.expected = E::Zero,
                 b'1'..=b'9' => self.expected = E::Digits,
-                _ => return Err("in numeric literal".to_owned()),
+                _ => return Err(SyntaxError::Character(byte, "in numeric literal")),
             },
             E::Digits if byte.is_ascii_digit() => {}
             E::Zero | E::Digits if byte == b'.' => self.expected = E::Point,
-            E::Point if !byte.is_ascii_digit() => return Err("after decimal point in numeric literal".to_owned()),
+            E::Point if !byte.is_ascii_digit() => {
+                return Err(SyntaxError::Character(byte, "after decimal point in numeric literal"));
+            }
             E::Point => self.expected = E::FractionDigits,
             E::FractionDigits if byte.is_ascii_digit() => {}
             E::Zero | E::Digits | E::FractionDigits if matches!(byte, b'e' | b'E') => self.expected = E::Exponent,
             E::Exponent if matches!(byte, b'+' | b'-') => self.expected = E::ExponentSign,
             E::Exponent | E::ExponentSign if !byte.is_ascii_digit() => {
-                return Err("in exponent of numeric literal".to_owned());
+                return Err(SyntaxError::Character(byte, "in exponent of numeric literal"));
             }
             E::Exponent | E::ExponentSign => self.expected = E::ExponentDigits,
             E::ExponentDigits if byte.is_ascii_digit() => {}
@@ -162,11 +176,11 @@ impl Scanner {
         Ok(Step::Continue)
     }
 
-    fn begin_value(&mut self, byte: u8) -> Result<Step, String> {
+    fn begin_value(&mut self, byte: u8) -> Result<Step, SyntaxError> {
         self.has_begun = true;
         self.expected = match byte {
-            b'{' => self.open(Within::ObjectKey, Expected::KeyOrEnd)?,
-            b'[' => self.open(Within::Array, Expected::ValueOrEnd)?,
+            b'{' => self.open(byte, Within::ObjectKey, Expected::KeyOrEnd)?,
+            b'[' => self.open(byte, Within::Array, Expected::ValueOrEnd)?,
             b'"' => Expected::InString,
             b'-' => Expected::Minus,
             b'0' => Expected::Zero,
@@ -174,14 +188,14 @@ impl Scanner {
             b't' => Expected::Literal("true", 1),
             b'f' => Expected::Literal("false", 1),
             b'n' => Expected::Literal("null", 1),
-            _ => return Err("looking for beginning of value".to_owned()),
+            _ => return Err(SyntaxError::Character(byte, "looking for beginning of value")),
         };
         Ok(Step::Continue)
     }
 
-    fn open(&mut self, within: Within, expected: Expected) -> Result<Expected, String> {
+    fn open(&mut self, byte: u8, within: Within, expected: Expected) -> Result<Expected, SyntaxError> {
         self.open.push(within);
-        if self.open.len() > DEPTH_MAX { Err("exceeded max depth".to_owned()) } else { Ok(expected) }
+        if self.open.len() > DEPTH_MAX { Err(SyntaxError::Character(byte, "exceeded max depth")) } else { Ok(expected) }
     }
 
     fn close(&mut self) -> Step {
@@ -195,7 +209,7 @@ impl Scanner {
     }
 
     /// A number ends at the first byte that is not part of it.
-    fn after_number(&mut self, byte: u8) -> Result<Step, String> {
+    fn after_number(&mut self, byte: u8) -> Result<Step, SyntaxError> {
         self.expected = Expected::Next;
         if self.open.is_empty() {
             return Ok(Step::EndBefore);
@@ -203,7 +217,7 @@ impl Scanner {
         if matches!(byte, b' ' | b'\t' | b'\r' | b'\n') { Ok(Step::Continue) } else { self.after_value(byte) }
     }
 
-    fn after_value(&mut self, byte: u8) -> Result<Step, String> {
+    fn after_value(&mut self, byte: u8) -> Result<Step, SyntaxError> {
         let Some(within) = self.open.last_mut() else { return Ok(Step::EndBefore) };
         match (*within, byte) {
             (Within::ObjectKey, b':') => {
@@ -216,30 +230,27 @@ impl Scanner {
             }
             (Within::Array, b',') => self.expected = Expected::Value,
             (Within::ObjectValue, b'}') | (Within::Array, b']') => return Ok(self.close()),
-            (Within::ObjectKey, _) => return Err("after object key".to_owned()),
-            (Within::ObjectValue, _) => return Err("after object key:value pair".to_owned()),
-            (Within::Array, _) => return Err("after array element".to_owned()),
+            (Within::ObjectKey, _) => return Err(SyntaxError::Character(byte, "after object key")),
+            (Within::ObjectValue, _) => return Err(SyntaxError::Character(byte, "after object key:value pair")),
+            (Within::Array, _) => return Err(SyntaxError::Character(byte, "after array element")),
         }
         Ok(Step::Continue)
     }
 }
 
 /// Checks that `text` is one JSON value, as Go's `json.Unmarshal` does first.
-///
-/// # Errors
-/// Go's error text.
-pub fn check(text: &[u8]) -> Result<(), String> {
+pub fn check(text: &[u8]) -> Result<(), SyntaxError> {
     let mut scanner = Scanner::default();
     let end = match scanner.scan(text) {
         Scanned::Invalid(reason) => return Err(reason),
         Scanned::End(end) => end,
         Scanned::More => match scanner.finish() {
             Ok(true) => return Ok(()),
-            _ => return Err("unexpected end of JSON input".to_owned()),
+            _ => return Err(SyntaxError::IncompleteText),
         },
     };
     match text[end..].iter().find(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n')) {
-        Some(byte) => Err(format!("invalid character {} after top-level value", quoted(*byte))),
+        Some(byte) => Err(SyntaxError::Character(*byte, "after top-level value")),
         None => Ok(()),
     }
 }
@@ -269,7 +280,7 @@ mod tests {
     use super::*;
 
     /// The result of Go's `json.Decoder` for a complete body: the first value, or an error.
-    fn first(body: &str) -> Result<&str, String> {
+    fn first(body: &str) -> Result<&str, SyntaxError> {
         let mut scanner = Scanner::default();
         match scanner.scan(body.as_bytes()) {
             Scanned::End(end) => Ok(body[..end].trim_start()),
@@ -317,10 +328,13 @@ mod tests {
             ("1ea", "invalid character 'a' in exponent of numeric literal"),
             ("'a'", r"invalid character '\'' looking for beginning of value"),
         ] {
-            assert_eq!(first(body), Err(error.to_owned()), "{body}");
+            assert_eq!(first(body).map_err(|error| error.to_string()), Err(error.to_owned()), "{body}");
         }
-        assert_eq!(first(&"[".repeat(10_000)), Err("unexpected EOF".to_owned()));
-        assert_eq!(first(&"[".repeat(10_001)), Err("invalid character '[' exceeded max depth".to_owned()));
+        assert_eq!(first(&"[".repeat(10_000)), Err(SyntaxError::IncompleteStream));
+        assert_eq!(
+            first(&"[".repeat(10_001)).map_err(|error| error.to_string()),
+            Err("invalid character '[' exceeded max depth".to_owned())
+        );
     }
 
     #[test]
@@ -349,7 +363,11 @@ mod tests {
             ("{} x", "invalid character 'x' after top-level value"),
             ("{x}", "invalid character 'x' looking for beginning of object key string"),
         ] {
-            assert_eq!(check(invalid.as_bytes()), Err(reason.to_owned()), "{invalid}");
+            assert_eq!(
+                check(invalid.as_bytes()).map_err(|error| error.to_string()),
+                Err(reason.to_owned()),
+                "{invalid}"
+            );
         }
     }
 }

@@ -24,16 +24,9 @@ const REISSUE: &str = "have the certificate issued again without this fault";
 const SHOWN_CHARACTERS_MAX: usize = 200;
 
 /// Why a certificate or a revocation list cannot be read, and what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct Malformed(pub(crate) String);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +91,31 @@ impl CertificateFields {
     }
 }
 
+/// What Go refuses in a certificate that it can decode.
+#[derive(Debug, thiserror::Error)]
+enum Fault {
+    #[error("negative serial number")]
+    NegativeSerial,
+    #[error("object identifier with a number beyond 31 bits, such as a UUID,")]
+    LargeIdentifier,
+    #[error("invalid extension {}", shown(.0))]
+    InvalidExtension(String),
+    #[error("duplicate extension {}", shown(.0))]
+    DuplicateExtension(String),
+    #[error("extension {} incorrectly marked critical", shown(.0))]
+    CriticalExtension(String),
+    #[error("invalid alternative name {}", shown(&String::from_utf8_lossy(.0)))]
+    AlternativeName(Vec<u8>),
+    #[error("invalid name constraint")]
+    NameConstraint,
+    #[error("duplicate certificate policy")]
+    DuplicatePolicy,
+    #[error("CRL distribution point with a relative name")]
+    RelativeDistributionPoint,
+    #[error("invalid path length")]
+    PathLength,
+}
+
 /// A certificate with all that the verification of a chain needs.
 pub(crate) struct Certificate {
     pub der: Vec<u8>,
@@ -138,8 +156,7 @@ impl Certificate {
         if let Err(error @ (KeyError::Malformed | KeyError::UnsupportedCurve)) = certificate.key {
             return Err(Malformed(format!("x509: {name}: {error}")));
         }
-        let read =
-            if is_serial_negative { Err("negative serial number".to_owned()) } else { certificate.read_extensions() };
+        let read = if is_serial_negative { Err(Fault::NegativeSerial) } else { certificate.read_extensions() };
         read.map_err(|fault| Malformed(format!("x509: {fault} in {name}: {REISSUE}")))?;
         Ok(certificate)
     }
@@ -153,13 +170,13 @@ impl Certificate {
         format!("the certificate with serial number {}", shown(&serial))
     }
 
-    fn read_extensions(&mut self) -> Result<(), String> {
+    fn read_extensions(&mut self) -> Result<(), Fault> {
         let mut seen = HashSet::new();
         for extension in self.x509.extensions() {
-            let invalid = || format!("invalid extension {}", shown(&extension.id));
+            let invalid = || Fault::InvalidExtension(extension.id.clone());
             check_identifier(&extension.id)?;
             if !seen.insert(extension.id.clone()) {
-                return Err(format!("duplicate extension {}", shown(&extension.id)));
+                return Err(Fault::DuplicateExtension(extension.id.clone()));
             }
             let is_understood = match extension.value.ok_or_else(invalid)? {
                 ExtensionValue::AlternativeNames(names) => {
@@ -170,7 +187,7 @@ impl Certificate {
                 ExtensionValue::NameConstraints(constraints) => {
                     let bases: Vec<_> = constraints.permitted.iter().chain(&constraints.excluded).collect();
                     if bases.is_empty() || !bases.iter().all(|base| is_valid_constraint(base)) {
-                        return Err("invalid name constraint".to_owned());
+                        return Err(Fault::NameConstraint);
                     }
                     let is_understood = !bases.contains(&&GeneralName::Other);
                     self.constraints = Some(constraints);
@@ -182,16 +199,16 @@ impl Certificate {
                     true
                 }
                 ExtensionValue::Policies(ids) if ids.iter().collect::<HashSet<_>>().len() < ids.len() => {
-                    return Err("duplicate certificate policy".to_owned());
+                    return Err(Fault::DuplicatePolicy);
                 }
                 ExtensionValue::DistributionPoints { has_relative_name: true } => {
-                    return Err("CRL distribution point with a relative name".to_owned());
+                    return Err(Fault::RelativeDistributionPoint);
                 }
                 ExtensionValue::BasicConstraints { has_valid_path_length: false } => {
-                    return Err("invalid path length".to_owned());
+                    return Err(Fault::PathLength);
                 }
                 ExtensionValue::IssuerHint if extension.is_critical => {
-                    return Err(format!("extension {} incorrectly marked critical", shown(&extension.id)));
+                    return Err(Fault::CriticalExtension(extension.id.clone()));
                 }
                 ExtensionValue::Unknown => false,
                 _ => true,
@@ -203,8 +220,8 @@ impl Certificate {
         Ok(())
     }
 
-    fn read_alternative_name(&mut self, name: &GeneralName) -> Result<(), String> {
-        let invalid = |bytes: &[u8]| format!("invalid alternative name {}", shown(&String::from_utf8_lossy(bytes)));
+    fn read_alternative_name(&mut self, name: &GeneralName) -> Result<(), Fault> {
+        let invalid = |bytes: &[u8]| Fault::AlternativeName(bytes.to_vec());
         match name {
             GeneralName::Dns(bytes) => {
                 self.fields.dns_names.push(ascii(bytes).ok_or_else(|| invalid(bytes))?.to_owned())
@@ -247,10 +264,10 @@ pub(crate) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
     Some(address.ok()?.to_canonical())
 }
 
-fn check_identifier(id: &str) -> Result<(), String> {
+fn check_identifier(id: &str) -> Result<(), Fault> {
     match id.split('.').all(|number| number.parse::<i32>().is_ok()) {
         true => Ok(()),
-        false => Err("object identifier with a number beyond 31 bits, such as a UUID,".to_owned()),
+        false => Err(Fault::LargeIdentifier),
     }
 }
 

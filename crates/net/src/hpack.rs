@@ -4,7 +4,6 @@
 //! decoder must never panic on input from a peer, nor store more than the table size that the RFC allows.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use bytes::Bytes;
 
@@ -18,21 +17,14 @@ pub const FIELD_OVERHEAD_BYTES: usize = 32;
 const NUMBER_BYTES_MAX: u32 = 4;
 
 /// A header block that violates the RFC. The dynamic table is unusable afterwards, so the connection must be closed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed header block")]
 pub struct Malformed;
 
 /// The size of a field in a table or header list, including overhead.
 pub fn field_bytes(name: &[u8], value: &[u8]) -> usize {
     name.len() + value.len() + FIELD_OVERHEAD_BYTES
 }
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("malformed header block")
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// The decoder for one direction of a connection.
 pub struct Decoder {

@@ -1,6 +1,5 @@
 //! This side's certificate chain and private key, read like Go's `tls.X509KeyPair`.
 
-use std::fmt;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::sign::CertifiedKey;
@@ -11,14 +10,15 @@ use crate::pem::{blocks, diagnose};
 use crate::signatures::HandshakeKey;
 
 /// Why a certificate and a key cannot be used, by the file to correct.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
+    #[error(transparent)]
     Certificate(Malformed),
+    #[error(transparent)]
     Key(KeyError),
     /// The key is not that of the first certificate.
-    Mismatch {
-        matches_later_certificate: bool,
-    },
+    #[error("tls: private key does not match public key: {}", mismatch_remedy(*.matches_later_certificate))]
+    Mismatch { matches_later_certificate: bool },
 }
 
 /// Reads a chain and the key of its first certificate from PEM files, which may be one and the same.
@@ -51,21 +51,10 @@ pub fn chain(file: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
     Ok(chain)
 }
 
-impl fmt::Display for IdentityError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Certificate(error) => error.fmt(formatter),
-            Self::Key(error) => error.fmt(formatter),
-            Self::Mismatch { matches_later_certificate } => {
-                formatter.write_str("tls: private key does not match public key: ")?;
-                formatter.write_str(if *matches_later_certificate {
-                    "it belongs to a later certificate in the file; put that one first, and its issuers after it"
-                } else {
-                    "use the key that this certificate was issued for"
-                })
-            }
-        }
+fn mismatch_remedy(matches_later_certificate: bool) -> &'static str {
+    if matches_later_certificate {
+        "it belongs to a later certificate in the file; put that one first, and its issuers after it"
+    } else {
+        "use the key that this certificate was issued for"
     }
 }
-
-impl std::error::Error for IdentityError {}

@@ -1,8 +1,6 @@
 //! Reads keys as Go does, for TLS and for tokens: by their content, whatever the label of their PEM block says. Errors
 //! name cause and remedy, and never quote a key.
 
-use std::fmt;
-
 pub use crate::aws_lc::key::{Curve, Hash, Key, KeyKind, Signing};
 use crate::aws_lc::{key::KeyFault, x509::X509};
 use crate::pem::{blocks, diagnose};
@@ -15,16 +13,33 @@ const RSA_EXPONENT_BITS_MAX: u32 = 31;
 const TLS_RSA_BITS_MAX: usize = 8192;
 
 /// Why a key is unusable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The file has no such block. Holds a hint at what it has instead.
+    #[error("holds no private key in PEM format{0}")]
     NoPrivateKey(&'static str),
+    #[error("holds no public key or certificate in PEM format")]
     NoPublicKey,
+    #[error("the key is encrypted: decrypt it with `openssl pkey -in FILE`")]
     Encrypted,
+    #[error(
+        "the key is damaged or of an unsupported kind: use an RSA, ECDSA or Ed25519 key in PKCS #1, PKCS #8 or SEC 1, \
+         as `openssl genpkey` writes it"
+    )]
     Malformed,
+    #[error(
+        "unsupported elliptic curve: use a key on P-256, P-384 or P-521, with a named curve and an uncompressed point"
+    )]
     UnsupportedCurve,
+    #[error("unsupported key algorithm: use an RSA (not RSA-PSS), ECDSA or Ed25519 key")]
     UnsupportedAlgorithm,
+    #[error(
+        "the RSA key is too {} ({bits} bits): use one of 2048 to {TLS_RSA_BITS_MAX} bits",
+        if *.0 < RSA_BITS_MIN { "short" } else { "long" },
+        bits = .0
+    )]
     RsaBits(usize),
+    #[error("the RSA key's public exponent is too large: use a key with 65537")]
     RsaExponent,
 }
 
@@ -91,30 +106,3 @@ impl From<KeyFault> for KeyError {
         }
     }
 }
-
-impl fmt::Display for KeyError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoPrivateKey(hint) => write!(formatter, "holds no private key in PEM format{hint}"),
-            Self::NoPublicKey => formatter.write_str("holds no public key or certificate in PEM format"),
-            Self::Encrypted => formatter.write_str("the key is encrypted: decrypt it with `openssl pkey -in FILE`"),
-            Self::Malformed => formatter.write_str(
-                "the key is damaged or of an unsupported kind: use an RSA, ECDSA or Ed25519 key in PKCS #1, PKCS #8 or \
-                 SEC 1, as `openssl genpkey` writes it",
-            ),
-            Self::UnsupportedCurve => formatter.write_str(
-                "unsupported elliptic curve: use a key on P-256, P-384 or P-521, with a named curve and an uncompressed \
-                 point",
-            ),
-            Self::UnsupportedAlgorithm => formatter
-                .write_str("unsupported key algorithm: use an RSA (not RSA-PSS), ECDSA or Ed25519 key"),
-            Self::RsaBits(bits) => {
-                let fault = if *bits < RSA_BITS_MIN { "short" } else { "long" };
-                write!(formatter, "the RSA key is too {fault} ({bits} bits): use one of 2048 to {TLS_RSA_BITS_MAX} bits")
-            }
-            Self::RsaExponent => formatter.write_str("the RSA key's public exponent is too large: use a key with 65537"),
-        }
-    }
-}
-
-impl std::error::Error for KeyError {}

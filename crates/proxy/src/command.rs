@@ -4,6 +4,7 @@ use std::net::ToSocketAddrs as _;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use anyhow::{anyhow, bail};
 use kvorum_base::flags::{self, Flag, HELP, Parsed, Word, usage_of_flags};
 use kvorum_base::manual::Page;
 use kvorum_base::urls::split_host_port;
@@ -95,7 +96,7 @@ pub fn run(arguments: &[String], program: &Program) -> ExitCode {
         }
     });
     if let Err(error) = outcome {
-        (program.print_error)(&error);
+        (program.print_error)(&format!("{error:#}"));
     }
     ExitCode::FAILURE
 }
@@ -132,7 +133,7 @@ fn usage(subcommand: &Subcommand) -> String {
     format!("Usage:\n  kvorum {} start [flags]\n\nFlags:\n{}", subcommand.name, usage_of_flags(&flags))
 }
 
-async fn run_gateway(parsed: &Parsed, program: &Program) -> Result<(), String> {
+async fn run_gateway(parsed: &Parsed, program: &Program) -> anyhow::Result<()> {
     (program.start_log)(false);
     let found = discovered(parsed, &GATEWAY_CA_FILE).await?;
     let mut servers: Vec<Server> = found.into_iter().map(|found| found.server).collect();
@@ -141,7 +142,7 @@ async fn run_gateway(parsed: &Parsed, program: &Program) -> Result<(), String> {
         servers = endpoints.iter().map(|endpoint| Server::from_endpoint(endpoint)).collect::<Result<_, _>>()?;
     }
     if servers.is_empty() {
-        return Err("no endpoints found".to_owned());
+        bail!("no endpoints found");
     }
     let address = parsed.value(&LISTEN_ADDR);
     check_for_loop(address, &servers)?;
@@ -153,24 +154,22 @@ async fn run_gateway(parsed: &Parsed, program: &Program) -> Result<(), String> {
 }
 
 /// Refuses an endpoint that is the gateway itself.
-fn check_for_loop(address: &str, servers: &[Server]) -> Result<(), String> {
-    let invalid = || format!("failed to validate listen address: {address}");
+fn check_for_loop(address: &str, servers: &[Server]) -> anyhow::Result<()> {
+    let invalid = || anyhow!("failed to validate listen address: {address}");
     let (host, port) = split_host_port(address).ok_or_else(invalid)?;
     let resolve =
         |host: &str| (host, 0).to_socket_addrs().map(|found| found.map(|found| found.ip()).collect::<Vec<_>>());
     let own = match host.is_empty() {
         true => Vec::new(),
-        false => resolve(host).map_err(|_| format!("failed to resolve listen host: {host}"))?,
+        false => resolve(host).map_err(|_| anyhow!("failed to resolve listen host: {host}"))?,
     };
     for server in servers {
-        let found = resolve(&server.host).map_err(|_| format!("failed to resolve endpoint host: {}", server.host))?;
+        let found = resolve(&server.host).map_err(|_| anyhow!("failed to resolve endpoint host: {}", server.host))?;
         if server.port.to_string() == port
             && let Some(same) = found.iter().find(|found| own.contains(found))
         {
             let (name, port) = (server.address(), server.port);
-            return Err(format!(
-                "SRV or endpoint ({name}->{same}:{port}) should not resolve to the gateway listen addr ({address})"
-            ));
+            bail!("SRV or endpoint ({name}->{same}:{port}) should not resolve to the gateway listen addr ({address})");
         }
     }
     Ok(())
@@ -182,13 +181,16 @@ mod tests {
 
     #[test]
     fn an_endpoint_must_not_be_the_gateway_itself() {
-        let server = |text| vec![Server::from_endpoint(text).expect("valid")];
+        let check = |address, endpoint| {
+            let servers = [Server::from_endpoint(endpoint).expect("valid")];
+            check_for_loop(address, &servers).map_err(|error| format!("{error:#}"))
+        };
         let address = "127.0.0.1:23791";
-        assert_eq!(check_for_loop(address, &server("127.0.0.1:2379")), Ok(()));
+        assert_eq!(check(address, "127.0.0.1:2379"), Ok(()));
         let text = "SRV or endpoint (127.0.0.1:23791->127.0.0.1:23791) should not resolve to the gateway listen addr \
                     (127.0.0.1:23791)";
-        assert_eq!(check_for_loop(address, &server("http://127.0.0.1:23791")), Err(text.to_owned()));
+        assert_eq!(check(address, "http://127.0.0.1:23791"), Err(text.to_owned()));
         let invalid = "failed to validate listen address: foo";
-        assert_eq!(check_for_loop("foo", &server("127.0.0.1:1")), Err(invalid.to_owned()));
+        assert_eq!(check("foo", "127.0.0.1:1"), Err(invalid.to_owned()));
     }
 }

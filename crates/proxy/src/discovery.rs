@@ -1,12 +1,13 @@
 //! Which members the proxies connect to.
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use kvorum_base::golang::quote;
 use kvorum_base::urls::{Url, join_host_port, split_host_port};
 use kvorum_client::Tls;
-use kvorum_net::dns::clients::{self, ClientService};
+use kvorum_net::dns::clients::{self, ClientService, NoServices};
 use kvorum_net::dns::{NameServers, Service};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -25,13 +26,17 @@ pub struct Server {
     pub weight: u16,
 }
 
+/// An endpoint lacks a host or a port. The text is etcd's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("error parsing endpoint {}", quote(.0))]
+pub struct InvalidEndpoint(String);
+
 impl Server {
-    /// Reads an endpoint, with or without a scheme. The error text is etcd's.
-    pub fn from_endpoint(endpoint: &str) -> Result<Self, String> {
+    /// Reads an endpoint, with or without a scheme.
+    pub fn from_endpoint(endpoint: &str) -> Result<Self, InvalidEndpoint> {
         let address = Url::parse(endpoint).map_or_else(|_| endpoint.to_owned(), |url| url.host_port());
-        let (host, port) =
-            split_host_port(&address).ok_or_else(|| format!("error parsing endpoint {}", quote(&address)))?;
-        let port = port.parse().map_err(|_| format!("error parsing endpoint {}", quote(&address)))?;
+        let (host, port) = split_host_port(&address).ok_or_else(|| InvalidEndpoint(address.clone()))?;
+        let port = port.parse().map_err(|_| InvalidEndpoint(address.clone()))?;
         Ok(Self { host: host.to_owned(), port, priority: 0, weight: 0 })
     }
 
@@ -64,7 +69,7 @@ impl Discovery {
     ///
     /// # Errors
     /// If no name server answers.
-    pub async fn find(&self, servers: &NameServers) -> Result<Vec<Found>, String> {
+    pub async fn find(&self, servers: &NameServers) -> Result<Vec<Found>, NoServices> {
         let found = clients::find(servers, &self.domain, &self.suffix).await?;
         let (domain, endpoints) = (&*self.domain, found.iter().map(ClientService::endpoint).collect::<Vec<_>>());
         tracing::info!(srv_server = domain, ?endpoints, "discovered cluster from SRV");
@@ -74,6 +79,7 @@ impl Discovery {
             if !self.is_insecure_allowed
                 && let Err(error) = self.validate(&client_service).await
             {
+                let error = error.to_string();
                 tracing::warn!(srv_server = domain, endpoint, error, "failed to validate discovered endpoints");
                 continue;
             }
@@ -84,20 +90,20 @@ impl Discovery {
     }
 
     /// Connects to a member and checks that its certificate is for the domain, as in etcd.
-    async fn validate(&self, found: &ClientService) -> Result<(), String> {
+    async fn validate(&self, found: &ClientService) -> io::Result<()> {
         if !found.has_tls {
-            return Err("the endpoint is insecure; --insecure-discovery accepts it".to_owned());
+            return Err(io::Error::other("the endpoint is insecure; --insecure-discovery accepts it"));
         }
         let tls = self.ca_file.as_ref().map_or_else(Tls::new, |file| Tls::new().ca_file(file));
-        let config = tls.rustls_config().map_err(|error| error.to_string())?;
-        let name = ServerName::try_from(self.domain.clone()).map_err(|error| error.to_string())?;
+        let config = tls.rustls_config().map_err(io::Error::other)?;
+        let name = ServerName::try_from(self.domain.clone()).map_err(io::Error::other)?;
         let handshake = async {
             let socket = kvorum_net::lookup::connect(&found.service.target, found.service.port).await?;
             TlsConnector::from(config).connect(name, socket).await
         };
         match tokio::time::timeout(VALIDATION_TIME, handshake).await {
-            Ok(done) => done.map(drop).map_err(|error| error.to_string()),
-            Err(_) => Err("no answer".to_owned()),
+            Ok(done) => done.map(drop),
+            Err(_) => Err(io::Error::other("no answer")),
         }
     }
 }
@@ -137,7 +143,10 @@ mod tests {
             assert_eq!(read(text), Ok(address.to_owned()));
         }
         for text in ["foo", "::1:2379", "host:port"] {
-            assert_eq!(read(text), Err(format!("error parsing endpoint \"{text}\"")));
+            assert_eq!(
+                read(text).map_err(|error| error.to_string()),
+                Err(format!("error parsing endpoint \"{text}\""))
+            );
         }
     }
 }

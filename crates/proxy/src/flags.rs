@@ -2,6 +2,7 @@
 
 use kvorum_base::flags::{Flag, Parsed};
 use kvorum_net::dns::NameServers;
+use kvorum_net::dns::clients::NoServices;
 
 use crate::discovery::{Discovery, Found};
 
@@ -131,10 +132,7 @@ pub const GRPC_PROXY_FLAGS: &[Flag] = &[
 ];
 
 /// The members of the domain in `--discovery-srv`; none without that flag. `ca_flag` names the CA for their certificates.
-///
-/// # Errors
-/// If the lookup fails.
-pub async fn discovered(parsed: &Parsed, ca_flag: &Flag) -> Result<Vec<Found>, String> {
+pub async fn discovered(parsed: &Parsed, ca_flag: &Flag) -> Result<Vec<Found>, NoServices> {
     let discovery = Discovery {
         domain: parsed.value(&DISCOVERY_SRV).to_owned(),
         suffix: parsed.value(&DISCOVERY_SRV_NAME).to_owned(),

@@ -81,6 +81,17 @@ pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_cert
     drop(server.serve_connection(TokioIo::new(stream), service).await);
 }
 
+/// Why a health page reports a failure, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    #[error("no connection to proxy")]
+    NotAdvertised,
+    #[error("GET ERROR:{}", .0.text())]
+    ReadFailed(kvorum_client::Error),
+    #[error("WATCH TIMEOUT")]
+    WatchTimedOut,
+}
+
 impl Pages {
     async fn respond(&self, method: &Method, path: &str, is_secure: bool) -> Response<Bytes> {
         match path {
@@ -107,12 +118,12 @@ impl Pages {
         }
     }
 
-    async fn check_proxy(&self) -> Result<(), String> {
-        let proxy = self.proxy.as_ref().ok_or("no connection to proxy")?;
+    async fn check_proxy(&self) -> Result<(), Unhealthy> {
+        let proxy = self.proxy.as_ref().ok_or(Unhealthy::NotAdvertised)?;
         check_read(proxy).await?;
         match tokio::time::timeout(WATCH_TIME, proxy.watch(CHECKED_KEY).into_future()).await {
             Ok(_) => Ok(()),
-            Err(_) => Err("WATCH TIMEOUT".to_owned()),
+            Err(_) => Err(Unhealthy::WatchTimedOut),
         }
     }
 
@@ -131,19 +142,19 @@ impl Pages {
 }
 
 /// Reads one key. A refusal for lack of permission also shows that the cluster works.
-async fn check_read(client: &Client) -> Result<(), String> {
+async fn check_read(client: &Client) -> Result<(), Unhealthy> {
     match client.with_timeout(READ_TIME).get(CHECKED_KEY).await {
         Ok(_) => Ok(()),
         Err(error) if error.is(EtcdError::PermissionDenied) => Ok(()),
-        Err(error) => Err(format!("GET ERROR:{}", error.text())),
+        Err(error) => Err(Unhealthy::ReadFailed(error)),
     }
 }
 
-fn health(checked: Result<(), String>) -> Response<Bytes> {
+fn health(checked: Result<(), Unhealthy>) -> Response<Bytes> {
     match checked {
         Ok(()) => answer(StatusCode::OK, TEXT, health_body(None)),
         Err(reason) => {
-            let body = health_body(Some(&reason));
+            let body = health_body(Some(&reason.to_string()));
             tracing::warn!(output = body.as_str(), "status-code" = 503, "/health error");
             failure(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
@@ -151,16 +162,16 @@ fn health(checked: Result<(), String>) -> Response<Bytes> {
 }
 
 /// Fetches a member's metrics. An endpoint without a scheme has that of the request, as in etcd.
-async fn fetch_metrics(endpoint: &str, is_secure: bool, tls: &Tls) -> Result<Vec<u8>, String> {
-    let opened = open_socket(endpoint, is_secure).await.map_err(|error| error.to_string())?;
+async fn fetch_metrics(endpoint: &str, is_secure: bool, tls: &Tls) -> io::Result<Vec<u8>> {
+    let opened = open_socket(endpoint, is_secure).await?;
     let (socket, host, address) = (opened.stream, &opened.host, &opened.authority);
     if !opened.is_secure {
-        return get(socket, address).await.map_err(|error| error.to_string());
+        return get(socket, address).await;
     }
-    let config = tls.rustls_config().map_err(|error| error.to_string())?;
-    let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-    let stream = TlsConnector::from(config).connect(name, socket).await.map_err(|error| error.to_string())?;
-    get(stream, address).await.map_err(|error| error.to_string())
+    let config = tls.rustls_config().map_err(io::Error::other)?;
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let stream = TlsConnector::from(config).connect(name, socket).await?;
+    get(stream, address).await
 }
 
 /// Returns the body of the metrics page.

@@ -11,8 +11,8 @@ use tokio::sync::Semaphore;
 use crate::limits::RESERVED_DESCRIPTORS;
 
 /// Listens on `host:port`; without a host, on all addresses.
-pub async fn listen(address: &str) -> Result<TcpListener, String> {
-    let failed = |error: &str| format!("listen tcp {address}: {error}");
+pub async fn listen(address: &str) -> anyhow::Result<TcpListener> {
+    let failed = |error: &str| anyhow::anyhow!("listen tcp {address}: {error}");
     let (host, port) = split_host_port(address).ok_or_else(|| failed("missing port in address"))?;
     let port = if port.is_empty() { 0 } else { lookup::port(port).ok_or_else(|| failed("invalid port"))? };
     let address = listen_address(host, port).map_err(|error| failed(&io_error_text(&error)))?;

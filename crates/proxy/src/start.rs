@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use kvorum_base::flags::Parsed;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_client::{Client, Config, Tls};
 use kvorum_net::certificate::CertificateFields;
 use kvorum_net::pings::KeepaliveConfig;
-use kvorum_net::tls::{Checks, IncomingTls, TlsOptions, TlsVersion, Versions, self_signed};
+use kvorum_net::tls::{Checks, IncomingTls, SetupError, TlsOptions, TlsVersion, Versions, self_signed};
 use tokio::sync::Semaphore;
 
 use crate::cluster::{Proxies, Registration};
@@ -40,10 +41,7 @@ const METRICS_CHECKS: Checks = Checks { endpoint: "metrics", addresses: true, pr
 
 /// Runs the proxy as long as the process runs. `start_log` sets up logging, with the level debug or without; `announce` is
 /// called once clients are served.
-///
-/// # Errors
-/// The text to print before the process exits.
-pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result<(), String> {
+pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> anyhow::Result<()> {
     check(parsed)?;
     let options = listen_tls(parsed)?;
     start_log(parsed.is_set(&flags::DEBUG));
@@ -63,8 +61,7 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
         endpoints = list(parsed, &flags::ENDPOINTS);
     }
     let auto_sync = Some(parsed.duration(&flags::AUTO_SYNC)).filter(|interval| !interval.is_zero());
-    let upstream = Upstream::new(cluster_config(parsed, &cluster_tls, endpoints)?, auto_sync)
-        .map_err(|error| error.to_string())?;
+    let upstream = Upstream::new(cluster_config(parsed, &cluster_tls, endpoints)?, auto_sync)?;
     let upstream = Arc::new(upstream);
     if let Some(interval) = auto_sync {
         tokio::spawn(Arc::clone(&upstream).log_new_endpoints(interval));
@@ -74,7 +71,7 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
     let own_client = Client::over(&own_connection).in_namespace(&namespace);
     let metrics = Arc::new(Metrics::default());
     // Each token has streams of its own, which must not use up those for reads and writes.
-    let separate = || upstream.separate().map(Arc::new).map_err(|error| error.to_string());
+    let separate = || upstream.separate().map(Arc::new);
     let feeds = Feeds::new(separate()?, namespace.clone(), Arc::clone(&metrics));
     let ownership = Ownership::new(parsed.value(&flags::LEASING_PREFIX).to_owned().into());
     if ownership.is_some() {
@@ -129,37 +126,37 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> Result
     }
     tracing::info!(address, "started gRPC proxy");
     announce();
-    serving.await.map_err(|error| error.to_string())
+    Ok(serving.await?)
 }
 
 /// Checks what can be checked before anything is started. Most texts are etcd's.
-fn check(parsed: &Parsed) -> Result<(), String> {
+fn check(parsed: &Parsed) -> anyhow::Result<()> {
     let (prefix, ttl) = (parsed.value(&flags::RESOLVER_PREFIX), parsed.number(&flags::RESOLVER_TTL));
     if !prefix.is_empty() && ttl < 1 {
-        return Err(format!("invalid resolver-ttl {ttl}"));
+        bail!("invalid resolver-ttl {ttl}");
     }
     if prefix.is_empty() && ttl > 0 {
-        return Err("invalid resolver-prefix \"\"".to_owned());
+        bail!("invalid resolver-prefix \"\"");
     }
     if !prefix.is_empty() && parsed.value(&flags::ADVERTISE_CLIENT_URL).is_empty() {
-        return Err("invalid advertise-client-url \"\"".to_owned());
+        bail!("invalid advertise-client-url \"\"");
     }
     if parsed.is_set(&flags::AUTO_TLS) && parsed.count(&flags::SELF_SIGNED_VALIDITY) == 0 {
-        return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
+        bail!("selfSignedCertValidity is invalid,it should be greater than 0");
     }
     Ok(())
 }
 
 /// TLS for clients; None if no file is given.
-fn listen_tls(parsed: &Parsed) -> Result<Option<TlsOptions>, String> {
+fn listen_tls(parsed: &Parsed) -> anyhow::Result<Option<TlsOptions>> {
     let version =
-        |flag, name| TlsVersion::parse(parsed.value(flag)).map_err(|error| format!("{name} is invalid: {error}"));
+        |flag, name| TlsVersion::parse(parsed.value(flag)).map_err(|error| anyhow!("{name} is invalid: {error}"));
     let versions = Versions {
         min: version(&flags::TLS_MIN_VERSION, "tls-min-version")?,
         max: version(&flags::TLS_MAX_VERSION, "tls-max-version")?,
         cipher_suites: list(parsed, &flags::CIPHER_SUITES),
     };
-    let unsupported = versions.check()?;
+    let unsupported = versions.check().map_err(anyhow::Error::msg)?;
     if !unsupported.is_empty() {
         // Logging has not started yet.
         eprintln!("warning: cipher suites that Kvorum does not support are ignored: {}", unsupported.join(", "));
@@ -177,26 +174,25 @@ fn listen_tls(parsed: &Parsed) -> Result<Option<TlsOptions>, String> {
 }
 
 /// With `--auto-tls` and no certificate, uses a generated one.
-fn with_generated_certificate(parsed: &Parsed, options: Option<TlsOptions>) -> Result<Option<TlsOptions>, String> {
+fn with_generated_certificate(parsed: &Parsed, options: Option<TlsOptions>) -> anyhow::Result<Option<TlsOptions>> {
     let Some(options) = options else { return Ok(None) };
     let is_given = !options.is_empty() || options.trusted_ca_file.is_some();
     if is_given || !parsed.is_set(&flags::AUTO_TLS) {
         return Ok(Some(options));
     }
     let folder = Path::new(parsed.value(&flags::DATA_DIR)).join("fixtures").join("proxy");
-    let url =
-        Url::parse(&format!("https://{}", parsed.value(&flags::LISTEN_ADDR))).map_err(|error| error.to_string())?;
+    let url = Url::parse(&format!("https://{}", parsed.value(&flags::LISTEN_ADDR)))?;
     let years = parsed.count(&flags::SELF_SIGNED_VALIDITY);
-    let generated = self_signed(&folder, &[url], years, &options)?;
+    let generated = self_signed(&folder, &[url], years, &options).map_err(anyhow::Error::msg)?;
     Ok(Some(TlsOptions { crl_file: options.crl_file, ..generated }))
 }
 
-fn incoming(options: Option<TlsOptions>, checks: Checks) -> Result<Option<IncomingTls>, String> {
-    options.map(|options| IncomingTls::new(options, checks)).transpose().map_err(|error| error.to_string())
+fn incoming(options: Option<TlsOptions>, checks: Checks) -> Result<Option<IncomingTls>, SetupError> {
+    options.map(|options| IncomingTls::new(options, checks)).transpose()
 }
 
 /// TLS for the cluster; None if no flag asks for it.
-fn cluster_tls(parsed: &Parsed) -> Result<Option<Tls>, String> {
+fn cluster_tls(parsed: &Parsed) -> anyhow::Result<Option<Tls>> {
     let [ca, certificate, key] =
         [&flags::CA_CERT, &flags::CERT, &flags::KEY].map(|flag| optional::<PathBuf>(parsed, flag));
     let is_unchecked = parsed.is_set(&flags::INSECURE_SKIP_TLS_VERIFY);
@@ -210,7 +206,7 @@ fn cluster_tls(parsed: &Parsed) -> Result<Option<Tls>, String> {
     match (certificate, key) {
         (Some(certificate), Some(key)) => tls = tls.identity_files(certificate, key),
         (None, None) => {}
-        _ => return Err("--cert and --key must be given together".to_owned()),
+        _ => bail!("--cert and --key must be given together"),
     }
     if is_unchecked {
         tls = tls.insecure_skip_verify();
@@ -225,12 +221,12 @@ fn cluster_tls(parsed: &Parsed) -> Result<Option<Tls>, String> {
 
 /// Not if its certificate has a common name: members would take it for a user, and every client of the proxy for that
 /// user. That is an error, unless the proxy is there for metrics, as in OpenShift.
-fn may_serve_calls(parsed: &Parsed) -> Result<bool, String> {
+fn may_serve_calls(parsed: &Parsed) -> anyhow::Result<bool> {
     let Some(file) = &optional::<PathBuf>(parsed, &flags::CERT) else { return Ok(true) };
-    let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
-    let pem = std::fs::read(file).map_err(|error| failed(&error))?;
-    let chain = kvorum_net::identity::chain(&pem).map_err(|error| failed(&error))?;
-    let name = CertificateFields::parse(&chain[0]).map_err(|error| failed(&error))?.common_name;
+    let file_name = || file.display().to_string();
+    let pem = std::fs::read(file).with_context(file_name)?;
+    let chain = kvorum_net::identity::chain(&pem).with_context(file_name)?;
+    let name = CertificateFields::parse(&chain[0]).with_context(file_name)?.common_name;
     match name.is_empty() {
         true => Ok(true),
         false if parsed.is_given(&flags::METRICS_ADDR) => {
@@ -240,11 +236,11 @@ fn may_serve_calls(parsed: &Parsed) -> Result<bool, String> {
             );
             Ok(false)
         }
-        false => Err(format!("cert has non empty Common Name ({name}): {}", file.display())),
+        false => bail!("cert has non empty Common Name ({name}): {}", file.display()),
     }
 }
 
-fn cluster_config(parsed: &Parsed, tls: &Option<Tls>, endpoints: Vec<String>) -> Result<Config, String> {
+fn cluster_config(parsed: &Parsed, tls: &Option<Tls>, endpoints: Vec<String>) -> anyhow::Result<Config> {
     let bytes = |flag, default| usize::try_from(parsed.number(flag)).ok().filter(|bytes| *bytes > 0).unwrap_or(default);
     let keepalive_time = match parsed.duration(&flags::DIAL_KEEPALIVE_TIME) {
         Duration::ZERO => Duration::ZERO,
@@ -258,7 +254,7 @@ fn cluster_config(parsed: &Parsed, tls: &Option<Tls>, endpoints: Vec<String>) ->
         .max_send_bytes(bytes(&flags::MAX_SEND_BYTES, kvorum_client::config::DEFAULT_MAX_SEND_BYTES))
         .max_receive_bytes(bytes(&flags::MAX_RECV_BYTES, kvorum_client::config::DEFAULT_MAX_RECEIVE_BYTES));
     match tls {
-        Some(tls) => config.tls(tls.clone()).map_err(|error| error.to_string()),
+        Some(tls) => Ok(config.tls(tls.clone())?),
         None => Ok(config),
     }
 }
@@ -270,7 +266,7 @@ fn registration(parsed: &Parsed) -> Option<Registration> {
 }
 
 /// A client of this proxy, for `/proxy/health`.
-fn own_proxy(address: &str, options: Option<&TlsOptions>) -> Result<Option<Client>, String> {
+fn own_proxy(address: &str, options: Option<&TlsOptions>) -> anyhow::Result<Option<Client>> {
     if address.is_empty() {
         return Ok(None);
     }
@@ -286,14 +282,14 @@ fn own_proxy(address: &str, options: Option<&TlsOptions>) -> Result<Option<Clien
         if options.self_signed {
             tls = tls.insecure_skip_verify();
         }
-        config = config.tls(tls).map_err(|error| error.to_string())?;
+        config = config.tls(tls)?;
     }
-    Client::lazy(config).map(Some).map_err(|error| error.to_string())
+    Ok(Some(Client::lazy(config)?))
 }
 
-async fn metrics_listener(parsed: &Parsed) -> Result<Option<(Url, tokio::net::TcpListener)>, String> {
+async fn metrics_listener(parsed: &Parsed) -> anyhow::Result<Option<(Url, tokio::net::TcpListener)>> {
     let Some(text) = optional::<String>(parsed, &flags::METRICS_ADDR) else { return Ok(None) };
-    let url = Url::parse(&text).map_err(|error| format!("cannot parse {text:?}: {error}"))?;
+    let url = Url::parse(&text).with_context(|| format!("cannot parse {text:?}"))?;
     let listener = listen(&url.host_port()).await?;
     tracing::info!(address = url.as_str(), "gRPC proxy listening for metrics");
     Ok(Some((url, listener)))

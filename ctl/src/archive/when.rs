@@ -12,8 +12,22 @@ use kvorum_base::golang;
 /// Precedes the index of a log entry. Leases and users change without a new revision, so only this names every point.
 pub const ENTRY: &str = "entry:";
 
-const FORMS: &str = "use `latest`, a revision such as 1234, an age such as -10m, or a time such as 14:05, \
-                     '2026-01-02 14:05:30' or 2026-01-02T14:05:30Z";
+/// Why a text names no point, and what to type instead.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidWhen {
+    #[error(
+        "use `latest`, a revision such as 1234, an age such as -10m, or a time such as 14:05, '2026-01-02 14:05:30' or \
+         2026-01-02T14:05:30Z"
+    )]
+    Form,
+    #[error(
+        "{} is no time zone that this machine knows: use 24 hours, and UTC or an offset such as +01:00",
+        golang::quote(.0)
+    )]
+    Zone(String),
+    #[error("clocks in {zone} {how}: use {earlier} for the earlier moment, or {later} for the later")]
+    Ambiguous { zone: String, how: &'static str, earlier: String, later: String },
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum When {
@@ -28,21 +42,21 @@ pub enum When {
 }
 
 impl When {
-    /// `now` is in the time zone of this machine. The error says what to type instead.
-    pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Self, String> {
+    /// `now` is in the time zone of this machine.
+    pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Self, InvalidWhen> {
         let text = text.trim();
         let certain = |time| Self::Time { time, is_zone_assumed: false };
         if text.eq_ignore_ascii_case("latest") || text.eq_ignore_ascii_case("now") {
             Ok(Self::Latest)
         } else if let Some(index) = text.strip_prefix(ENTRY) {
-            index.parse().map(Self::Entry).map_err(|_| FORMS.to_owned())
+            index.parse().map(Self::Entry).map_err(|_| InvalidWhen::Form)
         } else if let Ok(revision) = text.parse::<i64>() {
-            if revision > 0 { Ok(Self::Revision(revision)) } else { Err(FORMS.to_owned()) }
+            if revision > 0 { Ok(Self::Revision(revision)) } else { Err(InvalidWhen::Form) }
         } else if let Some(seconds) = text.strip_prefix('@') {
             let time = seconds.parse().ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
-            Ok(certain(time.ok_or(FORMS)?.to_zoned_datetime(now.time_zone().clone())))
+            Ok(certain(time.ok_or(InvalidWhen::Form)?.to_zoned_datetime(now.time_zone().clone())))
         } else if let Some(age) = age(text) {
-            now.checked_sub(age).map(certain).map_err(|_| FORMS.to_owned())
+            now.checked_sub(age).map(certain).map_err(|_| InvalidWhen::Form)
         } else {
             calendar_time(text, now)
         }
@@ -70,7 +84,7 @@ fn age(text: &str) -> Option<SignedDuration> {
 }
 
 /// A date, a time of day or both, and perhaps a zone.
-fn calendar_time(text: &str, now: &ZonedDateTime) -> Result<When, String> {
+fn calendar_time(text: &str, now: &ZonedDateTime) -> Result<When, InvalidWhen> {
     let (date, rest) = split_date(text);
     let (day, rest) = match rest.split_once(' ').unwrap_or((rest, "")) {
         (word, rest) if date.is_none() && word.eq_ignore_ascii_case("today") => (Some(0), rest.trim_start()),
@@ -80,9 +94,9 @@ fn calendar_time(text: &str, now: &ZonedDateTime) -> Result<When, String> {
     let end = rest.find(|letter: char| !letter.is_ascii_digit() && !":.,".contains(letter)).unwrap_or(rest.len());
     let time: Time = match &rest[..end] {
         "" if date.is_some() => Time::midnight(),
-        time if time.find(':') == Some(1) => format!("0{time}").parse().map_err(|_| FORMS)?,
-        time if time.contains(':') => time.parse().map_err(|_| FORMS)?,
-        _ => return Err(FORMS.to_owned()),
+        time if time.find(':') == Some(1) => format!("0{time}").parse().map_err(|_| InvalidWhen::Form)?,
+        time if time.contains(':') => time.parse().map_err(|_| InvalidWhen::Form)?,
+        _ => return Err(InvalidWhen::Form),
     };
     let named = zone(rest[end..].trim())?;
     let is_zone_assumed = named.is_none();
@@ -103,7 +117,7 @@ fn split_date(text: &str) -> (Option<Date>, &str) {
 }
 
 /// `Z`, `UTC`, `+01:00`, `+0100 CET` as Go prints it, or `Europe/Berlin`.
-fn zone(text: &str) -> Result<Option<TimeZone>, String> {
+fn zone(text: &str) -> Result<Option<TimeZone>, InvalidWhen> {
     let first = text.split([' ', '[']).next().unwrap_or_default();
     let offset = |format| strtime::parse(format, first).ok()?.offset();
     let name = text.trim_matches(['[', ']']);
@@ -114,29 +128,24 @@ fn zone(text: &str) -> Result<Option<TimeZone>, String> {
     } else if let Some(offset) = ["%:z", "%z", "%:::z"].into_iter().find_map(offset) {
         Ok(Some(TimeZone::fixed(offset)))
     } else {
-        TimeZone::get(name).map(Some).map_err(|_| {
-            let name = golang::quote(name);
-            format!("{name} is no time zone that this machine knows: use 24 hours, and UTC or an offset such as +01:00")
-        })
+        TimeZone::get(name).map(Some).map_err(|_| InvalidWhen::Zone(name.to_owned()))
     }
 }
 
 /// When daylight saving time ends or begins, clocks show a time twice or not at all.
-fn only_moment(shown: DateTime, zone: &TimeZone) -> Result<ZonedDateTime, String> {
+fn only_moment(shown: DateTime, zone: &TimeZone) -> Result<ZonedDateTime, InvalidWhen> {
     let with = |offset: Offset| {
-        shown.to_zoned_datetime(TimeZone::fixed(offset)).map(|time| time_text(&time)).map_err(|_| FORMS)
+        shown.to_zoned_datetime(TimeZone::fixed(offset)).map(|time| time_text(&time)).map_err(|_| InvalidWhen::Form)
     };
     let (how, before, after) = match zone.to_ambiguous_timestamp(shown).offset() {
-        AmbiguousOffset::Unambiguous { .. } => return Ok(shown.to_zoned_datetime(zone.clone()).map_err(|_| FORMS)?),
+        AmbiguousOffset::Unambiguous { .. } => {
+            return shown.to_zoned_datetime(zone.clone()).map_err(|_| InvalidWhen::Form);
+        }
         AmbiguousOffset::Fold { before, after } => ("showed this time twice", before, after),
         AmbiguousOffset::Gap { before, after } => ("skipped this time", after, before),
     };
     let name = zone.iana_name().unwrap_or("the time zone of this machine");
-    Err(format!(
-        "clocks in {name} {how}: use {} for the earlier moment, or {} for the later",
-        with(before)?,
-        with(after)?
-    ))
+    Err(InvalidWhen::Ambiguous { zone: name.to_owned(), how, earlier: with(before)?, later: with(after)? })
 }
 
 #[cfg(test)]
@@ -147,7 +156,7 @@ mod tests {
     fn parse(text: &str) -> Result<When, String> {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("a valid zone");
         let now: Timestamp = "2026-10-25T23:10:00Z".parse().expect("a valid time");
-        When::parse(text, &now.to_zoned_datetime(zone))
+        When::parse(text, &now.to_zoned_datetime(zone)).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -214,7 +223,7 @@ mod tests {
             "é",
             "-99999999d",
         ] {
-            assert_eq!(parse(text), Err(FORMS.to_owned()), "{text}");
+            assert_eq!(parse(text), Err(InvalidWhen::Form.to_string()), "{text}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::help::{help, suggestions, usage};
 use super::{Action, Command, EXIT_ERROR, Failure, Flag, HELP, HELP_COMMAND, Parsed, Program, Word};
-use kvorum_base::flags::parse as parse_words;
+use kvorum_base::flags::{FlagError, parse as parse_words};
 
 /// Runs a command line. Returns the output that the command has not printed itself.
 ///
@@ -126,9 +126,6 @@ fn run_help_command(program: &'static Program, words: &[Word]) -> Result<String,
 }
 
 /// Parses the arguments of one command, which may contain only its own flags. For commands that are read line by line.
-///
-/// # Errors
-/// The error text of etcd's tools.
-pub fn parse_flags(command: &'static Command, words: &[Word]) -> Result<Parsed, String> {
+pub fn parse_flags(command: &'static Command, words: &[Word]) -> Result<Parsed, FlagError> {
     parse_words(&command.flags.iter().collect::<Vec<_>>(), words)
 }

@@ -2,7 +2,6 @@
 //! empty input, and gets additional environment variables.
 
 use std::ffi::OsStr;
-use std::fmt;
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitStatus, Stdio};
@@ -15,10 +14,12 @@ use rustix::process::{Pid, WaitOptions, wait};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Why a command failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ChildError {
     /// It could not be started.
+    #[error("exec: {}: {}", golang::quote(.0), start_failure(.1))]
     Start(String, io::Error),
+    #[error("{}", ending(*.0))]
     Ended(ExitStatus),
 }
 
@@ -33,21 +34,17 @@ impl ChildError {
     }
 }
 
-impl fmt::Display for ChildError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Start(name, error) => {
-                let name = golang::quote(name.as_bytes());
-                match error.kind() {
-                    io::ErrorKind::NotFound => write!(formatter, "exec: {name}: executable file not found in $PATH"),
-                    _ => write!(formatter, "exec: {name}: {}", golang::io_error_text(error)),
-                }
-            }
-            Self::Ended(status) => match (status.code(), status.signal()) {
-                (Some(code), _) => write!(formatter, "exit status {code}"),
-                (None, signal) => write!(formatter, "signal: {}", signal_name(signal.unwrap_or(0))),
-            },
-        }
+fn start_failure(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "executable file not found in $PATH".to_owned(),
+        _ => golang::io_error_text(error),
+    }
+}
+
+fn ending(status: ExitStatus) -> String {
+    match status.code() {
+        Some(code) => format!("exit status {code}"),
+        None => format!("signal: {}", signal_name(status.signal().unwrap_or(0))),
     }
 }
 

@@ -28,7 +28,7 @@ impl Discovery<'_> {
 
     async fn query(self, servers: &NameServers) -> Result<Vec<String>, Failure> {
         let found = clients::find(servers, self.domain, self.suffix).await;
-        let found = found.map_err(|reason| Failure::new(EXIT_ERROR, reason))?;
+        let found = found.map_err(|error| Failure::new(EXIT_ERROR, error.to_string()))?;
         let endpoints = found.iter().map(clients::ClientService::endpoint);
         Ok(endpoints.filter(|endpoint| self.is_allowed(endpoint)).collect())
     }

@@ -182,7 +182,8 @@ async fn interact(session: &Session, environment: &Environment) -> Result<(), Fa
                 eprintln!("Invalid command {line} (command type or key is not provided)");
             }
             Some("watch") => {
-                let parsed = parse_flags(&WATCH_COMMAND, &words[1..]).map_err(Failure::usage)?;
+                let parsed =
+                    parse_flags(&WATCH_COMMAND, &words[1..]).map_err(|error| Failure::usage(error.to_string()))?;
                 let request = Request::read(&parsed, environment)?;
                 let client = session.client.with_timeout(UNLIMITED);
                 let watch = request.create(&client).await;
@@ -361,7 +362,7 @@ mod tests {
 
     fn read(line: &str, key: Option<&str>) -> Result<(String, Option<String>, Vec<String>), String> {
         let words: Vec<Word> = line.split_whitespace().map(Word::from).collect();
-        let parsed = parse_flags(&WATCH_COMMAND, &words)?;
+        let parsed = parse_flags(&WATCH_COMMAND, &words).map_err(|error| error.to_string())?;
         let environment = Environment { key: key.map(Word::from), end: None };
         let request = Request::read(&parsed, &environment).map_err(|failure| failure.message)?;
         let command = request.command.iter().map(Word::to_string).collect();

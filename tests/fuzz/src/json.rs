@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use kvorum_api::descriptors::{self, MethodDescriptor};
+use kvorum_gateway::JsonError;
 use kvorum_gateway::body::{BodyReader, Encoder};
 use kvorum_gateway::reply::{Json, LatestConversions, ReplyWriter};
 
@@ -23,7 +24,7 @@ const METHODS: [&str; 8] = [
     "/etcdserverpb.Maintenance/Alarm",
 ];
 
-type Messages = Vec<Result<Vec<u8>, String>>;
+type Messages = Vec<Result<Vec<u8>, JsonError>>;
 
 pub fn run(bytes: &[u8]) {
     let mut input = Input::new(bytes);

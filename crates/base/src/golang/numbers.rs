@@ -1,7 +1,5 @@
 //! Parses and formats numbers and durations as Go's `strconv` and `time` do.
 
-use std::fmt;
-
 use super::quote;
 
 const NANOSECONDS: [(&str, i64); 8] = [
@@ -16,7 +14,8 @@ const NANOSECONDS: [(&str, i64); 8] = [
 ];
 
 /// Why a text is not a valid number or boolean. `Display` gives the error text of Go's `strconv`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("strconv.{function}: parsing {}: {}", quote(.text), .reason.number_text())]
 pub struct NumberError {
     function: &'static str,
     text: String,
@@ -48,15 +47,6 @@ impl NumberErrorReason {
         }
     }
 }
-
-impl fmt::Display for NumberError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = self.reason.number_text();
-        write!(formatter, "strconv.{}: parsing {}: {why}", self.function, quote(&self.text))
-    }
-}
-
-impl std::error::Error for NumberError {}
 
 impl From<NumberError> for String {
     fn from(error: NumberError) -> String {

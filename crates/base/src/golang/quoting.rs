@@ -59,29 +59,36 @@ fn is_printable(character: char) -> bool {
     pair.escape_debug().eq(pair.chars())
 }
 
+/// Why quoted text cannot be read, in Go's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnquoteError {
+    #[error("expected quoted string")]
+    NotQuoted,
+    #[error("unexpected EOF")]
+    Unterminated,
+    #[error("invalid syntax")]
+    Syntax,
+}
+
 /// Parses the quoted text at the start of `text`, as `%q` in Go's `Sscanf` does, and returns it with the remaining
 /// text. Accepts double quotes with escapes, and backquotes without.
-///
-/// # Errors
-/// Go's error text.
-pub fn unquote_first(text: &str) -> Result<(Vec<u8>, &str), String> {
-    const INVALID: &str = "invalid syntax";
+pub fn unquote_first(text: &str) -> Result<(Vec<u8>, &str), UnquoteError> {
     if let Some(rest) = text.strip_prefix('`') {
-        let (raw, after) = rest.split_once('`').ok_or("unexpected EOF")?;
+        let (raw, after) = rest.split_once('`').ok_or(UnquoteError::Unterminated)?;
         return Ok((raw.replace('\r', "").into_bytes(), after));
     }
-    let rest = text.strip_prefix('"').ok_or("expected quoted string")?;
+    let rest = text.strip_prefix('"').ok_or(UnquoteError::NotQuoted)?;
     let mut bytes = Vec::new();
     let mut characters = rest.char_indices();
     while let Some((position, character)) = characters.next() {
         match character {
             '"' => return Ok((bytes, &rest[position + 1..])),
-            '\n' => return Err(INVALID.to_owned()),
-            '\\' => unescape(&mut characters, &mut bytes).ok_or(INVALID)?,
+            '\n' => return Err(UnquoteError::Syntax),
+            '\\' => unescape(&mut characters, &mut bytes).ok_or(UnquoteError::Syntax)?,
             _ => bytes.extend(character.encode_utf8(&mut [0; 4]).bytes()),
         }
     }
-    Err("unexpected EOF".to_owned())
+    Err(UnquoteError::Unterminated)
 }
 
 fn unescape(characters: &mut std::str::CharIndices<'_>, bytes: &mut Vec<u8>) -> Option<()> {

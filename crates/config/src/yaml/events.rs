@@ -31,6 +31,14 @@ pub enum Event {
     End,
 }
 
+/// The parser has refused the text.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {problem}")]
+pub struct Malformed {
+    line: usize,
+    problem: String,
+}
+
 pub struct Events<'a> {
     /// Initialized. It points to itself, so it must not move.
     parser: *mut libyaml::yaml_parser_t,
@@ -49,8 +57,8 @@ impl<'a> Events<'a> {
         Self { parser, input, owned: PhantomData }
     }
 
-    /// The next event and its line. Errors mention the line.
-    pub fn next(&mut self) -> Result<(Event, usize), String> {
+    /// The next event and its line.
+    pub fn next(&mut self) -> Result<(Event, usize), Malformed> {
         let mut raw = MaybeUninit::<libyaml::yaml_event_t>::uninit();
         // SAFETY: the parser is initialized. If it succeeds it has written the event, which is copied before it is freed.
         unsafe {
@@ -63,7 +71,7 @@ impl<'a> Events<'a> {
         }
     }
 
-    fn error(&self) -> String {
+    fn error(&self) -> Malformed {
         // SAFETY: the parser is initialized, and its texts are null or constants.
         let (parser, problem, context) = unsafe {
             let parser = &*self.parser;
@@ -72,7 +80,7 @@ impl<'a> Events<'a> {
         if parser.error == libyaml::YAML_READER_ERROR {
             let before = self.input.iter().take(usize::try_from(parser.problem_offset).unwrap_or(usize::MAX));
             let line = before.filter(|byte| **byte == b'\n').count() + 1;
-            return format!("line {line}: {problem}; save the file as plain text in UTF-8");
+            return Malformed { line, problem: format!("{problem}; save the file as plain text in UTF-8") };
         }
         let (at, began) = (line(parser.problem_mark), line(parser.context_mark));
         let in_line = self.input.split(|byte| *byte == b'\n').nth(at - 1).unwrap_or_default();
@@ -84,11 +92,12 @@ impl<'a> Events<'a> {
         } else {
             ""
         };
-        match context {
-            Some(context) if began != at => format!("line {at}: {problem} {context} from line {began}{remedy}"),
-            Some(context) => format!("line {at}: {problem} {context}{remedy}"),
-            None => format!("line {at}: {problem}{remedy}"),
-        }
+        let problem = match context {
+            Some(context) if began != at => format!("{problem} {context} from line {began}{remedy}"),
+            Some(context) => format!("{problem} {context}{remedy}"),
+            None => format!("{problem}{remedy}"),
+        };
+        Malformed { line: at, problem }
     }
 }
 

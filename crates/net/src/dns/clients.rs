@@ -19,13 +19,20 @@ impl ClientService {
     }
 }
 
-/// Looks up `_etcd-client-ssl._tcp.DOMAIN` and `_etcd-client._tcp.DOMAIN`. Those with TLS come first. Fails only if both
-/// lookups do.
-pub async fn find(servers: &NameServers, domain: &str, suffix: &str) -> Result<Vec<ClientService>, String> {
+/// Both lookups failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("dns lookup errors: {secure} and {insecure}")]
+pub struct NoServices {
+    secure: LookupError,
+    insecure: LookupError,
+}
+
+/// Looks up `_etcd-client-ssl._tcp.DOMAIN` and `_etcd-client._tcp.DOMAIN`. Those with TLS come first.
+pub async fn find(servers: &NameServers, domain: &str, suffix: &str) -> Result<Vec<ClientService>, NoServices> {
     let secure = look_up(servers, true, domain, suffix).await;
     let insecure = look_up(servers, false, domain, suffix).await;
     match (secure, insecure) {
-        (Err(secure), Err(insecure)) => Err(format!("dns lookup errors: {secure} and {insecure}")),
+        (Err(secure), Err(insecure)) => Err(NoServices { secure, insecure }),
         (secure, insecure) => Ok([secure.unwrap_or_default(), insecure.unwrap_or_default()].concat()),
     }
 }

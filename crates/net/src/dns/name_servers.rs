@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout_at};
 
-use crate::dns::records::{LookupError, Service, pointer_name, pointers, services};
+use crate::dns::records::{LookupError, QueryError, Service, pointer_name, pointers, services};
 
 const CONFIGURATION: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
@@ -83,7 +83,7 @@ impl NameServers {
     /// in the search domains.
     pub async fn services(&self, name: &str) -> Result<Vec<Service>, LookupError> {
         let deadline = Instant::now() + LOOKUP_TIME_MAX;
-        let mut last = LookupError { name: String::new(), server: String::new(), reason: "no such host".to_owned() };
+        let mut last = LookupError { name: String::new(), server: String::new(), reason: QueryError::NoSuchHost };
         for candidate in self.candidates(name) {
             match self.query_all(&candidate, TYPE::SRV, services, deadline).await {
                 Ok(services) => return Ok(services),
@@ -117,17 +117,20 @@ impl NameServers {
         read: ReadRecords<R>,
         deadline: Instant,
     ) -> Result<Vec<R>, LookupError> {
-        let failed = |server: String, reason: String| LookupError { name: name.to_owned(), server, reason };
-        let mut last = failed(String::new(), "no name servers".to_owned());
+        let failed = |server: String, reason| LookupError { name: name.to_owned(), server, reason };
+        let mut last = failed(String::new(), QueryError::NoServers);
         let query = Query::new(name, kind).map_err(|reason| failed(String::new(), reason))?;
         for _ in 0..self.attempts {
             for server in &self.servers {
                 let until = deadline.min(Instant::now() + self.timeout);
                 let answered = timeout_at(until, query.ask(*server)).await;
                 let answered = answered.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")));
-                match answered.map_err(|error| system_text(&error)).and_then(|bytes| query.read(&bytes, read)) {
+                match answered
+                    .map_err(|error| QueryError::Unanswered(system_text(&error)))
+                    .and_then(|bytes| query.read(&bytes, read))
+                {
                     Ok(Some(records)) => return Ok(records),
-                    Ok(None) => return Err(failed(server.to_string(), "no such host".to_owned())),
+                    Ok(None) => return Err(failed(server.to_string(), QueryError::NoSuchHost)),
                     Err(reason) => last = failed(server.to_string(), reason),
                 }
             }
@@ -137,7 +140,7 @@ impl NameServers {
 }
 
 /// Takes the records of one type from an answer.
-type ReadRecords<R> = fn(&Packet<'_>) -> Result<Vec<R>, String>;
+type ReadRecords<R> = fn(&Packet<'_>) -> Result<Vec<R>, QueryError>;
 
 /// A query for one type of records of one name.
 struct Query {
@@ -147,8 +150,8 @@ struct Query {
 }
 
 impl Query {
-    fn new(name: &str, kind: TYPE) -> Result<Self, String> {
-        let name = Name::new(name).map_err(|_| "no such host".to_owned())?.into_owned();
+    fn new(name: &str, kind: TYPE) -> Result<Self, QueryError> {
+        let name = Name::new(name).map_err(|_| QueryError::NoSuchHost)?.into_owned();
         // Together with the system's random port, this keeps others from answering in place of the name server. The
         // standard library seeds this hash from the system's random numbers.
         let id = (RandomState::new().build_hasher().finish() & u64::from(u16::MAX)) as u16;
@@ -156,7 +159,7 @@ impl Query {
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
         packet.questions.push(Question::new(name.clone(), QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
         *packet.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0 });
-        let bytes = packet.build_bytes_vec().map_err(|error| error.to_string())?;
+        let bytes = packet.build_bytes_vec().map_err(|error| QueryError::Unanswered(error.to_string()))?;
         Ok(Self { id, name, bytes })
     }
 
@@ -211,12 +214,12 @@ impl Query {
     }
 
     /// The records of an answer; `None` if there are none.
-    fn read<R>(&self, bytes: &[u8], read: ReadRecords<R>) -> Result<Option<Vec<R>>, String> {
-        let answer = Packet::parse(bytes).map_err(|_| "cannot unmarshal DNS message".to_owned())?;
+    fn read<R>(&self, bytes: &[u8], read: ReadRecords<R>) -> Result<Option<Vec<R>>, QueryError> {
+        let answer = Packet::parse(bytes).map_err(|_| QueryError::Malformed)?;
         match answer.rcode() {
             RCODE::NoError => read(&answer).map(|records| (!records.is_empty()).then_some(records)),
             RCODE::NameError => Ok(None),
-            _ => Err("server misbehaving".to_owned()),
+            _ => Err(QueryError::ServerFailed),
         }
     }
 }

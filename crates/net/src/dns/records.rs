@@ -1,6 +1,5 @@
 //! The names of etcd's SRV records and of PTR records, and what an answer contains. Opens no socket.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use simple_dns::Packet;
@@ -22,22 +21,34 @@ pub struct Service {
 }
 
 /// Why a lookup has no result. `Display` has the form of Go's resolver, which users of etcd know.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("lookup {name}{}{server}: {reason}", if .server.is_empty() { "" } else { " on " })]
 pub struct LookupError {
     pub(crate) name: String,
     /// The name server that answered last; empty if none was asked.
     pub(crate) server: String,
-    pub(crate) reason: String,
+    pub(crate) reason: QueryError,
 }
 
-impl fmt::Display for LookupError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let on = if self.server.is_empty() { "" } else { " on " };
-        write!(formatter, "lookup {}{on}{}: {}", self.name, self.server, self.reason)
-    }
+/// Why one name server gave no records, in Go's words where it has them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum QueryError {
+    #[error("no such host")]
+    NoSuchHost,
+    #[error("no name servers")]
+    NoServers,
+    /// The query could not be sent, or was not answered.
+    #[error("{0}")]
+    Unanswered(String),
+    #[error("cannot unmarshal DNS message")]
+    Malformed,
+    #[error("server misbehaving")]
+    ServerFailed,
+    #[error("the answer has more than {RECORDS_MAX} SRV records")]
+    TooManyRecords,
+    #[error("DNS response contained records which contain invalid names")]
+    InvalidName,
 }
-
-impl std::error::Error for LookupError {}
 
 /// The name of a service in its records, such as `etcd-server-ssl-blue`. `suffix` is `--discovery-srv-name`; it may be
 /// empty.
@@ -56,16 +67,16 @@ pub fn record_name(service: &str, domain: &str) -> String {
 
 /// Reads the SRV records of an answer, by priority, and within it by weight, the largest first. A target that is no host
 /// name is an error: it could otherwise bring separators into a list of members.
-pub(crate) fn services(answer: &Packet<'_>) -> Result<Vec<Service>, String> {
+pub(crate) fn services(answer: &Packet<'_>) -> Result<Vec<Service>, QueryError> {
     let mut services = Vec::new();
     for record in &answer.answers {
         let RData::SRV(service) = &record.rdata else { continue };
         if services.len() == RECORDS_MAX {
-            return Err(format!("the answer has more than {RECORDS_MAX} SRV records"));
+            return Err(QueryError::TooManyRecords);
         }
         let target = service.target.to_string();
         if !is_host_name(&target) {
-            return Err("DNS response contained records which contain invalid names".to_owned());
+            return Err(QueryError::InvalidName);
         }
         services.push(Service { priority: service.priority, weight: service.weight, port: service.port, target });
     }
@@ -87,7 +98,7 @@ pub(crate) fn pointer_name(address: IpAddr) -> String {
 }
 
 /// Reads the PTR records of an answer. As in Go, those that are no host name are skipped.
-pub(crate) fn pointers(answer: &Packet<'_>) -> Result<Vec<String>, String> {
+pub(crate) fn pointers(answer: &Packet<'_>) -> Result<Vec<String>, QueryError> {
     let names = answer.answers.iter().filter_map(|record| match &record.rdata {
         RData::PTR(pointer) => Some(pointer.0.to_string()),
         _ => None,

@@ -91,6 +91,8 @@ fn list(mut names: impl Iterator<Item = String>) -> String {
 }
 
 /// rustls shows it with `Debug`.
+#[derive(thiserror::Error)]
+#[error("{0}")]
 struct Refusal(String);
 
 impl fmt::Debug for Refusal {
@@ -98,11 +100,3 @@ impl fmt::Debug for Refusal {
         formatter.write_str(&self.0)
     }
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Refusal {}

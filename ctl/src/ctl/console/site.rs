@@ -16,6 +16,7 @@ use kvorum_api::framing::{self, parse_timeout};
 use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_client::{Error, ErrorKind};
+use kvorum_gateway::JsonError;
 use kvorum_gateway::body::BodyReader;
 use kvorum_gateway::reply::{Json, LatestConversions, ReplyWriter};
 use kvorum_gateway::{routes, status};
@@ -85,7 +86,8 @@ impl Site {
         let path = routes::find(head.uri.path()).ok_or_else(|| Status::new(Code::NotFound, "Not Found"))?;
         let descriptor = descriptors::method(path).expect("every route has a method");
         let method = GrpcMethod::from_path(path).expect("every route has a method");
-        let message = encode(body, descriptor.request).map_err(|text| Status::new(Code::InvalidArgument, text))?;
+        let message =
+            encode(body, descriptor.request).map_err(|error| Status::new(Code::InvalidArgument, error.to_string()))?;
         let timeout = head.headers.get("grpc-timeout").and_then(|timeout| parse_timeout(timeout.as_bytes()));
         let cluster = self.cluster.with_timeout(timeout.unwrap_or(self.cluster.timeout()).min(CALL_TIME_MAX));
         let member = head.headers.get(MEMBER).and_then(|id| id.to_str().ok()?.parse().ok());
@@ -120,7 +122,7 @@ async fn read(body: Incoming) -> Result<Bytes, Status> {
 }
 
 /// The first value of a body as a message. An empty body is an empty message.
-fn encode(mut body: Bytes, fields: Fields) -> Result<Bytes, String> {
+fn encode(mut body: Bytes, fields: Fields) -> Result<Bytes, JsonError> {
     let mut reader = BodyReader::new(fields);
     let Some(value) = reader.read(&mut body).or_else(|| reader.finish()) else { return Ok(Bytes::new()) };
     value?.advance(usize::MAX).expect("all is read at once").map(Bytes::from)

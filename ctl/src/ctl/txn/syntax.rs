@@ -26,7 +26,8 @@ pub fn split(line: &str) -> Result<Vec<Word>, Failure> {
         match first {
             '"' => match double_quoted_length(rest) {
                 Some(length) => {
-                    let (bytes, _) = golang::unquote_first(&rest[..length]).map_err(invalid)?;
+                    let (bytes, _) =
+                        golang::unquote_first(&rest[..length]).map_err(|error| invalid(error.to_string()))?;
                     words.push(Word::from(bytes));
                     rest = &rest[length..];
                 }

@@ -18,6 +18,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use kvorum_api::descriptors::{self, Fields};
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::Credentials;
+use kvorum_gateway::JsonError;
 use kvorum_gateway::body::{BodyReader, Encoder};
 use kvorum_gateway::reply::{Json, LatestConversions, ReplyWriter};
 use kvorum_gateway::{routes, status};
@@ -297,8 +298,8 @@ fn unexpected_end() -> Status {
     Status::new(Code::InvalidArgument, "unexpected EOF")
 }
 
-fn invalid(error: String) -> Status {
-    Status::new(Code::InvalidArgument, error)
+fn invalid(error: JsonError) -> Status {
+    Status::new(Code::InvalidArgument, error.to_string())
 }
 
 /// The messages of a request body.

@@ -60,7 +60,7 @@ async fn errors_name_the_query_and_the_name_server() {
         let error = servers.services(name).await.expect_err(name);
         assert_eq!(error.to_string(), format!("lookup {name} on {address}: no such host"));
     }
-    let error = clients::find(&servers, "a.org", "").await.expect_err("no record exists");
+    let error = clients::find(&servers, "a.org", "").await.expect_err("no record exists").to_string();
     let [secure, plain] = ["_etcd-client-ssl._tcp.a.org", "_etcd-client._tcp.a.org"]
         .map(|name| format!("lookup {name} on {address}: no such host"));
     assert_eq!(error, format!("dns lookup errors: {secure} and {plain}"));
