@@ -56,13 +56,13 @@ impl Keys {
 
 /// What a reply is found by.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Question {
+pub struct CacheKey {
     token: Option<Arc<str>>,
     /// The request, encoded as a serializable one.
     request: Bytes,
 }
 
-impl Question {
+impl CacheKey {
     pub fn new(token: Option<&Arc<str>>, request: &RangeRequest) -> Self {
         let request = RangeRequest { serializable: true, ..request.clone() };
         Self { token: token.cloned(), request: request.encode_to_vec().into() }
@@ -100,11 +100,11 @@ struct Entry {
 /// The cache.
 #[derive(Default)]
 pub struct Cache {
-    entries: HashMap<Arc<Question>, Entry>,
-    by_use: BTreeMap<u64, Arc<Question>>,
+    entries: HashMap<Arc<CacheKey>, Entry>,
+    by_use: BTreeMap<u64, Arc<CacheKey>>,
     /// Replies about current values, by their key: those of single keys, and those of ranges.
-    singles: BTreeMap<Bytes, Vec<Arc<Question>>>,
-    ranges: HashMap<Arc<Question>, Keys>,
+    singles: BTreeMap<Bytes, Vec<Arc<CacheKey>>>,
+    ranges: HashMap<Arc<CacheKey>, Keys>,
     bytes: usize,
     /// Counts uses and writes.
     now: u64,
@@ -128,23 +128,23 @@ impl Cache {
     }
 
     /// The cached reply, unless it is too old at this time or the requested revision is known to be compacted.
-    pub fn find(&mut self, question: &Question, revision: i64, time: Instant) -> Option<Arc<Cached>> {
-        let (question, entry) = self.entries.get_key_value(question)?;
-        let question = Arc::clone(question);
+    pub fn find(&mut self, cache_key: &CacheKey, revision: i64, time: Instant) -> Option<Arc<Cached>> {
+        let (cache_key, entry) = self.entries.get_key_value(cache_key)?;
+        let cache_key = Arc::clone(cache_key);
         if (revision > 0 && revision < self.compacted_revision) || time > entry.cached.expires {
-            self.remove(&question);
+            self.remove(&cache_key);
             return None;
         }
         self.now += 1;
-        let entry = self.entries.get_mut(&question)?;
+        let entry = self.entries.get_mut(&cache_key)?;
         self.by_use.remove(&entry.used);
         entry.used = self.now;
-        self.by_use.insert(self.now, question);
+        self.by_use.insert(self.now, cache_key);
         Some(Arc::clone(&entry.cached))
     }
 
     /// Stores the reply to a request that was sent at the time `asked`, unless one of its keys was written since.
-    pub fn add(&mut self, question: Question, request: &RangeRequest, reply: &[u8], asked: Asked) {
+    pub fn add(&mut self, cache_key: CacheKey, request: &RangeRequest, reply: &[u8], asked: Asked) {
         let Asked { time, order: asked } = asked;
         let keys = Keys::new(&request.key, &request.range_end);
         let is_current = request.revision <= 0;
@@ -152,26 +152,26 @@ impl Cache {
             && (asked < self.forgotten
                 || self.writes.iter().rev().take_while(|(at, _)| *at > asked).any(|(_, write)| write.overlaps(&keys)));
         let is_compacted = request.revision > 0 && request.revision <= self.compacted_revision;
-        let size = question.size() + reply.len();
+        let size = cache_key.size() + reply.len();
         if is_outdated || is_compacted || size > CACHE_BYTES_MAX / LARGEST_PART {
             return;
         }
-        self.remove(&question);
+        self.remove(&cache_key);
         // A piece of a larger buffer would keep all of it in memory.
         let cached = Arc::new(Cached {
             reply: Bytes::copy_from_slice(reply),
             expires: time + CACHE_AGE_MAX,
             admitted: [time.into(), time.into()],
         });
-        let question = Arc::new(question);
+        let cache_key = Arc::new(cache_key);
         if is_current && keys.is_single() {
-            self.singles.entry(keys.key.clone()).or_default().push(Arc::clone(&question));
+            self.singles.entry(keys.key.clone()).or_default().push(Arc::clone(&cache_key));
         } else if is_current {
-            self.ranges.insert(Arc::clone(&question), keys.clone());
+            self.ranges.insert(Arc::clone(&cache_key), keys.clone());
         }
         self.now += 1;
-        self.by_use.insert(self.now, Arc::clone(&question));
-        self.entries.insert(question, Entry { cached, keys, used: self.now });
+        self.by_use.insert(self.now, Arc::clone(&cache_key));
+        self.entries.insert(cache_key, Entry { cached, keys, used: self.now });
         self.bytes += size;
         while self.entries.len() > CACHE_ENTRIES_MAX || self.bytes > CACHE_BYTES_MAX {
             let Some((_, oldest)) = self.by_use.first_key_value() else { return };
@@ -191,16 +191,17 @@ impl Cache {
         }
         let is_long = keys.key.len() + keys.end.len() > CACHE_WRITE_KEY_BYTES_MAX;
         self.writes.push_back((self.now, if is_long { Keys::ALL } else { keys.clone() }));
-        let mut found: Vec<Arc<Question>> = if keys.is_single() {
+        let mut found: Vec<Arc<CacheKey>> = if keys.is_single() {
             self.singles.get(&keys.key).cloned().unwrap_or_default()
         } else {
             let after = self.singles.range(keys.key.clone()..);
             let inside = after.take_while(|(key, _)| keys.end[..] == [0] || **key < keys.end);
-            inside.flat_map(|(_, questions)| questions).cloned().collect()
+            inside.flat_map(|(_, cache_keys)| cache_keys).cloned().collect()
         };
-        found
-            .extend(self.ranges.iter().filter(|(_, range)| range.overlaps(keys)).map(|(question, _)| question.clone()));
-        found.iter().for_each(|question| self.remove(question));
+        found.extend(
+            self.ranges.iter().filter(|(_, range)| range.overlaps(keys)).map(|(cache_key, _)| cache_key.clone()),
+        );
+        found.iter().for_each(|cache_key| self.remove(cache_key));
     }
 
     /// Revisions before this one are compacted.
@@ -210,18 +211,19 @@ impl Cache {
 
     /// Forgets what the callers with this token have read: they are no longer allowed to.
     pub fn forget_token(&mut self, token: Option<&Arc<str>>) {
-        let theirs: Vec<_> = self.entries.keys().filter(|question| question.token.as_ref() == token).cloned().collect();
-        theirs.iter().for_each(|question| self.remove(question));
+        let theirs: Vec<_> =
+            self.entries.keys().filter(|cache_key| cache_key.token.as_ref() == token).cloned().collect();
+        theirs.iter().for_each(|cache_key| self.remove(cache_key));
     }
 
-    fn remove(&mut self, question: &Question) {
-        let Some((question, entry)) = self.entries.remove_entry(question) else { return };
-        self.bytes -= question.size() + entry.cached.reply.len();
+    fn remove(&mut self, cache_key: &CacheKey) {
+        let Some((cache_key, entry)) = self.entries.remove_entry(cache_key) else { return };
+        self.bytes -= cache_key.size() + entry.cached.reply.len();
         self.by_use.remove(&entry.used);
-        self.ranges.remove(&question);
-        if let Some(questions) = self.singles.get_mut(&entry.keys.key) {
-            questions.retain(|other| *other != question);
-            if questions.is_empty() {
+        self.ranges.remove(&cache_key);
+        if let Some(cache_keys) = self.singles.get_mut(&entry.keys.key) {
+            cache_keys.retain(|other| *other != cache_key);
+            if cache_keys.is_empty() {
                 self.singles.remove(&entry.keys.key);
             }
         }
@@ -242,11 +244,11 @@ mod tests {
 
     fn add(cache: &mut Cache, request: &RangeRequest) {
         let now = cache.asked(Instant::now());
-        cache.add(Question::new(None, request), request, b"reply", now);
+        cache.add(CacheKey::new(None, request), request, b"reply", now);
     }
 
     fn is_cached(cache: &mut Cache, request: &RangeRequest) -> bool {
-        cache.find(&Question::new(None, request), request.revision, Instant::now()).is_some()
+        cache.find(&CacheKey::new(None, request), request.revision, Instant::now()).is_some()
     }
 
     #[test]
@@ -274,16 +276,16 @@ mod tests {
         let read = request("a", "");
         let asked = cache.asked(Instant::now());
         cache.invalidate(&keys("b", ""));
-        cache.add(Question::new(None, &read), &read, b"old", asked);
+        cache.add(CacheKey::new(None, &read), &read, b"old", asked);
         assert!(is_cached(&mut cache, &read));
         let asked = cache.asked(Instant::now());
         cache.invalidate(&keys("a", ""));
-        cache.add(Question::new(None, &read), &read, b"old", asked);
+        cache.add(CacheKey::new(None, &read), &read, b"old", asked);
         assert!(!is_cached(&mut cache, &read));
         // Too many writes to remember them all.
         let asked = cache.asked(Instant::now());
         (0..=CACHE_WRITES_REMEMBERED).for_each(|_| cache.invalidate(&keys("b", "")));
-        cache.add(Question::new(None, &read), &read, b"old", asked);
+        cache.add(CacheKey::new(None, &read), &read, b"old", asked);
         assert!(!is_cached(&mut cache, &read));
     }
 
@@ -309,9 +311,9 @@ mod tests {
     fn callers_see_only_what_was_read_with_their_token() {
         let mut cache = Cache::default();
         let (read, root): (_, Arc<str>) = (request("secret", ""), "root".into());
-        cache.add(Question::new(Some(&root), &read), &read, b"reply", cache.asked(Instant::now()));
+        cache.add(CacheKey::new(Some(&root), &read), &read, b"reply", cache.asked(Instant::now()));
         assert!(!is_cached(&mut cache, &read));
-        let found = cache.find(&Question::new(Some(&root), &read), 0, Instant::now());
+        let found = cache.find(&CacheKey::new(Some(&root), &read), 0, Instant::now());
         assert_eq!(found.expect("cached").reply, "reply");
         cache.forget_token(Some(&root));
         assert_eq!(cache.count(), 0);
@@ -321,10 +323,10 @@ mod tests {
     fn the_age_of_a_reply_is_limited_however_often_it_is_used() {
         for revision in [0, 5] {
             let (mut cache, read) = (Cache::default(), RangeRequest { revision, ..request("a", "") });
-            let (question, sent) = (Question::new(None, &read), Instant::now());
-            cache.add(question.clone(), &read, b"reply", cache.asked(sent));
+            let (cache_key, sent) = (CacheKey::new(None, &read), Instant::now());
+            cache.add(cache_key.clone(), &read, b"reply", cache.asked(sent));
             let ages = [CACHE_AGE_MAX / 2, CACHE_AGE_MAX, CACHE_AGE_MAX + std::time::Duration::from_nanos(1)];
-            assert_eq!(ages.map(|age| cache.find(&question, revision, sent + age).is_some()), [true, true, false]);
+            assert_eq!(ages.map(|age| cache.find(&cache_key, revision, sent + age).is_some()), [true, true, false]);
             assert_eq!((cache.count(), cache.bytes), (0, 0));
         }
     }
@@ -351,10 +353,10 @@ mod tests {
         let mut cache = Cache::default();
         for (number, bytes) in (1..=17).map(|number| (number, 4 << 20)).chain([(18, (4 << 20) + 1)]) {
             let read = RangeRequest { key: vec![number].into(), ..RangeRequest::default() };
-            let question = Question::new(None, &read);
-            cache.add(question.clone(), &read, &vec![0; bytes - question.size()], cache.asked(Instant::now()));
+            let cache_key = CacheKey::new(None, &read);
+            cache.add(cache_key.clone(), &read, &vec![0; bytes - cache_key.size()], cache.asked(Instant::now()));
             assert_eq!(
-                (cache.count(), cache.entries.contains_key(&question)),
+                (cache.count(), cache.entries.contains_key(&cache_key)),
                 (usize::from(number.min(16)), number < 18)
             );
         }

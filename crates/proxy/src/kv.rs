@@ -16,7 +16,7 @@ use kvorum_client::{Connection, namespace};
 use parking_lot::Mutex;
 use prost::Message;
 
-use crate::cache::{Cache, Cached, Keys, Question};
+use crate::cache::{Cache, CacheKey, Cached, Keys};
 use crate::grpc::Status;
 use crate::limits::{
     CACHE_CHECK_WAIT_MAX, CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, REWRITTEN_TXN_LEVELS_MAX,
@@ -88,11 +88,11 @@ impl Kv {
         message: Bytes,
     ) -> Result<Bytes, Status> {
         let mut request: RangeRequest = decode(message.clone())?;
-        let question = Question::new(caller.token.as_ref(), &request);
+        let cache_key = CacheKey::new(caller.token.as_ref(), &request);
         // With ordering, a cached reply would be older than others.
         if request.serializable && self.highest_revision.is_none() {
             let arrived = Instant::now();
-            let cached = self.cache.lock().find(&question, request.revision, arrived);
+            let cached = self.cache.lock().find(&cache_key, request.revision, arrived);
             if let Some(cached) = cached {
                 let check = self.may_read(&cached, &request, connection, caller.require_leader, arrived);
                 // The reply ages while a stalled member does not answer.
@@ -108,7 +108,7 @@ impl Kv {
         let asked = self.cache.lock().asked(Instant::now());
         if self.namespace.is_empty() {
             let reply = self.read(path, connection, message).await?;
-            self.cache.lock().add(question, &request, &reply, asked);
+            self.cache.lock().add(cache_key, &request, &reply, asked);
             return Ok(reply);
         }
         let unchanged = request.clone();
@@ -116,7 +116,7 @@ impl Kv {
         let mut reply: RangeResponse = decode(self.read(path, connection, encode(&request)).await?)?;
         reply.kvs.iter_mut().for_each(|kv| namespace::leave(&self.namespace, kv));
         let reply = encode(&reply);
-        self.cache.lock().add(question, &unchanged, &reply, asked);
+        self.cache.lock().add(cache_key, &unchanged, &reply, asked);
         Ok(reply)
     }
 
@@ -421,7 +421,7 @@ mod tests {
     fn a_write_of_many_keys_empties_the_cache() {
         for (keys, left) in [(128, 1), (129, 0)] {
             let (mut cache, read) = (Cache::default(), RangeRequest { key: "a".into(), ..RangeRequest::default() });
-            cache.add(Question::new(None, &read), &read, b"reply", cache.asked(Instant::now()));
+            cache.add(CacheKey::new(None, &read), &read, b"reply", cache.asked(Instant::now()));
             let cache = Mutex::new(cache);
             drop(Invalidation { cache: &cache, written: &vec![Keys::new(b"b", b""); keys] });
             assert_eq!(cache.lock().count(), left);
