@@ -393,17 +393,17 @@ fn merge(feeds: &mut BTreeMap<u64, Feed>, id: u64) -> bool {
     true
 }
 
-/// The encoded forms of one response: receivers with the same wishes share one.
+/// The encoded forms of one response: receivers with the same filter share one.
 struct Encodings<'a> {
     response: &'a WatchResponse,
     /// The first revision after this response.
     next_revision: i64,
     first_revision: i64,
-    known: Vec<(Wishes, Option<Bytes>)>,
+    known: Vec<(EventFilter, Option<Bytes>)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Wishes {
+struct EventFilter {
     without_puts: bool,
     without_deletes: bool,
     /// Leave out events before this revision; 0 if there are none.
@@ -423,31 +423,31 @@ impl<'a> Encodings<'a> {
             return None;
         }
         let is_behind = receiver.next_revision <= self.first_revision || self.response.is_progress();
-        let wishes = Wishes {
+        let filter = EventFilter {
             without_puts: receiver.without_puts,
             without_deletes: receiver.without_deletes,
             from_revision: if is_behind { 0 } else { receiver.next_revision.min(self.next_revision) },
         };
-        if let Some((_, encoded)) = self.known.iter().find(|(known, _)| *known == wishes) {
+        if let Some((_, encoded)) = self.known.iter().find(|(known, _)| *known == filter) {
             return encoded.clone();
         }
-        let encoded = encode(self.response, wishes);
-        self.known.push((wishes, encoded.clone()));
+        let encoded = encode(self.response, filter);
+        self.known.push((filter, encoded.clone()));
         encoded
     }
 }
 
-fn select(events: &[Event], wishes: Wishes) -> Vec<Event> {
+fn select(events: &[Event], filter: EventFilter) -> Vec<Event> {
     let is_wanted = |event: &&Event| {
         let is_delete = event.r#type == i32::from(EventType::Delete);
-        let is_filtered = if is_delete { wishes.without_deletes } else { wishes.without_puts };
-        !is_filtered && revision_of(event) >= wishes.from_revision
+        let is_filtered = if is_delete { filter.without_deletes } else { filter.without_puts };
+        !is_filtered && revision_of(event) >= filter.from_revision
     };
     events.iter().filter(is_wanted).cloned().collect()
 }
 
-fn encode(response: &WatchResponse, wishes: Wishes) -> Option<Bytes> {
-    let events = select(&response.events, wishes);
+fn encode(response: &WatchResponse, filter: EventFilter) -> Option<Bytes> {
+    let events = select(&response.events, filter);
     if events.is_empty() && !response.is_progress() {
         return None;
     }
@@ -516,12 +516,12 @@ mod tests {
         };
         let events = [event(5, EventType::Put), event(6, EventType::Delete), event(7, EventType::Put)];
         let revisions = |receiver: &Receiver| {
-            let wishes = Wishes {
+            let filter = EventFilter {
                 without_puts: receiver.without_puts,
                 without_deletes: receiver.without_deletes,
                 from_revision: receiver.next_revision,
             };
-            select(&events, wishes).iter().map(revision_of).collect::<Vec<_>>()
+            select(&events, filter).iter().map(revision_of).collect::<Vec<_>>()
         };
         assert_eq!(revisions(&receiver(1)), [5, 6, 7]);
         assert_eq!(revisions(&receiver(7)), [7]);
