@@ -8,9 +8,9 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 /// A queue with one task that fills it and one consumer.
-pub struct Buffer<T>(Arc<Mutex<State<T>>>);
+pub struct Buffer<T>(Arc<Mutex<BufferState<T>>>);
 
-struct State<T> {
+struct BufferState<T> {
     items: VecDeque<(T, usize)>,
     weight: usize,
     waker: Option<Waker>,
@@ -29,8 +29,14 @@ impl<T> Clone for Buffer<T> {
 
 impl<T> Buffer<T> {
     pub fn new() -> Self {
-        let state =
-            State { items: VecDeque::new(), weight: 0, waker: None, is_closed: false, is_parked: false, holds: 0 };
+        let state = BufferState {
+            items: VecDeque::new(),
+            weight: 0,
+            waker: None,
+            is_closed: false,
+            is_parked: false,
+            holds: 0,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 

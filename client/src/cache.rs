@@ -67,7 +67,7 @@ use crate::transport::BoxFuture;
 pub use json::{DecodeError, JsonExt};
 use source::Source;
 pub use state::{BACKLOG_BYTES_MAX, ResetReason, Update};
-use state::{Cursor, Shared};
+use state::{CacheChannel, Cursor};
 use task::Task;
 pub use view::View;
 
@@ -82,7 +82,7 @@ pub const CHECK_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 pub struct Cache(Arc<Handle>);
 
 struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<CacheChannel>,
     timeout: Duration,
     task: AbortHandle,
 }

@@ -49,19 +49,19 @@ pub enum ResetReason {
     Subscribed,
 }
 
-pub struct Shared {
-    pub state: watch::Sender<State>,
+pub struct CacheChannel {
+    pub state: watch::Sender<CacheState>,
     /// How often a consistent view was requested.
     pub requests: AtomicU64,
     pub requested: Notify,
 }
 
-pub struct State {
+pub struct CacheState {
     /// The keys, or why the cache has ended.
     pub view: Result<View>,
     /// The view has all writes that were acknowledged before this time.
     pub confirmed_at: Instant,
-    /// The same holds for the time of this many of [`Shared::requests`].
+    /// The same holds for the time of this many of [`CacheChannel::requests`].
     pub confirmed_requests: u64,
     /// The latest failure since `confirmed_at`.
     pub error: Option<Error>,

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::source::Source;
-use super::state::{Backlog, ResetReason, Shared, State};
+use super::state::{Backlog, CacheChannel, CacheState, ResetReason};
 use super::view::View;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, EtcdError, Result, Sent};
@@ -40,7 +40,7 @@ const FIRST_LOADS_MAX: usize = 5;
 pub struct Task {
     source: Source,
     check_interval: Duration,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<CacheChannel>,
     /// The cluster that the keys come from.
     cluster_id: u64,
     /// All events up to this revision have arrived. After a comparison, the view's revision may be higher.
@@ -84,9 +84,15 @@ impl Task {
                 loaded => break loaded?,
             }
         };
-        let state =
-            State { view: Ok(view), confirmed_at, confirmed_requests: 0, error: None, backlog: Backlog::default() };
-        let shared = Shared { state: watch::Sender::new(state), requests: AtomicU64::new(0), requested: Notify::new() };
+        let state = CacheState {
+            view: Ok(view),
+            confirmed_at,
+            confirmed_requests: 0,
+            error: None,
+            backlog: Backlog::default(),
+        };
+        let shared =
+            CacheChannel { state: watch::Sender::new(state), requests: AtomicU64::new(0), requested: Notify::new() };
         let (shared, watched_revision) = (Arc::new(shared), AtomicI64::new(header.revision));
         Ok((Self { source, check_interval, shared, cluster_id: header.cluster_id, watched_revision }, stream))
     }

@@ -49,8 +49,8 @@ const PAGE_KEYS: i64 = 1_000;
 /// # Errors
 /// The errors of reads and watches, except for compactions and restores. The stream ends after an error.
 pub fn list_then_watch(client: &Client, prefix: impl IntoBytes) -> Updates {
-    let state = State { client: client.clone(), prefix: prefix.into_bytes(), watch: None, has_failed: false };
-    Updates(stream::unfold(state, State::next).boxed())
+    let state = ListingState { client: client.clone(), prefix: prefix.into_bytes(), watch: None, has_failed: false };
+    Updates(stream::unfold(state, ListingState::next).boxed())
 }
 
 /// An update of the local copy.
@@ -93,7 +93,7 @@ impl Stream for Updates {
     }
 }
 
-struct State {
+struct ListingState {
     client: Client,
     prefix: Bytes,
     /// None if all keys must be listed, at first and after a compaction or a restore.
@@ -101,8 +101,8 @@ struct State {
     has_failed: bool,
 }
 
-impl State {
-    async fn next(mut self) -> Option<(Result<Update>, State)> {
+impl ListingState {
+    async fn next(mut self) -> Option<(Result<Update>, ListingState)> {
         if self.has_failed {
             return None;
         }

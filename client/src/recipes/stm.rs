@@ -85,11 +85,11 @@ where
 pub struct Stm {
     client: Client,
     isolation: Isolation,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<AttemptState>>,
 }
 
 #[derive(Default)]
-struct State {
+struct AttemptState {
     read: BTreeMap<Bytes, GetResponse>,
     written: BTreeMap<Bytes, Written>,
     /// Answers that came with a failed commit, to save reading the keys again.
@@ -105,7 +105,7 @@ struct Written {
     lease: LeaseId,
 }
 
-impl State {
+impl AttemptState {
     /// The answer for a key that needs no request. The key counts as read.
     fn cached(&mut self, key: &Bytes) -> Option<GetResponse> {
         let prefetched = self.prefetched.remove(key).map(|response| self.record_read(key.clone(), response));
@@ -201,7 +201,7 @@ impl Stm {
     /// Commits the writes. Returns None after a conflict: the state is then reset for the next run, except for
     /// prefetched keys.
     async fn commit(&self) -> Result<Option<TxnResponse>> {
-        let State { read, written, first_revision, .. } = std::mem::take(&mut *self.state.lock());
+        let AttemptState { read, written, first_revision, .. } = std::mem::take(&mut *self.state.lock());
         let mut compares = Vec::new();
         if self.isolation != Isolation::ReadCommitted {
             compares.extend(read.iter().map(|(key, response)| {

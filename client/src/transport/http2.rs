@@ -38,12 +38,12 @@ const SEND_CAPACITY_BYTES: usize = 1024;
 pub struct HttpConnection {
     endpoint: Arc<Endpoint>,
     sender: SendRequest<Frame>,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionState>,
     message_bytes_max: usize,
 }
 
 /// The state shared by the connection's task, its calls and the pool.
-struct Shared {
+struct ConnectionState {
     activity: Arc<Activity>,
     calls: AtomicUsize,
     /// No new call may start: the connection is closed or about to close.
@@ -65,7 +65,7 @@ const ABANDON: u8 = 1;
 /// Ping the server.
 const PROBE: u8 = 2;
 
-impl Shared {
+impl ConnectionState {
     fn retire(&self) {
         self.retired.store(true, Ordering::Release);
         self.retirement.notify_waiters();
@@ -100,7 +100,7 @@ impl HttpConnection {
             .handshake::<_, Frame>(socket)
             .await
             .map_err(|error| error.to_string())?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConnectionState {
             activity,
             calls: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
@@ -238,7 +238,7 @@ impl HttpConnection {
     }
 }
 
-struct AbandonOnDrop(Option<Arc<Shared>>);
+struct AbandonOnDrop(Option<Arc<ConnectionState>>);
 
 impl Drop for AbandonOnDrop {
     fn drop(&mut self) {
@@ -249,10 +249,10 @@ impl Drop for AbandonOnDrop {
 }
 
 /// Counts an open call while it lives.
-struct CallCount(Arc<Shared>);
+struct CallCount(Arc<ConnectionState>);
 
 impl CallCount {
-    fn new(shared: &Arc<Shared>) -> Self {
+    fn new(shared: &Arc<ConnectionState>) -> Self {
         shared.calls.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(shared))
     }
@@ -406,7 +406,7 @@ fn stream_failure(error: &h2::Error, endpoint: &Arc<str>) -> Failure {
 async fn drive(
     mut connection: Connection<GatheringSocket, Frame>,
     flusher: Flusher,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionState>,
     config: Config,
 ) {
     // Retires the connection even if the runtime is dropped: otherwise calls would wait for answers that nobody reads.
@@ -446,7 +446,7 @@ async fn drive(
     .await;
 }
 
-struct RetireOnDrop(Arc<Shared>);
+struct RetireOnDrop(Arc<ConnectionState>);
 
 impl Drop for RetireOnDrop {
     fn drop(&mut self) {
@@ -471,7 +471,7 @@ struct Keepalive {
 
 impl Keepalive {
     /// Pings now, unless servers would treat a ping this soon after the last one as abuse.
-    fn probe(&mut self, shared: &Shared) {
+    fn probe(&mut self, shared: &ConnectionState) {
         let now = Instant::now();
         let too_soon = self.last_pinged.is_some_and(|last| now < last + KEEPALIVE_TIME_MIN);
         if self.pinged.is_none() && !too_soon {
@@ -481,7 +481,7 @@ impl Keepalive {
     }
 
     /// Sends a ping. False if the connection is closed.
-    fn ping(&mut self, shared: &Shared, now: Instant) -> bool {
+    fn ping(&mut self, shared: &ConnectionState, now: Instant) -> bool {
         let is_sent = self.ping_pong.as_mut().is_some_and(|ping_pong| ping_pong.send_ping(Ping::opaque()).is_ok());
         if is_sent {
             (self.pinged, self.last_pinged) = (Some(now), Some(now));
@@ -490,7 +490,7 @@ impl Keepalive {
         is_sent
     }
 
-    fn poll_dead(&mut self, shared: &Shared, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_dead(&mut self, shared: &ConnectionState, context: &mut Context<'_>) -> Poll<()> {
         // A pong counts like any other received byte.
         if self.pinged.is_some() && self.poll_pong(shared, context) {
             self.timer.as_mut().reset(Instant::now() + self.time);
@@ -523,7 +523,7 @@ impl Keepalive {
     }
 
     /// Whether the ping in flight was answered.
-    fn poll_pong(&mut self, shared: &Shared, context: &mut Context<'_>) -> bool {
+    fn poll_pong(&mut self, shared: &ConnectionState, context: &mut Context<'_>) -> bool {
         let is_answered = self.ping_pong.as_mut().is_some_and(|ping_pong| ping_pong.poll_pong(context).is_ready());
         if is_answered {
             self.pinged = None;

@@ -67,21 +67,21 @@ fn is_http2(first: &[u8]) -> bool {
 
 /// The half of the socket that h2 owns. Flushing it does nothing: [`Flusher::poll_flush`] sends the data.
 pub struct GatheringSocket {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SocketState>>,
     activity: Arc<Activity>,
 }
 
 /// The half that the connection's task owns, to send the batched writes.
-pub struct Flusher(Arc<Mutex<State>>);
+pub struct Flusher(Arc<Mutex<SocketState>>);
 
-struct State {
+struct SocketState {
     stream: Box<dyn Duplex>,
     writes: GatheredWrites,
 }
 
 /// Wraps a stream and returns its two halves.
 pub fn gather(stream: Box<dyn Duplex>, activity: Arc<Activity>) -> (GatheringSocket, Flusher) {
-    let state = Arc::new(Mutex::new(State { stream, writes: GatheredWrites::default() }));
+    let state = Arc::new(Mutex::new(SocketState { stream, writes: GatheredWrites::default() }));
     (GatheringSocket { state: Arc::clone(&state), activity }, Flusher(state))
 }
 
@@ -92,7 +92,7 @@ impl Flusher {
     }
 }
 
-impl State {
+impl SocketState {
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.writes.poll_send(&mut self.stream, context)
     }

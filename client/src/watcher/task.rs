@@ -54,7 +54,7 @@ struct Entry {
     next_revision: i64,
     /// The events of an answer that has not arrived completely.
     fragments: Vec<Event>,
-    state: State,
+    state: WatchState,
     history: History,
     /// Whether the watch continues after its stream was closed.
     resumes: bool,
@@ -63,7 +63,7 @@ struct Entry {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum WatchState {
     /// To be created on the next stream.
     Waiting,
     Creating,
@@ -92,7 +92,7 @@ impl Owner for Task {
     const METHOD: Method = method::WATCH;
 
     fn is_idle(&self) -> bool {
-        self.entries.values().all(|entry| entry.state == State::Parked && entry.resumes)
+        self.entries.values().all(|entry| entry.state == WatchState::Parked && entry.resumes)
     }
 
     fn handle_command(&mut self, command: Command) {
@@ -105,7 +105,7 @@ impl Owner for Task {
                     created: Some(created),
                     next_revision,
                     fragments: Vec::new(),
-                    state: State::Waiting,
+                    state: WatchState::Waiting,
                     history: History::default(),
                     resumes,
                     is_interrupted: false,
@@ -118,8 +118,8 @@ impl Owner for Task {
                 self.entries.remove(&number);
             }
             Command::Resume(number) => {
-                if let Some(entry) = self.entries.get_mut(&number).filter(|entry| entry.state == State::Parked) {
-                    entry.state = State::Waiting;
+                if let Some(entry) = self.entries.get_mut(&number).filter(|entry| entry.state == WatchState::Parked) {
+                    entry.state = WatchState::Waiting;
                     self.create(number);
                 }
             }
@@ -134,8 +134,12 @@ impl Owner for Task {
 
     fn on_open(&mut self) {
         self.has_stream = true;
-        let waiting: Vec<u64> =
-            self.entries.iter().filter(|(_, entry)| entry.state == State::Waiting).map(|(&number, _)| number).collect();
+        let waiting: Vec<u64> = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.state == WatchState::Waiting)
+            .map(|(&number, _)| number)
+            .collect();
         waiting.into_iter().for_each(|number| self.create(number));
     }
 
@@ -146,8 +150,8 @@ impl Owner for Task {
         self.outgoing.clear();
         self.last_id = 0;
         self.entries.retain(|_, entry| {
-            if entry.state != State::Parked {
-                entry.state = State::Waiting;
+            if entry.state != WatchState::Parked {
+                entry.state = WatchState::Waiting;
             }
             entry.is_interrupted = entry.created.is_none();
             let ends = entry.is_interrupted && !entry.resumes;
@@ -223,7 +227,7 @@ impl Task {
     fn create(&mut self, number: u64) {
         let Some(entry) = self.entries.get_mut(&number).filter(|_| self.has_stream) else { return };
         self.last_id += 1;
-        entry.state = State::Creating;
+        entry.state = WatchState::Creating;
         entry.fragments.clear();
         let mut request = entry.request.clone();
         request.watch_id = self.last_id;
@@ -236,18 +240,18 @@ impl Task {
     fn stop(&mut self, number: u64) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         match entry.state {
-            State::Live(watch_id) => {
+            WatchState::Live(watch_id) => {
                 self.ids.remove(&watch_id);
                 self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
             }
-            State::Creating => {
+            WatchState::Creating => {
                 for (_, cancelled) in self.creating.iter_mut().filter(|(_, waiting)| *waiting == Some(number)) {
                     *cancelled = None;
                 }
             }
-            State::Waiting | State::Parked => {}
+            WatchState::Waiting | WatchState::Parked => {}
         }
-        entry.state = State::Parked;
+        entry.state = WatchState::Parked;
         entry.fragments.clear();
     }
 
@@ -268,7 +272,7 @@ impl Task {
             return self.handle_cancelled(number, &message, connection);
         }
         let Some(entry) = self.entries.get_mut(&number) else { return Ok(()) };
-        entry.state = State::Live(message.watch_id);
+        entry.state = WatchState::Live(message.watch_id);
         self.ids.insert(message.watch_id, number);
         let header = message.header.unwrap_or_default();
         if let Err(error) = entry.history.record_header(header) {

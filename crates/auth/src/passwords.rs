@@ -25,7 +25,7 @@ struct Queue {
 }
 
 #[derive(Default)]
-struct Shared {
+struct PoolState {
     queue: Mutex<Queue>,
     filled: Condvar,
     finished: Counter,
@@ -44,7 +44,7 @@ pub enum PoolPurpose {
 /// A pool of threads. They start with the first job and end when the pool is dropped.
 pub struct Pool {
     purpose: PoolPurpose,
-    shared: Arc<Shared>,
+    shared: Arc<PoolState>,
     started: OnceLock<()>,
     threads: usize,
 }
@@ -120,7 +120,7 @@ impl Drop for Pool {
     }
 }
 
-fn work(shared: &Shared) {
+fn work(shared: &PoolState) {
     loop {
         let mut queue = shared.queue.lock();
         let job = loop {

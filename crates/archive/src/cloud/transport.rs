@@ -43,9 +43,9 @@ const IDLE_CONNECTIONS_MAX: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
-pub struct Transport(Arc<Shared>);
+pub struct Transport(Arc<ConnectionPool>);
 
-struct Shared {
+struct ConnectionPool {
     /// The store's comes first. Issuers of credentials are trusted by the system's authorities.
     origins: Vec<(Origin, Trust)>,
     dial: Arc<dyn Dial>,
@@ -73,7 +73,7 @@ impl Transport {
             .map(|(url, private)| Some((Origin::of(url)?, Trust::new(private))))
             .collect::<Option<_>>()
             .ok_or(OpenError::InvalidIssuer)?;
-        Ok(Self(Arc::new(Shared { origins, dial, idle: Mutex::default() })))
+        Ok(Self(Arc::new(ConnectionPool { origins, dial, idle: Mutex::default() })))
     }
 
     async fn connection(&self, origin: &Origin, trust: &Trust) -> Result<Connection, HttpError> {

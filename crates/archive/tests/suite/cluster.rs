@@ -44,7 +44,7 @@ pub fn config() -> Config {
 
 /// What clients can see of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct VisibleState {
     pub revision: i64,
     pub keys: Vec<u8>,
     pub compacted: i64,
@@ -53,7 +53,7 @@ pub struct State {
     pub users: String,
 }
 
-impl State {
+impl VisibleState {
     fn of(reader: &Reader) -> Self {
         let all = RangeRequest { key: b"\0"[..].into(), range_end: b"\0"[..].into(), ..RangeRequest::default() };
         let mut cursor = reader.range(&all).expect("a range");
@@ -105,14 +105,14 @@ pub fn verify(archive: &Archive, timeline: u32) -> Verified {
 }
 
 #[derive(Default)]
-pub struct Shared {
+pub struct ClusterCounters {
     now: AtomicU64,
     term: AtomicU64,
     index: AtomicU64,
 }
 
 pub struct Host {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<ClusterCounters>,
     /// 0 for a follower.
     pub term: AtomicU64,
     pub backend: Arc<MemoryBackend>,
@@ -177,7 +177,7 @@ pub struct Node {
 }
 
 pub struct Cluster {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<ClusterCounters>,
     pub nodes: Vec<Node>,
     pub objects: Arc<MemoryObjects>,
     pub config: Config,
@@ -187,7 +187,7 @@ pub struct Cluster {
     /// `None` is the empty entry of a new leader.
     pub log: Vec<(u64, Option<InternalRaftRequest>)>,
     /// The state after each entry, and when it was committed.
-    pub states: BTreeMap<u64, (State, SystemTime)>,
+    pub states: BTreeMap<u64, (VisibleState, SystemTime)>,
 }
 
 impl Cluster {
@@ -340,7 +340,7 @@ impl Cluster {
         time(self.shared.now.load(Relaxed))
     }
 
-    pub fn current(&self) -> &State {
+    pub fn current(&self) -> &VisibleState {
         &self.states[&(self.log.len() as u64)].0
     }
 
@@ -353,8 +353,8 @@ impl Cluster {
     }
 
     /// Restores the point, and compares it with the state that the cluster had there.
-    pub fn check_point(&self, archive: &Archive, point: &Point) -> Result<State, Error> {
-        let restored = State::stored_in(restore(archive, point)?);
+    pub fn check_point(&self, archive: &Archive, point: &Point) -> Result<VisibleState, Error> {
+        let restored = VisibleState::stored_in(restore(archive, point)?);
         if point.is_exact {
             assert_eq!(restored, self.states[&point.index].0, "at {point:?}");
         } else {
@@ -401,7 +401,7 @@ impl Cluster {
                     let Change::Entry(changes) = change else { panic!("no database is received") };
                     node.tail.record(changes, fingerprint(&data), now);
                 }
-                self.states.entry(position.index).or_insert_with(|| (State::of(&node.host.reader), now));
+                self.states.entry(position.index).or_insert_with(|| (VisibleState::of(&node.host.reader), now));
             }
         }
     }

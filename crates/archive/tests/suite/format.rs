@@ -9,7 +9,7 @@ use kvorum_archive::{Archive, At, Config, Creation, Folder, Objects, probe};
 use kvorum_store::Bucket;
 use kvorum_store::keyspace::key_value::KeyValueParts;
 
-use crate::cluster::{Cluster, State, config, ready, restore, time, verify};
+use crate::cluster::{Cluster, VisibleState, config, ready, restore, time, verify};
 
 /// Has merged segments, two copies, an entry that spans segments, and a catch-up.
 fn write_example(folder: &Path) {
@@ -49,7 +49,7 @@ fn check_example(folder: &Path) {
         let backend = restored(at);
         let (_, last) = backend.records(Bucket::Key).pop().expect("a revision");
         assert_eq!(KeyValueParts::parse(&last).map(|parts| parts.value), Some(value.as_bytes()));
-        let state = State::stored_in(backend);
+        let state = VisibleState::stored_in(backend);
         assert_eq!(
             (state.revision, &state.leases[..], state.users.contains("user0")),
             (revision, leases, !leases.is_empty())
