@@ -1,4 +1,10 @@
+use std::path::{Path, PathBuf};
+
+use kvorum_base::urls::{self, Scheme};
+use kvorum_net::tls::TlsOptions;
+
 use super::flags::FLAGS;
+use super::parsing::auto_compaction;
 use super::*;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap;
