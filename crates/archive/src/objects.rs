@@ -1,10 +1,20 @@
 //! Where an archive is kept: named objects that are created once and never changed.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 /// No larger object is written or read, and no body unpacks to more.
 pub const OBJECT_BYTES_MAX: u64 = 256 << 20;
+
+/// The slowest transfer that is waited for.
+const BYTES_PER_SECOND_MIN: u64 = 100_000;
+
+/// What a request's time limit allows for its bytes.
+pub(crate) fn transfer_time(bytes: u64) -> Duration {
+    Duration::from_millis(bytes.min(OBJECT_BYTES_MAX) * 1000 / BYTES_PER_SECOND_MIN)
+}
 
 /// A request to the store failed or was not answered in time. It may have taken effect, or take effect later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

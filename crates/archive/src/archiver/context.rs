@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::cipher::Cipher;
 use crate::headers::Witness;
 use crate::member::{Event, Member};
-use crate::objects::{Creation, Listed, Objects, StoreError};
+use crate::objects::{Creation, Listed, Objects, StoreError, transfer_time};
 use crate::origin::Origin;
 use crate::point::{Gap, Point, from_microseconds, to_microseconds};
 use crate::source::{Position, View};
@@ -46,6 +46,7 @@ pub struct Config {
     pub upkeep_interval: Duration,
     /// How often a follower checks that the leader archives, and the leader that it was not overtaken.
     pub look_interval: Duration,
+    /// How long a request may take, apart from the time for its bytes.
     pub store_timeout: Duration,
     /// The size of a segment or a part of a copy before compression; exceeded by at most one record.
     pub object_bytes: usize,
@@ -128,6 +129,8 @@ pub(super) struct Context {
     pub(super) cipher: Option<Arc<dyn Cipher>>,
     pub(super) is_probed: AtomicBool,
     objects: Arc<dyn Objects>,
+    /// The largest object that was listed or sent. A read, which does not know its size, gets the time for this one.
+    largest_bytes: AtomicU64,
     observed: Mutex<Observed>,
     is_nudged: AtomicBool,
     waker: AtomicWaker,
@@ -149,8 +152,18 @@ impl Context {
         objects: Arc<dyn Objects>,
         cipher: Option<Arc<dyn Cipher>>,
     ) -> Self {
-        let (is_probed, observed, is_nudged, waker) = Default::default();
-        Self { config, tail, member, cipher, is_probed, objects, observed, is_nudged, waker }
+        Self {
+            config,
+            tail,
+            member,
+            cipher,
+            is_probed: AtomicBool::new(false),
+            objects,
+            largest_bytes: AtomicU64::new(0),
+            observed: Mutex::default(),
+            is_nudged: AtomicBool::new(false),
+            waker: AtomicWaker::new(),
+        }
     }
 
     pub(super) fn status(&self) -> Status {
@@ -289,9 +302,10 @@ impl Context {
         }
     }
 
-    async fn request<T>(&self, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
+    async fn request<T>(&self, bytes: u64, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
         self.update(|status| status.requests += 1);
-        let timeout = self.config.store_timeout;
+        // Whole seconds, so that a failure that repeats has the same text and is reported once.
+        let timeout = self.config.store_timeout + Duration::from_secs(transfer_time(bytes).as_secs());
         let result = match select(request, self.member.sleep(timeout)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Err(StoreError(format!("the store did not answer within {timeout:?}"))),
@@ -304,7 +318,8 @@ impl Objects for Context {
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>> {
         Box::pin(async move {
             let bytes = content.len() as u64;
-            let creation = self.request(self.objects.create(name, content)).await?;
+            self.largest_bytes.fetch_max(bytes, Ordering::Relaxed);
+            let creation = self.request(bytes, self.objects.create(name, content)).await?;
             if creation == Creation::Created {
                 self.update(|status| {
                     status.written_objects += 1;
@@ -316,14 +331,19 @@ impl Objects for Context {
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
-        Box::pin(self.request(self.objects.read(name)))
+        Box::pin(self.request(self.largest_bytes.load(Ordering::Relaxed), self.objects.read(name)))
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
-        Box::pin(self.request(self.objects.list(folder)))
+        Box::pin(async move {
+            let listed = self.request(0, self.objects.list(folder)).await?;
+            let largest = listed.iter().map(|object| object.size_bytes).max();
+            self.largest_bytes.fetch_max(largest.unwrap_or(0), Ordering::Relaxed);
+            Ok(listed)
+        })
     }
 
     fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
-        Box::pin(self.request(self.objects.remove(name)))
+        Box::pin(self.request(0, self.objects.remove(name)))
     }
 }

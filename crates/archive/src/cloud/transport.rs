@@ -24,15 +24,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::dial::{Dial, Origin, Trust};
 use super::error::OpenError;
 use super::failure::{FINAL, TRANSIENT, failure, judge};
-use crate::objects::OBJECT_BYTES_MAX;
+use crate::objects::{OBJECT_BYTES_MAX, transfer_time};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a request may take, apart from the time for its bytes, and how long an answer may pause.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The slowest transfer that is waited for.
-const BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// Largest error page or answer with credentials.
 const SMALL_ANSWER_BYTES_MAX: u64 = 1 << 20;
@@ -128,7 +125,7 @@ impl HttpService for Transport {
             .insert(USER_AGENT, HeaderValue::from_static(concat!("kvorum/", env!("CARGO_PKG_VERSION"))));
 
         let mut connection = self.connection(origin, trust).await?;
-        let deadline = Instant::now() + ANSWER_TIMEOUT + transfer_time(request.body().content_length());
+        let deadline = Instant::now() + ANSWER_TIMEOUT + transfer_time(request.body().content_length() as u64);
         let answer = timeout_at(deadline, connection.sender.send_request(request)).await;
         let (head, body) = answer.map_err(|_| too_slow(origin))?.map_err(|error| broken(origin, &error))?.into_parts();
         let is_success = head.status.is_success();
@@ -156,17 +153,14 @@ async fn receive(origin: &Origin, mut body: Incoming, bytes_max: u64) -> Result<
             return Err(failure(FINAL, format!("{origin} answered with more than {bytes_max} bytes")));
         }
         content.reserve(announced as usize);
-        let deadline = ANSWER_TIMEOUT + Instant::now().min(began + transfer_time(content.len())).duration_since(began);
+        let deadline =
+            ANSWER_TIMEOUT + Instant::now().min(began + transfer_time(content.len() as u64)).duration_since(began);
         match timeout_at(began + deadline, body.frame()).await.map_err(|_| too_slow(origin))? {
             Some(frame) => content
                 .extend_from_slice(&frame.map_err(|error| broken(origin, &error))?.into_data().unwrap_or_default()),
             None => return Ok(content),
         }
     }
-}
-
-fn transfer_time(bytes: usize) -> Duration {
-    Duration::from_millis(bytes as u64 * 1000 / BYTES_PER_SECOND_MIN)
 }
 
 fn too_slow(origin: &Origin) -> HttpError {

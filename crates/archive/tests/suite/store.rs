@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, poll_fn};
-use kvorum_archive::{Cipher, Creation, Listed, MemoryObjects, Objects, StoreError};
+use kvorum_archive::{Cipher, Creation, Listed, Member, MemoryObjects, Objects, StoreError};
+use parking_lot::Mutex;
 
 /// One member's way to the store.
 #[derive(Default)]
@@ -19,9 +21,16 @@ pub struct Connection {
     pub holds_parts: AtomicBool,
     /// A create succeeds although its name is taken.
     pub overwrites: AtomicBool,
+    /// The clock by which the bytes of an object take time, and how many pass in a second.
+    pub speed: Mutex<Option<(Arc<dyn Member>, u32)>>,
 }
 
 impl Connection {
+    async fn transfer(&self, bytes: usize) {
+        let Some((clock, bytes_per_second)) = self.speed.lock().clone() else { return };
+        clock.sleep(Duration::from_secs(bytes as u64) / bytes_per_second).await;
+    }
+
     fn check(&self) -> Result<(), StoreError> {
         if self.is_down.load(Ordering::Relaxed) { Err(StoreError("the store is down".to_owned())) } else { Ok(()) }
     }
@@ -32,6 +41,7 @@ impl Objects for Connection {
         Box::pin(async move {
             let is_held = || name.contains("/copies/") && self.holds_parts.load(Ordering::Relaxed);
             poll_fn(|_| if is_held() { Poll::Pending } else { Poll::Ready(()) }).await;
+            self.transfer(content.len()).await;
             self.check()?;
             if self.overwrites.load(Ordering::Relaxed) {
                 self.objects.remove(name).await?;
@@ -44,7 +54,11 @@ impl Objects for Connection {
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
-        Box::pin(async move { self.check().and(self.objects.read(name).await) })
+        Box::pin(async move {
+            let content = self.objects.read(name).await?;
+            self.transfer(content.as_ref().map_or(0, Bytes::len)).await;
+            self.check().map(|()| content)
+        })
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {

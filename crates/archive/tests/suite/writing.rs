@@ -435,3 +435,34 @@ fn a_copy_without_any_segment_is_not_the_latest_point() {
     let refused = cluster.check(At::Latest, None);
     assert!(matches!(&refused, Err(Error::Object { last_good: Some(_), .. })), "{refused:?}");
 }
+
+#[test]
+fn the_timeout_of_the_store_grows_with_the_size_of_an_object() {
+    let mut cluster = Cluster::new(1);
+    cluster.config = Config { store_timeout: Duration::from_secs(1), ..config() };
+    let mut cluster = cluster.start(1);
+    let set_speed = |cluster: &Cluster, bytes_per_second| {
+        let node = &cluster.nodes[0];
+        *node.connection.speed.lock() = Some((node.host.clone(), bytes_per_second));
+    };
+    // 256 kB that do not compress.
+    let put_large = |cluster: &mut Cluster| {
+        let value: Vec<u8> = (0..32_000).flat_map(|_| cluster.random.number().to_le_bytes()).collect();
+        let put = PutRequest { key: "large".into(), value: value.into(), ..PutRequest::default() };
+        cluster.propose(InternalRaftRequest { put: Some(put), ..Default::default() });
+    };
+
+    set_speed(&cluster, 100_000);
+    put_large(&mut cluster);
+    cluster.work(30);
+    assert_eq!(cluster.nodes[0].archiver.status().failed_requests, 0);
+    let is_large = |name: &String| cluster.objects.contents()[name].len() > 256_000;
+    assert!(cluster.names("merged").iter().any(is_large), "the segment was written, read and merged");
+    cluster.check_latest(1);
+
+    set_speed(&cluster, 50_000);
+    put_large(&mut cluster);
+    cluster.run(10_000);
+    let failure = cluster.nodes[0].archiver.status().failure;
+    assert_eq!(failure.as_deref(), Some("the store did not answer within 3s"));
+}
