@@ -94,7 +94,9 @@ impl<T> Buffer<T> {
     pub fn abort(&self, item: T) {
         let waker = {
             let mut state = self.0.lock();
-            (state.items, state.weight, state.is_closed) = (VecDeque::from([(item, 0)]), 0, true);
+            state.items = VecDeque::from([(item, 0)]);
+            state.weight = 0;
+            state.is_closed = true;
             state.waker.take()
         };
         wake(waker);

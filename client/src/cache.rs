@@ -97,7 +97,8 @@ impl Cache {
     /// Caches all keys that begin with `prefix`. `.await` waits until they are loaded, and fails with the errors of reads
     /// and watches, or with [`crate::ErrorKind::TooLarge`].
     pub fn of(client: &Client, prefix: impl IntoBytes) -> CacheRequest {
-        let (client, prefix) = (client.clone(), prefix.into_bytes());
+        let client = client.clone();
+        let prefix = prefix.into_bytes();
         let source = Source { client, prefix, memory_bytes_max: MEMORY_BYTES_DEFAULT };
         CacheRequest { source, check_interval: CHECK_INTERVAL_DEFAULT }
     }

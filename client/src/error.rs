@@ -172,7 +172,8 @@ impl Error {
         if let ErrorKind::Etcd(known) = error.0.kind {
             error.0.code = known.code();
         } else if text.starts_with(HISTORY_CHANGED) {
-            (error.0.kind, error.0.code) = (ErrorKind::HistoryChanged, Code::FailedPrecondition);
+            error.0.kind = ErrorKind::HistoryChanged;
+            error.0.code = Code::FailedPrecondition;
             error.0.hint = Some("read the keys again, and watch from the revision after that read");
         }
         error

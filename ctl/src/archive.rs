@@ -110,7 +110,8 @@ impl Source {
     fn failure_with(&self, error: &Error, flags: (&Flag, &Flag)) -> Failure {
         let offer =
             |what: &str, point: &Point| format!("{what} is {}:\n  {}", point_text(point), arguments_with(point, flags));
-        let (first, last) = ("The first point that can be restored", "The last point that can be restored");
+        let first = "The first point that can be restored";
+        let last = "The last point that can be restored";
         let advice: Vec<String> = match error {
             Error::Receiver(text) => return Failure::new(EXIT_ERROR, text),
             Error::Object { error, last_good } => {
@@ -172,7 +173,8 @@ pub fn warn_of_restart(error: &ObjectError) {
 
 /// Says on standard error how it understood a time.
 pub fn read_when(parsed: &Parsed, flag: &Flag) -> Result<When, Failure> {
-    let (name, text) = (flag.name, parsed.value(flag));
+    let name = flag.name;
+    let text = parsed.value(flag);
     if text.is_empty() {
         return Err(Failure::usage(format!("--{name} is required: {}", flag.about)));
     }

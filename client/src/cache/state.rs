@@ -116,7 +116,8 @@ impl Backlog {
     }
 
     pub fn clear(&mut self) {
-        (self.updates, self.bytes) = (VecDeque::new(), 0);
+        self.updates = VecDeque::new();
+        self.bytes = 0;
     }
 
     /// The next update for a subscriber, if there is one. A new subscriber has no cursor.
@@ -168,7 +169,8 @@ mod tests {
     #[test]
     fn a_subscriber_gets_no_event_that_its_view_is_ahead_of() {
         let view = View { prefix: Bytes::new(), tree: Arc::default(), revision: 5 };
-        let (mut backlog, mut cursor) = (Backlog::default(), None);
+        let mut backlog = Backlog::default();
+        let mut cursor = None;
         backlog.push(vec![event(2)]);
         assert_eq!(backlog.bytes, 0, "nothing is kept without subscribers");
         assert!(matches!(backlog.next(&mut cursor, &view), Some(Update::Reset { .. })));

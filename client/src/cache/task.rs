@@ -93,14 +93,16 @@ impl Task {
         };
         let shared =
             CacheChannel { state: watch::Sender::new(state), requests: AtomicU64::new(0), requested: Notify::new() };
-        let (shared, watched_revision) = (Arc::new(shared), AtomicI64::new(header.revision));
+        let shared = Arc::new(shared);
+        let watched_revision = AtomicI64::new(header.revision);
         Ok((Self { source, check_interval, shared, cluster_id: header.cluster_id, watched_revision }, stream))
     }
 
     /// Runs until an error that no retry can cure.
     pub async fn run(mut self, stream: Stream) {
         let mut backoff = self.source.client.connection().backoff();
-        let (mut opened, mut reload) = (Ok(stream), None);
+        let mut opened = Ok(stream);
+        let mut reload = None;
         loop {
             let began = Instant::now();
             let Err(error) = match opened {
@@ -131,7 +133,8 @@ impl Task {
         let (header, stream, view) = load(&self.source).await?;
         let reason =
             if history::continues(self.seen()?, header).is_ok() { reason } else { ResetReason::HistoryChanged };
-        (self.cluster_id, self.watched_revision) = (header.cluster_id, AtomicI64::new(header.revision));
+        self.cluster_id = header.cluster_id;
+        self.watched_revision = AtomicI64::new(header.revision);
         self.publish(view, |backlog| backlog.reset(reason));
         Ok(stream)
     }
@@ -196,7 +199,8 @@ impl Task {
     async fn keep_confirming(&self, watcher: &Watcher, progress: &Progress) -> Result<Infallible> {
         let mut backoff = self.source.client.connection().backoff();
         loop {
-            let (began, requests) = (Instant::now(), self.shared.requests.load(Ordering::SeqCst));
+            let began = Instant::now();
+            let requests = self.shared.requests.load(Ordering::SeqCst);
             let comparison_time = match self.confirm(watcher, progress).await {
                 Ok(Some(comparison_time)) => comparison_time,
                 Ok(None) => return Err(Error::deadline("the watch does not catch up with the cluster", Sent::Never)),
@@ -210,7 +214,9 @@ impl Task {
             };
             backoff.reset();
             self.shared.state.send_modify(|state| {
-                (state.confirmed_at, state.confirmed_requests, state.error) = (began, requests, None);
+                state.confirmed_at = began;
+                state.confirmed_requests = requests;
+                state.error = None;
             });
             let pause = self.check_interval.max(comparison_time * COMPARISON_PAUSE_FACTOR);
             timeout(pause, self.shared.requested.notified()).await.ok();
@@ -221,12 +227,14 @@ impl Task {
     /// zero; None if the watch stalls before.
     async fn confirm(&self, watcher: &Watcher, progress: &Progress) -> Result<Option<Duration>> {
         let revision = self.current_revision().await?;
-        let (mut states, mut changes) = (self.shared.state.subscribe(), self.shared.state.subscribe());
+        let mut states = self.shared.state.subscribe();
+        let mut changes = self.shared.state.subscribe();
         let reached = states.wait_for(|state| state.view.as_ref().is_ok_and(|view| view.revision >= revision));
         let compare_or_stall = async {
             loop {
                 sleep(PROGRESS_PAUSE_MIN).await;
-                let (view, began) = (changes.borrow_and_update().view.clone()?, Instant::now());
+                let view = changes.borrow_and_update().view.clone()?;
+                let began = Instant::now();
                 // Without progress notifications, only a comparison shows that the writes concerned other keys.
                 if !progress.was_answered.load(Ordering::Relaxed) && self.source.matches(&view, revision).await? {
                     self.advance(View { revision, ..view });
@@ -285,7 +293,8 @@ impl Task {
     fn end(&self, error: Error) {
         self.shared.state.send_modify(|state| {
             if state.view.is_ok() {
-                (state.view, state.error) = (Err(error.clone()), Some(error));
+                state.view = Err(error.clone());
+                state.error = Some(error);
                 state.backlog.clear();
             }
         });

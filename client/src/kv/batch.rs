@@ -47,7 +47,8 @@ impl Kv {
 
     async fn send_batch(self, operations: Vec<Op>) -> Result<Vec<OpResponse>, BatchError> {
         let mut done = Vec::with_capacity(operations.len());
-        let (mut operations_max, mut bytes_max) = (BATCH_OPERATIONS_MAX, BATCH_BYTES_MAX);
+        let mut operations_max = BATCH_OPERATIONS_MAX;
+        let mut bytes_max = BATCH_BYTES_MAX;
         while done.len() < operations.len() {
             let rest = &operations[done.len()..];
             let (count, bytes) = self.first_part(&rest[..rest.len().min(operations_max)], bytes_max);
@@ -70,8 +71,10 @@ impl Kv {
 
     /// How many of the operations make up the next transaction, at least one, and their size in bytes.
     fn first_part(&self, operations: &[Op], bytes_max: usize) -> (usize, usize) {
-        let (mut bytes, mut keys) = (0, HashSet::new());
-        let (mut puts, mut deletes_range) = (false, false);
+        let mut bytes = 0;
+        let mut keys = HashSet::new();
+        let mut puts = false;
+        let mut deletes_range = false;
         for (index, operation) in operations.iter().enumerate() {
             // Servers refuse a transaction that puts a key and also writes it in another operation.
             let may_conflict = match operation {

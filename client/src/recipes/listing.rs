@@ -135,7 +135,8 @@ impl ListingState {
     /// Reads all keys, and starts to watch from the next revision on.
     async fn list(&mut self) -> Result<Update> {
         let mut pages = self.client.get(&self.prefix).prefix().pages(PAGE_KEYS);
-        let (mut kvs, mut revision) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut revision = 0;
         while let Some(page) = pages.next().await {
             let page = page?;
             // All pages have the revision of the first.

@@ -161,7 +161,8 @@ impl Entries {
     /// Adds the key after the last one of a priority. Every producer writes the priority's marker, so an unchanged marker
     /// proves that the last key is still the last.
     async fn push_numbered(&self, priority: &str, value: &Bytes) -> Result<()> {
-        let (prefix, marker) = (format!("{priority}/"), format!("__{priority}"));
+        let prefix = format!("{priority}/");
+        let marker = format!("__{priority}");
         loop {
             let last = self.client.get(&prefix).last_by(SortBy::Key).keys_only().await.map_err(without_effect)?;
             let number = last.kvs.first().map_or(Ok(0), |last| next_number(&last.key, &prefix))?;

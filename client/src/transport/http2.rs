@@ -484,7 +484,8 @@ impl Keepalive {
     fn ping(&mut self, shared: &ConnectionState, now: Instant) -> bool {
         let is_sent = self.ping_pong.as_mut().is_some_and(|ping_pong| ping_pong.send_ping(Ping::opaque()).is_ok());
         if is_sent {
-            (self.pinged, self.last_pinged) = (Some(now), Some(now));
+            self.pinged = Some(now);
+            self.last_pinged = Some(now);
             *shared.pinged.lock() = self.pinged;
         }
         is_sent

@@ -148,7 +148,8 @@ impl Jwt {
             };
             option(name).map(|(_, path)| load(path)).transpose()
         };
-        let (public, private) = (file("pub-key")?, file("priv-key")?);
+        let public = file("pub-key")?;
+        let private = file("priv-key")?;
         let key = read_keys(method, public.as_deref(), private.as_deref())?;
         Ok(Self { method, ttl, key })
     }
@@ -200,7 +201,8 @@ impl Jwt {
             None | Some(Value::Null) => Some(None),
             Some(value) => value.as_f64().map(Some),
         };
-        let (expires, not_before) = (time("exp")?, time("nbf")?);
+        let expires = time("exp")?;
+        let not_before = time("nbf")?;
         if expires.is_some_and(|expires| is_over(expires, now)) {
             return None;
         }

@@ -167,8 +167,8 @@ impl Authenticator {
             );
         }
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let (passwords, signatures) =
-            (Pool::new(PoolPurpose::Passwords, cores), Pool::new(PoolPurpose::Signatures, cores));
+        let passwords = Pool::new(PoolPurpose::Passwords, cores);
+        let signatures = Pool::new(PoolPurpose::Signatures, cores);
         Ok(Self {
             tokens,
             passwords,
@@ -258,7 +258,8 @@ impl Authenticator {
                 Ok(VerifiedToken::Simple(Arc::from(&*session.user), session))
             }
             Tokens::Jwt(jwt) => {
-                let (jwt, token) = (Arc::clone(jwt), token.to_owned());
+                let jwt = Arc::clone(jwt);
+                let token = token.to_owned();
                 let claims = self.signatures.run(move || jwt.verify(&token)).await?;
                 let claims = claims.ok_or(EtcdError::InvalidAuthToken)?;
                 if claims.revision > reader.auth().revision() {
@@ -427,7 +428,8 @@ mod tests {
 
     #[test]
     fn token_letters_are_random() {
-        let (one, other) = (random_letters(), random_letters());
+        let one = random_letters();
+        let other = random_letters();
         assert!(one.len() == TOKEN_LETTERS && one.bytes().all(|byte| byte.is_ascii_alphabetic()));
         assert_ne!(one, other);
     }

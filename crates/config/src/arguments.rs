@@ -90,7 +90,8 @@ impl Values {
                 Some((name, value)) => (name, Some(value)),
                 None => (body, None),
             };
-            let (flag, old) = (flags::find(name), old_names::find(name));
+            let flag = flags::find(name);
+            let old = old_names::find(name);
             let is_switch = match (flag, old) {
                 (Some(flag), _) => matches!(flag.kind, Kind::Bool | Kind::Ignored),
                 (None, Some(old)) => old.is_switch(),

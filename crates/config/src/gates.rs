@@ -79,7 +79,8 @@ impl GateSettings {
             let Some((name, value)) = pair.split_once('=') else {
                 return Err(ValueError::GateWithoutValue(pair.trim().to_owned()));
             };
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             let enabled = golang::parse_bool(value).map_err(|error| ValueError::GateValue {
                 name: name.to_owned(),
                 value: value.to_owned(),

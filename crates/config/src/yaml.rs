@@ -163,7 +163,8 @@ impl Tree<'_> {
     }
 
     fn entries(&mut self, depth: usize) -> Result<Entries, YamlError> {
-        let (mut entries, mut lines) = (Entries::new(), HashMap::new());
+        let mut entries = Entries::new();
+        let mut lines = HashMap::new();
         loop {
             let (first, line) = self.events.next()?;
             let is_merge = match &first {

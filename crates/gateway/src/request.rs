@@ -456,7 +456,8 @@ fn parse_integer(text: &str) -> Option<i128> {
     if !is_number(whole) || has_leading_zero || ![fraction, exponent_digits].into_iter().flatten().all(is_number) {
         return None;
     }
-    let (whole, fraction) = (whole.trim_start_matches('0'), fraction.unwrap_or_default().trim_end_matches('0'));
+    let whole = whole.trim_start_matches('0');
+    let fraction = fraction.unwrap_or_default().trim_end_matches('0');
     if whole.is_empty() && fraction.is_empty() {
         return Some(0);
     }

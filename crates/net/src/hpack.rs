@@ -195,7 +195,8 @@ fn read_string(rest: &mut &[u8]) -> Result<Bytes, Malformed> {
 fn decode_huffman(bytes: &[u8]) -> Result<Vec<u8>, Malformed> {
     // The shortest code has five bits.
     let mut decoded = Vec::with_capacity(bytes.len() * 8 / 5);
-    let (mut code, mut bits) = (0_u32, 0_usize);
+    let mut code = 0_u32;
+    let mut bits = 0_usize;
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |position| byte >> position & 1)) {
         code = code << 1 | u32::from(bit);
         bits += 1;
@@ -205,7 +206,8 @@ fn decode_huffman(bytes: &[u8]) -> Result<Vec<u8>, Malformed> {
         let position = (code - of_length.first_code) as usize;
         if position < of_length.count {
             decoded.push(HUFFMAN.symbols[of_length.first_symbol + position]);
-            (code, bits) = (0, 0);
+            code = 0;
+            bits = 0;
         }
     }
     if bits < 8 && code + 1 == 1 << bits { Ok(decoded) } else { Err(Malformed) }
@@ -234,15 +236,19 @@ static HUFFMAN: Huffman = huffman();
 const fn huffman() -> Huffman {
     let none = HuffmanLength { first_code: 0, first_symbol: 0, count: 0 };
     let mut huffman = Huffman { of_length: [none; HUFFMAN_BITS_MAX + 1], symbols: [0; 256] };
-    let (mut bits, mut code, mut filled) = (1, 0, 0);
+    let mut bits = 1;
+    let mut code = 0;
+    let mut filled = 0;
     while bits <= HUFFMAN_BITS_MAX {
         code <<= 1;
-        let (first_code, first_symbol) = (code, filled);
+        let first_code = code;
+        let first_symbol = filled;
         let mut symbol = 0;
         while symbol < HUFFMAN_LENGTHS.len() {
             if HUFFMAN_LENGTHS[symbol] as usize == bits {
                 huffman.symbols[filled] = symbol as u8;
-                (code, filled) = (code + 1, filled + 1);
+                code += 1;
+                filled += 1;
             }
             symbol += 1;
         }

@@ -185,7 +185,8 @@ mod supported {
             }
             // The address after the call may belong to the next function.
             caller.store(address - 1, Ordering::Relaxed);
-            (lowest, frame) = (frame + 16, next);
+            lowest = frame + 16;
+            frame = next;
         }
     }
 
@@ -215,7 +216,8 @@ mod tests {
     /// Calls no other function, so that samples name this one.
     #[inline(never)]
     fn busy(rounds: u64) -> u64 {
-        let (mut sum, mut round) = (0, 0);
+        let mut sum = 0;
+        let mut round = 0;
         while round < rounds {
             sum ^= round << 1;
             round += 1;

@@ -291,7 +291,8 @@ mod tests {
 
     #[test]
     fn a_negative_revision_is_the_current_one() {
-        let (mut cache, read) = (Cache::default(), RangeRequest { revision: -1, ..request("a", "") });
+        let mut cache = Cache::default();
+        let read = RangeRequest { revision: -1, ..request("a", "") };
         for write in [keys("a", ""), Keys::ALL] {
             add(&mut cache, &read);
             cache.invalidate(&write);
@@ -301,7 +302,8 @@ mod tests {
 
     #[test]
     fn large_writes_are_not_kept() {
-        let (mut cache, request) = (Cache::default(), Bytes::from(vec![1; 1 << 20]));
+        let mut cache = Cache::default();
+        let request = Bytes::from(vec![1; 1 << 20]);
         cache.invalidate(&Keys::new(&request.slice(..1), &[]));
         cache.invalidate(&Keys::new(&request, &[]));
         assert!(request.is_unique() && cache.writes.iter().all(|(_, keys)| keys.key.len() <= 1));
@@ -310,7 +312,8 @@ mod tests {
     #[test]
     fn callers_see_only_what_was_read_with_their_token() {
         let mut cache = Cache::default();
-        let (read, root): (_, Arc<str>) = (request("secret", ""), "root".into());
+        let read: _ = request("secret", "");
+        let root: Arc<str> = "root".into();
         cache.add(CacheKey::new(Some(&root), &read), &read, b"reply", cache.asked(Instant::now()));
         assert!(!is_cached(&mut cache, &read));
         let found = cache.find(&CacheKey::new(Some(&root), &read), 0, Instant::now());
@@ -322,8 +325,10 @@ mod tests {
     #[test]
     fn the_age_of_a_reply_is_limited_however_often_it_is_used() {
         for revision in [0, 5] {
-            let (mut cache, read) = (Cache::default(), RangeRequest { revision, ..request("a", "") });
-            let (cache_key, sent) = (CacheKey::new(None, &read), Instant::now());
+            let mut cache = Cache::default();
+            let read = RangeRequest { revision, ..request("a", "") };
+            let cache_key = CacheKey::new(None, &read);
+            let sent = Instant::now();
             cache.add(cache_key.clone(), &read, b"reply", cache.asked(sent));
             let ages = [CACHE_AGE_MAX / 2, CACHE_AGE_MAX, CACHE_AGE_MAX + std::time::Duration::from_nanos(1)];
             assert_eq!(ages.map(|age| cache.find(&cache_key, revision, sent + age).is_some()), [true, true, false]);

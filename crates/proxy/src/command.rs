@@ -168,7 +168,8 @@ fn check_for_loop(address: &str, servers: &[Server]) -> anyhow::Result<()> {
         if server.port.to_string() == port
             && let Some(same) = found.iter().find(|found| own.contains(found))
         {
-            let (name, port) = (server.address(), server.port);
+            let name = server.address();
+            let port = server.port;
             bail!("SRV or endpoint ({name}->{same}:{port}) should not resolve to the gateway listen addr ({address})");
         }
     }

@@ -71,7 +71,8 @@ impl Discovery {
     /// If no name server answers.
     pub async fn find(&self, servers: &NameServers) -> Result<Vec<Found>, NoServices> {
         let found = clients::find(servers, &self.domain, &self.suffix).await?;
-        let (domain, endpoints) = (&*self.domain, found.iter().map(ClientService::endpoint).collect::<Vec<_>>());
+        let domain = &*self.domain;
+        let endpoints = found.iter().map(ClientService::endpoint).collect::<Vec<_>>();
         tracing::info!(srv_server = domain, ?endpoints, "discovered cluster from SRV");
         let mut usable = Vec::new();
         for client_service in found {

@@ -135,7 +135,8 @@ impl Kv {
         if admitted.as_deref().is_some_and(|admitted| *admitted > arrived) {
             return true;
         }
-        let (mut key, mut range_end) = (range.key.clone(), range.range_end.clone());
+        let mut key = range.key.clone();
+        let mut range_end = range.range_end.clone();
         if !self.namespace.is_empty() {
             namespace::enter(&self.namespace, &mut key, &mut range_end);
         }
@@ -420,7 +421,8 @@ mod tests {
     #[test]
     fn a_write_of_many_keys_empties_the_cache() {
         for (keys, left) in [(128, 1), (129, 0)] {
-            let (mut cache, read) = (Cache::default(), RangeRequest { key: "a".into(), ..RangeRequest::default() });
+            let mut cache = Cache::default();
+            let read = RangeRequest { key: "a".into(), ..RangeRequest::default() };
             cache.add(CacheKey::new(None, &read), &read, b"reply", cache.asked(Instant::now()));
             let cache = Mutex::new(cache);
             drop(Invalidation { cache: &cache, written: &vec![Keys::new(b"b", b""); keys] });
@@ -435,7 +437,8 @@ mod tests {
         let config = kvorum_client::Config::new([silent.local_addr().expect("an address").to_string()]);
         let connection = Connection::lazy(config).expect("a valid endpoint");
         let kv = Kv::new(Bytes::new(), false, None, Arc::default());
-        let (arrived, range) = (Instant::now(), RangeRequest::default());
+        let arrived = Instant::now();
+        let range = RangeRequest::default();
         let checked = arrived + CACHE_CHECK_WAIT_MAX;
         let cached = Cached { reply: Bytes::new(), expires: checked, admitted: [checked.into(), arrived.into()] };
         for (requires_leader, is_shared) in [(false, true), (true, false)] {

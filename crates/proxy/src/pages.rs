@@ -164,7 +164,9 @@ fn health(checked: Result<(), Unhealthy>) -> Response<Bytes> {
 /// Fetches a member's metrics. An endpoint without a scheme has that of the request, as in etcd.
 async fn fetch_metrics(endpoint: &str, is_secure: bool, tls: &Tls) -> io::Result<Vec<u8>> {
     let opened = open_socket(endpoint, is_secure).await?;
-    let (socket, host, address) = (opened.stream, &opened.host, &opened.authority);
+    let socket = opened.stream;
+    let host = &opened.host;
+    let address = &opened.authority;
     if !opened.is_secure {
         return get(socket, address).await;
     }

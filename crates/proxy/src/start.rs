@@ -131,7 +131,8 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> anyhow
 
 /// Checks what can be checked before anything is started. Most texts are etcd's.
 fn check(parsed: &Parsed) -> anyhow::Result<()> {
-    let (prefix, ttl) = (parsed.value(&flags::RESOLVER_PREFIX), parsed.number(&flags::RESOLVER_TTL));
+    let prefix = parsed.value(&flags::RESOLVER_PREFIX);
+    let ttl = parsed.number(&flags::RESOLVER_TTL);
     if !prefix.is_empty() && ttl < 1 {
         bail!("invalid resolver-ttl {ttl}");
     }

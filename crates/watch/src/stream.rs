@@ -180,7 +180,8 @@ impl OpenStream<'_> {
     }
 
     fn create(&self, state: &mut HubState, request: WatchCreateRequest) {
-        let (limits, key_bytes) = (&state.config.limits, request.key.len() + request.range_end.len());
+        let limits = &state.config.limits;
+        let key_bytes = request.key.len() + request.range_end.len();
         let is_full = state.watchers.len() >= limits.thread_watchers
             || state.streams[self.index].watches.len() >= limits.stream_watches
             || (key_bytes > limits.key_bytes_floor && state.key_bytes + key_bytes > limits.thread_key_bytes);

@@ -106,7 +106,8 @@ pub async fn run_until(
     let (name, value) = environment[0];
     let mut descendants = Descendants::adopt([name.as_bytes(), value.as_encoded_bytes()].join(&b'='));
     let child = Pid::from_child(&prepared.spawn().map_err(failed)?);
-    let (mut must_stop, mut is_stopping) = (std::pin::pin!(must_stop), false);
+    let mut must_stop = std::pin::pin!(must_stop);
+    let mut is_stopping = false;
     let status = loop {
         if let Some(status) = reap(child) {
             break status;
@@ -124,7 +125,8 @@ pub async fn run_until(
     };
     let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupted = signal(SignalKind::interrupt()).map_err(failed)?;
-    let (mut notice, mut is_noticed) = (std::pin::pin!(tokio::time::sleep(NOTICE_DELAY)), false);
+    let mut notice = std::pin::pin!(tokio::time::sleep(NOTICE_DELAY));
+    let mut is_noticed = false;
     while is_stopping {
         reap(child);
         let left = descendants.terminate_all(child);

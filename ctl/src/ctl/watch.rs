@@ -91,7 +91,8 @@ impl Environment {
             let read = |prefix: &str| std::env::var_os(format!("{prefix}_{name}")).filter(|value| !value.is_empty());
             read("KVORUMCTL").or_else(|| read("ETCDCTL")).map(|value| Word::from(value.into_vec()))
         };
-        let (key, end) = (variable("WATCH_KEY"), variable("WATCH_RANGE_END"));
+        let key = variable("WATCH_KEY");
+        let end = variable("WATCH_RANGE_END");
         match (&key, &end) {
             (None, Some(end)) => {
                 let end = golang::quote(end.bytes());
@@ -257,7 +258,8 @@ fn print_cancellation(printer: Printer, error: &WatchError) -> Result<(), Failur
 async fn run_command(command: &[Word], revision: i64, event: &Event) -> Result<(), Failure> {
     let revision = revision.to_string();
     let kind = golang::quote(type_name(event).as_bytes());
-    let (key, value) = (golang::quote(event.key()), golang::quote(event.value()));
+    let key = golang::quote(event.key());
+    let value = golang::quote(event.value());
     let environment = [
         ("ETCD_WATCH_REVISION", OsStr::new(&revision)),
         ("ETCD_WATCH_EVENT_TYPE", OsStr::new(&kind)),
@@ -325,7 +327,8 @@ impl Answer for WatchResponse {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        let (header, events) = (Some(self.header), self.events.clone());
+        let header = Some(self.header);
+        let events = self.events.clone();
         Some(Message { header, events, ..Message::default() }.encode_to_vec())
     }
 }
@@ -351,7 +354,8 @@ impl Answer for Cancellation {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        let (header, compact_revision) = (Some(self.header), self.compact_revision);
+        let header = Some(self.header);
+        let compact_revision = self.compact_revision;
         Some(Message { header, compact_revision, canceled: true, ..Message::default() }.encode_to_vec())
     }
 }

@@ -167,7 +167,9 @@ impl Context {
     }
 
     pub(super) fn status(&self) -> Status {
-        let (tail, is_leading, now) = (self.tail.summary(), self.member.leading_term().is_some(), self.member.now());
+        let tail = self.tail.summary();
+        let is_leading = self.member.leading_term().is_some();
+        let now = self.member.now();
         let observed = self.observed.lock();
         let since = observed.missed_since.into_iter().chain(tail.unarchived_since.filter(|_| is_leading)).min();
         Status {
@@ -186,7 +188,8 @@ impl Context {
     pub(super) fn note_archived(&self, end: Point) {
         self.tail.mark_archived(end.index);
         let mut observed = self.observed.lock();
-        (observed.status.archived, observed.missed_since) = (Some(end), None);
+        observed.status.archived = Some(end);
+        observed.missed_since = None;
     }
 
     pub(super) fn note_missed(&self, since: SystemTime) {
@@ -208,13 +211,16 @@ impl Context {
 
     pub(super) fn end_role(&self) {
         let mut observed = self.observed.lock();
-        (observed.status.timeline, observed.status.last_copy, observed.status.gap) = (None, None, None);
+        observed.status.timeline = None;
+        observed.status.last_copy = None;
+        observed.status.gap = None;
         observed.failures = Default::default();
     }
 
     pub(super) fn trim_tail(&self, is_leading: bool) {
         let observed = self.observed.lock();
-        let (archived, is_missed) = (observed.status.archived, observed.missed_since.is_some());
+        let archived = observed.status.archived;
+        let is_missed = observed.missed_since.is_some();
         drop(observed);
         if is_leading {
             self.tail.trim(|applied| archived.is_none_or(|end| applied.position.index >= end.index));

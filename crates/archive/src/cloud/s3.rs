@@ -114,7 +114,8 @@ fn profile(settings: &Settings<'_>) -> Result<Profile, OpenError> {
     let mut entries = Profile::new();
     for (variable, usual) in [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")] {
         let text = settings.file(variable, usual)?.map(|(_, text)| text).unwrap_or_default();
-        let (mut is_chosen, mut parent_indent) = (false, None);
+        let mut is_chosen = false;
+        let mut parent_indent = None;
         for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
             let indent = line.len() - line.trim_start().len();
             if let Some((section, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']')) {

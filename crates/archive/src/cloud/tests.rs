@@ -63,7 +63,8 @@ impl FakeNetwork {
         let (head, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         let headers = head.headers.iter().map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()));
-        let (headers, body) = (headers.collect::<String>(), String::from_utf8_lossy(&body));
+        let headers = headers.collect::<String>();
+        let body = String::from_utf8_lossy(&body);
         let text = format!("{} {origin}{}\n{headers}\n{body}", head.method, head.uri);
         let answer = (self.answer)(self.requests.lock().len(), &text);
         self.requests.lock().push(text);
@@ -82,7 +83,8 @@ impl Dial for FakeNetwork {
     fn dial<'a>(&'a self, origin: &'a Origin, _trust: &'a Trust) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>> {
         self.dialed.lock().push(origin.to_string());
         let (ours, theirs) = tokio::io::duplex(1 << 16);
-        let (network, origin) = (self.clone(), origin.to_string());
+        let network = self.clone();
+        let origin = origin.to_string();
         let service = hyper::service::service_fn(move |request| network.clone().serve(origin.clone(), request));
         tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(theirs), service));
         Box::pin(async { Ok(Box::new(ours) as _) })

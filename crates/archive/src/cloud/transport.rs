@@ -115,7 +115,8 @@ impl HttpService for Transport {
                 format!("refused to contact {host}, which was not configured: check the archive's endpoint and region"),
             ));
         };
-        let ((origin, trust), is_store) = (&self.0.origins[place], place == 0);
+        let (origin, trust) = &self.0.origins[place];
+        let is_store = place == 0;
         let uri = std::mem::take(request.uri_mut()).into_parts();
         *request.uri_mut() = uri.path_and_query.map(Into::into).unwrap_or_default();
         let host = uri.authority.and_then(|authority| authority.as_str().parse().ok());

@@ -233,12 +233,21 @@ impl Cluster {
     pub fn add(&mut self, backend: Arc<MemoryBackend>) {
         let (mut writer, reader) = open(Arc::clone(&backend));
         writer.record_changes();
-        let (shared, random) = (Arc::clone(&self.shared), Mutex::new(Random::new(self.random.number())));
-        let (events, log) = Default::default();
-        let host = Arc::new(Host { shared, term: 0.into(), backend, reader, random, events, log });
+        let shared = Arc::clone(&self.shared);
+        let random = Mutex::new(Random::new(self.random.number()));
+        let host = Arc::new(Host {
+            shared,
+            term: 0.into(),
+            backend,
+            reader,
+            random,
+            events: Mutex::default(),
+            log: Mutex::default(),
+        });
         let connection = Arc::new(Connection { objects: Arc::clone(&self.objects), ..Connection::default() });
         let tail = Arc::new(Tail::new(self.tail_bytes));
-        let (config, cipher) = (self.config.clone(), self.cipher.clone());
+        let config = self.config.clone();
+        let cipher = self.cipher.clone();
         let archiver = Arc::new(Archiver::new(config, Arc::clone(&tail), host.clone(), connection.clone(), cipher));
         let running = Arc::clone(&archiver);
         let task = async move { running.run().await }.boxed();
@@ -271,7 +280,8 @@ impl Cluster {
     }
 
     pub fn delete_prefix(&mut self, prefix: &str) {
-        let (key, range_end) = (prefix.to_owned().into(), format!("{prefix}~").into());
+        let key = prefix.to_owned().into();
+        let range_end = format!("{prefix}~").into();
         let delete_range = Some(DeleteRangeRequest { key, range_end, prev_kv: false });
         self.propose(InternalRaftRequest { delete_range, ..Default::default() });
     }
@@ -283,7 +293,8 @@ impl Cluster {
 
     /// Anything but a compaction; some requests are refused.
     pub fn change(&mut self) {
-        let (lease, name) = (self.random.between(1, 5) as i64, format!("user{}", self.random.below(4)));
+        let lease = self.random.between(1, 5) as i64;
+        let name = format!("user{}", self.random.below(4));
         let key = format!("key/{}/{}", self.random.below(3), self.random.below(20));
         let mut request = InternalRaftRequest::default();
         match self.random.below(30) {

@@ -24,7 +24,8 @@ fn has_event(cluster: &Cluster, node: usize, is_it: fn(&Event) -> bool) -> bool 
 #[test]
 fn random_histories_are_restored_at_every_kind_of_point() {
     let seeds = std::env::var("KVORUM_ARCHIVE_SEEDS").map_or(6, |seeds| seeds.parse().expect("a number"));
-    let (mut restored, mut inexact) = (0, 0);
+    let mut restored = 0;
+    let mut inexact = 0;
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut cluster = Cluster::new(seed);
@@ -32,7 +33,8 @@ fn random_histories_are_restored_at_every_kind_of_point() {
         cluster.tail_bytes = if seed % 2 == 0 { 3_000 } else { 1 << 20 };
         let mut cluster = cluster.start(3);
         for _ in 0..25 {
-            let (node, is_on) = (cluster.random.below(3) as usize, cluster.random.chance(400));
+            let node = cluster.random.below(3) as usize;
+            let is_on = cluster.random.chance(400);
             match cluster.random.below(7) {
                 0 => cluster.nodes[node].connection.is_down.store(is_on, Relaxed),
                 1 => cluster.nodes[node].connection.loses_answers.store(is_on, Relaxed),
@@ -63,7 +65,8 @@ fn random_histories_are_restored_at_every_kind_of_point() {
             for at in [At::Revision(revision), At::Time(time)] {
                 match cluster.check(at, None) {
                     Ok(point) => {
-                        (restored, inexact) = (restored + 1, inexact + usize::from(!point.is_exact));
+                        restored += 1;
+                        inexact += usize::from(!point.is_exact);
                         assert!(point.revision <= revision && cluster.states[&point.index].1 <= point.time);
                         assert!(at != At::Revision(revision) || point.revision == revision);
                     }
@@ -110,7 +113,8 @@ fn an_idle_cluster_writes_only_the_proof_that_it_was_idle() {
     let mut cluster = Cluster::new(2).start(1);
     cluster.put("key", "value");
     cluster.run(10_000);
-    let (written, idle_time) = (cluster.objects.contents(), cluster.now());
+    let written = cluster.objects.contents();
+    let idle_time = cluster.now();
     cluster.run(20_000);
     assert_eq!(cluster.objects.contents(), written);
     let doubt = |cluster: &Cluster| ready(cluster.archive().choose(At::Time(idle_time), None)).map(|one| one.doubt);
@@ -126,7 +130,8 @@ fn an_outage_is_caught_up_from_the_backend_in_bounded_memory() {
     let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(3) }.start(1);
     cluster.nodes[0].connection.is_down.store(true, Relaxed);
     cluster.work(5);
-    let (revision, time) = (cluster.current().revision, cluster.now());
+    let revision = cluster.current().revision;
+    let time = cluster.now();
     cluster.work(5);
     let status = cluster.nodes[0].archiver.status();
     assert!(status.tail_bytes <= 4_000 && status.lag >= Duration::from_secs(9), "{status:?}");
@@ -149,7 +154,8 @@ fn an_outage_that_a_compaction_overtakes_is_named_as_a_gap() {
     cluster.run(2_000);
     cluster.nodes[0].connection.is_down.store(true, Relaxed);
     cluster.work(5);
-    let (revision, time) = (cluster.current().revision, cluster.now());
+    let revision = cluster.current().revision;
+    let time = cluster.now();
     cluster.work(1);
     cluster.compact(cluster.current().revision);
     cluster.work(5);
@@ -171,7 +177,8 @@ fn the_state_before_a_deletion_too_large_for_the_tail_is_exact() {
         cluster.put(&format!("many/{key:030}"), "value");
         cluster.run(if key % 10 == 0 { 1_000 } else { 0 });
     }
-    let (before, time) = (cluster.current().revision, cluster.now());
+    let before = cluster.current().revision;
+    let time = cluster.now();
     cluster.run(20);
     cluster.delete_prefix("many/");
     cluster.check_latest(1);
@@ -184,7 +191,8 @@ fn an_entry_that_spans_objects_is_restored_whole_or_not_at_all() {
     let mut cluster = Cluster { config: Config { merged_segments: 999, ..config() }, ..Cluster::new(6) }.start(2);
     (0..100).for_each(|key| cluster.put(&format!("many/{key:030}"), "value"));
     cluster.run(2_000);
-    let (before, written) = (cluster.current().revision, cluster.names("segments").len());
+    let before = cluster.current().revision;
+    let written = cluster.names("segments").len();
     cluster.nodes[1].is_paused = true;
     cluster.delete_prefix("many/");
     cluster.run(2_000);
@@ -195,7 +203,8 @@ fn an_entry_that_spans_objects_is_restored_whole_or_not_at_all() {
         ready(cluster.objects.remove(piece)).expect("removed");
         assert_eq!(cluster.check(At::Latest, None).map(|point| point.revision), Ok(before));
     }
-    (cluster.nodes[0].is_paused, cluster.nodes[1].is_paused) = (true, false);
+    cluster.nodes[0].is_paused = true;
+    cluster.nodes[1].is_paused = false;
     cluster.elect(1);
     cluster.check_latest(1);
 }
@@ -236,7 +245,8 @@ fn a_paused_writer_that_uses_a_freed_name_changes_nothing_and_notices() {
     cluster.work(31);
     cluster.run(4_000);
     let singles = cluster.names("segments");
-    (cluster.nodes[0].is_paused, cluster.nodes[1].is_paused) = (false, true);
+    cluster.nodes[0].is_paused = false;
+    cluster.nodes[1].is_paused = true;
     cluster.run(2_000);
     assert_eq!(cluster.names("segments").len(), singles.len() + 1, "it writes one segment in vain");
     assert_eq!(cluster.nodes[0].archiver.status().timeline, None);
@@ -262,7 +272,8 @@ fn retention_keeps_every_point_of_its_period() {
     assert!(matches!(cluster.check(At::Revision(2), None), Err(Error::OutOfRange { .. })));
     assert_eq!(verify(&cluster.archive(), 1).problems, []);
 
-    let (archive, before) = (cluster.archive(), cluster.objects.contents());
+    let archive = cluster.archive();
+    let before = cluster.objects.contents();
     let planned = ready(archive.prune(1, cluster.now() + MINUTE, true)).expect("a plan");
     assert_eq!(cluster.objects.contents(), before);
     assert_eq!(ready(archive.prune(1, cluster.now() + MINUTE, false)), Ok(planned));
@@ -300,7 +311,8 @@ fn a_restore_finds_segments_that_are_merged_while_it_runs() {
     let config = Config { upkeep_interval: MINUTE, ..config() };
     let mut cluster = Cluster { config, ..Cluster::new(12) }.start(1);
     cluster.work(10);
-    let (archive, latest) = (cluster.archive(), cluster.check(At::Latest, None).expect("a point"));
+    let archive = cluster.archive();
+    let latest = cluster.check(At::Latest, None).expect("a point");
     let mut last = 0;
     let mut receive = |step| {
         if cluster.names("merged").is_empty() {

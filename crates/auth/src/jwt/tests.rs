@@ -28,7 +28,8 @@ const PAIRS: [(&str, &str, &str); 12] = [
 #[test]
 fn tokens_of_each_method_can_be_verified_with_the_public_key_alone() {
     for (method, private, public) in PAIRS {
-        let (private, public) = (pem(private), pem(public));
+        let private = pem(private);
+        let public = pem(public);
         let both = [("sign-method", method), ("priv-key", &private[..]), ("pub-key", &public[..]), ("ttl", "1m")];
         let signer = from(&both).unwrap_or_else(|error| panic!("{method}: {error}"));
         let verifier = from(&[both[0], both[2]]).unwrap_or_else(|error| panic!("{method}: {error}"));
@@ -110,7 +111,8 @@ fn cve_2025_30204_dots() {
 #[test]
 fn unsuitable_keys_are_refused_with_a_reason() {
     let refusal = |method: &str, private: Option<&str>, public: Option<&str>| {
-        let (private, public) = (private.map(pem), public.map(pem));
+        let private = private.map(pem);
+        let public = public.map(pem);
         let mut options = vec![("sign-method", method)];
         options.extend(private.as_deref().map(|path| ("priv-key", path)));
         options.extend(public.as_deref().map(|path| ("pub-key", path)));
@@ -192,7 +194,8 @@ fn elliptic_curve_keys_may_omit_the_public_key() {
         let short = number.iter().copied().skip_while(|byte| *byte == 0).collect::<Vec<u8>>();
         for number in [&number[..], &short, &[&[0, 0], &number[..]].concat()] {
             let file = file_without_public_key(number, curve);
-            let (private, public) = (file.path().to_string_lossy(), pem(public));
+            let private = file.path().to_string_lossy();
+            let public = pem(public);
             let options = [("sign-method", method), ("priv-key", &private[..]), ("pub-key", &public[..])];
             let signer = from(&options).unwrap_or_else(|error| panic!("{method}: {error}"));
             let token = signer.sign("alice", 7).expect("a token");
@@ -213,7 +216,8 @@ fn damaged_keys_are_refused_and_never_panic() {
         let read = |option, der: &[u8]| {
             Jwt::from_options(&[("sign-method", name), (option, "file")], |_| Ok(in_pem(der).into()))
         };
-        let (private, public) = (content(private), content(public));
+        let private = content(private);
+        let public = content(public);
         for length in 0..private.len() {
             assert!(read("priv-key", &private[..length]).is_err());
         }

@@ -82,7 +82,8 @@ impl<'a> Events<'a> {
             let line = before.filter(|byte| **byte == b'\n').count() + 1;
             return Malformed { line, problem: format!("{problem}; save the file as plain text in UTF-8") };
         }
-        let (at, began) = (line(parser.problem_mark), line(parser.context_mark));
+        let at = line(parser.problem_mark);
+        let began = line(parser.context_mark);
         let in_line = self.input.split(|byte| *byte == b'\n').nth(at - 1).unwrap_or_default();
         let has_tab = in_line.iter().take_while(|byte| byte.is_ascii_whitespace()).any(|byte| *byte == b'\t');
         let remedy = if has_tab {

@@ -187,7 +187,8 @@ impl Feeds {
 
     /// Adds a watch to a feed, or starts one. `current_revision` is one that the store has reached.
     pub fn join(self: &Arc<Self>, range: Range, receiver: Receiver, current_revision: i64) -> Membership {
-        let (number, start_revision) = (self.next_number(), receiver.next_revision);
+        let number = self.next_number();
+        let start_revision = receiver.next_revision;
         let mut groups = self.groups.lock();
         let group = groups
             .entry(range)
@@ -216,7 +217,8 @@ impl Feeds {
         receiver: (u64, Receiver),
         started_revision: i64,
     ) {
-        let (id, next_revision) = (self.next_number(), receiver.1.next_revision);
+        let id = self.next_number();
+        let next_revision = receiver.1.next_revision;
         let is_ahead = next_revision > started_revision;
         let task =
             tokio::spawn(follow(Arc::clone(self), Arc::clone(group), id, next_revision, is_ahead)).abort_handle();
@@ -253,7 +255,8 @@ impl Feeds {
         feed.is_blocked = false;
         let only = feed.receivers.values().next().filter(|_| feed.receivers.len() == 1);
         if let Some(slow) = only.filter(|only| only.outbox.is_full()) {
-            (feed.is_blocked, feed.started_revision) = (true, response.header.revision);
+            feed.is_blocked = true;
+            feed.started_revision = response.header.revision;
             return Next::Wait(Arc::clone(&slow.outbox), slow.next_revision);
         }
         if !response.is_progress() {
@@ -287,7 +290,8 @@ impl Feeds {
         let mut message = Message { canceled: true, ..Message::default() };
         match error {
             WatchError::Compacted { revision, header } => {
-                (message.header, message.compact_revision) = (Some(*header), *revision);
+                message.header = Some(*header);
+                message.compact_revision = *revision;
             }
             other => {
                 message.header = Some(kvorum_client::ResponseHeader::default());
@@ -334,7 +338,8 @@ async fn follow(feeds: Arc<Feeds>, group: Arc<Group>, id: u64, mut from_revision
             Ok(Next::Continue | Next::End) => return,
             Ok(Next::Wait(outbox, next_revision)) => {
                 outbox.wait_for_room().await;
-                (from_revision, is_ahead) = (next_revision, true);
+                from_revision = next_revision;
+                is_ahead = true;
             }
             Err(error) => return feeds.end(&group, id, &error),
         }
@@ -376,7 +381,8 @@ async fn watch(
 /// receivers left.
 fn merge(feeds: &mut BTreeMap<u64, Feed>, id: u64) -> bool {
     let Some(feed) = feeds.get(&id) else { return true };
-    let (next_revision, count) = (feed.next_revision, feed.receivers.len());
+    let next_revision = feed.next_revision;
+    let count = feed.receivers.len();
     if count == 0 {
         feeds.remove(&id);
         return true;

@@ -131,7 +131,8 @@ fn encode(mut body: Bytes, fields: Fields) -> Result<Bytes, JsonError> {
 /// The JSON of a message, in pieces.
 fn convert(mut message: Bytes, fields: Fields, is_stream: bool) -> impl Iterator<Item = Bytes> {
     let mut writer = ReplyWriter::new(fields, is_stream);
-    let (mut json, mut latest) = (Json::default(), LatestConversions::default());
+    let mut json = Json::default();
+    let mut latest = LatestConversions::default();
     writer.write(Bytes::copy_from_slice(&framing::head(message.len())), &mut latest, &mut json);
     std::iter::from_fn(move || {
         loop {

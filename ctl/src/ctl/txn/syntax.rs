@@ -152,7 +152,8 @@ fn comparison(line: &str) -> Result<Comparison<'_>, Failure> {
     let Some((target, rest)) = line.split_once('(') else {
         return Err(invalid(format!("malformed comparison: {line}")));
     };
-    let (mut key, mut operator) = (Vec::new(), "");
+    let mut key = Vec::new();
+    let mut operator = "";
     let malformed = |key: &[u8], operator: &str| {
         let key = golang::quote(key);
         invalid(format!("malformed comparison: {line}; got {target}({key}) {operator} \"\""))

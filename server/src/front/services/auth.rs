@@ -169,7 +169,8 @@ async fn sign(authenticator: &Authenticator, user: &str, applied: &mut Applied) 
         Signer::Log => Ok(()),
         Signer::Nobody => Err(EtcdError::AuthFailed.into()),
         Signer::Jwt(jwt) => {
-            let (user, revision) = (user.to_owned(), *auth_revision);
+            let user = user.to_owned();
+            let revision = *auth_revision;
             let signed = authenticator.signatures.run(move || jwt.sign(&user, revision)).await?;
             *token = Token(signed.map_err(|error| Status::new(Code::Unknown, error.text()))?.into());
             Ok(())

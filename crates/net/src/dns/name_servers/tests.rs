@@ -143,7 +143,8 @@ async fn a_lookup_ends_after_a_minute() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let mut servers = NameServers::new(vec![silent.local_addr().expect("an address")]);
     for (attempts, seconds) in [(2, 50), (5, 60)] {
-        (servers.timeout, servers.attempts) = (Duration::from_secs(25), attempts);
+        servers.timeout = Duration::from_secs(25);
+        servers.attempts = attempts;
         let began = tokio::time::Instant::now();
         servers.services("a.org.").await.expect_err("no answer");
         assert_eq!(began.elapsed().as_secs(), seconds);
