@@ -98,17 +98,7 @@ impl Recipients {
         }
         found.sort_by(|a, b| a.1.cmp(&b.1));
         found.dedup_by(|a, b| a.1 == b.1);
-        let parse = |(place, key): &(String, String)| match library::recipient(key) {
-            Some(recipient) => Ok(recipient),
-            None if is_private(key) => Err(unusable(
-                place,
-                "is a private key; keep it away from the members, and give the public key that `age-keygen -y FILE` prints",
-            )),
-            None => {
-                Err(unusable(place, "is no public key of age-keygen (age1...); SSH keys and plugins are not supported"))
-            }
-        };
-        let parsed = found.iter().map(parse).collect::<Result<Arc<[_]>, _>>()?;
+        let parsed = found.iter().map(|(place, key)| parse_recipient(place, key)).collect::<Result<Arc<[_]>, _>>()?;
         if !parsed.is_empty() {
             library::check(&parsed).map_err(|reason| KeyError(reason.to_owned()))?;
         }
@@ -180,6 +170,19 @@ impl Identities {
 
 fn is_private(text: &str) -> bool {
     text.to_ascii_uppercase().contains(PRIVATE_PREFIX) && !Path::new(text).exists()
+}
+
+fn parse_recipient(place: &str, key: &str) -> Result<library::Recipient, KeyError> {
+    match library::recipient(key) {
+        Some(recipient) => Ok(recipient),
+        None if is_private(key) => Err(unusable(
+            place,
+            "is a private key; keep it away from the members, and give the public key that `age-keygen -y FILE` prints",
+        )),
+        None => {
+            Err(unusable(place, "is no public key of age-keygen (age1...); SSH keys and plugins are not supported"))
+        }
+    }
 }
 
 fn unusable(place: &str, problem: &str) -> KeyError {

@@ -13,15 +13,16 @@ use super::{Config, ConfigError, Notice, logging, machine, notices};
 /// Applies the leftovers that `values` has collected, and returns a warning for each.
 pub(super) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notice> {
     let leftovers = std::mem::take(&mut values.leftovers).into_iter();
-    let apply = |(old, text): (OldName, String)| {
-        let applied = with_leftover(values, extras, old, &text).map(|changed| *values = changed);
-        let mut notice = notices::old_name(old, applied.as_ref().err().map(Ignored::to_string).as_deref());
-        if applied.is_ok() && old.translate(&text).is_ok_and(|flag| flag.is_some()) {
-            notice.fields.push(("effect", Value::text("it takes effect here, although etcd 3.7 ignores it")));
-        }
-        notice
-    };
-    leftovers.map(apply).collect()
+    leftovers.map(|(old, text)| apply_one(values, extras, old, &text)).collect()
+}
+
+fn apply_one(values: &mut Values, extras: &FileOnlySettings, old: OldName, text: &str) -> Notice {
+    let applied = with_leftover(values, extras, old, text).map(|changed| *values = changed);
+    let mut notice = notices::old_name(old, applied.as_ref().err().map(Ignored::to_string).as_deref());
+    if applied.is_ok() && old.translate(text).is_ok_and(|flag| flag.is_some()) {
+        notice.fields.push(("effect", Value::text("it takes effect here, although etcd 3.7 ignores it")));
+    }
+    notice
 }
 
 /// Why a leftover has no effect.

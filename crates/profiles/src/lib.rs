@@ -153,24 +153,25 @@ async fn cpu_profile(seconds: Option<&str>) -> Response<Bytes> {
     if seconds > PROFILE_SECONDS_MAX {
         return failure(StatusCode::BAD_REQUEST, &format!("a profile may take at most {PROFILE_SECONDS_MAX} seconds"));
     }
-    let record = move |wait: &dyn Fn(Duration)| {
-        let began = SystemTime::now();
-        let sampler = Sampler::start()?;
-        wait(Duration::from_secs(seconds));
-        let samples = sampler.stop();
-        let threads: BTreeMap<u64, String> = threads().collect();
-        let nanoseconds = sampler::PERIOD.as_nanos() as i64;
-        let units = [Unit { kind: "samples", unit: "count" }, Unit { kind: "cpu", unit: "nanoseconds" }];
-        let mut profile = Profile::new(&units, began);
-        profile.set_period(nanoseconds, began.elapsed().unwrap_or_default());
-        let mut symbols = Symbols::of_this_process();
-        for Sample { thread_id, stack } in samples {
-            let thread = threads.get(&thread_id).map_or("(ended)", String::as_str);
-            profile.add_stack(thread, &stack, &[1, nanoseconds], &mut symbols);
-        }
-        Ok(profile)
-    };
-    in_thread(record).await.map_or_else(fail, |profile| download("profile", profile))
+    in_thread(move |wait| record(seconds, wait)).await.map_or_else(fail, |profile| download("profile", profile))
+}
+
+fn record(seconds: u64, wait: &dyn Fn(Duration)) -> Result<Profile, ProfileError> {
+    let began = SystemTime::now();
+    let sampler = Sampler::start()?;
+    wait(Duration::from_secs(seconds));
+    let samples = sampler.stop();
+    let threads: BTreeMap<u64, String> = threads().collect();
+    let nanoseconds = sampler::PERIOD.as_nanos() as i64;
+    let units = [Unit { kind: "samples", unit: "count" }, Unit { kind: "cpu", unit: "nanoseconds" }];
+    let mut profile = Profile::new(&units, began);
+    profile.set_period(nanoseconds, began.elapsed().unwrap_or_default());
+    let mut symbols = Symbols::of_this_process();
+    for Sample { thread_id, stack } in samples {
+        let thread = threads.get(&thread_id).map_or("(ended)", String::as_str);
+        profile.add_stack(thread, &stack, &[1, nanoseconds], &mut symbols);
+    }
+    Ok(profile)
 }
 
 /// Runs work that takes long on a thread of its own. Its argument waits, but not longer than the client does.

@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn callers_see_only_what_was_read_with_their_token() {
         let mut cache = Cache::default();
-        let read: _ = request("secret", "");
+        let read = request("secret", "");
         let root: Arc<str> = "root".into();
         cache.add(CacheKey::new(Some(&root), &read), &read, b"reply", cache.asked(Instant::now()));
         assert!(!is_cached(&mut cache, &read));

@@ -94,39 +94,39 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> anyhow
     let proxy = own_proxy(advertised, options.as_ref())?;
     let pages =
         Arc::new(Pages { upstream, metrics, feeds, cluster: own_client, proxy, tls: cluster_tls.unwrap_or_default() });
-    let has_profiles = parsed.is_set(&flags::ENABLE_PPROF);
-    if has_profiles {
+    if parsed.is_set(&flags::ENABLE_PPROF) {
         tracing::info!(path = "/debug/pprof", "gRPC proxy enabled pprof");
     }
-    let port = |tls, services: Option<Arc<Services>>| {
-        Arc::new(Port {
-            tls,
-            // As in etcd, the port for metrics has none.
-            has_profiles: has_profiles && services.is_some(),
-            services,
-            pages: Arc::clone(&pages),
-            keepalive: KeepaliveConfig::new(
-                parsed.duration(&flags::KEEPALIVE_MIN_TIME),
-                parsed.duration(&flags::KEEPALIVE_INTERVAL),
-                parsed.duration(&flags::KEEPALIVE_TIMEOUT),
-            ),
-            concurrent_streams_max: u32::try_from(parsed.count(&flags::MAX_CONCURRENT_STREAMS)).unwrap_or(u32::MAX),
-            unread: Arc::default(),
-            clients: AtomicUsize::new(0),
-        })
-    };
     let connections = Arc::new(Semaphore::new(connections_max(1)));
     let checks = if serves_calls { CLIENT_CHECKS } else { Checks { protocols: PAGE_PROTOCOLS, ..CLIENT_CHECKS } };
-    let clients = port(incoming(options.clone(), checks)?, serves_calls.then(|| Arc::new(services)));
+    let clients = port(parsed, &pages, incoming(options.clone(), checks)?, serves_calls.then(|| Arc::new(services)));
     let serving = tokio::spawn(accept(listener, clients, Arc::clone(&connections)));
     if let Some((url, listener)) = metrics_listener(parsed).await? {
         let options = options.filter(|_| url.scheme() == Scheme::Https);
-        tokio::spawn(accept(listener, port(incoming(options, METRICS_CHECKS)?, None), connections));
+        tokio::spawn(accept(listener, port(parsed, &pages, incoming(options, METRICS_CHECKS)?, None), connections));
         tracing::info!("gRPC proxy server metrics URL serving");
     }
     tracing::info!(address, "started gRPC proxy");
     announce();
     Ok(serving.await?)
+}
+
+fn port(parsed: &Parsed, pages: &Arc<Pages>, tls: Option<IncomingTls>, services: Option<Arc<Services>>) -> Arc<Port> {
+    Arc::new(Port {
+        tls,
+        // As in etcd, the port for metrics has none.
+        has_profiles: parsed.is_set(&flags::ENABLE_PPROF) && services.is_some(),
+        services,
+        pages: Arc::clone(pages),
+        keepalive: KeepaliveConfig::new(
+            parsed.duration(&flags::KEEPALIVE_MIN_TIME),
+            parsed.duration(&flags::KEEPALIVE_INTERVAL),
+            parsed.duration(&flags::KEEPALIVE_TIMEOUT),
+        ),
+        concurrent_streams_max: u32::try_from(parsed.count(&flags::MAX_CONCURRENT_STREAMS)).unwrap_or(u32::MAX),
+        unread: Arc::default(),
+        clients: AtomicUsize::new(0),
+    })
 }
 
 /// Checks what can be checked before anything is started. Most texts are etcd's.

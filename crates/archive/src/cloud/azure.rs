@@ -27,7 +27,9 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> 
 }
 
 /// The credentials, and the service that issues tokens for them.
-fn credentials(settings: &Settings<'_>) -> Result<(Vec<(Key, String)>, Option<String>), OpenError> {
+type Credentials = (Vec<(Key, String)>, Option<String>);
+
+fn credentials(settings: &Settings<'_>) -> Result<Credentials, OpenError> {
     if let Some(key) = settings.checked(&["AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"], secret)? {
         AzureAccessKey::try_new(&key).map_err(|_| InvalidSetting::Base64("the key of the Azure storage account"))?;
         return Ok((vec![(Key::AccessKey, key)], None));
@@ -36,25 +38,33 @@ fn credentials(settings: &Settings<'_>) -> Result<(Vec<(Key, String)>, Option<St
         return Ok((vec![(Key::SasKey, token)], None));
     }
     let client = settings.checked(&["AZURE_CLIENT_ID"], name)?.map(|id| (Key::ClientId, id));
-    let application = |proof: Key, variable: &'static str, value: &str| {
-        let (Some(client), Some(tenant)) = (client.clone(), settings.checked(&["AZURE_TENANT_ID"], name)?) else {
-            return Err(OpenError::MissingVariable { given: variable, needed: "AZURE_CLIENT_ID and AZURE_TENANT_ID" });
-        };
-        let url = settings.checked(&["AZURE_AUTHORITY_HOST"], endpoint)?;
-        let url = url.unwrap_or_else(|| authority_hosts::AZURE_PUBLIC_CLOUD.to_owned());
-        let authority = (Key::AuthorityHost, url.clone());
-        Ok((vec![client, (Key::AuthorityId, tenant), authority, (proof, value.to_owned())], Some(url)))
-    };
     if let Some(value) = settings.variable("AZURE_CLIENT_SECRET") {
-        return application(Key::ClientSecret, "AZURE_CLIENT_SECRET", value);
+        return application(settings, client, Key::ClientSecret, "AZURE_CLIENT_SECRET", value);
     }
     let others = "set AZURE_STORAGE_KEY, or AZURE_STORAGE_SAS_TOKEN, or AZURE_CLIENT_ID, AZURE_CLIENT_SECRET and \
                   AZURE_TENANT_ID";
     settings.require_instance_credentials("Azure", others)?;
     if let Some(file) = settings.variable("AZURE_FEDERATED_TOKEN_FILE") {
-        return application(Key::FederatedTokenFile, "AZURE_FEDERATED_TOKEN_FILE", file);
+        return application(settings, client, Key::FederatedTokenFile, "AZURE_FEDERATED_TOKEN_FILE", file);
     }
     let url = settings.checked(&["IDENTITY_ENDPOINT"], endpoint)?;
     let url = url.unwrap_or_else(|| format!("{METADATA_SERVICE}/metadata/identity/oauth2/token"));
     Ok((client.into_iter().chain([(Key::MsiEndpoint, url.clone())]).collect(), Some(url)))
+}
+
+/// The credentials of an application, whose `proof` is the value of a variable.
+fn application(
+    settings: &Settings<'_>,
+    client: Option<(Key, String)>,
+    proof: Key,
+    variable: &'static str,
+    value: &str,
+) -> Result<Credentials, OpenError> {
+    let (Some(client), Some(tenant)) = (client, settings.checked(&["AZURE_TENANT_ID"], name)?) else {
+        return Err(OpenError::MissingVariable { given: variable, needed: "AZURE_CLIENT_ID and AZURE_TENANT_ID" });
+    };
+    let url = settings.checked(&["AZURE_AUTHORITY_HOST"], endpoint)?;
+    let url = url.unwrap_or_else(|| authority_hosts::AZURE_PUBLIC_CLOUD.to_owned());
+    let authority = (Key::AuthorityHost, url.clone());
+    Ok((vec![client, (Key::AuthorityId, tenant), authority, (proof, value.to_owned())], Some(url)))
 }

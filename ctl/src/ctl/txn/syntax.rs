@@ -158,23 +158,26 @@ fn comparison(line: &str) -> Result<Comparison<'_>, Failure> {
         let key = golang::quote(key);
         invalid(format!("malformed comparison: {line}; got {target}({key}) {operator} \"\""))
     };
-    let mut parse = || {
-        let (unquoted, after_key) = golang::unquote_first(rest.trim_start()).ok()?;
-        key = unquoted;
-        let after_key = after_key.strip_prefix(')')?;
-        let trimmed = after_key.trim_start();
-        if trimmed.len() == after_key.len() || trimmed.is_empty() {
-            return None;
-        }
-        let length = trimmed.find(char::is_whitespace).unwrap_or(trimmed.len());
-        operator = &trimmed[..length];
-        let (value, _) = golang::unquote_first(trimmed[length..].trim_start()).ok()?;
-        Some(value)
-    };
-    match parse() {
+    match split_comparison(rest, &mut key, &mut operator) {
         Some(value) => Ok((target, key, operator.to_owned(), value)),
         None => Err(malformed(&key, operator)),
     }
+}
+
+/// Reads `"KEY") OPERATOR "VALUE"` and returns the value. Key and operator are set as far as they were read, for the
+/// error text.
+fn split_comparison<'a>(rest: &'a str, key: &mut Vec<u8>, operator: &mut &'a str) -> Option<Vec<u8>> {
+    let (unquoted, after_key) = golang::unquote_first(rest.trim_start()).ok()?;
+    *key = unquoted;
+    let after_key = after_key.strip_prefix(')')?;
+    let trimmed = after_key.trim_start();
+    if trimmed.len() == after_key.len() || trimmed.is_empty() {
+        return None;
+    }
+    let length = trimmed.find(char::is_whitespace).unwrap_or(trimmed.len());
+    *operator = &trimmed[..length];
+    let (value, _) = golang::unquote_first(trimmed[length..].trim_start()).ok()?;
+    Some(value)
 }
 
 #[cfg(test)]
