@@ -41,6 +41,7 @@ pub struct IncomingTls {
     options: TlsOptions,
     checks: Checks,
     revocation_list: Option<Arc<RevocationList>>,
+    refused: Arc<super::verify::LastRefused>,
     config: Cached<ServerConfig>,
     rejection_log_limits: RepeatLimits,
     lifetimes: Arc<Lifetimes>,
@@ -70,6 +71,7 @@ impl IncomingTls {
             options,
             checks,
             revocation_list,
+            refused: Arc::default(),
             config: Cached::new(),
             rejection_log_limits: RepeatLimits::per_minute(1),
         };
@@ -102,7 +104,12 @@ impl IncomingTls {
             .with_protocol_versions(&options.versions.protocols())?;
         let builder = if options.demands_certificates() {
             let trusted = load_trusted(reader, options.trusted_ca_file.as_deref())?;
-            let verifier = ClientVerifier::new(trusted, options.allowed_names(), self.revocation_list.clone());
+            let verifier = ClientVerifier::new(
+                trusted,
+                options.allowed_names(),
+                self.revocation_list.clone(),
+                Arc::clone(&self.refused),
+            );
             builder.with_client_cert_verifier(Arc::new(verifier))
         } else {
             builder.with_no_client_auth()
@@ -164,7 +171,10 @@ impl IncomingTls {
         }
         // The other kinds mean that the client has gone, or is silent.
         if matches!(rejection.error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) {
-            self.lifetimes.note_failure(format!("from {host}: {error}"));
+            let cause = rejection.error.get_ref().and_then(|cause| cause.downcast_ref());
+            let refused = self.refused.lock().take_if(|_| matches!(cause, Some(TlsError::InvalidCertificate(_))));
+            let with = refused.map_or(String::new(), |certificate| format!(", with {certificate}"));
+            self.lifetimes.note_failure(format!("from {host}{with}: {error}"));
         }
         // Quoted names, which the client chooses, and the time must not make a repeated rejection a new one.
         let cause = error.split('"').next().and_then(|text| text.split("current time").next()).unwrap_or_default();

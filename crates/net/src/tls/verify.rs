@@ -102,11 +102,27 @@ pub struct ClientVerifier {
     subjects: Vec<DistinguishedName>,
     allowed: AllowedNames,
     revocation_list: Option<Arc<RevocationList>>,
+    refused: Arc<LastRefused>,
 }
 
+/// Describes the certificate that a port has refused last. rustls's errors do not.
+pub type LastRefused = parking_lot::Mutex<Option<String>>;
+
 impl ClientVerifier {
-    pub fn new(trusted: Trusted, allowed: AllowedNames, revocation_list: Option<Arc<RevocationList>>) -> Self {
-        Self { subjects: trusted.subjects(), trusted, allowed, revocation_list }
+    pub fn new(
+        trusted: Trusted,
+        allowed: AllowedNames,
+        revocation_list: Option<Arc<RevocationList>>,
+        refused: Arc<LastRefused>,
+    ) -> Self {
+        Self { subjects: trusted.subjects(), trusted, allowed, revocation_list, refused }
+    }
+
+    fn verify(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime) -> Result<(), TlsError> {
+        if !self.allowed.allows(&self.trusted.verify(leaf, others, Purpose::Client, now)?) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        self.revocation_list.as_ref().map_or(Ok(()), |list| list.check(std::iter::once(leaf).chain(others)))
     }
 }
 
@@ -127,11 +143,9 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, TlsError> {
-        if !self.allowed.allows(&self.trusted.verify(end_entity, intermediates, Purpose::Client, now)?) {
-            return Err(CertificateError::NotValidForName.into());
-        }
-        if let Some(revocation_list) = &self.revocation_list {
-            revocation_list.check(std::iter::once(end_entity).chain(intermediates))?;
+        if let Err(error) = self.verify(end_entity, intermediates, now) {
+            *self.refused.lock() = crate::certificate::Certificate::parse(end_entity).ok().map(|leaf| leaf.describe());
+            return Err(error);
         }
         Ok(ClientCertVerified::assertion())
     }
