@@ -93,7 +93,8 @@ async fn open(endpoint: &Endpoint, may_use_proxy: bool) -> io::Result<Box<dyn Du
 #[cfg(feature = "tls")]
 async fn secure(stream: Box<dyn Duplex>, host: &str, config: &Config) -> io::Result<Box<dyn Duplex>> {
     let tls = config.tls.as_ref().ok_or_else(|| io::Error::other("TLS is not configured"))?;
-    Ok(Box::new(crate::tls::handshake(tls, stream, host, config.is_for_diagnosis).await?))
+    let secured = crate::tls::handshake(tls, stream, host, config.is_for_diagnosis).await;
+    Ok(Box::new(secured.map_err(kvorum_net::failure::of_handshake)?))
 }
 
 #[cfg(not(feature = "tls"))]

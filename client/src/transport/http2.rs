@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use h2::client::{Connection, ResponseFuture, SendRequest};
 use h2::{Ping, Reason, RecvStream, SendStream};
+use kvorum_net::failure::{ConnectionFailure, FailureKind, kind_of};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -57,7 +58,7 @@ struct ConnectionState {
     /// When a ping was found to be unanswered for too long.
     silent_since: Mutex<Option<Instant>>,
     /// Why the connection ended, such as the TLS alert of a server that rejects our certificate.
-    reason: OnceLock<String>,
+    reason: OnceLock<ConnectionFailure>,
 }
 
 /// Drop the connection.
@@ -80,8 +81,8 @@ impl ConnectionState {
 impl HttpConnection {
     /// Connects and waits until the server has sent its first HTTP/2 frame, since an accepted socket does not prove
     /// that the server responds. Callers must set a timeout.
-    pub async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnection, String> {
-        let stream = dial(endpoint, config).await.map_err(|error| error.to_string())?;
+    pub async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnection, ConnectionFailure> {
+        let stream = dial(endpoint, config).await.map_err(|error| ConnectionFailure::from(&error))?;
         let activity = Arc::new(Activity::new());
         let (socket, flusher) = gather(stream, Arc::clone(&activity));
         let mut builder = h2::client::Builder::new();
@@ -99,7 +100,7 @@ impl HttpConnection {
             .max_local_error_reset_streams(None)
             .handshake::<_, Frame>(socket)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| connection_failure(&error))?;
         let shared = Arc::new(ConnectionState {
             activity,
             calls: AtomicUsize::new(0),
@@ -122,11 +123,7 @@ impl HttpConnection {
         tokio::spawn(drive(h2_connection, flusher, shared, config.clone()));
         tokio::select! {
             () = connection.shared.activity.first_received() => {}
-            () = connection.retired() => {
-                let reason = connection.shared.reason.get().map_or(String::new(), |reason| format!(" ({reason})"));
-                let hint = if endpoint.is_secure() { "" } else { "; does the server want https?" };
-                return Err(format!("the connection was lost before the server answered{reason}{hint}"));
-            }
+            () = connection.retired() => return Err(lost_before_answer(endpoint, connection.shared.reason.get())),
         }
         unanswered.0 = None;
         Ok(connection)
@@ -402,6 +399,20 @@ fn stream_failure(error: &h2::Error, endpoint: &Arc<str>) -> Failure {
     Failure { code, text: error.to_string(), sent, endpoint: Some(Arc::clone(endpoint)) }
 }
 
+fn connection_failure(error: &h2::Error) -> ConnectionFailure {
+    ConnectionFailure::new(error.get_io().map_or(FailureKind::Protocol, kind_of), error.to_string())
+}
+
+fn lost_before_answer(endpoint: &Endpoint, reason: Option<&ConnectionFailure>) -> ConnectionFailure {
+    let detail = reason.map_or(String::new(), |reason| format!(" ({reason})"));
+    let text = format!("the connection was lost before the server answered{detail}");
+    if endpoint.is_secure() {
+        ConnectionFailure::new(reason.map_or(FailureKind::Broken, |reason| reason.kind), text)
+    } else {
+        ConnectionFailure::new(FailureKind::Protocol, format!("{text}; does the server want https?"))
+    }
+}
+
 /// The connection's background task. Ends when the connection is closed.
 async fn drive(
     mut connection: Connection<GatheringSocket, Frame>,
@@ -432,11 +443,11 @@ async fn drive(
         let ended = Pin::new(&mut connection).poll(context);
         if let Poll::Ready(Err(error)) = &ended {
             // Only the first reason is kept.
-            let _ = shared.reason.set(error.to_string());
+            let _ = shared.reason.set(connection_failure(error));
         }
         match flusher.poll_flush(context) {
             Poll::Ready(Err(error)) => {
-                let _ = shared.reason.set(error.to_string());
+                let _ = shared.reason.set(ConnectionFailure::from(&error));
                 Poll::Ready(())
             }
             _ if ended.is_ready() => Poll::Ready(()),

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_net::failure::{ConnectionFailure, FailureKind};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -89,7 +90,7 @@ struct SlotState {
     is_excluded: bool,
     lost_at: Option<Instant>,
     avoid_until: Option<Instant>,
-    trouble: Option<String>,
+    trouble: Option<ConnectionFailure>,
 }
 
 impl Slot {
@@ -125,7 +126,7 @@ impl Slot {
 
     /// Records why there is no connection. Returns true if the endpoint no longer counts for a cluster, so that the
     /// choice must be reviewed.
-    fn set_disconnected(&self, trouble: String) -> bool {
+    fn set_disconnected(&self, trouble: ConnectionFailure) -> bool {
         let mut state = self.state.lock();
         (state.connection, state.usable, state.trouble) = (None, None, Some(trouble));
         let lost_at = *state.lost_at.get_or_insert_with(Instant::now);
@@ -154,6 +155,13 @@ impl Drop for Slot {
 }
 
 impl Http2 {
+    /// Why the last connection to the first endpoint has failed, for `kvorumctl why`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failure(&self) -> Option<ConnectionFailure> {
+        self.0.slots.read().first()?.state.lock().trouble.clone()
+    }
+
     /// Starts to connect to every endpoint of the configuration.
     ///
     /// # Errors
@@ -371,7 +379,7 @@ impl Pool {
         let lines = slots.iter().map(|slot| {
             let state = slot.state.lock();
             let trouble = match (&state.trouble, state.membership) {
-                (Some(trouble), _) => trouble.clone(),
+                (Some(trouble), _) => trouble.to_string(),
                 (None, Membership::Cluster(id)) => format!("cluster {id:x}"),
                 (None, Membership::Unknown | Membership::Connecting) => "connecting".to_owned(),
             };
@@ -430,9 +438,10 @@ impl Drop for Keeper {
 }
 
 /// Makes one attempt to connect.
-async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnection, String> {
+async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnection, ConnectionFailure> {
     let limit = config.dial_timeout.min(CONNECT_ATTEMPT_MAX);
-    timeout(limit, HttpConnection::open(endpoint, config)).await.unwrap_or_else(|_| Err(NO_ANSWER.to_owned()))
+    let opened = timeout(limit, HttpConnection::open(endpoint, config)).await;
+    opened.unwrap_or_else(|_| Err(ConnectionFailure::new(FailureKind::TimedOut, NO_ANSWER)))
 }
 
 /// Keeps one endpoint connected for as long as it is used.
@@ -458,7 +467,7 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
                 if began.elapsed() > config.backoff_max {
                     backoff.reset();
                 }
-                "the connection was lost".to_owned()
+                ConnectionFailure::new(FailureKind::Broken, "the connection was lost")
             }
             Err(error) => {
                 tracing::debug!(endpoint = %endpoint.name(), %error, "cannot connect");

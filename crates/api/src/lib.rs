@@ -1,4 +1,5 @@
-//! etcd's wire format: the messages and services of etcd 3.7, and the texts of its errors.
+//! etcd's wire format: the messages and services of etcd 3.7, the texts of its errors, and the names of the
+//! causes that a diagnosis finds.
 //!
 //! Messages and services are generated from `crates/api/proto` by `cargo xtask codegen`. The only logic here is gRPC's framing
 //! of messages ([`framing`]) and protobuf's of fields ([`fields`], [`nested`]). The feature `grpc` adds the generated
@@ -6,6 +7,7 @@
 
 #![allow(clippy::all)]
 
+mod causes;
 pub mod descriptors;
 mod error;
 pub mod fields;
@@ -17,6 +19,7 @@ pub mod ranges;
 mod secrets;
 pub mod status;
 
+pub use causes::Cause;
 pub use error::{Code, EtcdError};
 pub use methods::GrpcMethod;
 pub use raft_log::{HardState, LogEntry};

@@ -1,7 +1,7 @@
 //! The connection layer, shared by client, server and load generator, so that all of them check certificates
 //! and parse input alike.
 //!
-//! In reading order: name lookups and TCP connections ([`lookup`]), Unix sockets (`local`),
+//! In reading order: name lookups and TCP connections ([`lookup`]), Unix sockets (`local`), why they fail ([`failure`]),
 //! the mark of connections for a diagnosis ([`diagnosis_mark`]), write batching ([`gathering`]) and header compression
 //! ([`hpack`]). With the feature `tls`: files of certificates and keys (`pem`, `keys`, `certificate`, `identity`) and
 //! their verification (`trust`, `signatures`), all over calls to AWS-LC (`aws_lc`), and a byte stream with or without TLS
@@ -30,6 +30,7 @@ pub mod client_socket;
 pub mod diagnosis_mark;
 #[cfg(feature = "dns")]
 pub mod dns;
+pub mod failure;
 pub mod gathering;
 #[cfg(feature = "member")]
 pub mod grpc;

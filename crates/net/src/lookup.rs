@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use crate::failure::{FailureKind, classified};
+
 pub use dial::{connect, connect_from};
 
 /// Different names that one [`Lookups`] asks for at a time, and slow answers that it keeps. Further names wait.
@@ -39,7 +41,7 @@ pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         Ok(address) => return Ok(vec![SocketAddr::new(address.to_canonical(), port)]),
         Err(_) => {}
     }
-    let mut found = HOSTS.find(host.to_owned()).await?;
+    let mut found = HOSTS.find(host.to_owned()).await.map_err(|error| classified(FailureKind::Lookup, &error))?;
     found.iter_mut().for_each(|address| address.set_port(port));
     Ok(found)
 }

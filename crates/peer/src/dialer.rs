@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::Body;
 use kvorum_base::urls::{Scheme, Url};
+use kvorum_net::failure::of_handshake;
 use kvorum_net::listener::connect_local;
 use kvorum_net::lookup::{connect_from, without_zone};
 use kvorum_net::stream::Stream;
@@ -63,7 +64,8 @@ impl Dialer {
         let socket = connecting.await.map_err(|_| timed_out("dial"))??;
         let is_secure = matches!(url.scheme(), Scheme::Https | Scheme::Unixs);
         let host = if url.host().is_empty() { "localhost" } else { without_zone(url.host()) };
-        let stream = if is_secure { self.tls.connect(socket, host).await? } else { Stream::Plain(socket) };
+        let stream =
+            if is_secure { self.tls.connect(socket, host).await.map_err(of_handshake)? } else { Stream::Plain(socket) };
         Ok(Timed::new(stream, write_timeout))
     }
 }

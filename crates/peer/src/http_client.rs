@@ -12,6 +12,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
+use kvorum_net::failure::{FailureKind, classified};
 use tokio::task::JoinHandle;
 
 use super::timed::PeerStream;
@@ -144,5 +145,6 @@ pub fn io_error(error: hyper::Error) -> io::Error {
     let cause = std::error::Error::source(&error);
     let kind = cause.and_then(|cause| cause.downcast_ref::<io::Error>()).map_or(kind, io::Error::kind);
     let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
-    io::Error::new(kind, text)
+    let converted = io::Error::new(kind, text);
+    if error.is_parse() { classified(FailureKind::Protocol, &converted) } else { converted }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_base::instruments::{Counter, Gauge, Histogram, Page, labels};
+use kvorum_net::failure::ConnectionFailure;
 use parking_lot::Mutex;
 
 use crate::framing::StreamKind;
@@ -49,7 +50,7 @@ pub struct PeerMetrics {
 #[derive(Default)]
 pub struct StreamHealth {
     /// For each kind of stream that does not work, and last for the probes: since when, and the last error.
-    failures: Mutex<[Option<(Instant, String)>; PROBE + 1]>,
+    failures: Mutex<[Option<(Instant, ConnectionFailure)>; PROBE + 1]>,
     /// When the stream of heartbeats ended.
     pub ends: RecentEvents,
 }
@@ -58,7 +59,7 @@ const PROBE: usize = StreamKind::ALL.len();
 
 impl StreamHealth {
     /// `None`: the stream was established.
-    pub(crate) fn note(&self, kind: StreamKind, error: Option<String>) {
+    pub(crate) fn note(&self, kind: StreamKind, error: Option<ConnectionFailure>) {
         if error.is_none() {
             self.note_probe(None);
         }
@@ -66,19 +67,21 @@ impl StreamHealth {
     }
 
     /// Streams outlive a change of the peer URL, a new firewall rule or the end of a certificate. Probes do not.
-    pub(crate) fn note_probe(&self, error: Option<String>) {
+    pub(crate) fn note_probe(&self, error: Option<ConnectionFailure>) {
         self.set(PROBE, error);
     }
 
-    fn set(&self, index: usize, error: Option<String>) {
+    fn set(&self, index: usize, error: Option<ConnectionFailure>) {
         let failure = &mut self.failures.lock()[index];
         let since = failure.as_ref().map_or_else(Instant::now, |(since, _)| *since);
         *failure = error.map(|error| (since, error));
     }
 
     /// For how long connections have been failing, and why.
-    pub fn failure(&self) -> Option<(Duration, String)> {
-        self.failures.lock().iter().flatten().min().map(|(since, error)| (since.elapsed(), error.clone()))
+    pub fn failure(&self) -> Option<(Duration, ConnectionFailure)> {
+        let failures = self.failures.lock();
+        let (since, error) = failures.iter().flatten().min_by_key(|(since, _)| *since)?;
+        Some((since.elapsed(), error.clone()))
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) async fn run(remote: Arc<Remote>) {
                 remote.url_failed(&url);
                 // One failure may be chance, or one of several URLs.
                 if failures.count > 0 {
-                    remote.status.metrics.streams.note_probe(Some(error.to_string()));
+                    remote.status.metrics.streams.note_probe(Some((&error).into()));
                 }
                 if let Some(failing_for) = failures.next_to_log() {
                     let member = remote.status.describe();

@@ -18,6 +18,7 @@ use kvorum_api::etcdserverpb::{
     ResponseHeader,
 };
 use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use kvorum_net::failure::{ConnectionFailure, FailureKind};
 use prost::Message as _;
 
 use super::answers::{self, HashKvJson, HashKvQuestion, LeaseNumbers};
@@ -233,23 +234,30 @@ pub async fn hash_kv(
 /// cannot answer, because it runs etcd or an older version.
 ///
 /// # Errors
-/// The member did not answer, or not with this message.
+/// The member did not answer, or not with this message. The text does not name the URL.
 pub async fn diagnostics<A: prost::Message + Default>(
     dialer: &Dialer,
     url: &Url,
     cluster_id: u64,
     (method, request): (&str, &impl prost::Message),
     deadline: Duration,
-) -> Result<Option<A>, Unanswered> {
+) -> Result<Option<A>, ConnectionFailure> {
     let path = format!("{}{method}", answers::DIAGNOSTICS_PREFIX);
     let body = request.encode_to_vec().into();
     let mut peer_request = PeerRequest { method: Method::POST, body, ..PeerRequest::get(&path) };
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
-    let answer = send_request(dialer, url, peer_request, deadline).await?;
+    let Ok(answer) = tokio::time::timeout(deadline, exchange(dialer, url, &peer_request, deadline)).await else {
+        return Err(ConnectionFailure::new(FailureKind::TimedOut, format!("no answer in {} s", deadline.as_secs())));
+    };
+    let answer = answer.map_err(|error| ConnectionFailure::from(&error))?;
     match answer.status {
-        StatusCode::OK => A::decode(answer.body).map(Some).map_err(unclear),
+        StatusCode::OK => match A::decode(answer.body) {
+            Ok(message) => Ok(Some(message)),
+            Err(error) => Err(ConnectionFailure::new(FailureKind::Protocol, error.to_string())),
+        },
         StatusCode::NOT_FOUND => Ok(None),
-        _ => Err(unclear(answer.text())),
+        StatusCode::PRECONDITION_FAILED => Err(ConnectionFailure::new(FailureKind::OtherCluster, answer.text())),
+        _ => Err(ConnectionFailure::new(FailureKind::Broken, answer.text())),
     }
 }
 

@@ -12,6 +12,7 @@ use http::{Method, StatusCode};
 use http_body_util::{Empty, Full};
 use hyper::body::Incoming;
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_net::failure::{ConnectionFailure, FailureKind, classified};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::Notify;
@@ -224,7 +225,7 @@ impl Remote {
                 Ok(dialed) => dialed,
                 Err(error) => {
                     self.url_failed(&url);
-                    self.status.metrics.streams.note(kind, Some(error.to_string()));
+                    self.status.metrics.streams.note(kind, Some((&error).into()));
                     self.status.deactivate(kind.name(), "dial", &error.to_string());
                     self.check_process_ended(&error);
                     continue;
@@ -243,8 +244,9 @@ impl Remote {
             self.streams_read.fetch_add(1, Ordering::Relaxed);
             let error = self.decode_stream(kind, body).await.err();
             self.streams_read.fetch_sub(1, Ordering::Relaxed);
-            let reason = error.as_ref().map_or_else(|| "EOF".to_owned(), io::Error::to_string);
-            self.status.metrics.streams.note(kind, Some(reason.clone()));
+            let failure = error.as_ref().map_or_else(|| ConnectionFailure::new(FailureKind::Broken, "EOF"), Into::into);
+            let reason = failure.to_string();
+            self.status.metrics.streams.note(kind, Some(failure));
             if kind == StreamKind::Message {
                 self.status.metrics.streams.ends.note();
             }
@@ -310,7 +312,8 @@ impl Remote {
         let text = String::from_utf8_lossy(body);
         let known = [INCOMPATIBLE_VERSION, CLUSTER_ID_MISMATCH].into_iter().find(|known| text.trim_end() == *known);
         let Some(reason) = known else {
-            return io::Error::other(format!("unhandled error {text:?} when precondition failed"));
+            let error = io::Error::other(format!("unhandled error {text:?} when precondition failed"));
+            return classified(FailureKind::OtherMember, &error);
         };
         let cluster_id = identity::text(headers, &identity::CLUSTER_ID).and_then(identity::parse_id);
         if let Some(cluster_id) =
@@ -342,7 +345,8 @@ impl Remote {
                 "{message}"
             );
         });
-        io::Error::other(reason)
+        let kind = if reason == CLUSTER_ID_MISMATCH { FailureKind::OtherCluster } else { FailureKind::Broken };
+        io::Error::other(ConnectionFailure::new(kind, reason))
     }
 
     /// Reads a stream to its end and passes its messages to the member.

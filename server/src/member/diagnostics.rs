@@ -1,7 +1,6 @@
 //! What this member can tell about itself: the answers of the gRPC service Diagnostics. The member that a client asks also asks
 //! the others, over their peer port.
 
-use std::fmt::{Display, Formatter};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +11,10 @@ use kvorum_api::kvorumpb::{
     SlowRequestsResponse,
 };
 use kvorum_base::urls::Url;
+use kvorum_net::failure::{ConnectionFailure, FailureKind};
 use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
-use kvorum_peer::questions::{self, Unanswered};
+use kvorum_peer::questions;
 use kvorum_store::Member;
 use prost::Message;
 
@@ -126,12 +126,26 @@ pub async fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>
 }
 
 /// Why another member gave no answer.
+#[derive(Debug, thiserror::Error)]
 pub enum NoAnswer {
-    Unreachable(String),
+    #[error(transparent)]
+    Unreachable(ConnectionFailure),
+    #[error("it runs etcd, or an older version of Kvorum")]
     NoDiagnostics,
 }
 
 impl NoAnswer {
+    pub fn unreachable(kind: FailureKind, text: String) -> Self {
+        Self::Unreachable(ConnectionFailure::new(kind, text))
+    }
+
+    pub fn kind(&self) -> FailureKind {
+        match self {
+            Self::Unreachable(failure) => failure.kind,
+            Self::NoDiagnostics => FailureKind::Protocol,
+        }
+    }
+
     /// What takes the place of the member's answer.
     pub fn activity_of(&self, member: &Member) -> MemberActivity {
         MemberActivity {
@@ -141,26 +155,6 @@ impl NoAnswer {
             unavailable: self.to_string(),
             has_no_diagnostics: matches!(self, Self::NoDiagnostics),
             ..MemberActivity::default()
-        }
-    }
-}
-
-impl Display for NoAnswer {
-    fn fmt(&self, formatter: &mut Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Unreachable(reason) => formatter.write_str(reason),
-            Self::NoDiagnostics => formatter.write_str("it runs etcd, or an older version of Kvorum"),
-        }
-    }
-}
-
-/// `http://10.0.0.7:2380: Connection refused`: the reason itself names the whole path.
-fn describe(url: &Url, method: &str, unanswered: &Unanswered) -> String {
-    match unanswered {
-        Unanswered::Timeout => format!("{url}: no answer in {} s", ANSWER_TIME_MAX.as_secs()),
-        Unanswered::Unreachable(reason) | Unanswered::Unclear(reason) => {
-            let reason = reason.split_once(method).map_or(&**reason, |(_, reason)| reason.trim_start_matches(": "));
-            format!("{url}: {reason}")
         }
     }
 }
@@ -187,14 +181,14 @@ pub async fn ask<A: Message + Default>(
 ) -> Result<A, NoAnswer> {
     let ask_at = async |url: Url| {
         let answer = questions::diagnostics(dialer, &url, core.config.cluster_id, (method, request), ANSWER_TIME_MAX);
-        answer.await.map_err(|unanswered| NoAnswer::Unreachable(describe(&url, method, &unanswered)))
+        answer.await.map_err(|failure| NoAnswer::unreachable(failure.kind, format!("{url}: {failure}")))
     };
     let mut questions = Vec::new();
     for url in &member.peer_urls {
         questions.extend(Url::parse(url).ok().map(|url| Box::pin(ask_at(url))));
     }
     if questions.is_empty() {
-        return Err(NoAnswer::Unreachable("it has no peer URL".to_owned()));
+        return Err(NoAnswer::unreachable(FailureKind::Broken, "it has no peer URL".to_owned()));
     }
     select_ok(questions).await?.0.ok_or(NoAnswer::NoDiagnostics)
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::{join, join_all, select_ok};
 use kvorum_api::etcdserverpb;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, Contact, LastError, MemberReport, Position, ReportRequest, ReportResponse,
-    SlowRequestsRequest, SlowRequestsResponse, Stall,
+    ActivityRequest, ActivityResponse, Contact, ContactFailure, FailureKind, LastError, MemberReport, Position,
+    ReportRequest, ReportResponse, SlowRequestsRequest, SlowRequestsResponse, Stall,
 };
 use kvorum_base::ids::to_hex;
 use kvorum_peer::Dialer;
@@ -64,7 +64,6 @@ pub async fn own(core: &Core) -> MemberReport {
         slow_requests: diagnostics::slow_requests(core, &SLOW_REQUESTS),
         term: core.term(),
         members: core.reader.members().members.values().map(listed).collect(),
-        contacts: core.peer_metrics().iter().map(|peer| contact(peer)).collect(),
         leaderless_milliseconds,
         leader_transfers: core.status.transfers.count_within(period).into(),
         stall: stall(core).into(),
@@ -93,6 +92,7 @@ pub async fn own(core: &Core) -> MemberReport {
         position,
         ..MemberReport::default()
     };
+    core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
     core.records.activity.fill_watchers(&mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
     core.records.outlook.pauses.lock().fill(report.outlook.get_or_insert_default());
@@ -116,16 +116,20 @@ pub fn auth_revision(core: &Core) -> u64 {
     if auth.is_enabled() { auth.revision() } else { 0 }
 }
 
-fn contact(peer: &PeerMetrics) -> Contact {
-    let (failing_for, failure) = peer.streams.failure().unwrap_or_default();
-    Contact {
+fn add_contact(report: &mut MemberReport, peer: &PeerMetrics) {
+    let mut contact = Contact {
         member_id: peer.member_id,
-        failure,
-        failing_milliseconds: u64::try_from(failing_for.as_millis()).unwrap_or(u64::MAX),
         disconnections: peer.streams.ends.count_within(DISCONNECTIONS_AGE_MAX),
         probes: peer.probes.answered.count_within(PROBES_AGE_MAX),
         delayed_probes: peer.probes.delayed.count_within(PROBES_AGE_MAX),
+        ..Contact::default()
+    };
+    if let Some((failing_for, failure)) = peer.streams.failure() {
+        contact.failure = failure.text;
+        contact.failing_milliseconds = u64::try_from(failing_for.as_millis()).unwrap_or(u64::MAX);
+        report.contact_failures.push(ContactFailure { member_id: peer.member_id, kind: failure.kind.into() });
     }
+    report.contacts.push(contact);
 }
 
 fn stall(core: &Core) -> Stall {
@@ -200,7 +204,8 @@ async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberRepo
     let answered = report.activity.as_ref().map_or(0, |activity| activity.member_id);
     if answered != member.id {
         let who = core.reader.members().members.get(&answered).map_or_else(|| to_hex(answered), |own| own.name.clone());
-        return Err(NoAnswer::Unreachable(format!("another member answers at its peer URL: {who}")));
+        let text = format!("another member answers at its peer URL: {who}");
+        return Err(NoAnswer::unreachable(FailureKind::OtherMember, text));
     }
     Ok(report)
 }
@@ -227,8 +232,13 @@ async fn ask_older(core: &Core, dialer: &Dialer, member: &Member) -> Result<Memb
 }
 
 fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberReport {
-    let activity = Some(reason.activity_of(member));
-    MemberReport { cluster_id: core.config.cluster_id, activity, is_partial: true, ..Default::default() }
+    MemberReport {
+        cluster_id: core.config.cluster_id,
+        activity: Some(reason.activity_of(member)),
+        unavailable_kind: reason.kind().into(),
+        is_partial: true,
+        ..MemberReport::default()
+    }
 }
 
 /// Answers another member; there is no dialer while this one starts or stops. `None` for a method or request that is not known.

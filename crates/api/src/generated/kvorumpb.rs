@@ -192,7 +192,8 @@ pub mod incident {
         /// States that last for a time.
         NoLeader = 5,
         DiskStall = 6,
-        /// The process did not run.
+        /// The process did not run. One that `is_ongoing` is the sum of the last minute: it has the number of pauses, ends with
+        /// the last one, and lasts as long as all together.
         Pause = 7,
         Alarm = 8,
         /// A reserve was used up.
@@ -208,6 +209,8 @@ pub mod incident {
         ArchiveFailure = 15,
         /// The archive continues after a time to which no restore is possible.
         ArchiveGap = 16,
+        /// A state: the syncs of the log were slow.
+        SlowDisk = 17,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -233,6 +236,7 @@ pub mod incident {
                 Self::Stranger => "STRANGER",
                 Self::ArchiveFailure => "ARCHIVE_FAILURE",
                 Self::ArchiveGap => "ARCHIVE_GAP",
+                Self::SlowDisk => "SLOW_DISK",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -255,6 +259,7 @@ pub mod incident {
                 "STRANGER" => Some(Self::Stranger),
                 "ARCHIVE_FAILURE" => Some(Self::ArchiveFailure),
                 "ARCHIVE_GAP" => Some(Self::ArchiveGap),
+                "SLOW_DISK" => Some(Self::SlowDisk),
                 _ => None,
             }
         }
@@ -571,6 +576,9 @@ pub struct ExamineRequest {
     /// Where the caller got no report.
     #[prost(message, repeated, tag = "3")]
     pub silent_endpoints: ::prost::alloc::vec::Vec<SilentEndpoint>,
+    /// The caller tries the advertised client URLs itself, so the answer does not list them as not checked.
+    #[prost(bool, tag = "4")]
+    pub tries_client_urls: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SilentEndpoint {
@@ -584,6 +592,8 @@ pub struct SilentEndpoint {
     /// A connection was established, but the call failed or took too long.
     #[prost(bool, tag = "4")]
     pub is_connected: bool,
+    #[prost(enumeration = "FailureKind", tag = "5")]
+    pub kind: i32,
 }
 /// The first four fields are those of DiagnoseResponse.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -745,9 +755,32 @@ pub struct MemberReport {
     /// Of the watchers that begin in the future, the one that begins last.
     #[prost(message, optional, tag = "31")]
     pub furthest_ahead: ::core::option::Option<FutureWatcher>,
+    /// The kind of `activity.unavailable`, and that of each failure in `contacts`.
+    #[prost(enumeration = "FailureKind", tag = "32")]
+    pub unavailable_kind: i32,
+    #[prost(message, repeated, tag = "33")]
+    pub contact_failures: ::prost::alloc::vec::Vec<ContactFailure>,
+    /// The prefixes that use the most space, largest first. Empty while the database is far from its quota.
+    #[prost(message, repeated, tag = "34")]
+    pub largest_prefixes: ::prost::alloc::vec::Vec<PrefixShare>,
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ContactFailure {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(enumeration = "FailureKind", tag = "2")]
+    pub kind: i32,
+}
+/// An estimate of the share of all stored revisions that are under a prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixShare {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub percent: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FutureWatcher {
@@ -948,6 +981,69 @@ impl Severity {
             "NOTICE" => Some(Self::Notice),
             "WARNING" => Some(Self::Warning),
             "CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
+/// Why a connection fails. It travels beside the text of the error, which is for people.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FailureKind {
+    /// The sender runs an older version, which has only the text.
+    Unclassified = 0,
+    /// Nothing listens at the port.
+    Refused = 1,
+    /// An attempt to connect gets no reply, or there is no route.
+    Unreachable = 2,
+    /// No answer came in time, with or without a connection.
+    TimedOut = 3,
+    /// The port accepts a connection, and then says nothing.
+    Silent = 4,
+    /// The host name cannot be resolved.
+    Lookup = 5,
+    Tls = 6,
+    /// The port speaks another protocol, such as HTTPS in place of HTTP.
+    Protocol = 7,
+    /// A member of another cluster answers, or another member of this one.
+    OtherCluster = 8,
+    OtherMember = 9,
+    /// The connection ended, or failed in another way.
+    Broken = 10,
+}
+impl FailureKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unclassified => "UNCLASSIFIED",
+            Self::Refused => "REFUSED",
+            Self::Unreachable => "UNREACHABLE",
+            Self::TimedOut => "TIMED_OUT",
+            Self::Silent => "SILENT",
+            Self::Lookup => "LOOKUP",
+            Self::Tls => "TLS",
+            Self::Protocol => "PROTOCOL",
+            Self::OtherCluster => "OTHER_CLUSTER",
+            Self::OtherMember => "OTHER_MEMBER",
+            Self::Broken => "BROKEN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNCLASSIFIED" => Some(Self::Unclassified),
+            "REFUSED" => Some(Self::Refused),
+            "UNREACHABLE" => Some(Self::Unreachable),
+            "TIMED_OUT" => Some(Self::TimedOut),
+            "SILENT" => Some(Self::Silent),
+            "LOOKUP" => Some(Self::Lookup),
+            "TLS" => Some(Self::Tls),
+            "PROTOCOL" => Some(Self::Protocol),
+            "OTHER_CLUSTER" => Some(Self::OtherCluster),
+            "OTHER_MEMBER" => Some(Self::OtherMember),
+            "BROKEN" => Some(Self::Broken),
             _ => None,
         }
     }

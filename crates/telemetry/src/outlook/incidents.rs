@@ -171,7 +171,7 @@ struct Rule {
 fn rule(kind: Kind) -> Option<Rule> {
     #[rustfmt::skip]
     let (cause, what, notice_from, warning_from, advice) = match kind {
-        Kind::Unknown => return None,
+        Kind::Unknown | Kind::SlowDisk => return None,
         Kind::Crash => ("recent-crash", "restarted after an unclean stop", 1, Some(3),
             "Find out what ended it: `journalctl -k` names processes that were killed for lack of memory, and `kubectl describe pod` \
              failed probes."),

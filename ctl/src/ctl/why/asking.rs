@@ -170,7 +170,7 @@ impl Asking<'_> {
             },
             _ => trouble.to_owned(),
         };
-        SilentEndpoint { endpoint: with_host(&silent.endpoint), reason, is_advertised, is_connected }
+        SilentEndpoint { endpoint: with_host(&silent.endpoint), reason, is_advertised, is_connected, kind: 0 }
     }
 
     /// Tries the endpoints that gave no report, and the advertised URLs. No credentials are sent: a URL may be wrong.
