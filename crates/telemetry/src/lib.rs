@@ -4,8 +4,8 @@
 //!   [`rotating_file`], and neither lets a control character through (`escapes`).
 //! - [`activity`] counts what clients do. [`timeline`] remembers when each log entry passed each stage, with which
 //!   [`slow_requests`] explains a slow request.
-//! - [`condition`] tells how the process is doing, and [`diagnosis`] finds what is wrong in a cluster.
-//! - [`outlook`]: what runs out or expires, and the incidents of the last hour.
+//! - [`condition`] tells how the process is doing, and [`outlook`] what runs out or expires, and the incidents of the last hour.
+//! - [`diagnosis`] finds what is wrong in a cluster. Its rules and those of the outlook return [`findings`].
 //! - [`traces`]: distributed tracing.
 //!
 //! This crate observes. It decides nothing about replicated state, and knows neither the server nor its connections.
@@ -15,6 +15,7 @@ pub mod audit;
 pub mod condition;
 pub mod diagnosis;
 mod escapes;
+pub mod findings;
 pub mod limits;
 pub mod log;
 pub mod metrics;

@@ -3,21 +3,21 @@
 //!
 //! - [`reserves`]: when a reserve is low, and what to tell the operator. [`system`] and [`certificates`] measure those that
 //!   are not the member's own counters, and [`forecast`] adds the time left and writes the log.
-//! - [`incidents`]: the list of the last hour and its sentences; [`journal`] keeps it across restarts.
-//! - [`findings`]: both, for all members of a cluster.
-//! - [`pauses`]: when its process did not run in the last minute.
+//! - [`incidents`]: the list of the last hour. [`journal`] keeps it across restarts, and [`recent`] judges it.
+//! - [`pauses`]: when its process did not run. [`syncs`]: when its disk is slow or has stalled.
 //! - [`others`]: what the member has noticed about the other members.
 //!
 //! Only [`system`], [`certificates`] and [`journal`] touch files, and never while they hold a lock that a reader needs.
 
 pub mod certificates;
-pub mod findings;
 pub mod forecast;
 pub mod incidents;
 pub mod journal;
 pub mod others;
 pub mod pauses;
+pub mod recent;
 pub mod reserves;
+pub mod syncs;
 pub mod system;
 #[cfg(test)]
 mod tests;
@@ -25,21 +25,19 @@ mod trend;
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use kvorum_api::kvorumpb::{Outlook, Reserve, Severity};
+use kvorum_api::kvorumpb::incident::Kind;
+use kvorum_api::kvorumpb::{Condition, Outlook, PrefixShare, Reserve};
+use kvorum_base::units;
 use parking_lot::Mutex;
 
+use crate::condition::READING_INTERVAL;
 use incidents::Incidents;
+use syncs::{LONG_SYNC_MIN, SLOW_SYNC_MICROSECONDS, SlowSyncs};
 
-/// What to tell an operator about a reserve, or about the incidents of one kind.
-#[derive(Debug)]
-pub struct Verdict {
-    pub severity: Severity,
-    /// The name of the finding: programs match it, so it never changes.
-    pub cause: &'static str,
-    pub summary: String,
-    pub advice: &'static str,
-}
+/// A long sync is judged this long after its end, when pauses and a change of the leader have been noticed.
+const SETTLING: Duration = Duration::from_secs(1);
 
 /// Reserves, and what could not be measured.
 #[derive(Clone, Default)]
@@ -53,7 +51,11 @@ pub struct OutlookRecords {
     pub measured: Mutex<Measured>,
     pub incidents: Mutex<Incidents>,
     pub others: Mutex<others::Others>,
-    pub pauses: Mutex<pauses::Pauses>,
+    /// The last sample of the database, while it is not far from its quota.
+    pub largest_prefixes: Mutex<Vec<PrefixShare>>,
+    pauses: Mutex<pauses::Pauses>,
+    /// The length and the end of the longest sync that has not been judged.
+    long_sync: Mutex<Option<(Duration, i64)>>,
     /// Bytes of unread replies and incomplete requests, by connection thread.
     buffered: Vec<AtomicU64>,
 }
@@ -65,7 +67,9 @@ impl OutlookRecords {
             measured: Mutex::default(),
             incidents: Mutex::default(),
             others: Mutex::default(),
+            largest_prefixes: Mutex::default(),
             pauses: Mutex::default(),
+            long_sync: Mutex::default(),
             buffered,
         }
     }
@@ -76,6 +80,59 @@ impl OutlookRecords {
         Outlook { now_milliseconds: now, reserves, incidents: self.incidents.lock().list().to_vec(), unchecked }
     }
 
+    /// Like [`Self::report`], with the pauses of the last minute.
+    pub fn report_with_pauses(&self, now: i64) -> Outlook {
+        let mut outlook = self.report(now);
+        outlook.incidents.extend(self.pauses.lock().of_last_minute(now).incident(now));
+        outlook
+    }
+
+    /// Notes that a thread has woken this late.
+    pub fn note_pause(&self, now: i64, late: Duration, election_timeout: Duration) {
+        let is_incident = self.pauses.lock().note(now, late, election_timeout);
+        if is_incident {
+            self.incidents.lock().add_span(Kind::Pause, (before(now, late), now), "");
+        }
+    }
+
+    /// Notes a sync of the log that has just ended. A short one takes no lock.
+    pub fn note_sync(&self, took: Duration, now: impl FnOnce() -> i64) {
+        if took >= LONG_SYNC_MIN {
+            let mut longest = self.long_sync.lock();
+            *longest = (*longest).max(Some((took, now())));
+        }
+    }
+
+    /// Makes an incident of a long sync. `led_until` is the time by which the member had lost its leadership, if it has.
+    pub fn judge_long_sync(&self, now: i64, led_until: Option<i64>) {
+        let settled = self.long_sync.lock().take_if(|(_, ended)| now.abs_diff(*ended) >= SETTLING.as_millis() as u64);
+        let Some((took, ended)) = settled else { return };
+        let began = before(ended, took);
+        let paused = Duration::from_micros(self.pauses.lock().since(began, now).microseconds_max());
+        let has_lost_leadership = led_until.is_some_and(|until| until >= began);
+        if syncs::is_stall(took.saturating_sub(paused), has_lost_leadership) {
+            let effect = if has_lost_leadership { ", and it lost the leadership" } else { "" };
+            let detail = format!("a sync of the write-ahead log took {}{effect}", units::time(took));
+            self.incidents.lock().add_span(Kind::DiskStall, (began, ended), &detail);
+        }
+    }
+
+    /// Remembers a slow disk for longer than the minute that the condition covers. Called at each reading of the counters.
+    pub fn note_condition(&self, now: i64, condition: &Condition, recent_sync: Duration) {
+        let recent = u64::try_from(recent_sync.as_micros()).unwrap_or(u64::MAX);
+        let slow = SlowSyncs::of(condition, recent, self.pauses.lock().of_last_minute(now));
+        if let Some(SlowSyncs::OfMinute { average_microseconds, .. } | SlowSyncs::Recent { average_microseconds }) =
+            slow
+            && recent >= SLOW_SYNC_MICROSECONDS
+        {
+            let detail = format!(
+                "a sync of its log took {} on average",
+                units::time(Duration::from_micros(average_microseconds))
+            );
+            self.incidents.lock().add_span(Kind::SlowDisk, (before(now, READING_INTERVAL), now), &detail);
+        }
+    }
+
     pub fn note_buffered(&self, thread: usize, bytes: usize) {
         self.buffered[thread].store(bytes as u64, Ordering::Relaxed);
     }
@@ -83,6 +140,11 @@ impl OutlookRecords {
     pub fn most_buffered(&self) -> u64 {
         self.buffered.iter().map(|bytes| bytes.load(Ordering::Relaxed)).max().unwrap_or(0)
     }
+}
+
+/// A time in milliseconds since 1970, minus a duration.
+pub fn before(now: i64, time: Duration) -> i64 {
+    now.saturating_sub_unsigned(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// The name of a kind in metrics and in the log: `disk-space` for `DISK_SPACE`.

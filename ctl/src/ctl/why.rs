@@ -6,6 +6,7 @@ mod unexamined;
 
 use std::time::Duration;
 
+use kvorum_api::Cause;
 use kvorum_base::golang::printable;
 use kvorum_base::units;
 use kvorum_client::diagnostics::{ExamineResponse, Finding, MemberView, Severity, SlowRequest};
@@ -47,7 +48,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     session::block_on(async {
         let answer = asking::examine(&settings).await?;
         settings.printer.print(&answer)?;
-        if answer.findings.iter().any(|finding| finding.cause == outside::NO_REPORT) {
+        if answer.findings.iter().any(|finding| Cause::of(finding) == Some(Cause::NoReport)) {
             return Err(Failure::silent(EXIT_ERROR));
         }
         match answer.findings.iter().map(Finding::severity).max() {
@@ -155,8 +156,8 @@ impl Layout {
             Severity::Warning => ("WARNING", "\x1b[1;33m"),
             Severity::Notice => ("NOTICE", "\x1b[1;36m"),
         };
-        let (colour, end) = if self.has_colours { (colour, "\x1b[0m") } else { ("", "") };
-        text.line(format!("{colour}{word}{end} {}", printable(&finding.cause)));
+        let word = if self.has_colours { format!("{colour}{word}\x1b[0m") } else { word.to_owned() };
+        text.line(format!("{word} {}", printable(&finding.cause)));
         self.paragraph(text, &finding.summary, "  ", "  ");
         self.paragraph(text, &finding.advice, "  → ", "    ");
         text.line("");

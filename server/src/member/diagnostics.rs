@@ -70,7 +70,13 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
 /// Reads the counters for [`condition`] again and again, until the task is dropped.
 pub async fn watch_condition(core: &Core) {
     loop {
-        core.records.readings.add(read_counters(core));
+        let reading = read_counters(core);
+        core.records.readings.add(reading);
+        core.records.outlook.note_condition(
+            unix_now(),
+            &core.records.readings.since_oldest(&reading),
+            core.sync_time(),
+        );
         tokio::time::sleep(READING_INTERVAL).await;
     }
 }

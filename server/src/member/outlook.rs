@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::{Reserve, incident, reserve::Kind};
 use kvorum_auth::limits::SIMPLE_TOKENS_MAX;
 use kvorum_base::golang::quote;
@@ -14,13 +16,15 @@ use kvorum_disk::LmdbBackend;
 use kvorum_disk::lmdb::SHRINK_SPARE_BYTES;
 use kvorum_node::PeerProgress;
 use kvorum_replica::stalls::Stuck;
+use kvorum_telemetry::activity::failures::MESSAGE_TOO_LARGE;
+use kvorum_telemetry::findings::words;
 use kvorum_telemetry::outlook::certificates::SecurePorts;
 use kvorum_telemetry::outlook::forecast::Forecast;
 use kvorum_telemetry::outlook::journal::Journal;
 use kvorum_telemetry::outlook::others::Follower;
 use kvorum_telemetry::outlook::reserves::{self, reserve};
 use kvorum_telemetry::outlook::system::System;
-use kvorum_telemetry::outlook::{Measured, OutlookRecords, label};
+use kvorum_telemetry::outlook::{Measured, OutlookRecords, before, label};
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
@@ -35,12 +39,16 @@ pub const MEASURING_INTERVAL: Duration = Duration::from_secs(2);
 /// Older measurements are reported as unchecked.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Shorter pauses of the process, and shorter commits of the database, are no incidents of the last hour.
-const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// A tick that is this late says nothing about the disk or the leader.
+const LATE_TICK_MIN: Duration = Duration::from_secs(5);
+
+/// Shorter commits of the database are no incidents of the last hour.
 const COMMIT_STALL_MIN: Duration = Duration::from_secs(10);
 
 /// A member may wait this long without an incident for the others after its start, and for one that was added.
 const STARTING_TIME_MAX: Duration = Duration::from_secs(60);
+
+const SIZE_ERRORS: &[&str] = &[EtcdError::RequestTooLarge.text(), EtcdError::TooManyOps.text(), MESSAGE_TOO_LARGE];
 
 /// The name of the disk that holds the database.
 pub const DATA_DISK: &str = "--data-dir";
@@ -103,6 +111,12 @@ pub struct Seen {
     leaderless_since: Option<Instant>,
     /// The number of the running commit, and when it was first seen.
     commit: Option<(u64, Instant)>,
+    /// The last leader that was known, and the tick at which this member was first seen not to lead any more.
+    leader: Option<u64>,
+    is_leading: bool,
+    led_until: Option<i64>,
+    /// What filled the database when the alarm NOSPACE was raised.
+    largest_at_alarm: Option<String>,
     /// Values of counters.
     leader_changes: u64,
     overload_refusals: u64,
@@ -115,16 +129,20 @@ impl Observer {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let mut stop = self.core.lifecycle.watch_stop();
         runtime.expect("without I/O it opens nothing").block_on(async {
-            let (mut ticked, mut judged) = (Instant::now(), Instant::now());
+            let mut ticked = Instant::now();
+            let mut judged = ticked;
             loop {
                 if tokio::time::timeout(TICK, stop.wait_for(|stopping| *stopping)).await.is_ok() {
                     break;
                 }
                 let late = std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK);
-                if late >= PAUSE_MIN {
-                    self.note_pause(late);
+                if late >= LATE_TICK_MIN {
+                    self.seen.commit = None;
+                    self.seen.leaderless_since = None;
                 }
                 self.note_states();
+                self.note_alarm();
+                self.note_leader();
                 self.note_counters();
                 self.note_followers();
                 if judged.elapsed() >= MEASURING_INTERVAL {
@@ -135,15 +153,9 @@ impl Observer {
         });
     }
 
-    fn note_pause(&mut self, pause: Duration) {
-        // That time says nothing about the disk or the leader.
-        (self.seen.commit, self.seen.leaderless_since) = (None, None);
-        let now = unix_now();
-        self.files.records.incidents.lock().add(incident::Kind::Pause, (before(now, pause), now), "");
-    }
-
     fn note_states(&mut self) {
-        let (core, seen, now) = (&self.core, &mut self.seen, unix_now());
+        let Self { core, seen, .. } = self;
+        let now = unix_now();
         seen.leaderless_since = (core.leader() == 0).then(|| seen.leaderless_since.unwrap_or_else(Instant::now));
         let is_joining =
             core.reader.members().members.values().any(|member| !member.is_learner && member.name.is_empty());
@@ -164,21 +176,51 @@ impl Observer {
             }
             _ => committing.map(|time| (time, "a commit of the database did not complete")),
         };
-        let alarm = core.reader.alarms().first().map(|alarm| (Duration::ZERO, alarm.alarm().as_str_name()));
+        let unreachable = leaderless.and_then(|_| core.unreachable_members());
+        let reason = unreachable.map_or(String::new(), |members| format!("it did not reach {members}"));
         let mut incidents = self.files.records.incidents.lock();
-        for (kind, state) in [
-            (incident::Kind::NoLeader, leaderless.map(|time| (time, ""))),
-            (incident::Kind::DiskStall, stall),
-            (incident::Kind::Alarm, alarm),
-        ] {
-            incidents.observe(kind, now, state.map(|(time, detail)| (before(now, time), detail)));
-        }
+        incidents.observe(incident::Kind::NoLeader, now, leaderless.map(|time| (before(now, time), &*reason)));
+        incidents.observe(incident::Kind::DiskStall, now, stall.map(|(time, detail)| (before(now, time), detail)));
         incidents.forget_old(now);
+    }
+
+    /// While the alarm lasts, its reason is just its name, which 49e52aa5 compares.
+    fn note_alarm(&mut self) {
+        let records = &self.files.records;
+        let now = unix_now();
+        let alarm = self.core.reader.alarms().first().map(|alarm| alarm.alarm());
+        if alarm == Some(AlarmType::Nospace) && self.seen.largest_at_alarm.is_none() {
+            self.seen.largest_at_alarm = words::largest(&records.largest_prefixes.lock());
+        }
+        let mut incidents = records.incidents.lock();
+        if let Some(largest) = self.seen.largest_at_alarm.take_if(|_| alarm.is_none()) {
+            incidents.observe(incident::Kind::Alarm, now, Some((now, &format!("NOSPACE, when {largest}"))));
+        }
+        incidents.observe(incident::Kind::Alarm, now, alarm.map(|alarm| (now, alarm.as_str_name())));
+    }
+
+    /// Notes elections with the leader that they replaced, and a long sync that may have caused one.
+    fn note_leader(&mut self) {
+        let Self { core, seen, files, .. } = self;
+        let now = unix_now();
+        let leader = Some(core.leader()).filter(|leader| *leader != 0);
+        let is_leading = leader == Some(core.config.member_id);
+        if std::mem::replace(&mut seen.is_leading, is_leading) && !is_leading {
+            seen.led_until = Some(now);
+        }
+        files.records.judge_long_sync(now, seen.led_until);
+        // The first leader that a process sees is no change.
+        for _ in 0..increase(&mut seen.leader_changes, core.status.unplanned_elections().saturating_sub(1)) {
+            let detail = seen.leader.map_or(String::new(), |former| describe_former_leader(core, former));
+            files.records.incidents.lock().add(incident::Kind::LeaderChange, (now, now), &detail);
+        }
+        seen.leader = leader.or(seen.leader);
     }
 
     fn note_followers(&self) {
         let core = &self.core;
-        let (commit_index, progress) = (core.status.commit_index(), core.raft().consensus().progress());
+        let commit_index = core.status.commit_index();
+        let progress = core.raft().consensus().progress();
         let follower = |peer: &PeerProgress| Follower {
             member_id: peer.member_id,
             matched_index: peer.matched,
@@ -191,22 +233,19 @@ impl Observer {
     }
 
     fn note_counters(&mut self) {
-        let (metrics, seen, ports, now) = (&self.core.metrics, &mut self.seen, &self.files.ports, unix_now());
-        let increase = |seen: &mut u64, total: u64| total - std::mem::replace(seen, total);
+        let Self { core, seen, files, .. } = self;
+        let ports = &files.ports;
+        let now = unix_now();
+        let overloads = increase(&mut seen.overload_refusals, core.metrics.overload_refusals_total.value());
+        let too_large = increase(&mut seen.size_refusals, core.metrics.size_refusals_total.value());
+        note_refusals(core, incident::Kind::Overload, overloads, &[EtcdError::RequestTooManyRequests.text()]);
+        note_refusals(core, incident::Kind::LargeRequests, too_large, SIZE_ERRORS);
         let strangers = self.bridge.transport().map(|transport| transport.foreign_callers()).unwrap_or_default();
-        let mut incidents = self.files.records.incidents.lock();
+        let mut incidents = files.records.incidents.lock();
         if let Some(stranger) = strangers.first() {
             let detail = format!("{} of cluster {}", quote(&*stranger.peer_urls), to_hex(stranger.cluster_id));
             incidents.add_refusals(incident::Kind::Stranger, now, 1, &detail);
         }
-        // The first leader that a process sees is no change.
-        for _ in 0..increase(&mut seen.leader_changes, self.core.status.unplanned_elections().saturating_sub(1)) {
-            incidents.add(incident::Kind::LeaderChange, (now, now), "");
-        }
-        let overloads = increase(&mut seen.overload_refusals, metrics.overload_refusals_total.value());
-        incidents.add_refusals(incident::Kind::Overload, now, overloads, "");
-        let too_large = increase(&mut seen.size_refusals, metrics.size_refusals_total.value());
-        incidents.add_refusals(incident::Kind::LargeRequests, now, too_large, "");
         let clients = ports.clients.iter().map(|port| (incident::Kind::ClientTls, port));
         for (kind, port) in clients.chain(ports.peers.iter().map(|port| (incident::Kind::PeerTls, port))) {
             let (count, reason) = port.take_failures();
@@ -232,17 +271,20 @@ impl Observer {
         };
         let shortage = measured.reserves.iter().find(is_used_up);
         let shortage = shortage.map(|one| format!("{} ({})", label(one.kind().as_str_name()), one.name));
-        let (records, now) = (&self.files.records, unix_now());
+        let records = &self.files.records;
+        let now = unix_now();
         records.incidents.lock().observe(incident::Kind::Shortage, now, shortage.as_deref().map(|what| (now, what)));
         *records.measured.lock() = measured;
     }
 
     fn database_reserves(&self, measured: &[Reserve]) -> Vec<Reserve> {
-        let (sizes, quota, database) = (&self.core.backend, self.core.config.quota_bytes, self.backend.generation());
+        let sizes = &self.core.backend;
+        let quota = self.core.config.quota_bytes;
+        let database = self.backend.generation();
         let file = |name, limit| reserve(Kind::DatabaseFile, name, sizes.size_bytes(), limit);
         let mut all = vec![file("address space", database.map_bytes())];
         all.extend(getrlimit(Resource::Fsize).current.map(|limit| file("ulimit -f", limit)));
-        all.extend(quota.map(|quota| reserve(Kind::Quota, "--quota-backend-bytes", sizes.in_use_bytes(), quota)));
+        all.extend(quota.map(|quota| reserve(Kind::Quota, reserves::QUOTA, sizes.in_use_bytes(), quota)));
         if let Some(disk) = measured.iter().find(|one| one.kind() == Kind::DiskSpace && one.name == DATA_DISK) {
             let room = |kind, needed, bytes: i64, detail: &str| Reserve {
                 detail: detail.to_owned(),
@@ -264,9 +306,9 @@ impl Observer {
     }
 
     fn client_reserves(&self) -> Vec<Reserve> {
-        let (core, limits) = (&self.core, &self.limits);
-        let (connections, watchers) =
-            (core.records.activity.connections(), core.publisher.most_watchers().unsigned_abs());
+        let Self { core, limits, .. } = self;
+        let connections = core.records.activity.connections();
+        let watchers = core.publisher.most_watchers().unsigned_abs();
         let mut all = vec![
             reserve(Kind::Connections, "client port", connections, limits.client_connections as u64),
             reserve(Kind::Watchers, "fullest thread", watchers, limits.thread_watchers as u64),
@@ -285,7 +327,25 @@ impl Observer {
     }
 }
 
-/// A Unix time in milliseconds, minus a duration.
-fn before(now: i64, time: Duration) -> i64 {
-    now.saturating_sub_unsigned(time.as_millis() as u64)
+/// By how much a counter has risen since it was last seen.
+fn increase(seen: &mut u64, total: u64) -> u64 {
+    total - std::mem::replace(seen, total)
+}
+
+/// Remembers refusals with their caller, whom the counts of failed calls know for only a minute.
+fn note_refusals(core: &Core, kind: incident::Kind, count: u64, errors: &[&str]) {
+    if count > 0 {
+        let failed = core.records.activity.failures.lock().of_last_minute(core.now());
+        let detail = failed.iter().find(|failed| errors.contains(&&*failed.error)).map(words::failed_calls);
+        core.records.outlook.incidents.lock().add_refusals(kind, unix_now(), count, &detail.unwrap_or_default());
+    }
+}
+
+fn describe_former_leader(core: &Core, id: u64) -> String {
+    let name = core.reader.members().members.get(&id).map_or_else(|| to_hex(id), |member| words::plain(&member.name));
+    let peers = core.peer_metrics();
+    match peers.iter().find(|peer| peer.member_id == id).and_then(|peer| peer.streams.failure()) {
+        Some((_, failure)) => format!("{name} led before, and could not be reached ({failure})"),
+        None => format!("{name} led before"),
+    }
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
-use kvorum_store::SpaceUse;
+use kvorum_api::kvorumpb::{PrefixShare, reserve};
+use kvorum_store::{PrefixUse, SpaceUse};
+use kvorum_telemetry::outlook::reserves;
 
 use super::core::Core;
 use super::quota_alarm::{alarm_request, own_alarm};
@@ -18,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The alarm is disarmed below this percentage of the quota. The margin keeps it from being raised again at once.
 const DISARM_BELOW_PERCENT: u64 = 90;
 
-/// While the alarm is raised, the largest prefixes are determined once in this many checks.
+/// While the alarm is raised or the quota is low, the largest prefixes are determined once in this many checks.
 const CHECKS_PER_SAMPLE: u32 = 60;
 
 /// Longest prefix shown, in characters.
@@ -27,8 +29,10 @@ const PREFIX_CHARACTERS_MAX: usize = 80;
 /// Checks every second, until the task is dropped.
 pub async fn run(core: &Arc<Core>) {
     let mut checks = 0;
+    let mut sampled_bytes = 0;
     loop {
         check(core, checks).await;
+        follow_largest_prefixes(core, checks, &mut sampled_bytes).await;
         disarm_orphaned(core).await;
         checks = checks.wrapping_add(1);
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -95,15 +99,43 @@ fn has_room(in_use_bytes: u64, refused_bytes: u64, quota_bytes: Option<u64>) -> 
     })
 }
 
-/// Finds the largest prefixes by sampling the history, on a thread that may wait for the disk.
-async fn find_largest_prefixes(core: &Arc<Core>, is_logged: bool) {
+/// Keeps a sample for the diagnosis while a quarter of the quota is used, or its end is in sight. `sampled_bytes` is the size of
+/// the data at the last sample; there is a new one when that has changed by a tenth.
+async fn follow_largest_prefixes(core: &Core, checks: u32, sampled_bytes: &mut u64) {
+    let in_use = core.backend.in_use_bytes();
+    let outlook = &core.records.outlook;
+    let is_low = (outlook.measured.lock().reserves.iter())
+        .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
+    if !is_low && core.config.quota_bytes.is_none_or(|quota| in_use < quota / 4) {
+        outlook.largest_prefixes.lock().clear();
+        *sampled_bytes = 0;
+    } else if in_use.abs_diff(*sampled_bytes) > *sampled_bytes / 10
+        || (is_low && checks.is_multiple_of(CHECKS_PER_SAMPLE))
+    {
+        *sampled_bytes = in_use;
+        sample(core).await;
+    }
+}
+
+/// Finds the largest prefixes by sampling the history, on a thread that may wait for the disk, and keeps them for the diagnosis.
+async fn sample(core: &Core) -> Option<SpaceUse> {
     let reader = core.reader.clone();
-    let text = match tokio::task::spawn_blocking(move || reader.space_use()).await {
-        Ok(Ok(used)) => describe(&used),
-        Ok(Err(error)) => return tracing::warn!(error = %error, "failed to find the key prefixes that use most space"),
-        // Only happens during shutdown.
-        Err(_) => return,
-    };
+    // The thread fails only during shutdown.
+    let used = tokio::task::spawn_blocking(move || reader.space_use()).await.ok()?;
+    let used =
+        used.inspect_err(|error| tracing::warn!(%error, "failed to find the key prefixes that use most space")).ok()?;
+    let share = |part: &PrefixUse| PrefixShare { prefix: part.prefix.to_vec().into(), percent: percent(part, &used) };
+    *core.records.outlook.largest_prefixes.lock() = used.largest.iter().map(share).collect();
+    Some(used)
+}
+
+fn percent(part: &PrefixUse, used: &SpaceUse) -> u32 {
+    u32::try_from(part.bytes.saturating_mul(100) / used.total_bytes.max(1)).unwrap_or(100)
+}
+
+async fn find_largest_prefixes(core: &Core, is_logged: bool) {
+    let Some(used) = sample(core).await else { return };
+    let text = describe(&used);
     if is_logged {
         tracing::warn!(
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
@@ -119,7 +151,7 @@ async fn find_largest_prefixes(core: &Arc<Core>, is_logged: bool) {
 fn describe(used: &SpaceUse) -> String {
     let mut text = String::new();
     for part in &used.largest {
-        let percent = part.bytes.saturating_mul(100) / used.total_bytes.max(1);
+        let percent = percent(part, used);
         let prefix: String = String::from_utf8_lossy(&part.prefix).chars().take(PREFIX_CHARACTERS_MAX).collect();
         let separator = if text.is_empty() { "" } else { ", " };
         write!(text, "{separator}{prefix:?} {percent}%").expect("writing to a string never fails");
@@ -130,7 +162,6 @@ fn describe(used: &SpaceUse) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_store::PrefixUse;
 
     #[test]
     fn the_alarm_is_disarmed_below_90_percent_with_room_for_the_refused_request() {

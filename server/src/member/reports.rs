@@ -77,7 +77,8 @@ pub async fn own(core: &Core) -> MemberReport {
             format!("--auto-compaction-retention={}", if core.config.has_auto_compaction { "(set)" } else { "0" }),
             format!("--auth-token={}", core.authenticator.describe_tokens()),
         ],
-        outlook: Some(core.records.outlook.report(kvorum_telemetry::unix_now())),
+        outlook: Some(core.records.outlook.report_with_pauses(kvorum_telemetry::unix_now())),
+        largest_prefixes: core.records.outlook.largest_prefixes.lock().clone(),
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.has_auto_compaction,
@@ -95,7 +96,6 @@ pub async fn own(core: &Core) -> MemberReport {
     core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
     core.records.activity.fill_watchers(&mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
-    core.records.outlook.pauses.lock().fill(report.outlook.get_or_insert_default());
     report
 }
 

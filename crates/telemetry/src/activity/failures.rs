@@ -15,6 +15,7 @@ pub const COMPACTED_WATCH: &str = "watch canceled: required revision has been co
 pub const UNKNOWN_RENEWAL: &str = "renewal of an unknown lease";
 pub const MESSAGE_TOO_LARGE: &str = "grpc: received message larger than max";
 pub const CANCELED: &str = "context canceled";
+pub const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 pub const UNIMPLEMENTED: &str = "unknown method";
 /// HTTP requests that never become calls.
 pub const API_V2: &str = "404 for /v2";
@@ -75,7 +76,7 @@ pub fn error_of(status: &Status) -> &'static str {
     let known = EtcdError::ALL.iter().map(|error| error.text()).find(|text| *text == status.message);
     known.unwrap_or_else(|| match status.code {
         Code::Canceled => CANCELED,
-        Code::DeadlineExceeded => "context deadline exceeded",
+        Code::DeadlineExceeded => DEADLINE_EXCEEDED,
         Code::Unimplemented => UNIMPLEMENTED,
         _ if status.message.starts_with(MESSAGE_TOO_LARGE) => MESSAGE_TOO_LARGE,
         _ => OTHER,
@@ -91,7 +92,8 @@ impl Failures {
             key.2 = Caller::default();
         }
         let count = self.0.entry(key).or_insert(Count { calls: 0, first: now, last: now });
-        (count.calls, count.last) = (count.calls + calls, now);
+        count.calls += calls;
+        count.last = now;
     }
 
     /// Most frequent first.

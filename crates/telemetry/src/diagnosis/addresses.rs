@@ -3,16 +3,54 @@
 
 use std::net::IpAddr;
 
-use kvorum_api::kvorumpb::{MemberReport, Severity};
 use kvorum_base::ids::to_hex;
 use kvorum_base::urls::{Scheme, Url};
 
-use super::Suspicion;
-use super::cluster::{Cluster, plain};
-use super::states::state;
+use super::cluster::{Cluster, Member};
+use crate::findings::words::{plain, sentences};
+use crate::findings::{Cause, Finding};
 
-fn parsed(urls: &[String]) -> Vec<Url> {
-    urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
+struct PeerUrls {
+    listed: Vec<Url>,
+    advertised: Vec<Url>,
+    listeners: Vec<Url>,
+}
+
+impl PeerUrls {
+    /// `None` if the member's version does not tell.
+    fn of(member: &Member) -> Option<Self> {
+        let parsed = |urls: &[String]| urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        let urls = Self {
+            listed: parsed(member.peer_urls()),
+            advertised: parsed(&member.report.advertised_peer_urls),
+            listeners: parsed(&member.report.listen_peer_urls),
+        };
+        (!urls.listed.is_empty() && !urls.listeners.is_empty()).then_some(urls)
+    }
+
+    fn may_arrive(&self, url: &Url) -> bool {
+        self.listeners.iter().any(|listener| may_arrive(url, listener))
+    }
+
+    fn listens_as_listed(&self) -> bool {
+        self.listed.iter().any(|url| self.may_arrive(url))
+    }
+
+    /// After the first start, the advertised URL may be left at its default, or be out of date.
+    fn is_usable(&self, url: &Url) -> bool {
+        let is_loopback = |url: &Url| address(url).is_some_and(|own| own.is_loopback());
+        address(url).is_none_or(|own| !own.is_unspecified())
+            && (!is_loopback(url) || self.listed.iter().any(is_loopback))
+    }
+
+    fn working_advertised(&self) -> Option<&Url> {
+        self.advertised.iter().find(|url| self.is_usable(url) && self.may_arrive(url))
+    }
+
+    fn have_moved(&self) -> bool {
+        !self.advertised.iter().any(|url| self.listed.contains(url))
+            && (self.working_advertised().is_some() || !self.listens_as_listed())
+    }
 }
 
 fn joined(urls: &[String]) -> String {
@@ -23,46 +61,36 @@ fn address(url: &Url) -> Option<IpAddr> {
     if url.host() == "localhost" { Some([127, 0, 0, 1].into()) } else { url.host().parse().ok() }
 }
 
-/// Whether a connection to the URL may arrive at one of the listeners. A name may stand for any address but a loopback one.
-fn may_arrive(url: &Url, listeners: &[Url]) -> bool {
-    listeners.iter().any(|listener| {
-        let is_at_host = match (address(listener), address(url)) {
-            (Some(own), Some(wanted)) => own.is_unspecified() || own == wanted,
-            (Some(own), None) => !own.is_loopback(),
-            (None, _) => true,
-        };
-        is_at_host && (listener.scheme(), listener.port()) == (url.scheme(), url.port())
-    })
+/// Whether a connection to the URL may arrive at the listener. A name may stand for any address but a loopback one.
+fn may_arrive(url: &Url, listener: &Url) -> bool {
+    let is_at_host = match (address(listener), address(url)) {
+        (Some(own), Some(wanted)) => own.is_unspecified() || own == wanted,
+        (Some(own), None) => !own.is_loopback(),
+        (None, _) => true,
+    };
+    is_at_host && listener.scheme() == url.scheme() && listener.port() == url.port()
 }
 
-/// A member whose flags name another peer URL than the list.
-pub fn moved(cluster: &Cluster, id: u64, report: &MemberReport) -> Option<Suspicion> {
-    let listed = parsed(cluster.peer_urls(id));
-    let (advertised, listeners) = (parsed(&report.advertised_peer_urls), parsed(&report.listen_peer_urls));
-    if listeners.is_empty() || listed.is_empty() || advertised.iter().any(|url| listed.contains(url)) {
-        return None;
-    }
-    // After the first start, the advertised URL may be left at its default, or be out of date.
-    let is_loopback = |url: &Url| address(url).is_some_and(|own| own.is_loopback());
-    let is_usable = |url: &&Url| {
-        address(url).is_none_or(|own| !own.is_unspecified()) && (!is_loopback(url) || listed.iter().any(is_loopback))
-    };
-    let new = advertised.iter().filter(is_usable).find(|url| may_arrive(url, &listeners));
-    if new.is_none() && listed.iter().any(|url| may_arrive(url, &listeners)) {
-        return None;
-    }
-    let new = new.or_else(|| listeners.iter().find(is_usable));
-    let drops_tls =
-        new.is_some_and(|url| url.scheme() == Scheme::Http) && listed.iter().any(|url| url.scheme() == Scheme::Https);
-    let new = new.map_or("URL".to_owned(), |url| plain(url.as_str()));
-    let (name, listed) = (cluster.name(id), joined(cluster.peer_urls(id)));
+/// Whether the flags of a member name another peer URL than the list.
+pub fn has_moved(member: &Member) -> bool {
+    PeerUrls::of(member).is_some_and(|urls| urls.have_moved())
+}
+
+pub fn moved(cluster: &Cluster, member: &Member) -> Option<Finding> {
+    let urls = PeerUrls::of(member).filter(PeerUrls::have_moved)?;
+    let new = urls.working_advertised().or_else(|| urls.listeners.iter().find(|url| urls.is_usable(url)));
+    let drops_tls = new.is_some_and(|url| url.scheme() == Scheme::Http)
+        && urls.listed.iter().any(|url| url.scheme() == Scheme::Https);
+    let name = &member.name;
+    let listed = joined(member.peer_urls());
     let summary = format!(
         "The other members cannot reach {name} at {listed}, its peer URL in the member list. It advertises {} and listens on {}.",
-        joined(&report.advertised_peer_urls),
-        joined(&report.listen_peer_urls)
+        joined(&member.report.advertised_peer_urls),
+        joined(&member.report.listen_peer_urls)
     );
-    let update = format!("`kvorumctl member update {} --peer-urls={new}`", to_hex(id));
-    let mut advice = match cluster.leader() {
+    let new = new.map_or("URL".to_owned(), |url| plain(url.as_str()));
+    let update = format!("`kvorumctl member update {} --peer-urls={new}`", to_hex(member.id));
+    let remedy = match cluster.leader() {
         Some(_) => format!(
             "The flags do not change the member list. If {name} is meant to be at the new URL, run {update}. Otherwise start it \
              at {listed}, and check the network to it."
@@ -72,27 +100,22 @@ pub fn moved(cluster: &Cluster, id: u64, report: &MemberReport) -> Option<Suspic
              in the list, then move one member at a time."
         ),
     };
-    if drops_tls {
-        advice += &format!(
-            " That update drops TLS for {name}: what the others send to it is not encrypted. To keep TLS, start it with its \
-             peer certificate and the URL in the list."
-        );
-    }
-    let explains = &["leader-changes", "failing-requests", "slow-network", "lagging-member", "flapping-member"];
-    Some(Suspicion { member_id: id, explains, ..state(Severity::Warning, "wrong-peer-url", summary, advice) })
+    let caution = format!(
+        "That update drops TLS for {name}: what the others send to it is not encrypted. To keep TLS, start it with its peer \
+         certificate and the URL in the list."
+    );
+    let advice = sentences(&[&remedy, if drops_tls { &caution } else { "" }]);
+    Some(Finding::warning(Cause::WrongPeerUrl, member.subject(), summary).with_advice(advice))
 }
 
 /// A sentence of advice about a member that advertises its URL in the list, but listens elsewhere.
-pub fn listens_elsewhere(cluster: &Cluster, id: u64, report: &MemberReport) -> Option<String> {
-    let (listed, listeners) = (parsed(cluster.peer_urls(id)), parsed(&report.listen_peer_urls));
-    let differs = !listeners.is_empty() && !listed.is_empty() && !listed.iter().any(|url| may_arrive(url, &listeners));
-    differs.then(|| {
-        format!(
-            "{} listens on {}, but the member list has {}: unless that is forwarded, correct --listen-peer-urls, or the list \
-             with `kvorumctl member update`.",
-            cluster.name(id),
-            joined(&report.listen_peer_urls),
-            joined(cluster.peer_urls(id))
-        )
-    })
+pub fn listens_elsewhere(member: &Member) -> Option<String> {
+    PeerUrls::of(member).filter(|urls| !urls.listens_as_listed() && !urls.have_moved())?;
+    Some(format!(
+        "{} listens on {}, but the member list has {}: unless that is forwarded, correct --listen-peer-urls, or the list with \
+         `kvorumctl member update`.",
+        member.name,
+        joined(&member.report.listen_peer_urls),
+        joined(member.peer_urls())
+    ))
 }

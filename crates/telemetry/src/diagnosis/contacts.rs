@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use kvorum_api::kvorumpb::{Contact, LateFollower, MemberActivity, MemberReport, Severity, SilentEndpoint, Stall};
+use kvorum_api::kvorumpb::{Contact, FailureKind, LastError, SilentEndpoint};
 use kvorum_base::ids::to_hex;
-use kvorum_base::units::{count, time};
+use kvorum_base::units::time;
 
-use super::Suspicion;
 use super::addresses;
-use super::causes::slow_syncs;
-use super::cluster::{Cluster, is_down, is_foreign, listed, plain};
-use super::states::state;
+use super::cluster::{Cluster, Member, names};
+use super::connections::{Target, remedies, remedy};
+use crate::findings::words::{lasted, listed, plain, sentences};
+use crate::findings::{Cause, Finding, Subject, warning_if};
 
 /// Members find each other again within this time after a start, or after a connection has ended.
 const FAILING_MILLISECONDS_MIN: u64 = 2_000;
@@ -25,198 +25,151 @@ const ELECTION_MILLISECONDS: u64 = 1_000;
 /// A restart ends each connection once.
 const DISCONNECTIONS_MIN: u32 = 3;
 
-/// A follower gets an entry within milliseconds; a database may take minutes.
-const LATE_MILLISECONDS_MIN: u64 = 3_000;
-/// A report may be too large to arrive. But one that has stopped also counts as connected, for up to 7 s.
-const SILENT_LATE_MILLISECONDS_MIN: u64 = 9_000;
-const DATABASE_MILLISECONDS_MAX: u64 = 120_000;
+/// The connections of a member may end this long after it has sent its last error.
+const ENDING_MILLISECONDS: u64 = 3_000;
 
-/// A member that has just started may need longer for more entries than this.
-const NEW_MEMBER_ENTRIES_MIN: u64 = 5_000;
+/// One direction between two members that both run.
+#[derive(Clone, Copy)]
+struct BrokenLink<'a> {
+    from: &'a Member,
+    to: &'a Member,
+    kind: FailureKind,
+    error: &'a str,
+    /// No other member reaches `to` either.
+    is_unanimous: bool,
+}
 
-/// A member with a leader has caught up and serves clients within this time after its start.
-const READY_SECONDS: u64 = 15;
-
-/// What follows from members that cannot work together.
-const CONSEQUENCES: &[&str] = &[
-    "leader-changes",
-    "failing-requests",
-    "slow-network",
-    "unreachable-endpoint",
-    "flapping-member",
-    "lagging-member",
-    "promotable-learner",
-    "member-not-serving",
-];
-
-pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
-    let mut found = Vec::new();
-    let mut broken = broken_links(cluster);
-    let (mut moved, mut hints) = (Vec::new(), Vec::new());
-    for (member, report) in cluster.reporting() {
-        let id = member.member_id;
-        let callers = cluster.contacts().filter(|(_, contact)| contact.member_id == id).count();
-        if callers > 0 && broken.iter().filter(|link| link.contact.member_id == id).count() == callers {
-            match addresses::moved(cluster, id, report) {
-                Some(suspicion) => moved.push(suspicion),
-                None if broken
-                    .iter()
-                    .any(|link| link.contact.member_id == id && link.contact.failure.contains("lookup")) => {}
-                None => hints.extend(addresses::listens_elsewhere(cluster, id, report)),
-            }
-        }
-    }
+pub fn findings(cluster: &Cluster) -> Vec<Finding> {
+    let broken = broken_links(cluster);
+    let is_unreached = |member: &&Member| broken.iter().any(|link| link.to.id == member.id && link.is_unanimous);
+    let mut found: Vec<Finding> =
+        cluster.answering().filter(is_unreached).filter_map(|member| addresses::moved(cluster, member)).collect();
     match cluster.leader() {
+        Some(leader) => found.extend(with_leader(cluster, leader, broken)),
         None => found.push(no_leader(cluster, &broken)),
-        Some(leader) => {
-            let down = cluster.members.iter().filter(|member| is_down(member));
-            found.extend(down.map(|member| unreachable_member(cluster, member)));
-            broken.retain(|link| moved.iter().all(|moved| moved.member_id != link.contact.member_id));
-            let cut_off: Vec<Suspicion> =
-                cluster.reporting().filter_map(|member| without_leader(cluster, member, leader, &broken)).collect();
-            broken.retain(|link| cut_off.iter().all(|cut_off| !link.touches(cut_off.member_id)));
-            found.extend(cut_off);
-            found.extend(broken_link(cluster, &broken));
-            found.extend(flapping_member(cluster));
-            found.extend(late_followers(cluster, leader));
-        }
     }
-    let is_about_links =
-        |one: &&mut Suspicion| ["no-leader", "member-without-leader", "broken-link"].contains(&one.cause);
-    if let Some(first) = found.iter_mut().find(is_about_links).filter(|_| !hints.is_empty()) {
-        first.advice = format!("{} {}", hints.join(" "), first.advice);
-    }
-    found.splice(..0, moved);
-    found.extend(
-        cluster.members.iter().filter(|member| is_down(member)).filter_map(|down| failed_member(cluster, down)),
-    );
-    found.extend(cluster.reporting().filter_map(|member| not_serving(cluster, member)));
-    found.extend(unreachable_endpoints(cluster));
+    found.extend(cluster.members.iter().filter_map(|member| failed_member(cluster, member)));
+    found.extend(cluster.silent_endpoints.iter().filter_map(|silent| unreachable_endpoint(cluster, silent)));
     found
 }
 
-/// Whether connections fail for another reason than that one of their ends has just started.
-pub fn is_broken(cluster: &Cluster, contact: &Contact) -> bool {
-    let is_starting = |other: &MemberActivity| other.unavailable.is_empty() && other.uptime_seconds < STARTING_SECONDS;
-    // A timeout has lasted before it occurs.
-    let has_lasted = contact.failing_milliseconds >= FAILING_MILLISECONDS_MIN || contact.failure.contains("timeout");
-    let other = cluster.member(contact.member_id);
-    !contact.failure.is_empty() && other.is_some_and(|other| is_down(other) || (has_lasted && !is_starting(other)))
+/// Each broken link is named by one finding.
+fn with_leader(cluster: &Cluster, leader: u64, mut broken: Vec<BrokenLink>) -> Vec<Finding> {
+    broken.retain(|link| !(link.is_unanimous && addresses::has_moved(link.to)));
+    let cut_off: Vec<&Member> = cluster.answering().filter(|member| is_cut_off(member, leader, &broken)).collect();
+    let mut found: Vec<Finding> = cluster.members.iter().filter_map(|member| unreachable(cluster, member)).collect();
+    found.extend(cut_off.iter().map(|member| without_leader(cluster, member, leader, &broken)));
+    broken.retain(|link| cut_off.iter().all(|member| !link.touches(member.id)));
+    found.extend(broken_link(&broken));
+    found.extend(flapping_member(cluster));
+    found
 }
 
-/// One direction between two members that both answer.
-struct BrokenLink<'a> {
-    from: u64,
-    contact: &'a Contact,
+/// Why connections fail, unless the reason is that one of their ends has just started.
+pub fn lasting_failure(from: &Member, to: &Member, contact: &Contact) -> Option<FailureKind> {
+    let kind = from.failure_of(contact)?;
+    let is_starting = to.answers() && to.activity.uptime_seconds < STARTING_SECONDS;
+    // A timeout has lasted before it occurs.
+    let has_lasted = contact.failing_milliseconds >= FAILING_MILLISECONDS_MIN || kind == FailureKind::TimedOut;
+    (to.is_down() || (has_lasted && !is_starting)).then_some(kind)
 }
 
 impl BrokenLink<'_> {
     fn touches(&self, id: u64) -> bool {
-        self.from == id || self.contact.member_id == id
+        self.from.id == id || self.to.id == id
     }
 }
 
-fn broken_links<'a>(cluster: &Cluster<'a>) -> Vec<BrokenLink<'a>> {
-    let mut links: Vec<BrokenLink> = cluster.contacts().map(|(from, contact)| BrokenLink { from, contact }).collect();
-    let answers = |id| cluster.member(id).is_some_and(|member| !is_down(member));
-    links.retain(|link| answers(link.contact.member_id) && is_broken(cluster, link.contact));
-    links.sort_by_key(|link| (cluster.name(link.from), cluster.name(link.contact.member_id)));
+fn broken_links(cluster: &Cluster) -> Vec<BrokenLink<'_>> {
+    let mut links = Vec::new();
+    for (from, to, contact) in cluster.contacts().filter(|(_, to, _)| !to.is_down()) {
+        let kind = lasting_failure(from, to, contact);
+        links.extend(kind.map(|kind| BrokenLink { from, to, kind, error: &contact.failure, is_unanimous: false }));
+    }
+    for member in &cluster.members {
+        let callers = cluster.contacts().filter(|(_, to, _)| to.id == member.id).count();
+        let is_unanimous = links.iter().filter(|link| link.to.id == member.id).count() == callers;
+        links.iter_mut().filter(|link| link.to.id == member.id).for_each(|link| link.is_unanimous = is_unanimous);
+    }
+    links.sort_by(|one, other| (&one.from.name, &one.to.name).cmp(&(&other.from.name, &other.to.name)));
     links
 }
 
-/// `m1 cannot reach m3 (reason); m3 cannot reach m1 and m2 (reason)`, and what to do about it.
-fn describe(cluster: &Cluster, links: &[&BrokenLink]) -> (String, String) {
-    let is_alike =
-        |one: &&BrokenLink, other: &&BrokenLink| one.from == other.from && one.contact.failure == other.contact.failure;
-    let clause = |alike: &[&BrokenLink]| {
-        let others = cluster.names(alike.iter().map(|link| link.contact.member_id));
-        format!("{} cannot reach {others} ({})", cluster.name(alike[0].from), alike[0].contact.failure)
+/// `m1 cannot reach m3 (reason); m3 cannot reach m1 and m2 (reason)`
+fn describe(links: &[BrokenLink]) -> String {
+    let clause = |alike: &[BrokenLink]| {
+        format!("{} cannot reach {} ({})", alike[0].from.name, names(alike.iter().map(|link| link.to)), alike[0].error)
     };
-    let clauses: Vec<String> = links.chunk_by(is_alike).map(clause).collect();
-    let remedies = remedies(links.iter().map(|link| &*link.contact.failure));
-    (clauses.join("; "), remedies.replace(START_IT, "").replace(IS_IT_UP, ""))
+    let groups = links.chunk_by(|one, other| one.from.id == other.from.id && one.error == other.error);
+    groups.map(clause).collect::<Vec<_>>().join("; ")
 }
 
-/// What to do about connections to a peer port that fail with these errors.
-fn remedies<'a>(errors: impl Iterator<Item = &'a str>) -> String {
-    let mut remedies: Vec<&str> = errors.map(remedy).collect();
-    remedies.sort_unstable();
-    remedies.dedup();
-    remedies.join(" ")
+fn link_remedies(links: &[BrokenLink]) -> String {
+    remedies(links.iter().map(|link| link.kind), Target::Running)
 }
 
-/// The parts of remedies that do not apply to a member which answers.
-const START_IT: &str = "Start the member if it does not run; its log says why it stopped. ";
-const IS_IT_UP: &str = "that the machines are up and the processes not paused, and ";
-
-fn remedy(error: &str) -> &'static str {
-    let error = error.to_lowercase();
-    let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
-    if has(&["certificate", "fatal alert", "tls", "plain http", "invalid http version", "corrupt message"]) {
-        "TLS between the members fails: check --peer-cert-file, --peer-trusted-ca-file, --peer-crl-file, allowed names, \
-         https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
-    } else if has(&["cluster id mismatch"]) {
-        "A member of another cluster answers at that peer URL: check which data directory it was started with. Both keep \
-         their data. If one of them was just added with `member add`, it has founded a cluster of its own: stop only that new \
-         member, move its data directory aside, and start it with --initial-cluster-state=existing."
-    } else if has(&["another member answers", "precondition failed"]) {
-        "Compare the peer URLs in `kvorumctl member list` with the address and data directory of each member."
-    } else if has(&["lookup"]) {
-        "The name in the peer URL cannot be resolved: check the name service, and `kvorumctl member list`."
-    } else if has(&["refused"]) {
-        "Start the member if it does not run; its log says why it stopped. If a running member refuses connections, compare \
-         --listen-peer-urls with its peer URL in `kvorumctl member list`, and look for a firewall that rejects them."
-    } else {
-        "Check that the machines are up and the processes not paused, and the network and firewalls between the peer ports, \
-         in both directions."
-    }
+/// Advice about members that nobody reaches, and that listen at another address than the member list has.
+fn listener_hints(links: &[BrokenLink]) -> String {
+    let is_unresolved = |to: &Member| links.iter().any(|link| link.to.id == to.id && link.kind == FailureKind::Lookup);
+    let mut unreached: Vec<&Member> = links.iter().filter(|link| link.is_unanimous).map(|link| link.to).collect();
+    unreached.sort_by_key(|member| member.id);
+    unreached.dedup_by_key(|member| member.id);
+    unreached.retain(|member| !is_unresolved(member));
+    unreached.into_iter().filter_map(addresses::listens_elsewhere).collect::<Vec<_>>().join(" ")
 }
 
-fn no_leader(cluster: &Cluster, broken: &[BrokenLink]) -> Suspicion {
-    let (summary, advice) = if cluster.has_majority() { no_election(cluster, broken) } else { no_majority(cluster) };
-    let is_brief = |(_, report): (_, &MemberReport)| report.leaderless_milliseconds < ELECTION_MILLISECONDS;
+fn no_leader(cluster: &Cluster, broken: &[BrokenLink]) -> Finding {
     let is_election = broken.is_empty()
-        && !cluster.members.iter().any(is_down)
-        && cluster.reporting().any(|(_, report)| !report.is_partial)
-        && cluster.reporting().all(is_brief);
+        && !cluster.members.iter().any(Member::is_down)
+        && cluster.answering().any(|member| !member.report.is_partial)
+        && cluster.answering().all(|member| member.report.leaderless_milliseconds < ELECTION_MILLISECONDS);
     if is_election {
-        return state(Severity::Notice, "no-leader", "An election is under way.".to_owned(), "Ask again in a second.");
+        let summary = "An election is under way.".to_owned();
+        return Finding::notice(Cause::NoLeader, Subject::Cluster, summary).with_advice("Ask again in a second.");
     }
-    Suspicion { explains: CONSEQUENCES, ..state(Severity::Critical, "no-leader", summary, advice) }
+    let down: Vec<&Member> = cluster.voters().filter(|member| member.is_down()).collect();
+    let (summary, advice) =
+        if cluster.has_majority() { no_election(cluster, &down, broken) } else { no_majority(cluster, &down) };
+    Finding::critical(Cause::NoLeader, Subject::Cluster, summary)
+        .with_advice(sentences(&[&listener_hints(broken), &advice]))
 }
 
 /// `m2: reason; m3: reason`
-fn reasons(cluster: &Cluster, down: &[&MemberActivity]) -> String {
-    let reason = |member: &&MemberActivity| match cluster.has_never_started(member.member_id) {
-        true => {
-            format!("{}: it was added, but has not started yet: {}", cluster.name(member.member_id), member.unavailable)
-        }
-        false => format!("{}: {}", cluster.name(member.member_id), member.unavailable),
+fn reasons(down: &[&Member]) -> String {
+    let reason = |member: &&Member| {
+        let added = if member.has_never_started() { "it was added, but has not started yet: " } else { "" };
+        format!("{}: {added}{}", member.name, member.activity.unavailable)
     };
     down.iter().map(reason).collect::<Vec<_>>().join("; ")
 }
 
-fn no_majority(cluster: &Cluster) -> (String, String) {
-    let (voters, needed) = (cluster.voters().count(), cluster.majority());
-    let down: Vec<&MemberActivity> = cluster.voters().filter(|member| is_down(member)).collect();
+fn member_remedies(down: &[&Member]) -> String {
+    remedies(down.iter().filter_map(|member| member.failure), Target::Missing)
+}
+
+/// The summary and the advice.
+fn no_majority(cluster: &Cluster, down: &[&Member]) -> (String, String) {
+    let voters = cluster.voters().count();
     let counts = format!(
-        "{} of {voters} voting members answer, and {needed} are needed ({})",
+        "{} of {voters} voting members answer, and {} are needed ({})",
         voters - down.len(),
-        reasons(cluster, &down)
+        cluster.majority(),
+        reasons(down)
     );
-    let remedies = if down.iter().all(|member| cluster.has_never_started(member.member_id) && !is_foreign(member)) {
+    let is_awaited = |member: &&Member| member.has_never_started() && member.failure != Some(FailureKind::OtherCluster);
+    let remedies = if down.iter().all(is_awaited) {
         "A member was added and has not started yet. Start it at exactly that peer URL, with \
          --initial-cluster-state=existing; the list of members can be corrected only after that."
             .to_owned()
     } else {
-        remedies(down.iter().map(|member| &*member.unavailable))
+        member_remedies(down)
     };
     if !cluster.may_have_unseen_majority() {
         let advice = format!("{remedies} The cluster continues by itself as soon as a majority is connected.");
         return (format!("There is no leader, so nothing can be written: {counts}."), advice);
     }
-    let answering = cluster.names(cluster.answering().map(|member| member.member_id));
-    let others = cluster.names(down.iter().map(|member| member.member_id));
+    let answering = names(cluster.answering());
+    let others = names(down.iter().copied());
     let summary = format!(
         "There is no leader for {answering}: {counts}. {answering} cannot know what {others} do: they may be down, or may \
          have a leader and take writes."
@@ -224,250 +177,201 @@ fn no_majority(cluster: &Cluster) -> (String, String) {
     (summary, format!("Ask {others} before you change anything: give `kvorumctl why` their endpoints. {remedies}"))
 }
 
-fn no_election(cluster: &Cluster, broken: &[BrokenLink]) -> (String, String) {
+/// The summary and the advice.
+fn no_election(cluster: &Cluster, down: &[&Member], broken: &[BrokenLink]) -> (String, String) {
+    const WAIT: &str = "Wait a few seconds for an election. If there is still no leader, check the peer URLs, the firewall and \
+                        the certificates between the members, and their disks.";
     let voters = cluster.voters().count();
-    let down: Vec<&MemberActivity> = cluster.voters().filter(|member| is_down(member)).collect();
-    let silent = cluster.voters().filter(|member| member.has_no_diagnostics).map(|member| member.member_id);
-    let mut summary = match cluster.names(silent) {
-        silent if silent.is_empty() => "There is no leader".to_owned(),
-        silent => format!("There is no leader (whether {silent} have one cannot be asked)"),
-    };
-    summary += &format!(", although {} of {voters} voting members answer", voters - down.len());
-    let mut advice =
-        "Wait a few seconds for an election. If there is still no leader, check the peer URLs, the firewall and \
-                      the certificates between the members, and their disks."
-            .to_owned();
-    if !down.is_empty() {
-        summary += &format!(" (not {})", reasons(cluster, &down));
-        advice += &format!(" {}", remedies(down.iter().map(|member| &*member.unavailable)));
+    let older = names(cluster.voters().filter(|member| member.activity.has_no_diagnostics));
+    let doubt = if older.is_empty() { older } else { format!(" (whether {older} have one cannot be asked)") };
+    let missing = if down.is_empty() { String::new() } else { format!(" (not {})", reasons(down)) };
+    let state = format!(
+        "There is no leader{doubt}, although {} of {voters} voting members answer{missing}",
+        voters - down.len()
+    );
+    match broken {
+        [] => (format!("{state}."), sentences(&[WAIT, &member_remedies(down)])),
+        _ => (format!("{state}: {}.", describe(broken)), link_remedies(broken)),
     }
-    if !broken.is_empty() {
-        let (links, remedies) = describe(cluster, &broken.iter().collect::<Vec<_>>());
-        (summary, advice) = (format!("{summary}: {links}"), remedies);
-    }
-    (summary + ".", advice)
 }
 
 /// What the loss of further members would mean.
-fn reserve(cluster: &Cluster) -> String {
-    let working = |member: &&MemberActivity| member.has_no_diagnostics || member.leader != 0;
-    match cluster.voters().filter(working).count().checked_sub(cluster.majority()) {
+fn tolerance(cluster: &Cluster) -> String {
+    let is_working = |member: &&Member| member.activity.has_no_diagnostics || member.activity.leader != 0;
+    match cluster.voters().filter(is_working).count().checked_sub(cluster.majority()) {
         None => "it may still be connected to the leader".to_owned(),
         Some(0) => "if one more voting member fails, nothing can be written any more".to_owned(),
         Some(spare) => format!("the cluster survives the loss of {spare} more"),
     }
 }
 
-fn unreachable_member(cluster: &Cluster, member: &MemberActivity) -> Suspicion {
-    let (id, name, reason) = (member.member_id, cluster.name(member.member_id), &member.unavailable);
+fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
+    let kind = member.failure?;
+    let Member { name, activity, .. } = member;
+    let reason = &activity.unavailable;
     let effect =
-        if member.is_learner { "it is a learner, so writes do not need it".to_owned() } else { reserve(cluster) };
-    let suspicion = if cluster.has_never_started(id) && is_foreign(member) {
+        if activity.is_learner { "it is a learner, so writes do not need it".to_owned() } else { tolerance(cluster) };
+    if member.has_never_started() {
+        return Some(never_started(member, &effect));
+    }
+    let client_port = cluster.silent_endpoint(member);
+    let runs = client_port.is_some_and(|silent| silent.is_connected);
+    let evidence = match client_port.map(SilentEndpoint::kind) {
+        _ if runs => " It runs: its client port accepts connections.",
+        Some(FailureKind::Silent) if kind == FailureKind::TimedOut => {
+            " Its client port accepts connections, so its machine is up: the process is probably paused, or hangs."
+        }
+        _ if cluster.has_ended(member) => " Its client port refuses connections too, so the process does not run.",
+        _ => "",
+    };
+    let contacts = cluster.contacts().filter(|(_, to, _)| to.id == member.id);
+    let flapping = match contacts.map(|(.., contact)| contact.disconnections).max() {
+        Some(ends @ DISCONNECTIONS_MIN..) => {
+            format!(" It comes and goes: its connections ended {ends} times in the last five minutes.")
+        }
+        _ => String::new(),
+    };
+    let advice = if !runs && kind == FailureKind::Refused && last_error(cluster, member).is_some() {
+        "The finding failed-member has the error with which it stopped. Fix that, then start it again."
+    } else {
+        remedy(kind, Target::Missing)
+    };
+    let summary = format!("{name} does not answer ({reason}); {effect}.{evidence}{flapping}");
+    Some(Finding::warning(Cause::UnreachableMember, member.subject(), summary).with_advice(advice))
+}
+
+fn never_started(member: &Member, effect: &str) -> Finding {
+    let Member { name, activity, .. } = member;
+    let reason = &activity.unavailable;
+    if member.failure == Some(FailureKind::OtherCluster) {
         let summary = format!(
             "The member {name} was added, but what runs at its peer URL belongs to another cluster ({reason}); {effect}."
         );
-        let advice = "It was started without --initial-cluster-state=existing, or on an old data directory, and that directory \
-                      keeps it in the other cluster. Unless the peer URL is wrong: stop it, move its data directory aside, and \
-                      start it with the settings that `member add` printed. What clients wrote to it is only in that directory.";
-        state(Severity::Warning, "unreachable-member", summary, advice)
-    } else if cluster.has_never_started(id) {
-        let summary = format!("The member {name} was added, but has not started yet ({reason}); {effect}.");
-        let advice = format!(
-            "Start it with --initial-cluster-state=existing and the other settings that `member add` printed. It has never \
-             served, so if it was added by mistake, `kvorumctl member remove {}` loses nothing.",
-            to_hex(id)
+        return Finding::warning(Cause::UnreachableMember, member.subject(), summary).with_advice(
+            "It was started without --initial-cluster-state=existing, or on an old data directory, and that directory keeps it in \
+             the other cluster. Unless the peer URL is wrong: stop it, move its data directory aside, and start it with the \
+             settings that `member add` printed. What clients wrote to it is only in that directory.",
         );
-        state(
-            if member.is_learner { Severity::Notice } else { Severity::Warning },
-            "unreachable-member",
-            summary,
-            advice,
-        )
-    } else {
-        let runs = cluster.silent_endpoint(id).is_some_and(|silent| silent.is_connected);
-        let evidence = if runs { " It runs: its client port accepts connections." } else { "" };
-        let mut summary = format!("{name} does not answer ({reason}); {effect}.{evidence}");
-        let contacts = || cluster.contacts().map(|(_, contact)| contact).filter(|contact| contact.member_id == id);
-        if let Some(ends @ DISCONNECTIONS_MIN..) = contacts().map(|contact| contact.disconnections).max() {
-            summary += &format!(" It comes and goes: its connections ended {ends} times in the last five minutes.");
-        }
-        let has_failed = !runs && reason.contains("refused") && cluster.last_error(id).is_some();
-        let advice = if has_failed {
-            "The finding failed-member has the error with which it stopped. Fix that, then start it again."
-        } else {
-            remedy(reason)
-        };
-        state(Severity::Warning, "unreachable-member", summary, advice)
-    };
-    Suspicion { member_id: id, explains: if member.is_learner { &[] } else { CONSEQUENCES }, ..suspicion }
+    }
+    let summary = format!("The member {name} was added, but has not started yet ({reason}); {effect}.");
+    let advice = format!(
+        "Start it with --initial-cluster-state=existing and the other settings that `member add` printed. It has never served, \
+         so if it was added by mistake, `kvorumctl member remove {}` loses nothing.",
+        to_hex(member.id)
+    );
+    Finding::new(warning_if(!activity.is_learner), Cause::UnreachableMember, member.subject(), summary)
+        .with_advice(advice)
+}
+
+/// Why a member that does not answer has stopped or did not start, unless it has been connected since it said so.
+fn last_error<'a>(cluster: &'a Cluster, member: &Member) -> Option<&'a LastError> {
+    let failing = cluster.contacts().filter(|(_, to, contact)| to.id == member.id && !contact.failure.is_empty());
+    let errors = failing.filter_map(|(from, _, contact)| {
+        let error = from.report.last_errors.iter().find(|error| error.member_id == member.id)?;
+        (error.age_milliseconds <= contact.failing_milliseconds.saturating_add(ENDING_MILLISECONDS)).then_some(error)
+    });
+    errors.min_by_key(|error| error.age_milliseconds).filter(|_| member.is_down())
 }
 
 /// The error is the member's own, and may name a remedy whose precondition only that member can establish.
-fn failed_member(cluster: &Cluster, member: &MemberActivity) -> Option<Suspicion> {
-    let (error, name) = (cluster.last_error(member.member_id)?, cluster.name(member.member_id));
-    let age = time(Duration::from_millis(error.age_milliseconds.max(1000)));
-    let summary = format!("{name} ended {age} ago with this error: {}.", error.error.trim_end_matches('.'));
-    let advice =
-        format!("Remove that cause before you start {name} again; `kvorum --check` with its flags tests its machine.");
-    Some(Suspicion {
-        member_id: member.member_id,
-        cost: 1,
-        ..state(Severity::Warning, "failed-member", summary, advice)
-    })
+fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
+    let LastError { error, age_milliseconds, .. } = last_error(cluster, member)?;
+    let age = lasted(*age_milliseconds);
+    let summary = format!("{} ended {age} ago with this error: {}.", member.name, error.trim_end_matches('.'));
+    // The cost puts it before the finding that the member does not answer.
+    Some(Finding::warning(Cause::FailedMember, member.subject(), summary).with_cost(1))
 }
 
-fn not_serving(cluster: &Cluster, (member, report): (&MemberActivity, &MemberReport)) -> Option<Suspicion> {
-    let summary = format!(
-        "{} runs, but serves no clients: it has not caught up since its start.",
-        cluster.name(member.member_id)
-    );
-    let advice =
-        "Use the other members meanwhile. The line \"failed to publish local member\" in its log has the reason.";
-    (report.is_not_serving && member.uptime_seconds >= READY_SECONDS).then(|| Suspicion {
-        member_id: member.member_id,
-        ..state(Severity::Warning, "member-not-serving", summary, advice)
-    })
+/// In how many directions a member and the leader do not reach each other.
+fn broken_directions(member: &Member, leader: u64, broken: &[BrokenLink]) -> usize {
+    broken.iter().filter(|link| member.id != leader && link.touches(member.id) && link.touches(leader)).count()
 }
 
-/// Members that hear their leader, but do not get or store its entries.
-fn late_followers(cluster: &Cluster, leader: u64) -> Vec<Suspicion> {
-    let suspicion = |late: &LateFollower| {
-        let (member, report) =
-            cluster.members.iter().zip(cluster.reports).find(|(own, _)| own.member_id == late.member_id)?;
-        // Other rules name a disk that is stalled or slow, and a member without a leader.
-        let is_explained = member.unavailable.is_empty()
-            && (member.leader != leader
-                || report.stall() == Stall::LogStalled
-                || slow_syncs((member, report)).is_some());
-        let milliseconds_min = if is_down(member) { SILENT_LATE_MILLISECONDS_MIN } else { LATE_MILLISECONDS_MIN };
-        if late.milliseconds < milliseconds_min || is_explained {
-            return None;
-        }
-        let (name, lasted) = (cluster.name(late.member_id), time(Duration::from_millis(late.milliseconds)));
-        let is_new = member.unavailable.is_empty() && member.uptime_seconds < READY_SECONDS;
-        let (summary, is_normal) = match late.needs_database {
-            true => (
-                format!("{name} has been behind for {lasted}, and is being sent the leader's whole database."),
-                late.milliseconds < DATABASE_MILLISECONDS_MAX,
-            ),
-            false => (
-                format!(
-                    "{name} is connected to the leader {}, but does not catch up: it lacks {} entries, the oldest for at least \
-                     {lasted}. Its clients wait, or read old data.",
-                    cluster.name(leader),
-                    count(late.entries)
-                ),
-                is_new && late.entries > NEW_MEMBER_ENTRIES_MIN,
-            ),
-        };
-        let advice = format!(
-            "If this lasts, the network to {name} may drop large packets (MTU: `ping -M do -s 1472` from the leader), lose \
-             packets, or lack bandwidth. Otherwise check its disk and its log."
-        );
-        let severity = if is_normal { Severity::Notice } else { Severity::Warning };
-        let explains: &[&str] = if is_normal {
-            &["promotable-learner"]
-        } else {
-            &["lagging-member", "promotable-learner", "member-not-serving"]
-        };
-        Some(Suspicion { member_id: late.member_id, explains, ..state(severity, "late-follower", summary, advice) })
-    };
-    let leading = cluster.reporting().filter(|(member, _)| member.member_id == leader);
-    leading.flat_map(|(_, report)| &report.late_followers).filter_map(suspicion).collect()
+/// A learner never campaigns, so it keeps the name of a leader that it no longer hears.
+fn is_deaf_learner(member: &Member, leader: u64, broken: &[BrokenLink]) -> bool {
+    member.activity.is_learner && broken_directions(member, leader, broken) == 2
 }
 
-fn without_leader(
-    cluster: &Cluster,
-    (member, report): (&MemberActivity, &MemberReport),
-    leader: u64,
-    broken: &[BrokenLink],
-) -> Option<Suspicion> {
-    let links: Vec<&BrokenLink> = broken.iter().filter(|link| link.touches(member.member_id)).collect();
-    let has_lasted = member.leader == 0
-        && member.uptime_seconds >= STARTING_SECONDS
+fn is_cut_off(member: &Member, leader: u64, broken: &[BrokenLink]) -> bool {
+    let Member { activity, report, .. } = member;
+    let has_lasted = activity.leader == 0
+        && activity.uptime_seconds >= STARTING_SECONDS
         && (report.is_partial || report.leaderless_milliseconds >= ELECTION_MILLISECONDS);
-    let directions = links.iter().filter(|link| member.member_id != leader && link.touches(leader)).count();
-    // A learner never campaigns, so it keeps the name of a leader that it no longer hears.
-    let is_deaf = member.is_learner && directions == 2;
-    if !is_deaf && (member.leader == leader || (!has_lasted && directions == 0)) {
-        return None;
-    }
-    let state_of_member = match (member.leader, report.leaderless_milliseconds) {
+    is_deaf_learner(member, leader, broken)
+        || (activity.leader != leader && (has_lasted || broken_directions(member, leader, broken) > 0))
+}
+
+fn without_leader(cluster: &Cluster, member: &Member, leader: u64, broken: &[BrokenLink]) -> Finding {
+    let name = &member.name;
+    let state = match (member.activity.leader, member.report.leaderless_milliseconds) {
         (0, 0) => "has no leader".to_owned(),
         (0, since) => format!("has had no leader for {}", time(Duration::from_millis(since))),
-        _ if is_deaf => "is a learner that is cut off from the leader".to_owned(),
+        _ if is_deaf_learner(member, leader, broken) => "is a learner that is cut off from the leader".to_owned(),
         (former, _) => format!("still takes {} for the leader", cluster.name(former)),
     };
-    let name = cluster.name(member.member_id);
-    let (links, remedies) = match describe(cluster, &links) {
-        (links, _) if links.is_empty() => (links, remedy("").to_owned()),
-        (links, remedies) => (format!(" {links}."), remedies),
+    let links: Vec<BrokenLink> = broken.iter().copied().filter(|link| link.touches(member.id)).collect();
+    let summary = format!(
+        "{name} {state}, so its clients cannot write, and what they read may be old. {} leads the others; {}.{}",
+        cluster.name(leader),
+        tolerance(cluster),
+        if links.is_empty() { String::new() } else { format!(" {}.", describe(&links)) }
+    );
+    let remedies =
+        if links.is_empty() { remedy(FailureKind::Broken, Target::Missing).to_owned() } else { link_remedies(&links) };
+    let outlook = format!("{name} catches up by itself once it is connected; until then, use the other members.");
+    Finding::warning(Cause::MemberWithoutLeader, member.subject(), summary).with_advice(sentences(&[
+        &listener_hints(&links),
+        &remedies,
+        &outlook,
+    ]))
+}
+
+/// The only member that is at one end of all these connections; if there is none, or two, all their ends.
+fn common_subject(pairs: &[[u64; 2]]) -> Subject {
+    let is_in_all = |id: &u64| pairs.iter().all(|pair| pair.contains(id));
+    let common: Vec<u64> = pairs.iter().take(1).flatten().copied().filter(is_in_all).collect();
+    if let [only] = common[..] { Subject::Member(only) } else { Subject::Between(pairs.concat()) }
+}
+
+fn broken_link(broken: &[BrokenLink]) -> Option<Finding> {
+    let target = broken.first()?.to;
+    let pairs: Vec<[u64; 2]> = broken.iter().map(|link| [link.from.id, link.to.id]).collect();
+    let urls: Vec<String> = target.peer_urls().iter().map(|url| plain(url)).collect();
+    let scope = match !urls.is_empty() && broken.iter().all(|link| link.to.id == target.id) {
+        true => format!("Only connections to {} fail, at {}.", target.name, listed(&urls)),
+        false => String::new(),
     };
     let summary = format!(
-        "{name} {state_of_member}, so its clients cannot write, and what they read may be old. {} leads the others; {}.{links}",
-        cluster.name(leader),
-        reserve(cluster)
+        "{}. There is a leader, but requests or the next election may need these connections.",
+        describe(broken)
     );
-    let advice =
-        format!("{remedies} {name} catches up by itself once it is connected; until then, use the other members.");
-    let suspicion = state(Severity::Warning, "member-without-leader", summary, advice);
-    Some(Suspicion { member_id: member.member_id, explains: CONSEQUENCES, ..suspicion })
+    let advice = sentences(&[&listener_hints(broken), &scope, &link_remedies(broken)]);
+    Some(Finding::warning(Cause::BrokenLink, common_subject(&pairs), summary).with_advice(advice))
 }
 
-/// The only member that is at one end of all these pairs; 0 if there is none, or two.
-fn common_member(pairs: &[(u64, u64)]) -> u64 {
-    let is_in_all = |id: &u64| pairs.iter().all(|(one, other)| one == id || other == id);
-    let common: Vec<u64> = pairs.iter().take(1).flat_map(|(one, other)| [*one, *other]).filter(is_in_all).collect();
-    if let [only] = common[..] { only } else { 0 }
-}
-
-fn broken_link(cluster: &Cluster, broken: &[BrokenLink]) -> Option<Suspicion> {
-    broken.first()?;
-    let (links, mut advice) = describe(cluster, &broken.iter().collect::<Vec<_>>());
-    let target = broken[0].contact.member_id;
-    let urls: Vec<String> = cluster.peer_urls(target).iter().map(|url| plain(url)).collect();
-    if !urls.is_empty() && broken.iter().all(|link| link.contact.member_id == target) {
-        advice = format!("Only connections to {} fail, at {}. {advice}", cluster.name(target), listed(&urls));
-    }
-    let summary = format!("{links}. There is a leader, but requests or the next election may need these connections.");
-    let pairs: Vec<(u64, u64)> = broken.iter().map(|link| (link.from, link.contact.member_id)).collect();
-    let explains = &["leader-changes", "failing-requests", "slow-network", "lagging-member", "flapping-member"];
-    let suspicion = state(Severity::Warning, "broken-link", summary, advice);
-    Some(Suspicion { member_id: common_member(&pairs), explains, ..suspicion })
-}
-
-fn flapping_member(cluster: &Cluster) -> Option<Suspicion> {
-    let flapping = || cluster.contacts().filter(|(_, contact)| contact.disconnections >= DISCONNECTIONS_MIN);
-    let most = flapping().map(|(_, contact)| contact.disconnections).max()?;
-    let pairs: Vec<(u64, u64)> = flapping().map(|(from, contact)| (from, contact.member_id)).collect();
-    let member_id = common_member(&pairs);
-    let which = match member_id {
-        0 => format!("between {}", cluster.names(pairs.iter().flat_map(|(one, other)| [*one, *other]))),
-        id => format!("with {}", cluster.name(id)),
+fn flapping_member(cluster: &Cluster) -> Option<Finding> {
+    let flapping = || cluster.contacts().filter(|(.., contact)| contact.disconnections >= DISCONNECTIONS_MIN);
+    let most = flapping().map(|(.., contact)| contact.disconnections).max()?;
+    let subject = common_subject(&flapping().map(|(from, to, _)| [from.id, to.id]).collect::<Vec<_>>());
+    let which = match subject {
+        Subject::Member(id) => format!("with {}", cluster.name(id)),
+        _ => format!("between {}", names(flapping().flat_map(|(from, to, _)| [from, to]))),
     };
     let summary =
         format!("The connections {which} come and go: they ended up to {most} times in the last five minutes.");
-    let advice = "Look in the logs for restarts, and for the reasons in \"lost TCP streaming connection\": a process that is \
-                  killed or paused, packet loss, or a proxy or firewall that ends long connections.";
-    let suspicion = state(Severity::Warning, "flapping-member", summary, advice);
-    Some(Suspicion { member_id, explains: &["leader-changes"], ..suspicion })
+    Some(Finding::warning(Cause::FlappingMember, subject, summary))
 }
 
-/// Reported only if nothing else explains it: the members reach each other, but a client does not reach one of them.
-fn unreachable_endpoints(cluster: &Cluster) -> Option<Suspicion> {
-    let failed = || cluster.silent_endpoints.iter().filter(|silent| !silent.is_advertised && !silent.is_connected);
-    let described = |silent: &SilentEndpoint| {
-        let owner = cluster.answering().find(|member| cluster.silent_endpoint(member.member_id) == Some(silent));
-        let owner =
-            owner.map_or(String::new(), |member| format!(", the client URL of {}", cluster.name(member.member_id)));
-        format!("{} ({}){owner}", plain(&silent.endpoint), silent.reason)
-    };
-    let endpoints: Vec<String> = failed().map(described).collect();
-    let summary = format!("There is no connection to {}.", listed(&endpoints));
-    let advice = "Compare the endpoints with the client URLs in `kvorumctl member list`: a member that was removed stops. Otherwise \
-                  check --listen-client-urls, the firewall and the certificate of that member's client port.";
+fn unreachable_endpoint(cluster: &Cluster, silent: &SilentEndpoint) -> Option<Finding> {
+    if silent.is_advertised || silent.is_connected {
+        return None;
+    }
     // It may only have been slower than the others.
-    let is_certain = failed().any(|silent| !silent.reason.starts_with("no answer"));
-    let severity = if is_certain { Severity::Warning } else { Severity::Notice };
-    (!endpoints.is_empty()).then(|| state(severity, "unreachable-endpoint", summary, advice))
+    let severity = warning_if(!matches!(silent.kind(), FailureKind::TimedOut | FailureKind::Silent));
+    let owners: Vec<&Member> = cluster.members.iter().filter(|member| member.is_at(&silent.endpoint)).collect();
+    let owner = owners.first().filter(|_| owners.len() == 1);
+    let whose = owner.map_or(String::new(), |member| format!(", the client URL of {}", member.name));
+    let summary = format!("There is no connection to {} ({}){whose}.", plain(&silent.endpoint), silent.reason);
+    let subject = owner.map_or(Subject::Cluster, |member| member.subject());
+    Some(Finding::new(severity, Cause::UnreachableEndpoint, subject, summary))
 }

@@ -1,38 +1,34 @@
 //! Members that hold different data: by the alarm of the checks for corruption, or by their revisions.
 
 use kvorum_api::etcdserverpb::AlarmType;
-use kvorum_api::kvorumpb::{MemberReport, Position, Severity};
+use kvorum_api::kvorumpb::Position;
 use kvorum_base::units::count;
 
-use super::Suspicion;
-use super::cluster::{Cluster, is_down, listed};
-use super::states::{alarmed, state};
+use super::cluster::{Cluster, Member};
+use crate::findings::words::listed;
+use crate::findings::{Cause, Finding, Subject};
 
 const COMPARE: &str = "`kvorumctl endpoint hashkv --cluster --rev N` compares the members at a revision that all have.";
 
-pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
-    let mut found = corrupt(cluster);
-    found.extend(different_revisions(cluster));
-    found
+pub fn findings(cluster: &Cluster) -> Vec<Finding> {
+    let suspects = cluster.alarmed(AlarmType::Corrupt);
+    // Without a majority that agrees, the alarm has the id 0.
+    let alarms = suspects.iter().map(|id| corrupt(cluster, Some(*id).filter(|id| *id != 0), suspects.len()));
+    alarms.chain(different_revisions(cluster)).collect()
 }
 
-fn corrupt(cluster: &Cluster) -> Vec<Suspicion> {
-    let suspects = alarmed(cluster, AlarmType::Corrupt);
-    let suspicion = |id: u64| {
-        let summary = format!("The alarm CORRUPT is raised: the data of {}.", who_differs(cluster, id));
-        let advice = match cluster.member(id) {
-            Some(_) if suspects.len() == 1 && is_dispensable(cluster, id) => {
-                format!("{} Then run `kvorumctl alarm disarm`.", replace(cluster, id))
-            }
-            None if id != 0 => {
-                format!("That member has left the cluster. {COMPARE} If they agree, run `kvorumctl alarm disarm`.")
-            }
-            _ => keep_all(),
-        };
-        let state = state(Severity::Critical, "corrupt", summary, advice);
-        Suspicion { member_id: id, explains: &["failing-requests", "different-data"], ..state }
+fn corrupt(cluster: &Cluster, suspect: Option<u64>, suspects: usize) -> Finding {
+    let summary = format!("The alarm CORRUPT is raised: the data of {}.", who_differs(cluster, suspect));
+    let advice = match suspect.map(|id| cluster.member(id)) {
+        Some(Some(member)) if suspects == 1 && is_dispensable(cluster, member) => {
+            format!("{} Then run `kvorumctl alarm disarm`.", replace(member))
+        }
+        Some(None) => {
+            format!("That member has left the cluster. {COMPARE} If they agree, run `kvorumctl alarm disarm`.")
+        }
+        _ => keep_all(),
     };
-    suspects.iter().copied().map(suspicion).collect()
+    Finding::critical(Cause::Corrupt, suspect.map_or(Subject::Cluster, Subject::Member), summary).with_advice(advice)
 }
 
 /// An entry raises the revision by one at most.
@@ -41,61 +37,56 @@ fn can_follow(earlier: Position, later: Position) -> bool {
     raised.zip(later.index.checked_sub(earlier.index)).is_some_and(|(raised, entries)| raised <= entries)
 }
 
-fn different_revisions(cluster: &Cluster) -> Option<Suspicion> {
+fn agree_without(positions: &[(&Member, Position)], left_out: Option<u64>) -> bool {
+    let rest = || positions.iter().filter(|(member, _)| Some(member.id) != left_out).map(|(_, position)| *position);
+    rest().all(|one| rest().all(|other| can_follow(one, other) || can_follow(other, one)))
+}
+
+fn different_revisions(cluster: &Cluster) -> Option<Finding> {
     // Only members that follow one leader have the same log.
     let leader = cluster.leader()?;
-    let following = || cluster.reporting().filter(|(member, _)| member.leader == leader);
-    let term = following().map(|(_, report)| report.term).max()?;
-    let position = |report: &MemberReport| report.position.filter(|_| report.term == term);
-    let positions: Vec<(u64, Position)> =
-        following().filter_map(|(member, report)| Some((member.member_id, position(report)?))).collect();
-    let agree_without = |id: u64| {
-        let rest = || positions.iter().filter(|(other, _)| *other != id).map(|(_, position)| *position);
-        rest().all(|one| rest().all(|other| can_follow(one, other) || can_follow(other, one)))
-    };
-    if agree_without(0) {
+    let following = || cluster.answering().filter(|member| member.activity.leader == leader);
+    let term = following().map(|member| member.report.term).max()?;
+    let current = following().filter(|member| member.report.term == term);
+    let positions: Vec<_> = current.filter_map(|member| Some((member, member.report.position?))).collect();
+    if agree_without(&positions, None) {
         return None;
     }
-    let odd: Vec<u64> = positions.iter().map(|(id, _)| *id).filter(|id| agree_without(*id)).collect();
-    let id = if let [only] = odd[..] { only } else { 0 };
-    let described = |(id, at): &(u64, Position)| {
-        format!(
-            "{} has revision {} after entry {}",
-            cluster.name(*id),
-            count(at.revision.unsigned_abs()),
-            count(at.index)
-        )
+    let odd: Vec<_> = positions.iter().filter(|(member, _)| agree_without(&positions, Some(member.id))).collect();
+    let suspect = if let [(only, _)] = odd[..] { Some(*only) } else { None };
+    let described = |(member, at): &(&Member, Position)| {
+        format!("{} has revision {} after entry {}", member.name, count(at.revision.unsigned_abs()), count(at.index))
     };
     let summary = format!(
         "The data of {}: {} of the log. This happens if a snapshot is restored on only some members.",
-        who_differs(cluster, id),
+        who_differs(cluster, suspect.map(|member| member.id)),
         listed(&positions.iter().map(described).collect::<Vec<_>>())
     );
-    let advice = match id != 0 && is_dispensable(cluster, id) {
-        true => format!("Keep clients away from {}. {}", cluster.name(id), replace(cluster, id)),
-        false => keep_all(),
+    let advice = match suspect.filter(|member| is_dispensable(cluster, member)) {
+        Some(member) => format!("Keep clients away from {}. {}", member.name, replace(member)),
+        None => keep_all(),
     };
-    Some(Suspicion { member_id: id, ..state(Severity::Critical, "different-data", summary, advice) })
+    let subject = suspect.map_or(Subject::Cluster, Member::subject);
+    Some(Finding::critical(Cause::DifferentData, subject, summary).with_advice(advice))
 }
 
-/// Without a majority that agrees, no single member is blamed: then `id` is 0.
-fn who_differs(cluster: &Cluster, id: u64) -> String {
-    match id {
-        0 => "the members differ from each other".to_owned(),
-        id => format!("{} differ from those of the other members", cluster.name(id)),
+fn who_differs(cluster: &Cluster, suspect: Option<u64>) -> String {
+    match suspect {
+        None => "the members differ from each other".to_owned(),
+        Some(id) => format!("{} differ from those of the other members", cluster.name(id)),
     }
 }
 
-fn is_dispensable(cluster: &Cluster, id: u64) -> bool {
-    let others = cluster.voters().filter(|member| member.member_id != id && !is_down(member));
+fn is_dispensable(cluster: &Cluster, member: &Member) -> bool {
+    let others = cluster.voters().filter(|other| other.id != member.id && !other.is_down());
     cluster.leader().is_some() && others.count() >= cluster.majority().max(2)
 }
 
-fn replace(cluster: &Cluster, id: u64) -> String {
+fn replace(member: &Member) -> String {
     format!(
         "{COMPARE} If it confirms that only {} differs, remove it from the cluster, move its data directory away, and add it \
          again.",
-        cluster.name(id)
+        member.name
     )
 }
 

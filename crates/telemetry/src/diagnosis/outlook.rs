@@ -1,36 +1,40 @@
 //! What runs out or expires, and what happened in the last hour. The rules are in [`crate::outlook`], because a member's log and
 //! metrics follow them too.
 
-use super::Suspicion;
-use super::cluster::{Cluster, is_foreign};
-use super::states::state;
-use crate::outlook::Verdict;
-use crate::outlook::findings::{MemberOutlook, verdicts};
+use kvorum_api::kvorumpb::{FailureKind, Outlook, incident, reserve};
 
-pub fn suspicions(cluster: &Cluster) -> Vec<Suspicion> {
-    let outlooks = cluster.reporting().filter_map(|(member, report)| {
-        let id = member.member_id;
-        Some(MemberOutlook { id, name: cluster.name(id), outlook: report.outlook.as_ref()? })
-    });
-    let suspicion = |(member_id, Verdict { severity, cause, summary, advice })| {
-        let explains: &[&str] = match cause {
-            "database-fills-up" => &["database-nearly-full"],
-            "disk-nearly-full" => &["disk-too-small"],
-            "archive-lags" => &["archive-not-written", "recent-archive-failures"],
-            _ => &[],
-        };
-        // Members that work together are not the ones that went astray.
-        let advice = if cause == "recent-strangers" && cluster.answering().count() > 1 && cluster.leader().is_some() {
-            if cluster.members.iter().any(is_foreign) {
-                return None;
-            }
-            "The members of this cluster work together, so look at the caller: it has another data directory or \
-             --initial-cluster-token, or its cluster still lists this address."
-                .to_owned()
-        } else {
-            advice.to_owned()
-        };
-        Some(Suspicion { member_id, explains, ..state(severity, cause, summary, advice) })
-    };
-    verdicts(&outlooks.collect::<Vec<_>>()).into_iter().filter_map(suspicion).collect()
+use super::cluster::{Cluster, Member};
+use crate::findings::Finding;
+use crate::limits::JUDGED_RESERVES_MAX;
+use crate::outlook::{incidents, recent, reserves};
+
+pub fn findings(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for member in cluster.answering() {
+        let Some(outlook) = &member.report.outlook else { continue };
+        // `space` has the quota, also for members without an outlook.
+        let judged = outlook.reserves.iter().take(JUDGED_RESERVES_MAX).filter(|one| one.kind() != reserve::Kind::Quota);
+        found.extend(judged.filter_map(|reserve| reserves::finding(reserve, member.subject(), &member.name, &[])));
+        found.extend(incidents::kinds().filter_map(|kind| of_incidents(cluster, member, outlook, kind)));
+    }
+    found
+}
+
+fn of_incidents(cluster: &Cluster, member: &Member, outlook: &Outlook, kind: incident::Kind) -> Option<Finding> {
+    use incident::Kind::{LargeRequests, LeaderChange, Overload, Stranger};
+    let finding = recent::finding(outlook, kind, member.subject(), &member.name)?;
+    match kind {
+        // Refusals that continue belong to the present.
+        Overload | LargeRequests if recent::is_flood(outlook, kind) => None,
+        // A learner does not vote, so it cannot tell a handover from an election.
+        LeaderChange if member.activity.is_learner => None,
+        // Members that work together are not the ones that went astray. The caller may be at the URL of one of them.
+        Stranger if cluster.answering().count() > 1 && cluster.leader().is_some() => {
+            let is_listed = cluster.members.iter().any(|other| other.failure == Some(FailureKind::OtherCluster));
+            let advice = "The members of this cluster work together, so look at the caller: it has another data directory or \
+                          --initial-cluster-token, or its cluster still lists this address.";
+            (!is_listed).then(|| finding.with_advice(advice))
+        }
+        _ => Some(finding),
+    }
 }

@@ -1,17 +1,26 @@
 //! One test for each rule, with made-up reports. Those about who reaches whom are in [`partitions`], those about the
-//! errors of one client or method in [`failing`], causes that look like others in [`lookalikes`].
+//! errors of one client or method in [`failing`], causes that look like others in [`lookalikes`],
+//! and what a finding names and hides in [`subjects`].
 
 mod failing;
 mod lookalikes;
 mod partitions;
+mod subjects;
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, Member};
-use kvorum_api::kvorumpb::{Condition, FailedCalls, Interval, LaggingWatcher, Link, Stage, StageTime, Stall, Usage};
+use kvorum_api::kvorumpb::{
+    Condition, Contact, FailedCalls, Finding, Interval, LaggingWatcher, Link, MemberActivity, Severity, SilentEndpoint,
+    SlowRequest, Stage, StageTime, Stall, Usage,
+};
 
 use super::*;
 
 const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
+
+fn examine(id: u64, reports: Vec<MemberReport>, silent: &[SilentEndpoint]) -> ExamineResponse {
+    super::examine(id, ExamineRequest { reports, silent_endpoints: silent.to_vec(), ..ExamineRequest::default() })
+}
 
 /// Three members with some load and nothing wrong. The first one leads.
 fn healthy() -> Vec<MemberActivity> {
@@ -553,7 +562,7 @@ fn a_busy_processor_comes_after_other_warnings() {
     let found = findings_after(|reports| {
         let member = activity(&mut reports[0]);
         delay(member);
-        (of(member).processor_wait_microseconds, member.db_size_in_use) = (50_000_000, 1_900_000_000);
+        (of(member).processor_wait_microseconds, member.db_size_in_use) = (50_000_000, 1_700_000_000);
         member.prefixes.clear();
     });
     assert_eq!(found.iter().map(|one| &*one.cause).collect::<Vec<_>>(), ["database-nearly-full", "busy-processor"]);

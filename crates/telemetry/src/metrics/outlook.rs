@@ -3,7 +3,7 @@
 use kvorum_api::kvorumpb::{Outlook, Reserve, Severity};
 use kvorum_base::instruments::{Page, labels};
 
-use crate::outlook::{incidents, label, reserves};
+use crate::outlook::{incidents, label, recent, reserves};
 
 pub(super) fn render(page: &mut Page, outlook: &Outlook) {
     let mut family = |name: &str, help: &str, value: fn(&Reserve) -> f64| {
@@ -45,7 +45,7 @@ pub(super) fn render(page: &mut Page, outlook: &Outlook) {
     family(
         "kvorum_recent_incidents_severity",
         "1 if these incidents are worth a notice, 2 if they repeat; else 0.",
-        &|kind| number(incidents::verdict(outlook, kind, "").map(|verdict| verdict.severity)),
+        &|kind| number(recent::severity(outlook, kind)),
     );
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use kvorum_api::kvorumpb::reserve::Kind;
 use kvorum_api::kvorumpb::{Reserve, Severity};
-use kvorum_base::repeats::NEVER_OMITTED;
 
 use super::trend::{HOUR, MINUTE, Trend};
 use super::{label, reserves};
+use crate::findings::Subject;
 
 /// By kind and name, of which there is a fixed number.
 #[derive(Default)]
@@ -35,7 +35,8 @@ impl Forecast {
                     ..=0 => Some(0),
                     _ => trend.seconds_left(left, left <= reserve.margin, window_min),
                 };
-                (reserve.has_end, reserve.seconds_left) = (seconds.is_some(), seconds.unwrap_or(0));
+                reserve.has_end = seconds.is_some();
+                reserve.seconds_left = seconds.unwrap_or(0);
             }
         }
         for ((kind, name), followed) in &mut self.0 {
@@ -49,25 +50,11 @@ impl Forecast {
 
 fn log(kind: Kind, name: &str, reserve: Option<&Reserve>) {
     let kind = label(kind.as_str_name());
-    let Some((reserve, verdict)) =
-        reserve.and_then(|reserve| Some((reserve, reserves::verdict(reserve, "this member")?)))
-    else {
-        return tracing::info!(kind, name, "what was running out or expiring is fine again");
-    };
-    let (cause, reason, hint) = (verdict.cause, verdict.summary, verdict.advice);
-    if verdict.severity == Severity::Notice {
-        return tracing::info!(kind, name, cause, reason, hint, "something may run out or expire; nothing fails yet");
+    let seconds_left = reserve.filter(|reserve| reserve.has_end).map(|reserve| reserve.seconds_left);
+    match reserve.and_then(|reserve| reserves::finding(reserve, Subject::Cluster, "this member", &[])) {
+        Some(finding) => finding.log(&kind, name, seconds_left),
+        None => tracing::info!(kind, name, "what was running out or expiring is fine again"),
     }
-    tracing::warn!(
-        kind,
-        name,
-        cause,
-        "seconds-left" = reserve.has_end.then_some(reserve.seconds_left),
-        reason,
-        hint,
-        repeated = NEVER_OMITTED,
-        "something runs out or expires"
-    );
 }
 
 /// Limits the log lines about one reserve, also if it hovers around a threshold.

@@ -3,10 +3,10 @@ use std::path::Path;
 
 use kvorum_api::kvorumpb::incident::Kind as Happened;
 use kvorum_api::kvorumpb::reserve::Kind;
+use kvorum_api::kvorumpb::{ExamineRequest, Finding, MemberActivity, MemberReport, Severity};
 use kvorum_net::tls::{Lifetime, Origin};
 use kvorum_testkit::Folder;
 
-use super::findings::{MemberOutlook, verdicts};
 use super::forecast::{Announcements, Forecast};
 use super::journal::Journal;
 use super::reserves::{reserve, severity};
@@ -20,11 +20,19 @@ use Severity::{Critical, Notice, Warning};
 const MB: i64 = 1_000_000;
 const GB: i64 = 1_000 * MB;
 
-/// What `why` says about members m1, m2, … with these outlooks.
+/// The findings for members m1, m2, … with these outlooks.
+fn found(outlooks: &[Outlook]) -> Vec<Finding> {
+    let report = |(member_id, outlook): (u64, &Outlook)| {
+        let activity =
+            MemberActivity { member_id, member_name: format!("m{member_id}"), leader: 1, ..Default::default() };
+        MemberReport { activity: Some(activity), outlook: Some(outlook.clone()), ..MemberReport::default() }
+    };
+    let reports = (1..).zip(outlooks).map(report).collect();
+    crate::diagnosis::examine(0, ExamineRequest { reports, ..ExamineRequest::default() }).findings
+}
+
 fn said(outlooks: &[Outlook]) -> Vec<String> {
-    let members = (1..).zip(outlooks).map(|(id, outlook)| MemberOutlook { id, name: format!("m{id}"), outlook });
-    let found = verdicts(&members.collect::<Vec<_>>());
-    found.iter().map(|(_, found)| format!("{:?} {}: {}", found.severity, found.cause, found.summary)).collect()
+    found(outlooks).iter().map(|found| format!("{:?} {}: {}", found.severity(), found.cause, found.summary)).collect()
 }
 
 fn with(reserve: Reserve) -> Outlook {
@@ -158,7 +166,7 @@ fn certificates_are_judged_by_their_time_left_and_their_validity() {
         assert!(found[0].starts_with(start), "{found:?}");
     }
     // Replacing an authority would refuse all that it signed.
-    let authority = super::reserves::verdict(&dated(Origin::TrustedCaFile, 365 * DAY, DAY), "m1").expect("a finding");
+    let authority = found(&[with(dated(Origin::TrustedCaFile, 365 * DAY, DAY))]).remove(0);
     assert!(authority.advice.starts_with("Append") && !authority.advice.contains("replace"), "{}", authority.advice);
 }
 
@@ -240,6 +248,50 @@ fn many_refusals_are_a_warning_only_while_they_continue() {
     assert_eq!(at(399, &mut incidents), [format!("Notice {text} 5 min ago: expired.")]);
 }
 
+/// What `why` says 70 s after the events, which end at the second 100.
+fn remembered(events: impl FnOnce(&OutlookRecords)) -> Vec<String> {
+    let records = OutlookRecords::new(0);
+    events(&records);
+    said(&[records.report_with_pauses(170 * SECOND)])
+}
+
+#[test]
+fn a_long_sync_is_remembered_unless_a_pause_explains_it() {
+    let after = |sync_milliseconds, pause_milliseconds, led_until| {
+        remembered(|records| {
+            records.note_sync(Duration::from_millis(sync_milliseconds), || 100 * SECOND);
+            records.judge_long_sync(100 * SECOND, None);
+            records.note_pause(100 * SECOND, Duration::from_millis(pause_milliseconds), Duration::from_secs(1));
+            records.judge_long_sync(101 * SECOND, led_until);
+        })
+    };
+    let stall =
+        "Notice recent-disk-stall: m1 had a stalled disk 70 s ago, for 3.0 s: a sync of the write-ahead log took 3.0 s";
+    assert_eq!(after(3_000, 0, None), [format!("{stall}.")]);
+    assert_eq!(after(3_000, 0, Some(20 * SECOND)), [format!("{stall}.")]);
+    assert_eq!(after(3_000, 0, Some(98 * SECOND)), [format!("{stall}, and it lost the leadership.")]);
+    assert_eq!([after(700, 0, None).len(), after(700, 0, Some(100 * SECOND)).len()], [0, 1]);
+    assert_eq!(after(3_000, 2_900, Some(98 * SECOND)), ["Notice recent-pause: m1 was paused 70 s ago, for 2.9 s."]);
+}
+
+#[test]
+fn short_pauses_that_repeated_and_a_slow_disk_are_remembered() {
+    let paused = remembered(|records| {
+        let pause = Duration::from_millis(800);
+        (95..=100).for_each(|second| records.note_pause(second * SECOND, pause, Duration::from_secs(1)));
+    });
+    assert!(paused.len() == 1 && paused[0].starts_with("Notice recent-pause: m1 was paused 70 s ago"), "{paused:?}");
+    let slow = remembered(|records| {
+        let condition = Condition { log_syncs: 100, log_sync_microseconds: 30_000_000, ..Condition::default() };
+        for (second, recent_milliseconds) in [(90, 300), (95, 300), (100, 300), (105, 1)] {
+            records.note_condition(second * SECOND, &condition, Duration::from_millis(recent_milliseconds));
+        }
+    });
+    let expected =
+        "Notice recent-slow-disk: m1 had a slow disk 70 s ago, for 15 s: a sync of its log took 300 ms on average.";
+    assert_eq!(slow, [expected]);
+}
+
 /// Starts a member at this second and ends it: with a stop, a failure, or neither. Returns what `why` says after the start.
 fn run(folder: &Path, member_id: u64, second: i64, end: Option<Option<&str>>) -> Vec<String> {
     let incidents = Mutex::new(Incidents::default());
@@ -265,7 +317,7 @@ fn the_journal_tells_how_earlier_runs_ended() {
         run(20, Some(None)),
         ["Notice recent-failure: m1 stopped after a fatal error 10 s ago: the disk is full."]
     );
-    assert!(run(30, None)[1].starts_with("Warning recent-restarts: m1 was stopped and restarted 5 times"));
+    assert!(run(30, None)[0].starts_with("Warning recent-restarts: m1 was stopped and restarted 5 times"));
     let crash =
         "Notice recent-crash: m1 restarted after an unclean stop 1.0 s ago: the process was killed, or crashed.";
     assert_eq!(run(4_000, None), [crash]);

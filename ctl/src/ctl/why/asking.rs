@@ -7,14 +7,15 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join, join_all};
-use kvorum_api::EtcdError;
-use kvorum_api::kvorumpb::{ExamineRequest, SilentEndpoint};
+use kvorum_api::kvorumpb::{ExamineRequest, MemberReport, SilentEndpoint};
+use kvorum_api::{Cause, EtcdError};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_client::diagnostics::{
     DiagnoseResponse, ExamineResponse, Finding, MemberView, Severity, Survey, Unanswered,
 };
 use kvorum_client::transport::Http2;
 use kvorum_client::{Client, Connection, Diagnostics, Error, ErrorKind, Transport as _};
+use kvorum_net::failure::{ConnectionFailure, FailureKind};
 
 use super::outside::{self, Ports, is_local};
 use super::unexamined;
@@ -25,10 +26,7 @@ use crate::ctl::session;
 /// How long a port may take to accept a connection. A lost packet is sent again after a second.
 const PORT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The client library's words for an endpoint without a failed connection.
-const CONNECTING: &str = "connecting";
-const CONNECTED: &str = "cluster ";
-const NO_ANSWER: &str = "no answer";
+const SILENT: &str = "no answer in time, although the port accepts connections";
 
 /// How long a member that stops or starts may answer at only one of its ports.
 const RESTART_TIME: Duration = Duration::from_secs(1);
@@ -36,7 +34,7 @@ const RESTART_TIME: Duration = Duration::from_secs(1);
 /// A client URL is blamed only if it fails twice.
 pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
     let first = examine_once(settings).await?;
-    let is_about_url = |finding: &Finding| finding.cause == outside::WRONG_CLIENT_URL;
+    let is_about_url = |finding: &Finding| Cause::of(finding) == Some(Cause::WrongClientUrl);
     if !first.findings.iter().any(is_about_url) {
         return Ok(first);
     }
@@ -57,7 +55,7 @@ async fn examine_once(settings: &Settings) -> Result<ExamineResponse, Failure> {
         asking.ask_beyond_etcd(&unanswered).await;
     }
     let silent_endpoints = unanswered.iter().map(|silent| asking.describe(silent, false)).collect();
-    let request = ExamineRequest { silent_endpoints, ..ExamineRequest::default() };
+    let request = ExamineRequest { silent_endpoints, tries_client_urls: true, ..ExamineRequest::default() };
     let (answer, ports) = join(asking.survey.examine(request.clone()), asking.try_ports(&unanswered)).await;
     asking.ports = ports;
     let answer = match answer {
@@ -88,8 +86,9 @@ async fn complete(
     let missing: Vec<&MemberView> =
         answer.members.iter().filter(|member| !member.unavailable.is_empty() && !member.has_no_diagnostics).collect();
     if missing.is_empty() {
-        let is_blamed =
-            |finding: &Finding| finding.cause == "unreachable-endpoint" && finding.severity() == Severity::Notice;
+        let is_blamed = |finding: &Finding| {
+            Cause::of(finding) == Some(Cause::UnreachableEndpoint) && finding.severity() == Severity::Notice
+        };
         if !answer.findings.iter().any(is_blamed) {
             return answer;
         }
@@ -115,14 +114,19 @@ async fn complete(
     let further =
         shared.chain(advertised.iter().copied()).filter_map(|endpoint| asking.connect(endpoint).ok()).collect();
     let known = asking.survey.reports().len();
-    let mut unanswered = asking.survey.ask(further).await;
-    unanswered.retain(|silent| advertised.contains(&&silent.endpoint));
-    // Without a majority, it also matters why the others do not answer.
-    let has_no_leader = answer.findings.iter().any(|finding| finding.cause == "no-leader");
-    if asking.survey.reports().len() == known && (unanswered.is_empty() || !has_no_leader) {
+    let mut at_advertised = asking.survey.ask(further).await;
+    at_advertised.retain(|silent| advertised.contains(&&silent.endpoint));
+    let given = unanswered.iter().map(|silent| asking.describe(silent, false));
+    let silent: Vec<_> = given.chain(at_advertised.iter().map(|silent| asking.describe(silent, true))).collect();
+    // A client port tells whether a process has ended or is paused. Without a majority, any reason matters.
+    let has_no_leader = answer.findings.iter().any(|finding| Cause::of(finding) == Some(Cause::NoLeader));
+    let matters =
+        |one: &&SilentEndpoint| has_no_leader || matches!(one.kind(), FailureKind::Refused | FailureKind::Silent);
+    let has_news = silent.iter().filter(matters).any(|one| !request.silent_endpoints.contains(one));
+    if asking.survey.reports().len() == known && !has_news {
         return answer;
     }
-    request.silent_endpoints.extend(unanswered.iter().map(|silent| asking.describe(silent, true)));
+    request.silent_endpoints = silent;
     asking.survey.examine(request).await.and_then(Result::ok).unwrap_or(answer)
 }
 
@@ -155,62 +159,62 @@ impl Asking<'_> {
 
     fn describe(&self, silent: &Unanswered, is_advertised: bool) -> SilentEndpoint {
         let transport = &self.transports[&silent.endpoint];
-        let trouble = &*trouble_of(transport);
         let is_connected = futures_util::FutureExt::now_or_never(transport.ready()).is_some_and(|ready| ready.is_ok());
-        let reason = match &silent.error {
+        let timed_out = || ConnectionFailure::new(FailureKind::TimedOut, "no answer in time");
+        let failure = match &silent.error {
             Some(error) if error.kind() == ErrorKind::Unimplemented => {
-                "it runs etcd, or an older version of Kvorum".to_owned()
+                ConnectionFailure::new(FailureKind::Protocol, "it runs etcd, or an older version of Kvorum")
             }
-            Some(error) if is_connected => session::error_text(error),
-            _ if is_connected => "no answer in time".to_owned(),
-            _ if is_vague(trouble) => match self.ports.get(&silent.endpoint) {
-                Some(Ok(())) => outside::SILENT.to_owned(),
-                Some(Err(reason)) => reason.clone(),
-                None => "no answer in time".to_owned(),
-            },
-            _ => trouble.to_owned(),
+            Some(error) if is_connected => ConnectionFailure::new(FailureKind::Broken, session::error_text(error)),
+            _ if is_connected => timed_out(),
+            _ => definite_failure(transport).unwrap_or_else(|| match self.ports.get(&silent.endpoint) {
+                Some(Ok(())) => ConnectionFailure::new(FailureKind::Silent, SILENT),
+                Some(Err(failure)) => failure.clone(),
+                None => timed_out(),
+            }),
         };
-        SilentEndpoint { endpoint: with_host(&silent.endpoint), reason, is_advertised, is_connected, kind: 0 }
+        let endpoint = with_host(&silent.endpoint);
+        SilentEndpoint { endpoint, kind: failure.kind.into(), reason: failure.text, is_advertised, is_connected }
     }
 
     /// Tries the endpoints that gave no report, and the advertised URLs. No credentials are sent: a URL may be wrong.
     async fn try_ports(&self, unanswered: &[Unanswered]) -> Ports {
-        let (settings, reports) = (self.settings, self.survey.reports());
+        let reports = self.survey.reports();
         let newest = reports.iter().max_by_key(|report| report.activity.as_ref().map(|own| own.applied_index));
         let advertised: Vec<&String> =
             newest.iter().flat_map(|report| &report.members).flat_map(|one| &one.client_urls).collect();
-        let has_answered = |url: &str| reports.iter().any(|report| is_same(&report.endpoint, url));
-        let has_known_address = |url: &str| {
-            let address = |text: &str| url_of(text).map(|url| url.host_port());
-            reports.iter().any(|report| address(&report.endpoint) == address(url))
-        };
         // Behind a proxy, the tool's certificates may not be meant for the members.
-        let is_direct = advertised.iter().any(|url| has_known_address(url));
-        let try_one = async |text: &String| {
-            let url = url_of(text).filter(|url| !is_local(url) || is_on_this_machine(settings))?;
-            if has_answered(text) {
-                return Some((text.clone(), Ok(())));
-            }
-            let mut result = outside::try_port(&url, PORT_TIME_MAX).await?;
-            if result.is_ok()
-                && is_direct
-                && (is_worth_asking(settings, text) || has_known_address(text))
-                && (url.scheme() == Scheme::Http || wants_tls(settings))
-            {
-                result = self.try_handshake(text).await;
-            }
-            Some((text.clone(), result))
-        };
+        let is_direct = advertised.iter().any(|url| has_known_address(&reports, url));
         let all = advertised.iter().copied().chain(unanswered.iter().map(|silent| &silent.endpoint));
-        join_all(all.map(try_one)).await.into_iter().flatten().collect()
+        let tried = all.map(async |url| Some((url.clone(), self.try_url(url, &reports, is_direct).await?)));
+        join_all(tried).await.into_iter().flatten().collect()
+    }
+
+    /// `None` if the URL cannot be tried from here.
+    async fn try_url(
+        &self,
+        text: &str,
+        reports: &[MemberReport],
+        is_direct: bool,
+    ) -> Option<Result<(), ConnectionFailure>> {
+        let settings = self.settings;
+        let url = url_of(text).filter(|url| !is_local(url) || is_on_this_machine(settings))?;
+        if reports.iter().any(|report| is_same(&report.endpoint, text)) {
+            return Some(Ok(()));
+        }
+        let result = outside::try_port(&url, PORT_TIME_MAX).await?;
+        let may_shake_hands = is_direct
+            && (is_worth_asking(settings, text) || has_known_address(reports, text))
+            && (url.scheme() == Scheme::Http || wants_tls(settings));
+        Some(if result.is_ok() && may_shake_hands { self.try_handshake(text).await } else { result })
     }
 
     /// Fails only with a definite error.
-    async fn try_handshake(&self, url: &str) -> Result<(), String> {
+    async fn try_handshake(&self, url: &str) -> Result<(), ConnectionFailure> {
         let config = self.config(url).map(|config| config.backoff(PORT_TIME_MAX * 2, PORT_TIME_MAX * 2));
         let Some(transport) = config.ok().and_then(|config| Http2::start(&config).ok()) else { return Ok(()) };
         let is_ready = tokio::time::timeout(PORT_TIME_MAX, transport.ready()).await.is_ok();
-        Some(trouble_of(&transport)).filter(|trouble| !is_ready && !is_vague(trouble)).map_or(Ok(()), Err)
+        definite_failure(&transport).filter(|_| !is_ready).map_or(Ok(()), Err)
     }
 
     /// Clients that log in, for the endpoints that run etcd or an older version.
@@ -225,7 +229,8 @@ impl Asking<'_> {
 
     /// Asks the other members that the reports list. Returns whether one of them answered.
     async fn ask_listed(&mut self) -> bool {
-        let (settings, reports) = (self.settings, self.survey.reports());
+        let settings = self.settings;
+        let reports = self.survey.reports();
         let urls = reports.iter().take(1).flat_map(|report| &report.members).flat_map(|member| &member.client_urls);
         let further =
             urls.filter(|url| is_worth_asking(settings, url)).filter_map(|url| self.connect(url).ok()).collect();
@@ -265,14 +270,15 @@ impl Asking<'_> {
     }
 }
 
-/// Why the only endpoint of a transport is not connected.
-fn trouble_of(transport: &Http2) -> String {
-    let trouble = transport.trouble();
-    trouble.split_once(": ").map_or(&*trouble, |(_, trouble)| trouble).to_owned()
+/// Why the only endpoint of a transport is not connected, unless it is merely slow.
+fn definite_failure(transport: &Http2) -> Option<ConnectionFailure> {
+    transport.failure().filter(|failure| failure.kind != FailureKind::TimedOut)
 }
 
-fn is_vague(trouble: &str) -> bool {
-    trouble == CONNECTING || trouble.starts_with(CONNECTED) || trouble.starts_with(NO_ANSWER)
+/// Whether a report came from the host and port of this URL.
+fn has_known_address(reports: &[MemberReport], url: &str) -> bool {
+    let address = |text: &str| url_of(text).map(|url| url.host_port());
+    reports.iter().any(|report| address(&report.endpoint) == address(url))
 }
 
 /// Whether an advertised URL is not among the endpoints, can be used from here, and may be given the credentials.

@@ -1,5 +1,6 @@
 //! What the tool shows if members gave their own reports, but the call for the diagnosis failed.
 
+use kvorum_api::Cause;
 use kvorum_api::kvorumpb::{MemberReport, Stall};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::count;
@@ -10,7 +11,7 @@ pub fn diagnosis(reports: &[MemberReport], error: &str) -> ExamineResponse {
     let told: Vec<String> = reports.iter().filter_map(told).collect();
     let finding = Finding {
         severity: if has_leader { Severity::Warning } else { Severity::Critical }.into(),
-        cause: "no-diagnosis".to_owned(),
+        cause: Cause::NoDiagnosis.name().to_owned(),
         summary: format!("{} But the call for the diagnosis failed: {error}.", told.join(" ")),
         advice: "That call is larger and takes longer than the one for a report. The network to the member may drop large \
                  packets (MTU: `ping -M do -s 1472`), or the member is overloaded. Give `why` the endpoints of the other \

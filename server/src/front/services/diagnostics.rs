@@ -58,7 +58,7 @@ impl Diagnostics<'_> {
 
     pub async fn examine(&self, message: Bytes) -> Result<Bytes, Status> {
         let request: ExamineRequest = decode(&message)?;
-        diagnosis::check(&request).map_err(|reason| Status::new(Code::InvalidArgument, reason))?;
+        diagnosis::check(&request).map_err(|reason| Status::new(Code::InvalidArgument, reason.to_string()))?;
         let question = (request.accept_recent && !self.may_have_old_users()).then_some((GrpcMethod::Examine, &message));
         self.answers.get(question, async { Ok(frame_of(&self.examination(request).await?)) }).await
     }
@@ -69,8 +69,9 @@ impl Diagnostics<'_> {
     }
 
     async fn examination(&self, mut request: ExamineRequest) -> Result<ExamineResponse, Status> {
-        let (given, is_in_doubt, own) =
-            (request.reports.len(), self.may_have_old_users(), reports::auth_revision(self.core));
+        let given = request.reports.len();
+        let is_in_doubt = self.may_have_old_users();
+        let own = reports::auth_revision(self.core);
         Box::pin(reports::complete(self.core, self.dialer, &mut request.reports)).await;
         // Older versions do not tell their revision.
         let is_current = self.core.lifecycle.is_ready() && self.core.leader() != 0;
@@ -81,7 +82,7 @@ impl Diagnostics<'_> {
         if is_in_doubt && request.reports[given..].iter().any(may_refuse) {
             return Err(Status::new(Code::Unavailable, OLD_USERS));
         }
-        let examined = diagnosis::examine(self.core.config.cluster_id, request.reports, &request.silent_endpoints);
+        let examined = diagnosis::examine(self.core.config.cluster_id, request);
         Ok(ExamineResponse { header: self.core.current_header(), ..examined })
     }
 

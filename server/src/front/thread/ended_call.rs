@@ -132,9 +132,10 @@ impl<'a> EndedCall<'a> {
             // Callers without an account must not choose what administrators see.
             let is_stranger = self.record.user.is_none() && self.core.reader.auth_generation() != 0;
             let key = self.record.first_key(self.method).filter(|_| !is_stranger);
+            let login = self.result.ok().and_then(|_| self.known_login());
             let names = CallNames {
                 method: self.method,
-                user: self.record.user.as_ref().map(|user| user.as_bytes()),
+                user: self.record.user.as_deref().or(login.as_deref()).map(str::as_bytes),
                 client: self.record.remote().map(|remote| remote.ip()),
                 key: key.map(|(key, _)| key),
                 is_single_key: key.is_some_and(|(_, is_single)| is_single),

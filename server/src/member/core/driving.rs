@@ -266,6 +266,7 @@ impl Core {
         if let Some(took) = synced.took() {
             self.metrics.wal_fsync_seconds.observe_duration(took);
             self.note_sync(took);
+            self.records.outlook.note_sync(took, unix_now);
         }
         if let (true, Some(peers)) = (synced.has_installed(), self.outgoing.peers()) {
             peers.snapshot_installed()?;
@@ -315,7 +316,7 @@ impl Core {
         self.clock.tick.wait(time);
         let overslept = asleep.elapsed().saturating_sub(time);
         if overslept >= BEAT {
-            self.records.outlook.pauses.lock().note(unix_now(), overslept, self.config.election_timeout);
+            self.records.outlook.note_pause(unix_now(), overslept, self.config.election_timeout);
         }
     }
 

@@ -92,8 +92,8 @@ fn a_remedy_that_drops_tls_says_so() {
         let mut reports = reports(&healthy());
         reports.iter_mut().for_each(|report| report.members[2].peer_urls = vec!["https://10.0.0.3:2380".to_owned()]);
         (reports[2].advertised_peer_urls, reports[2].listen_peer_urls) = (vec![new.to_owned()], vec![new.to_owned()]);
-        let cluster = Cluster { members: &healthy(), reports: &reports, ..Cluster::default() };
-        let advice = addresses::moved(&cluster, 3, &reports[2]).expect("a finding").advice;
+        let cluster = Cluster::new(0, reports, Vec::new());
+        let advice = addresses::moved(&cluster, &cluster.members[2]).expect("a finding").into_message(&[]).advice;
         assert_eq!(advice.contains("drops TLS for m3"), drops_tls, "{advice}");
     }
 }
@@ -124,4 +124,76 @@ fn revisions_that_one_log_cannot_explain() {
     for unclear in [[(100, 50), (100, 51), (100, 52)], [(100, 50), (100, 51), (110, 55)]] {
         expect(&at(unclear, 4), "different-data", &["differ from each other", "keep all of them"]);
     }
+}
+
+#[test]
+fn a_notice_hides_no_warning_about_another_member() {
+    let mut members = healthy();
+    members.iter_mut().for_each(|member| member.prefixes.clear());
+    of(&mut members[0]).processor_microseconds = 230_000_000;
+    of(&mut members[1]).leader_changes = 5;
+    members[2].applied_index = 10_000;
+    let found = findings(&members, &[]);
+    let found: Vec<_> = found.iter().map(|one| (&*one.cause, one.severity())).collect();
+    let expected = [
+        ("lagging-member", Severity::Warning),
+        ("leader-changes", Severity::Warning),
+        ("busy-processor", Severity::Notice),
+    ];
+    assert_eq!(found, expected);
+}
+
+/// `between` gives the round trip of each pair of members, in milliseconds.
+fn severities_at_distance(between: fn(u64, u64) -> u64, heartbeat: u64, election_timeout: u64) -> Vec<Severity> {
+    let found = findings_after(|reports| {
+        for report in reports {
+            report.settings =
+                vec![format!("--heartbeat-interval={heartbeat}"), format!("--election-timeout={election_timeout}")];
+            let MemberActivity { member_id, links, .. } = activity(report);
+            links.iter_mut().for_each(|to| to.round_trip_microseconds = between(*member_id, to.member_id) * 1000);
+        }
+    });
+    expect(&found, "slow-network", &["different regions"]);
+    found.iter().map(Finding::severity).collect()
+}
+
+#[test]
+fn distance_is_a_warning_only_if_the_timeouts_are_too_short() {
+    let layouts: [fn(u64, u64) -> u64; 4] = [
+        |_, _| 120,
+        |from, to| if from == 3 || to == 3 { 120 } else { 1 },
+        |from, to| if from == 1 || to == 1 { 120 } else { 1 },
+        |from, to| if from + to == 4 { 120 } else { 20 },
+    ];
+    for between in layouts {
+        assert_eq!(severities_at_distance(between, 500, 5_000), [Severity::Notice]);
+        assert_eq!(severities_at_distance(between, 100, 1_000), [Severity::Warning]);
+        assert_eq!(severities_at_distance(between, 200, 1_000), [Severity::Warning]);
+    }
+    assert_eq!(severities_at_distance(|_, _| 40, 100, 1_000), [Severity::Notice]);
+}
+
+#[test]
+fn lost_packets_are_a_warning_between_distant_members_too() {
+    let found = findings_after(|reports| {
+        for report in reports {
+            activity(report).links.iter_mut().for_each(|link| link.round_trip_microseconds = 40_000);
+            report.contacts.iter_mut().for_each(|to| *to = Contact { probes: 15, delayed_probes: 6, ..to.clone() });
+        }
+    });
+    expect(&found, "slow-network", &["loses packets"]);
+    assert_eq!(found[0].severity(), Severity::Warning);
+}
+
+#[test]
+fn many_leases_and_a_single_large_list_are_no_warning() {
+    let found = findings_after(|reports| {
+        let member = activity(&mut reports[0]);
+        member.leases = 300_000;
+        member.clients.push(usage("10.0.0.9", 1, 5_000_000, 90_000));
+        member.methods = vec![usage("/etcdserverpb.KV/Range", 1, 5_000_000, 90_000)];
+        reports.iter_mut().flat_map(|report| &mut activity(report).intervals).for_each(|one| one.sent_bytes = 0);
+    });
+    let found: Vec<_> = found.iter().map(|one| (&*one.cause, one.severity())).collect();
+    assert_eq!(found, [("huge-ranges", Severity::Notice), ("too-many-leases", Severity::Notice)]);
 }

@@ -332,3 +332,13 @@ fn an_added_member_that_founded_its_own_cluster_is_the_only_suspect() {
     repaired[1..].iter_mut().for_each(|report| report.outlook = None);
     expect(&found(repaired), "recent-strangers", &["look at the caller"]);
 }
+
+#[test]
+fn a_host_name_does_not_choose_the_advice() {
+    for host in ["etcd-tls-0", "certificate-store", "lookup-1"] {
+        let mut reports = cluster(&[1, 1, 1], &[]);
+        silence(&mut reports, &[3], &format!("http://{host}:2380: {REFUSED}"));
+        let text = expect(&found(reports), "unreachable-member", &["Start the member"]);
+        assert!(!text.contains("TLS"), "{text}");
+    }
+}

@@ -1,0 +1,75 @@
+//! What to do about a connection to a peer port that fails, and the kind of a failure that an older version has reported.
+
+use kvorum_api::kvorumpb::FailureKind;
+
+/// For reports that have only the text of an error. The first match counts.
+const KEYWORDS: &[(FailureKind, &[&str])] = &[
+    (FailureKind::OtherMember, &["another member answers", "precondition failed"]),
+    (FailureKind::OtherCluster, &["cluster id mismatch"]),
+    (FailureKind::Refused, &["connection refused"]),
+    (FailureKind::Lookup, &["failed to lookup", "lookup of its name", "no such host"]),
+    (FailureKind::Silent, &["although the port accepts"]),
+    (FailureKind::TimedOut, &["no answer", "i/o timeout"]),
+    (FailureKind::Unreachable, &["attempt to connect timed out", "is unreachable", "no route"]),
+    (FailureKind::Protocol, &["invalid http version", "want https"]),
+    (FailureKind::Tls, &["certificate", "fatal alert", "tls", "plain http", "corrupt message"]),
+];
+
+/// The kind that a report gives, or else the one that its text suggests. URLs in the text do not count.
+pub fn classify(given: FailureKind, text: &str) -> FailureKind {
+    if given != FailureKind::Unclassified {
+        return given;
+    }
+    let words: Vec<&str> = text.split(' ').filter(|word| !word.contains("://")).collect();
+    let text = words.join(" ").to_lowercase();
+    let found = KEYWORDS.iter().find(|(_, keywords)| keywords.iter().any(|keyword| text.contains(keyword)));
+    found.map_or(FailureKind::Broken, |(kind, _)| *kind)
+}
+
+/// Whether the member at the other end answers the diagnosis.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    Running,
+    Missing,
+}
+
+/// Each remedy once.
+pub fn remedies(kinds: impl Iterator<Item = FailureKind>, target: Target) -> String {
+    let mut remedies: Vec<&str> = kinds.map(|kind| remedy(kind, target)).collect();
+    remedies.sort_unstable();
+    remedies.dedup();
+    remedies.join(" ")
+}
+
+pub fn remedy(kind: FailureKind, target: Target) -> &'static str {
+    match (kind, target) {
+        (FailureKind::Tls | FailureKind::Protocol, _) => {
+            "TLS between the members fails: check --peer-cert-file, --peer-trusted-ca-file, --peer-crl-file, allowed names, \
+             https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
+        }
+        (FailureKind::OtherCluster, _) => {
+            "A member of another cluster answers at that peer URL: check which data directory it was started with. Both keep \
+             their data. If one of them was just added with `member add`, it has founded a cluster of its own: stop only that new \
+             member, move its data directory aside, and start it with --initial-cluster-state=existing."
+        }
+        (FailureKind::OtherMember, _) => {
+            "Compare the peer URLs in `kvorumctl member list` with the address and data directory of each member."
+        }
+        (FailureKind::Lookup, _) => {
+            "The name in the peer URL cannot be resolved: check the name service, and `kvorumctl member list`."
+        }
+        (FailureKind::Refused, Target::Missing) => {
+            "Start the member if it does not run; its log says why it stopped. If a running member refuses connections, compare \
+             --listen-peer-urls with its peer URL in `kvorumctl member list`, and look for a firewall that rejects them."
+        }
+        (FailureKind::Refused, Target::Running) => {
+            "A running member refuses connections: compare --listen-peer-urls with its peer URL in `kvorumctl member list`, and \
+             look for a firewall that rejects them."
+        }
+        (_, Target::Missing) => {
+            "Check that the machines are up and the processes not paused, and the network and firewalls between the peer ports, \
+             in both directions."
+        }
+        (_, Target::Running) => "Check the network and firewalls between the peer ports, in both directions.",
+    }
+}

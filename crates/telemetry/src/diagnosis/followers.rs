@@ -1,0 +1,116 @@
+//! How the members follow their leader: those that are late, lag or do not serve yet, learners, and leaders that keep changing.
+
+use std::time::Duration;
+
+use kvorum_api::kvorumpb::{LateFollower, Stall};
+use kvorum_base::ids::to_hex;
+use kvorum_base::units::{count, time};
+
+use super::cluster::{Cluster, Member};
+use super::disks::slow_syncs;
+use crate::findings::{Cause, Finding, Subject, warning_if};
+
+/// A follower gets an entry within milliseconds; a database may take minutes.
+const LATE_MILLISECONDS_MIN: u64 = 3_000;
+/// A report may be too large to arrive. But one that has stopped also counts as connected, for up to 7 s.
+const SILENT_LATE_MILLISECONDS_MIN: u64 = 9_000;
+const DATABASE_MILLISECONDS_MAX: u64 = 120_000;
+
+/// A member is behind if it needs more than this time to apply what is committed, at the current rate of requests.
+const BEHIND_SECONDS: u64 = 5;
+const BEHIND_ENTRIES_MIN: u64 = 5_000;
+
+/// A member with a leader serves clients within this time after its start. It may need longer to catch up.
+const READY_SECONDS: u64 = 15;
+const CATCH_UP_SECONDS: u64 = 30;
+
+/// A learner may be promoted when it has this share of the leader's entries, as in etcd.
+const READY_PERCENT: u64 = 90;
+
+/// Leaders are also elected when members start. Handovers count only if there are that many more than members: a rolling
+/// restart may cause one for each.
+const LEADER_CHANGES_MIN: u64 = 3;
+
+pub fn findings(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if let Some(leader) = cluster.leader().and_then(|id| cluster.member(id)) {
+        found.extend(leader.report.late_followers.iter().filter_map(|late| late_follower(cluster, leader, late)));
+    }
+    let committed = cluster.answering().map(|member| member.activity.commit_index).max().unwrap_or(0);
+    found.extend(cluster.answering().filter_map(not_serving));
+    found.extend(cluster.answering().filter_map(|member| lagging(cluster, member, committed)));
+    found.extend(leader_changes(cluster));
+    found.extend(cluster.answering().filter_map(|member| promotable(member, committed)));
+    found
+}
+
+/// A member that hears its leader and has a working disk, but does not get or store the entries.
+fn late_follower(cluster: &Cluster, leader: &Member, late: &LateFollower) -> Option<Finding> {
+    let member = cluster.member(late.member_id)?;
+    let is_hindered = member.answers()
+        && (member.activity.leader != leader.id
+            || member.report.stall() == Stall::LogStalled
+            || slow_syncs(member).is_some());
+    let milliseconds_min = if member.is_down() { SILENT_LATE_MILLISECONDS_MIN } else { LATE_MILLISECONDS_MIN };
+    if late.milliseconds < milliseconds_min || is_hindered {
+        return None;
+    }
+    let is_normal = match late.needs_database {
+        true => late.milliseconds < DATABASE_MILLISECONDS_MAX,
+        false => {
+            member.answers() && member.activity.uptime_seconds < READY_SECONDS && late.entries > BEHIND_ENTRIES_MIN
+        }
+    };
+    let name = &member.name;
+    let lasted = time(Duration::from_millis(late.milliseconds));
+    let summary = match late.needs_database {
+        true => format!("{name} has been behind for {lasted}, and is being sent the leader's whole database."),
+        false => format!(
+            "{name} is connected to the leader {}, but does not catch up: it lacks {} entries, the oldest for at least {lasted}. \
+             Its clients wait, or read old data.",
+            leader.name,
+            count(late.entries)
+        ),
+    };
+    Some(Finding::new(warning_if(!is_normal), Cause::LateFollower, member.subject(), summary))
+}
+
+fn not_serving(member: &Member) -> Option<Finding> {
+    let is_late = member.report.is_not_serving && member.activity.uptime_seconds >= READY_SECONDS;
+    let summary = format!("{} runs, but serves no clients: it has not caught up since its start.", member.name);
+    is_late.then(|| Finding::warning(Cause::MemberNotServing, member.subject(), summary))
+}
+
+fn lagging(cluster: &Cluster, member: &Member, committed: u64) -> Option<Finding> {
+    let behind = committed.saturating_sub(member.activity.applied_index);
+    let tolerated = (cluster.calls_per_second() * BEHIND_SECONDS).max(BEHIND_ENTRIES_MIN);
+    let is_new = member.activity.uptime_seconds < CATCH_UP_SECONDS;
+    if behind <= tolerated || (is_new && member.activity.is_learner) {
+        return None;
+    }
+    let summary =
+        format!("{} lags behind: {} log entries are committed that it has not applied.", member.name, count(behind));
+    Some(Finding::new(warning_if(!is_new), Cause::LaggingMember, member.subject(), summary))
+}
+
+fn leader_changes(cluster: &Cluster) -> Option<Finding> {
+    let too_many = cluster.conditions().filter(|(member, condition)| {
+        // A learner does not vote, so it sees no handover.
+        let planned = if member.activity.is_learner { u64::MAX } else { member.report.leader_transfers };
+        condition.leader_changes >= LEADER_CHANGES_MIN + planned.min(cluster.members.len() as u64)
+    });
+    let changes = too_many.map(|(_, condition)| condition.leader_changes).max()?;
+    let summary =
+        format!("The leader changed {changes} times in the last minute; each time, writes wait for an election.");
+    Some(Finding::warning(Cause::LeaderChanges, Subject::Cluster, summary))
+}
+
+fn promotable(member: &Member, committed: u64) -> Option<Finding> {
+    let activity = &member.activity;
+    if !activity.is_learner || activity.leader == 0 || activity.applied_index * 100 < committed * READY_PERCENT {
+        return None;
+    }
+    let summary = format!("The learner {} has caught up, but does not vote yet.", member.name);
+    let advice = format!("Promote it: `kvorumctl member promote {}`.", to_hex(member.id));
+    Some(Finding::notice(Cause::PromotableLearner, member.subject(), summary).with_advice(advice))
+}

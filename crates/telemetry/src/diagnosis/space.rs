@@ -1,0 +1,136 @@
+//! The space of the database: the alarm NOSPACE, the quota, free pages, and a history that is never compacted.
+
+use kvorum_api::etcdserverpb::AlarmType;
+use kvorum_api::kvorumpb::reserve::Kind;
+use kvorum_api::kvorumpb::{MemberActivity, PrefixShare, Reserve};
+use kvorum_base::units::count;
+
+use super::cluster::{Cluster, Member};
+use crate::findings::words::{bytes, largest_clause, listed};
+use crate::findings::{Cause, Finding, Subject, catalog};
+use crate::limits::JUDGED_RESERVES_MAX;
+use crate::outlook::reserves;
+
+/// Free space in a database file that is worth a defragmentation: that many bytes, and at least half of the file.
+const FREE_BYTES_MIN: i64 = 1_000_000_000;
+
+/// A history that is never compacted is reported from this length on, if it is that many times longer than the list of keys.
+const HISTORY_REVISIONS_MIN: u64 = 100_000;
+const HISTORY_PER_KEY: u64 = 10;
+/// A shorter one is reported from this share of the quota on.
+const HISTORY_PERCENT: i64 = 25;
+
+pub fn findings(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = Vec::from_iter(no_space(cluster));
+    found.extend(cluster.answering().filter_map(|member| {
+        reserves::finding(&quota(member)?, member.subject(), &member.name, largest_prefixes(cluster, Some(member)))
+    }));
+    found.extend(free_space(cluster));
+    found.extend(endless_history(cluster));
+    found
+}
+
+/// All members have the same keys, so the sample of another one will do.
+fn largest_prefixes<'a>(cluster: &'a Cluster, member: Option<&'a Member>) -> &'a [PrefixShare] {
+    let mut samples = member.into_iter().chain(cluster.answering()).map(|member| &member.report.largest_prefixes);
+    samples.find(|sample| !sample.is_empty()).map_or(&[], |sample| sample)
+}
+
+/// The reserve that the member's log and metrics judge too. Older versions report only the sizes.
+fn quota(member: &Member) -> Option<Reserve> {
+    let reported = member.report.outlook.iter().flat_map(|outlook| &outlook.reserves);
+    reported.take(JUDGED_RESERVES_MAX).find(|reserve| reserve.kind() == Kind::Quota).cloned().or_else(|| {
+        let limit = u64::try_from(member.activity.db_size_quota).ok().filter(|limit| *limit > 0)?;
+        Some(reserves::reserve(Kind::Quota, reserves::QUOTA, member.activity.db_size_in_use.unsigned_abs(), limit))
+    })
+}
+
+fn kept_revisions(member: &Member) -> u64 {
+    member.activity.revision.saturating_sub(member.report.compact_revision).max(0).unsigned_abs()
+}
+
+/// One finding, for the member with the smallest quota.
+fn no_space(cluster: &Cluster) -> Option<Finding> {
+    let full = cluster.alarmed(AlarmType::Nospace);
+    let quota_of = |id: u64| cluster.member(id).map(|member| member.activity.db_size_quota).filter(|quota| *quota > 0);
+    let id = full.iter().copied().min_by_key(|id| (quota_of(*id).unwrap_or(i64::MAX), cluster.name(*id)))?;
+    let member = cluster.answering().find(|member| member.id == id);
+    let is_history =
+        cluster.answering().any(|member| !member.report.is_partial && kept_revisions(member) / 2 > member.report.keys);
+    let others: Vec<String> = full.iter().filter(|other| **other != id).map(|other| cluster.name(*other)).collect();
+
+    let sizes = member.map_or(String::new(), |Member { activity, .. }| {
+        format!(": its data use {} of {}", bytes(activity.db_size_in_use), bytes(activity.db_size_quota))
+    });
+    let summary = format!(
+        "The alarm NOSPACE is raised for {}{sizes}{}. Nothing can be written, only deleted.{}",
+        cluster.name(id),
+        largest_clause(largest_prefixes(cluster, member)),
+        if others.is_empty() { String::new() } else { format!(" This also concerns {}.", listed(&others)) }
+    );
+    let remedy = if is_history {
+        "Most revisions are history: run `kvorumctl compaction` with the current revision, and the alarm ends by itself. \
+         --auto-compaction-retention does that regularly. If it is not enough, delete what is not needed and compact again."
+    } else {
+        catalog::entry(Cause::NoSpace).remedy
+    };
+    let smaller = member.and_then(|member| smaller_quota(cluster, member)).unwrap_or_default();
+    let advice = format!(
+        "{remedy} `kvorumctl endpoint status` names the largest prefixes. Or raise --quota-backend-bytes{smaller}."
+    );
+    Some(Finding::critical(Cause::NoSpace, Subject::Member(id), summary).with_advice(advice))
+}
+
+/// The end of the advice to raise the quota, if another member has a larger one.
+fn smaller_quota(cluster: &Cluster, member: &Member) -> Option<String> {
+    let quota = |member: &Member| member.activity.db_size_quota;
+    let own = Some(quota(member)).filter(|own| *own > 0)?;
+    let larger = cluster.answering().filter(|other| quota(other) > own || quota(other) < 0);
+    let other = larger.max_by_key(|other| quota(other))?;
+    Some(format!(
+        " on {}: its quota of {} is smaller than that of {} ({}), and stops the whole cluster",
+        member.name,
+        bytes(own),
+        other.name,
+        if quota(other) < 0 { "no limit".to_owned() } else { bytes(quota(other)) }
+    ))
+}
+
+fn free_space(cluster: &Cluster) -> Option<Finding> {
+    let free = |member: &MemberActivity| member.db_size.saturating_sub(member.db_size_in_use);
+    let has_much = |member: &&Member| free(&member.activity) >= FREE_BYTES_MIN.max(member.activity.db_size / 2);
+    let members: Vec<&Member> = cluster.answering().filter(has_much).collect();
+    let most = members.iter().max_by_key(|member| free(&member.activity))?;
+    let summary = format!(
+        "The database file of {} has {} of free space ({} in total){}.",
+        most.name,
+        bytes(free(&most.activity)),
+        bytes(most.activity.db_size),
+        if members.len() > 1 { format!(", as do {} other members", members.len() - 1) } else { String::new() }
+    );
+    Some(Finding::notice(Cause::FreeSpace, Subject::Cluster, summary))
+}
+
+fn endless_history(cluster: &Cluster) -> Option<Finding> {
+    let member = cluster.answering().filter(|own| !own.report.is_partial).max_by_key(|own| own.activity.revision)?;
+    let keys = member.report.keys;
+    let revisions = kept_revisions(member);
+    let is_automatic = cluster.answering().any(|member| member.report.has_auto_compaction);
+    let was_compacted = member.report.compact_revision > 0;
+    // A program that compacts, as Kubernetes does, may keep many revisions.
+    let is_long = revisions >= HISTORY_REVISIONS_MIN * if was_compacted { 20 } else { 1 };
+    let is_large = !was_compacted && member.percent_of_quota().is_some_and(|percent| percent >= HISTORY_PERCENT);
+    if is_automatic || !(is_long || is_large) || revisions / HISTORY_PER_KEY < keys.max(1) {
+        return None;
+    }
+    let summary = format!(
+        "The history {}: {} revisions are kept for {} {}, in {}{}. It grows until the quota is reached.",
+        if was_compacted { "was not compacted for long" } else { "was never compacted" },
+        count(revisions),
+        count(keys),
+        if keys == 1 { "key" } else { "keys" },
+        bytes(member.activity.db_size_in_use),
+        largest_clause(largest_prefixes(cluster, Some(member)))
+    );
+    Some(Finding::notice(Cause::HistoryNotCompacted, Subject::Cluster, summary))
+}

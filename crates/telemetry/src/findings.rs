@@ -1,0 +1,135 @@
+//! What a diagnosis finds, for `kvorumctl why`, the log and the metrics alike. A rule judges facts first and writes its sentences
+//! last. They are private to this module, so no other code can read or change them.
+//!
+//! [`catalog`] has what each [`Cause`] means, its remedy and its consequences; [`words`] has parts of sentences.
+
+pub mod catalog;
+pub mod words;
+
+pub use kvorum_api::Cause;
+use kvorum_api::kvorumpb::{self, Severity};
+use kvorum_base::repeats::NEVER_OMITTED;
+
+/// Whom a finding is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subject {
+    Cluster,
+    Member(u64),
+    /// The connections between these members.
+    Between(Vec<u64>),
+}
+
+impl Subject {
+    /// Empty for the cluster.
+    pub fn members(&self) -> &[u64] {
+        match self {
+            Self::Cluster => &[],
+            Self::Member(id) => std::slice::from_ref(id),
+            Self::Between(ids) => ids,
+        }
+    }
+}
+
+/// What several members may have in common, such as their authority: the kind of a reserve or incident, and which one it is.
+pub type Topic = (i32, String);
+
+#[derive(Debug)]
+pub struct Finding {
+    pub cause: Cause,
+    pub subject: Subject,
+    pub severity: Severity,
+    /// How many microseconds of requests it cost in the last minute: the most expensive cause comes first.
+    pub cost: u64,
+    /// The evidence shows that it is no consequence of another finding.
+    pub is_independent: bool,
+    /// Findings with the same cause and topic are reported once.
+    pub topic: Option<Topic>,
+    summary: String,
+    advice: String,
+}
+
+impl Finding {
+    /// The advice is the remedy in the [`catalog`].
+    pub fn new(severity: Severity, cause: Cause, subject: Subject, summary: String) -> Self {
+        let advice = catalog::entry(cause).remedy.to_owned();
+        Self { cause, subject, severity, cost: 0, is_independent: false, topic: None, summary, advice }
+    }
+
+    pub fn notice(cause: Cause, subject: Subject, summary: String) -> Self {
+        Self::new(Severity::Notice, cause, subject, summary)
+    }
+
+    pub fn warning(cause: Cause, subject: Subject, summary: String) -> Self {
+        Self::new(Severity::Warning, cause, subject, summary)
+    }
+
+    pub fn critical(cause: Cause, subject: Subject, summary: String) -> Self {
+        Self::new(Severity::Critical, cause, subject, summary)
+    }
+
+    /// For a rule that knows more than the catalog.
+    #[must_use]
+    pub fn with_advice(self, advice: impl Into<String>) -> Self {
+        Self { advice: advice.into(), ..self }
+    }
+
+    #[must_use]
+    pub fn with_cost(self, cost: u64) -> Self {
+        Self { cost, ..self }
+    }
+
+    #[must_use]
+    pub fn with_topic(self, topic: Option<Topic>) -> Self {
+        Self { topic, ..self }
+    }
+
+    #[must_use]
+    pub fn independent_if(self, is_independent: bool) -> Self {
+        Self { is_independent, ..self }
+    }
+
+    /// `others` are the names of further members with the same finding.
+    pub fn into_message(self, others: &[String]) -> kvorumpb::Finding {
+        let summary = match others {
+            [] => self.summary,
+            _ => format!("{} This also concerns {}.", self.summary, words::listed(others)),
+        };
+        kvorumpb::Finding {
+            severity: self.severity.into(),
+            cause: self.cause.name().to_owned(),
+            summary,
+            advice: self.advice,
+            member_id: if let Subject::Member(id) = self.subject { id } else { 0 },
+        }
+    }
+
+    /// Writes a finding about the reserve with this kind and name to the log.
+    pub(crate) fn log(&self, kind: &str, name: &str, seconds_left: Option<i64>) {
+        let Self { summary: reason, advice: hint, .. } = self;
+        let cause = self.cause.name();
+        if self.severity == Severity::Notice {
+            return tracing::info!(
+                kind,
+                name,
+                cause,
+                reason,
+                hint,
+                "something may run out or expire; nothing fails yet"
+            );
+        }
+        tracing::warn!(
+            kind,
+            name,
+            cause,
+            "seconds-left" = seconds_left,
+            reason,
+            hint,
+            repeated = NEVER_OMITTED,
+            "something runs out or expires"
+        );
+    }
+}
+
+pub fn warning_if(is_serious: bool) -> Severity {
+    if is_serious { Severity::Warning } else { Severity::Notice }
+}

@@ -1,0 +1,99 @@
+//! What the incidents of one kind amount to: a notice, unless they repeat. A state that continues does not count, because the rules
+//! about the present report it.
+
+use kvorum_api::kvorumpb::incident::Kind;
+use kvorum_api::kvorumpb::{Incident, Outlook, Severity};
+use kvorum_base::units::count;
+
+use super::incidents::{self, SERIES_GAP_MILLISECONDS, of_kind};
+use crate::findings::words::lasted;
+use crate::findings::{Cause, Finding, Subject, warning_if};
+use crate::limits::INCIDENTS_PER_KIND_MAX;
+
+/// A series that has not ended is a warning from this many refusals on.
+const SERIES_REFUSALS_MIN: u64 = 10;
+
+struct Rule {
+    cause: Cause,
+    what: &'static str,
+    /// How many incidents in an hour make a notice, and a warning.
+    notice_from: usize,
+    warning_from: Option<usize>,
+}
+
+fn rule(kind: Kind) -> Option<Rule> {
+    let usual = |cause, what| Rule { cause, what, notice_from: 1, warning_from: Some(3) };
+    let from = |notice_from, warning_from, rule| Rule { notice_from, warning_from, ..rule };
+    Some(match kind {
+        Kind::Unknown => return None,
+        Kind::Crash => usual(Cause::RecentCrash, "restarted after an unclean stop"),
+        Kind::Failure => usual(Cause::RecentFailure, "stopped after a fatal error"),
+        // Operators restart members.
+        Kind::Restart => from(5, Some(5), usual(Cause::RecentRestarts, "was stopped and restarted")),
+        Kind::LeaderChange => from(2, Some(6), usual(Cause::RecentLeaderChanges, "saw the leader change")),
+        Kind::NoLeader => usual(Cause::RecentNoLeader, "had no leader"),
+        Kind::DiskStall => usual(Cause::RecentDiskStall, "had a stalled disk"),
+        // A disk may hover around the threshold.
+        Kind::SlowDisk => from(1, None, usual(Cause::RecentSlowDisk, "had a slow disk")),
+        Kind::Pause => usual(Cause::RecentPause, "was paused"),
+        Kind::Alarm => usual(Cause::RecentAlarm, "saw an alarm"),
+        Kind::Shortage => usual(Cause::RecentShortage, "had used up a reserve"),
+        Kind::Overload => usual(Cause::RecentOverload, "refused a call with \"too many requests\""),
+        Kind::LargeRequests => from(1, None, usual(Cause::RecentLargeRequests, "refused a call as too large")),
+        Kind::ClientTls => usual(Cause::RecentTlsFailures, "had a failed TLS handshake with a client"),
+        Kind::PeerTls => usual(Cause::RecentTlsFailures, "had a failed TLS handshake on its peer port"),
+        Kind::Stranger => usual(Cause::RecentStrangers, "was called by a member of another cluster"),
+        Kind::ArchiveFailure => usual(Cause::RecentArchiveFailures, "had a failure of the archive"),
+        Kind::ArchiveGap => from(1, Some(1), usual(Cause::ArchiveGap, "left a gap in the archive")),
+    })
+}
+
+/// Whether a long series of refusals continues.
+pub fn is_flood(outlook: &Outlook, kind: Kind) -> bool {
+    of_kind(outlook, kind).last().is_some_and(|latest| {
+        latest.count >= SERIES_REFUSALS_MIN
+            && outlook.now_milliseconds.abs_diff(latest.ended_milliseconds) < SERIES_GAP_MILLISECONDS
+    })
+}
+
+fn ended(outlook: &Outlook, kind: Kind) -> Vec<&Incident> {
+    of_kind(outlook, kind).into_iter().filter(|incident| !incident.is_ongoing).collect()
+}
+
+/// `None` if there is nothing to report.
+pub fn severity(outlook: &Outlook, kind: Kind) -> Option<Severity> {
+    let rule = rule(kind)?;
+    let times = ended(outlook, kind).len();
+    let repeats = rule.warning_from.is_some_and(|limit| times >= limit || is_flood(outlook, kind));
+    (times >= rule.notice_from).then_some(warning_if(repeats))
+}
+
+/// `member` is how the sentences call the subject.
+pub fn finding(outlook: &Outlook, kind: Kind, subject: Subject, member: &str) -> Option<Finding> {
+    let severity = severity(outlook, kind)?;
+    let Rule { cause, what, .. } = rule(kind)?;
+    let all = ended(outlook, kind);
+    let latest = *all.last()?;
+    let sum = |amount: fn(&Incident) -> u64| all.iter().map(|one| amount(one)).fold(0, u64::saturating_add);
+    let topic = match kind {
+        Kind::NoLeader | Kind::LeaderChange | Kind::Alarm => Some(String::new()),
+        Kind::ClientTls | Kind::LargeRequests => Some(latest.detail.clone()),
+        _ => None,
+    };
+
+    let at_least = if all.len() >= INCIDENTS_PER_KIND_MAX { "at least " } else { "" };
+    let times = match sum(|incident| incident.count) {
+        1 => String::new(),
+        times => format!(" {at_least}{} times in the last hour, most recently", count(times)),
+    };
+    let age = lasted(outlook.now_milliseconds.abs_diff(latest.ended_milliseconds));
+    let duration = match kind {
+        Kind::NoLeader | Kind::DiskStall | Kind::SlowDisk | Kind::Pause | Kind::Alarm | Kind::Shortage => {
+            format!(", for {}{}", lasted(sum(incidents::lasted)), if all.len() > 1 { " in total" } else { "" })
+        }
+        _ => String::new(),
+    };
+    let detail = if latest.detail.is_empty() { String::new() } else { format!(": {}", latest.detail) };
+    let summary = format!("{member} {what}{times} {age} ago{duration}{detail}.");
+    Some(Finding::new(severity, cause, subject, summary).with_topic(topic.map(|which| (kind.into(), which))))
+}
