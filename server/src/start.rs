@@ -242,7 +242,7 @@ fn resources(
 /// As in etcd, a member starts whatever the collector's address is.
 fn start_traces(config: &Config, core: &Core) -> Option<Traces> {
     let member = MemberNames { id: core.config.member_id, name: config.name.clone() };
-    let report = |error: &String| tracing::error!(error, "cannot send traces; check --distributed-tracing-address");
+    let report = |error: &_| tracing::error!(%error, "cannot send traces; check --distributed-tracing-address");
     Traces::start(config.traces.as_ref()?, &member, &core.metrics).inspect_err(report).ok()
 }
 

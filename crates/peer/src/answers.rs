@@ -163,7 +163,8 @@ async fn hash_kv_page(shared: &Shared, request: &mut Request<Incoming>) -> Reply
     };
     match shared.answers.hash_kv(question.revision).await {
         Ok(response) => with_cluster_id(shared, answer(StatusCode::OK, JSON, json(&hash_kv_json(&response)))),
-        Err(text) => {
+        Err(refusal) => {
+            let text = refusal.to_string();
             tracing::warn!(requested_revision = question.revision, error = text, "failed to get hashKV");
             failure(StatusCode::BAD_REQUEST, &text)
         }
@@ -248,7 +249,7 @@ async fn downgrade_page(shared: &Shared, method: &Method) -> Reply {
     }
     let reply = match shared.answers.downgrade_enabled().await {
         Ok(enabled) => answer(StatusCode::OK, "text/plain", enabled.to_string()),
-        Err(error) => failure(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed linearized read: {error}")),
+        Err(error) => failure(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed linearized read: {}", error.text())),
     };
     with_cluster_id(shared, reply)
 }

@@ -92,43 +92,45 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// `token` is the client's.
     fn promote(&self, member_id: u64, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>>;
 
-    /// The hash of the store at a revision, 0 for the current one. The error is etcd's text ([`HASH_COMPACTED`],
-    /// [`HASH_FUTURE`]).
-    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, String>>;
+    /// The hash of the store at a revision, 0 for the current one.
+    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>>;
 
-    /// Whether a downgrade is in progress, after a linearizable wait. The error is the text of the failed wait.
-    fn downgrade_enabled(&self) -> Answer<Result<bool, String>>;
+    /// Whether a downgrade is in progress, after a linearizable wait.
+    fn downgrade_enabled(&self) -> Answer<Result<bool, EtcdError>>;
 
     /// What this member tells about itself: `method` and messages are those of the gRPC service Diagnostics. `None` for a
     /// method or a request that this version does not know.
     fn diagnostics(&self, method: &str, request: Bytes) -> Answer<Option<Vec<u8>>>;
 }
 
-/// The error text of [`PeerAnswers::hash_kv`] for a compacted revision.
+/// etcd's text for the hash of a compacted revision.
 pub const HASH_COMPACTED: &str = "mvcc: required revision has been compacted";
 
-/// The error text of [`PeerAnswers::hash_kv`] for a future revision.
+/// etcd's text for the hash of a future revision.
 pub const HASH_FUTURE: &str = "mvcc: required revision is a future revision";
 
-/// Why a lease was not renewed or looked up. `Display` is etcd's text.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeaseRefusal {
-    /// The lease does not exist.
-    NotFound,
-    /// This member did not apply all committed entries in time.
-    Timeout,
-    /// This member is no longer the leader.
-    NotPrimary,
+/// Why a member has no hash for a revision.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HashRefusal {
+    #[error("{HASH_COMPACTED}")]
+    Compacted,
+    #[error("{HASH_FUTURE}")]
+    FutureRevision,
+    #[error("{0}")]
     Other(String),
 }
 
-impl std::fmt::Display for LeaseRefusal {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(match self {
-            Self::NotFound => "lease not found",
-            Self::Timeout => "waiting for node to catch up its applied index has timed out",
-            Self::NotPrimary => "not a primary lessor",
-            Self::Other(text) => text,
-        })
-    }
+/// Why a lease was not renewed or looked up. `Display` is etcd's text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LeaseRefusal {
+    #[error("lease not found")]
+    NotFound,
+    /// This member did not apply all committed entries in time.
+    #[error("waiting for node to catch up its applied index has timed out")]
+    Timeout,
+    /// This member is no longer the leader.
+    #[error("not a primary lessor")]
+    NotPrimary,
+    #[error("{0}")]
+    Other(String),
 }

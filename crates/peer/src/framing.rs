@@ -9,8 +9,6 @@
 //! All numbers have 8 bytes, big-endian. This module reads no sockets, and malformed input is an error. It allocates
 //! memory only for received bytes, never for announced ones.
 
-use std::fmt;
-
 use bytes::{Buf, BufMut, BytesMut};
 use kvorum_api::raftpb::{Entry, Message, MessageType};
 use prost::Message as _;
@@ -58,26 +56,17 @@ impl StreamKind {
 }
 
 /// Malformed bytes in a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FramingError {
     /// Longer than [`PEER_MESSAGE_BYTES_MAX`].
+    #[error("rafthttp: error limit exceeded")]
     TooLong,
+    #[error("failed to parse type {0} in msgappv2 stream")]
     UnknownFrame(u8),
     /// The protobuf inside a frame does not decode.
+    #[error("{0}")]
     Malformed(String),
 }
-
-impl fmt::Display for FramingError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong => formatter.write_str("rafthttp: error limit exceeded"),
-            Self::UnknownFrame(kind) => write!(formatter, "failed to parse type {kind} in msgappv2 stream"),
-            Self::Malformed(reason) => formatter.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for FramingError {}
 
 /// Writes a message with its length, as on the message stream and before a database.
 pub fn encode_message(message: &Message, buffer: &mut BytesMut) {

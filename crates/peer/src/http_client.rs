@@ -119,19 +119,12 @@ pub async fn arrived_piece(body: &mut Incoming) -> io::Result<Option<Bytes>> {
 }
 
 /// Why reading a body failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BodyError {
+    #[error("body too large")]
     TooLong,
+    #[error(transparent)]
     Broken(io::Error),
-}
-
-impl std::fmt::Display for BodyError {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::TooLong => formatter.write_str("body too large"),
-            Self::Broken(error) => error.fmt(formatter),
-        }
-    }
 }
 
 /// Converts hyper's error, including its cause, which has the details. A connection that ended early becomes

@@ -234,7 +234,7 @@ impl PeerTransport {
 
     /// Adds a member: dials its streams, and accepts messages for it. Does nothing if the member is known. Returns an
     /// error if there is no URL or an invalid one.
-    pub fn add_peer(&self, member_id: u64, urls: &[String]) -> Result<(), String> {
+    pub fn add_peer(&self, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
         {
             let mut members = self.shared.members.write();
@@ -259,12 +259,12 @@ impl PeerTransport {
     }
 
     /// Adds a member that is not in this member's member list yet. It has no streams; messages to it are posted.
-    pub fn add_remote(&self, member_id: u64, urls: &[String]) -> Result<(), String> {
+    pub fn add_remote(&self, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
         self.shared.add_remote(member_id, urls)
     }
 
     /// Changes a member's URLs. Does nothing if the member is not known.
-    pub fn update_peer(&self, member_id: u64, urls: &[String]) -> Result<(), String> {
+    pub fn update_peer(&self, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
         let Some(peer) = self.shared.peer(member_id) else { return Ok(()) };
         peer.update(parsed);
@@ -436,7 +436,7 @@ impl Shared {
         self.members.read().peers.get(&member_id).cloned()
     }
 
-    fn add_remote(self: &Arc<Self>, member_id: u64, urls: &[String]) -> Result<(), String> {
+    fn add_remote(self: &Arc<Self>, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
         {
             let mut members = self.members.write();
@@ -445,9 +445,7 @@ impl Shared {
                 return Ok(());
             }
             if members.remotes.len() >= PEER_REMOTES_MAX {
-                return Err(format!(
-                    "more than {PEER_REMOTES_MAX} members that are not in the member list connect to this one"
-                ));
+                return Err(AddMemberError::TooManyRemotes);
             }
             members.remotes.insert(member_id, Remote::start_remote(self, member_id, parsed));
         }
@@ -461,9 +459,20 @@ impl Shared {
     }
 }
 
-fn parse_urls(urls: &[String]) -> Result<Vec<Url>, String> {
-    let parsed = parse_many(urls.iter().map(String::as_str)).map_err(|error| error.to_string())?;
-    if parsed.is_empty() { Err("no valid URLs given".to_owned()) } else { Ok(parsed) }
+/// Why the transport does not take a member, or its new URLs.
+#[derive(Debug, thiserror::Error)]
+pub enum AddMemberError {
+    #[error("{0}")]
+    InvalidUrl(kvorum_base::urls::UrlError),
+    #[error("no valid URLs given")]
+    NoUrl,
+    #[error("more than {PEER_REMOTES_MAX} members that are not in the member list connect to this one")]
+    TooManyRemotes,
+}
+
+fn parse_urls(urls: &[String]) -> Result<Vec<Url>, AddMemberError> {
+    let parsed = parse_many(urls.iter().map(String::as_str)).map_err(AddMemberError::InvalidUrl)?;
+    if parsed.is_empty() { Err(AddMemberError::NoUrl) } else { Ok(parsed) }
 }
 
 async fn wake_streams(shared: Arc<Shared>) {

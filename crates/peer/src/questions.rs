@@ -35,25 +35,17 @@ use kvorum_cluster::versions::Versions;
 use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, PeerMembers, Peers, VERSION_PATH};
 
 /// A member did not answer, or its answer is unusable.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswered {
+    #[error("context deadline exceeded")]
     Timeout,
     /// The connection failed.
+    #[error("{0}")]
     Unreachable(String),
     /// The answer could not be understood.
+    #[error("{0}")]
     Unclear(String),
 }
-
-impl fmt::Display for Unanswered {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Timeout => formatter.write_str("context deadline exceeded"),
-            Self::Unreachable(reason) | Self::Unclear(reason) => formatter.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for Unanswered {}
 
 /// Why a request about a lease failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,23 +56,16 @@ pub enum LeaseUnanswered {
 }
 
 /// Why a request for a hash failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HashUnanswered {
+    #[error("{HASH_COMPACTED}")]
     Compacted,
+    #[error("{HASH_FUTURE}")]
     FutureRevision,
+    #[error("{CLUSTER_ID_MISMATCH}")]
     ClusterIdMismatch,
+    #[error(transparent)]
     Unanswered(Unanswered),
-}
-
-impl fmt::Display for HashUnanswered {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Compacted => formatter.write_str(HASH_COMPACTED),
-            Self::FutureRevision => formatter.write_str(HASH_FUTURE),
-            Self::ClusterIdMismatch => formatter.write_str(CLUSTER_ID_MISMATCH),
-            Self::Unanswered(unanswered) => unanswered.fmt(formatter),
-        }
-    }
 }
 
 /// Requests `/members`. An empty list is a valid answer: the caller decides what it means.
@@ -270,7 +255,8 @@ async fn post_lease_request(
 ) -> Result<Bytes, LeaseUnanswered> {
     let mut last = LeaseUnanswered::Unanswered(Unanswered::Unreachable("no URLs".to_owned()));
     for url in urls {
-        let (body, patience) = (body.clone(), PEER_LEASE_PATIENCE);
+        let body = body.clone();
+        let patience = PEER_LEASE_PATIENCE;
         let mut peer_request = PeerRequest { method: Method::POST, body, patience, ..PeerRequest::get(path) };
         peer_request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
         last = match send_request(dialer, url, peer_request, deadline).await {
@@ -303,7 +289,8 @@ struct PeerRequest<'a> {
 
 impl<'a> PeerRequest<'a> {
     fn get(path: &'a str) -> PeerRequest<'a> {
-        let (headers, body) = Default::default();
+        let headers = HeaderMap::new();
+        let body = Bytes::new();
         PeerRequest { method: Method::GET, path, headers, body, repeatable: true, patience: Duration::MAX }
     }
 

@@ -354,7 +354,8 @@ impl Remote {
         let mut decoder = Decoder::new(kind, self.shared.config.member_id, self.member_id);
         while let Some(piece) = next_piece(&mut body, self.shared.config.read_timeout).await? {
             // A backlog is passed on together, which costs less for each message: a busy member would never catch up.
-            let (mut next, mut bytes) = (Ok(Some(piece)), 0);
+            let mut next = Ok(Some(piece));
+            let mut bytes = 0;
             while let Ok(Some(piece)) = &next {
                 decoder.push(piece);
                 bytes += piece.len();

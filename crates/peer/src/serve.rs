@@ -19,6 +19,7 @@ use super::framing::{EnvelopeDecoder, StreamKind};
 use super::http_client::{collect, next_piece};
 use super::identity::{self, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use super::reply::{Reply, ResponseBody, TEXT, answer, failure, with_cluster_id, wrong_method};
+use super::snapshot::ReceiveError;
 use super::{Arrival, Shared, answers, snapshot, timed};
 use crate::limits::{PEER_MESSAGE_BYTES_MAX, PEER_SNAPSHOT_MESSAGE_BYTES_MAX};
 use kvorum_api::ETCD_VERSION;
@@ -234,11 +235,12 @@ async fn receive_snapshot(shared: &Arc<Shared>, request: &mut Request<Incoming>)
 async fn receive_database(shared: &Arc<Shared>, body: &mut Incoming) -> Result<(), Box<Reply>> {
     let local = to_hex(shared.config.member_id);
     let (message, first) = receive_envelope(body, shared.config.read_timeout).await.map_err(|error| {
-        tracing::warn!(local_member_id = local.as_str(), error, "failed to decode Raft message");
+        tracing::warn!(local_member_id = local.as_str(), %error, "failed to decode Raft message");
         Box::new(failure(StatusCode::BAD_REQUEST, &format!("failed to decode raft message ({error})")))
     })?;
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
-    let (from, sender) = (to_hex(message.from()), shared.describe(message.from()));
+    let from = to_hex(message.from());
+    let sender = shared.describe(message.from());
     let (MessageType::MsgSnap, Some(metadata)) = (message.r#type(), metadata) else {
         let kind = message.r#type().as_str_name();
         tracing::warn!(
@@ -289,7 +291,7 @@ async fn receive_database(shared: &Arc<Shared>, body: &mut Incoming) -> Result<(
             remote_snapshot_sender_id = from.as_str(),
             member = sender.as_str(),
             incoming_snapshot_index = index,
-            error,
+            %error,
             "failed to save incoming database snapshot"
         );
         Box::new(failure(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed to save KV snapshot ({error})")))
@@ -316,14 +318,17 @@ async fn receive_database(shared: &Arc<Shared>, body: &mut Incoming) -> Result<(
     })
 }
 
-async fn receive_envelope(body: &mut Incoming, read_timeout: Duration) -> Result<(Message, bytes::BytesMut), String> {
+async fn receive_envelope(
+    body: &mut Incoming,
+    read_timeout: Duration,
+) -> Result<(Message, bytes::BytesMut), ReceiveError> {
     let mut decoder = EnvelopeDecoder::new(PEER_SNAPSHOT_MESSAGE_BYTES_MAX);
-    while let Some(piece) = next_piece(body, read_timeout).await.map_err(|error| error.to_string())? {
-        if let Some(decoded) = decoder.push(&piece).map_err(|error| error.to_string())? {
+    while let Some(piece) = next_piece(body, read_timeout).await? {
+        if let Some(decoded) = decoder.push(&piece)? {
             return Ok(decoded);
         }
     }
-    Err("unexpected EOF".to_owned())
+    Err(ReceiveError::Incomplete)
 }
 
 fn open_stream(shared: &Arc<Shared>, request: &Request<Incoming>, path: &str) -> Reply {
@@ -412,7 +417,7 @@ fn add_remote(shared: &Arc<Shared>, headers: &HeaderMap, from: Option<&str>) {
         shared.refusals.report(&format!("add {from}"), |repeated| {
             tracing::warn!(
                 remote_peer_id = to_hex(from).as_str(),
-                error = reason,
+                error = %reason,
                 repeated,
                 "failed to add a remote peer"
             );

@@ -16,7 +16,7 @@ use kvorum_disk::{FileSystem, IncomingDatabase, incoming};
 use tokio::sync::mpsc;
 
 use super::Shared;
-use super::framing::encode_message;
+use super::framing::{FramingError, encode_message};
 use super::http_client::{next_piece, request};
 use crate::limits::{PEER_SNAPSHOT_PIECE_BYTES, PEER_SNAPSHOT_PIECES_MAX};
 use kvorum_base::urls::Url;
@@ -139,6 +139,21 @@ impl Body for OutgoingDatabase {
     }
 }
 
+/// Why a database, or the message before it, was not received.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReceiveError {
+    #[error(transparent)]
+    Connection(#[from] io::Error),
+    #[error(transparent)]
+    Framing(#[from] FramingError),
+    #[error("unexpected EOF")]
+    Incomplete,
+    #[error("{0}")]
+    Disk(kvorum_disk::DiskError),
+    #[error(transparent)]
+    Writer(#[from] tokio::task::JoinError),
+}
+
 /// Writes the rest of a request's body to a file; returns its path and length. `first` are the bytes that have arrived
 /// already.
 pub(crate) async fn receive(
@@ -146,7 +161,7 @@ pub(crate) async fn receive(
     first: BytesMut,
     body: &mut Incoming,
     index: u64,
-) -> Result<(PathBuf, u64), String> {
+) -> Result<(PathBuf, u64), ReceiveError> {
     let (sender, mut pieces) = mpsc::channel::<BodyChunk>(PEER_SNAPSHOT_PIECES_MAX);
     let file_system = Arc::clone(&shared.config.file_system);
     let folder = shared.config.snapshot_folder.clone();
@@ -167,14 +182,14 @@ pub(crate) async fn receive(
     });
     let sent = send_pieces(first.freeze(), body, &sender).await;
     drop(sender);
-    let written = writing.await.map_err(|error| error.to_string())?;
+    let written = writing.await?;
     // A disk error takes precedence, since it is the reason why the body was not read further.
-    match written.map_err(|error: kvorum_disk::DiskError| error.to_string())? {
+    match written.map_err(ReceiveError::Disk)? {
         Some((saved, synced_in)) => {
             shared.events.database_saved(began.elapsed(), synced_in);
             Ok(saved)
         }
-        None => Err(sent.err().map_or_else(|| "unexpected EOF".to_owned(), |error| error.to_string())),
+        None => Err(sent.err().map_or(ReceiveError::Incomplete, ReceiveError::Connection)),
     }
 }
 

@@ -123,7 +123,7 @@ impl Default for LogConfig {
 }
 
 /// Whether the journal accepts lines. The error is that of a start with this output.
-pub fn check_journal() -> Result<(), String> {
+pub fn check_journal() -> Result<(), journal::NoJournal> {
     Journal::connect().map(drop)
 }
 
@@ -269,7 +269,7 @@ impl Logger {
             sinks.push(match (output, config.rotation) {
                 (LogOutput::Stderr, _) => Sink::standard(format, false, Arc::clone(&stderr)),
                 (LogOutput::Stdout, _) => Sink::standard(format, true, start_output(format, io::stdout())),
-                (LogOutput::Journal, _) => Sink::Journal(Journal::connect()?),
+                (LogOutput::Journal, _) => Sink::Journal(Journal::connect().map_err(|error| error.to_string())?),
                 (LogOutput::File(path), Some(rotation)) => {
                     let (file, opened) = RotatingFile::open(path, rotation, SystemTime::now);
                     if let Err(error) = opened {

@@ -70,13 +70,31 @@ impl Default for TracesConfig {
     }
 }
 
+/// With etcd's texts.
+#[derive(Debug, thiserror::Error)]
+pub enum SamplingRateError {
+    #[error("tracing sampling rate must be positive")]
+    Negative,
+    #[error("tracing sampling rate must be less than {SAMPLING_RATE_MAX}")]
+    TooHigh,
+}
+
+/// Why a member sends no traces.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Address(#[from] kvorum_client::Error),
+    /// The system allows no thread or runtime.
+    #[error(transparent)]
+    System(#[from] std::io::Error),
+}
+
 impl TracesConfig {
-    /// As in etcd, with its messages.
-    pub fn check_sampling_rate(&self) -> Result<(), String> {
+    pub fn check_sampling_rate(&self) -> Result<(), SamplingRateError> {
         match self.sampling_rate_per_million {
-            ..0 => Err("tracing sampling rate must be positive".to_owned()),
+            ..0 => Err(SamplingRateError::Negative),
             0..=SAMPLING_RATE_MAX => Ok(()),
-            _ => Err(format!("tracing sampling rate must be less than {SAMPLING_RATE_MAX}")),
+            _ => Err(SamplingRateError::TooHigh),
         }
     }
 }
@@ -194,7 +212,7 @@ impl Traces {
     ///
     /// # Errors
     /// Fails if the collector's address is invalid, or if the system allows no thread.
-    pub fn start(config: &TracesConfig, member: &MemberNames, metrics: &Arc<Metrics>) -> Result<Self, String> {
+    pub fn start(config: &TracesConfig, member: &MemberNames, metrics: &Arc<Metrics>) -> Result<Self, StartError> {
         let (sender, calls) = mpsc::channel(TRACED_CALLS_QUEUED_MAX);
         let (running, end) = threads::channel();
         let collector = Collector::new(config, member, Arc::clone(metrics))?;
@@ -202,7 +220,7 @@ impl Traces {
             collector.run(calls);
             drop(running);
         };
-        std::thread::Builder::new().name("traces".to_owned()).spawn(run).map_err(|error| error.to_string())?;
+        std::thread::Builder::new().name("traces".to_owned()).spawn(run)?;
         Ok(Self {
             rate_per_million: u64::try_from(config.sampling_rate_per_million).unwrap_or(0),
             propagator: TraceContextPropagator::new(),

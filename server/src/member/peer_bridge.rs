@@ -31,7 +31,7 @@ use kvorum_auth::matrix;
 use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::versions::Versions;
-use kvorum_peer::contract::{HASH_COMPACTED, HASH_FUTURE};
+use kvorum_peer::contract::HashRefusal;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_peer::{Answer, Arrival, LeaseRefusal, PeerAnswers, PeerEvents, PeerTransport};
 
@@ -92,7 +92,7 @@ impl PeerBridge {
         let own = self.core.upgrade().map_or(0, |core| core.config.member_id);
         for member in initial_peers.iter().filter(|member| member.id != own) {
             if let Err(reason) = transport.add_peer(member.id, &member.peer_urls) {
-                tracing::warn!(member = %member, error = reason, "cannot connect to a member: its peer URLs are invalid");
+                tracing::warn!(member = %member, error = %reason, "cannot connect to a member: its peer URLs are invalid");
             }
             self.known_peers.lock().insert(member.id, member.peer_urls.clone());
         }
@@ -137,7 +137,7 @@ impl PeerBridge {
                 None => transport.add_peer(*id, &member.peer_urls),
             };
             if let Err(reason) = done {
-                tracing::warn!(member = %member, error = reason, "cannot connect to a member: its peer URLs are invalid");
+                tracing::warn!(member = %member, error = %reason, "cannot connect to a member: its peer URLs are invalid");
             }
             known_peers.insert(*id, member.peer_urls.clone());
         }
@@ -431,14 +431,14 @@ impl PeerAnswers for PeerBridge {
         })
     }
 
-    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, String>> {
+    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>> {
         let (core, bridge) = (self.core.upgrade(), self.weak_self.upgrade());
         Box::pin(async move {
-            let stopped = || EtcdError::Stopped.text().to_owned();
-            let (core, bridge) = (core.ok_or_else(stopped)?, bridge.ok_or_else(stopped)?);
+            let refused = |error: EtcdError| HashRefusal::Other(error.text().to_owned());
+            let (core, bridge) = core.zip(bridge).ok_or_else(|| refused(EtcdError::Stopped))?;
             let reader = core.reader.clone();
             let hashed = bridge.hashes.run(move |is_wanted| reader.hash_kv_while(revision, is_wanted)).await;
-            let hashed = hashed.map_err(|error| error.text().to_owned())?.map_err(|error| hash_refusal(&error))?;
+            let hashed = hashed.map_err(refused)?.map_err(|error| hash_refusal(&error))?;
             Ok(HashKvResponse {
                 header: core.response_header(hashed.revision),
                 hash: hashed.hash,
@@ -448,11 +448,11 @@ impl PeerAnswers for PeerBridge {
         })
     }
 
-    fn downgrade_enabled(&self) -> Answer<Result<bool, String>> {
+    fn downgrade_enabled(&self) -> Answer<Result<bool, EtcdError>> {
         let core = self.core.upgrade();
         Box::pin(async move {
-            let core = core.ok_or_else(|| EtcdError::Stopped.text().to_owned())?;
-            core.linearize().await.map_err(|error| error.text().to_owned())?;
+            let core = core.ok_or(EtcdError::Stopped)?;
+            core.linearize().await?;
             Ok(core.reader.members().downgrade.enabled)
         })
     }
@@ -472,10 +472,10 @@ fn lease_refusal(error: EtcdError) -> LeaseRefusal {
     }
 }
 
-fn hash_refusal(error: &ReadError) -> String {
+fn hash_refusal(error: &ReadError) -> HashRefusal {
     match error.etcd() {
-        Some(EtcdError::Compacted) => HASH_COMPACTED.to_owned(),
-        Some(EtcdError::FutureRev) => HASH_FUTURE.to_owned(),
-        _ => error.to_string(),
+        Some(EtcdError::Compacted) => HashRefusal::Compacted,
+        Some(EtcdError::FutureRev) => HashRefusal::FutureRevision,
+        _ => HashRefusal::Other(error.to_string()),
     }
 }

@@ -16,7 +16,7 @@ use kvorum_store::Member;
 use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
-use crate::contract::{HASH_COMPACTED, HASH_FUTURE};
+use crate::contract::HashRefusal;
 use crate::framing::StreamKind;
 use crate::limits::PEER_CONNECTIONS_MAX;
 use crate::{
@@ -191,11 +191,11 @@ impl PeerAnswers for Answers {
         })
     }
 
-    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, String>> {
+    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>> {
         Box::pin(async move {
             match revision {
-                1 => Err(HASH_COMPACTED.to_owned()),
-                1000 => Err(HASH_FUTURE.to_owned()),
+                1 => Err(HashRefusal::Compacted),
+                1000 => Err(HashRefusal::FutureRevision),
                 _ => Ok(HashKvResponse {
                     header: Some(ResponseHeader { revision: 9, ..ResponseHeader::default() }),
                     hash: 0xdead_beef,
@@ -206,7 +206,7 @@ impl PeerAnswers for Answers {
         })
     }
 
-    fn downgrade_enabled(&self) -> Answer<Result<bool, String>> {
+    fn downgrade_enabled(&self) -> Answer<Result<bool, EtcdError>> {
         Box::pin(async { Ok(true) })
     }
 }

@@ -15,13 +15,14 @@ pub(super) struct Journal {
     program: String,
 }
 
+/// The journal accepts no lines. The text is etcd's.
+#[derive(Debug, thiserror::Error)]
+#[error("can't find journal (dial unixgram {SOCKET}: connect: {})", super::go_text(.0))]
+pub struct NoJournal(io::Error);
+
 impl Journal {
-    /// The error is etcd's text.
-    pub fn connect() -> Result<Journal, String> {
-        Journal::connect_to(Path::new(SOCKET)).map_err(|error| {
-            let reason = super::go_text(&error);
-            format!("can't find journal (dial unixgram {SOCKET}: connect: {reason})")
-        })
+    pub fn connect() -> Result<Journal, NoJournal> {
+        Journal::connect_to(Path::new(SOCKET)).map_err(NoJournal)
     }
 
     fn connect_to(path: &Path) -> io::Result<Journal> {

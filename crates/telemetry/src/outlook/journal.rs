@@ -41,6 +41,13 @@ struct Contents {
     incidents: Vec<Incident>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {error}", path.display())]
+pub struct SaveError {
+    path: PathBuf,
+    error: io::Error,
+}
+
 pub struct Journal {
     path: PathBuf,
     /// `None` until it could be opened.
@@ -84,8 +91,8 @@ impl Journal {
     /// Writes the incidents if they have changed, unless the journal is closed.
     ///
     /// # Errors
-    /// With the path. The next call tries again.
-    pub fn save(&mut self, incidents: &Mutex<Incidents>) -> Result<(), String> {
+    /// The next call tries again.
+    pub fn save(&mut self, incidents: &Mutex<Incidents>) -> Result<(), SaveError> {
         if !self.contents.is_running {
             return Ok(());
         }
@@ -96,7 +103,7 @@ impl Journal {
         self.contents.incidents = list;
         let written = self.write();
         self.is_saved = written.is_ok();
-        written.map_err(|error| format!("{}: {error}", self.path.display()))
+        written.map_err(|error| SaveError { path: self.path.clone(), error })
     }
 
     /// Records that the member has stopped, and the reason if it failed. Nothing is written afterwards.
@@ -142,7 +149,8 @@ fn options() -> fs::OpenOptions {
 
 fn read(path: &Path) -> Option<Contents> {
     let file = options().read(true).open(path).ok()?;
-    let (inode, mut bytes) = (file.metadata().ok()?.ino(), Vec::new());
+    let inode = file.metadata().ok()?.ino();
+    let mut bytes = Vec::new();
     file.take(INCIDENT_FILE_BYTES as u64).read_to_end(&mut bytes).ok()?;
     let (head, rest) = bytes.split_at_checked(HEAD_BYTES)?;
     let length = u32::from_le_bytes(*head.first_chunk()?) as usize;

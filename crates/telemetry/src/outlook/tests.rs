@@ -343,7 +343,7 @@ fn a_journal_that_is_copied_foreign_or_damaged_counts_as_empty() {
     fs::remove_file(&path).and_then(|()| fs::create_dir(&path)).expect("writable");
     let incidents = Mutex::new(Incidents::default());
     let mut journal = Journal::open(folder.path(), (1, 7), 0, &mut incidents.lock());
-    assert!(journal.save(&incidents).is_err_and(|error| error.contains("incidents: ")));
+    assert!(journal.save(&incidents).is_err_and(|error| error.to_string().contains("incidents: ")));
     journal.close(&incidents, 0, None);
 }
 

@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::Receiver;
 
-use super::{MemberNames, TracedCall, TracesConfig, spans};
+use super::{MemberNames, StartError, TracedCall, TracesConfig, spans};
 use crate::limits::{TRACED_CALLS_PER_MESSAGE_MAX, TRACES_PAUSE_FACTOR};
 use crate::metrics::Metrics;
 
@@ -22,6 +22,19 @@ const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Expor
 
 /// How long the collector may take for a batch, as in OpenTelemetry's exporters.
 const EXPORT_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Why traces were dropped.
+#[derive(Debug, thiserror::Error)]
+enum Dropped {
+    #[error("calls end faster than the collector takes them")]
+    QueueFull,
+    #[error(transparent)]
+    Call(kvorum_client::Error),
+    #[error(transparent)]
+    Answer(#[from] prost::DecodeError),
+    #[error("the collector refused {spans} spans: {message}")]
+    Refused { spans: i64, message: String },
+}
 
 pub struct Collector {
     runtime: Runtime,
@@ -41,14 +54,13 @@ struct Link {
 
 impl Collector {
     /// Fails if the address is invalid. Connects later.
-    pub fn new(config: &TracesConfig, member: &MemberNames, metrics: Arc<Metrics>) -> Result<Self, String> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
+    pub fn new(config: &TracesConfig, member: &MemberNames, metrics: Arc<Metrics>) -> Result<Self, StartError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let options = Config::new(config.address.as_str()).require_leader(false).request_timeout(EXPORT_TIME_MAX);
         let options = options.proxy_from_environment(true);
         let connection = {
             let _context = runtime.enter();
-            Connection::lazy(options).map_err(|error| error.to_string())?
+            Connection::lazy(options)?
         };
         let link = Link {
             address: config.address.clone(),
@@ -86,7 +98,7 @@ impl Link {
             let dropped = self.metrics.traces_dropped_total.value();
             if dropped > reported {
                 self.warnings.report(|_| {
-                    let reason = failure.unwrap_or_else(|| "calls end faster than the collector takes them".to_owned());
+                    let reason = failure.unwrap_or(Dropped::QueueFull).to_string();
                     let address = self.address.as_str();
                     tracing::warn!(address, reason, dropped = dropped - reported, "dropped traces of calls");
                     reported = dropped;
@@ -95,9 +107,10 @@ impl Link {
         }
     }
 
-    /// Sends the spans of these calls. The error says why they were dropped.
-    async fn send(&self, batch: Vec<TracedCall>) -> Result<(), String> {
-        let (count, began) = (batch.len() as u64, Instant::now());
+    /// Sends the spans of these calls.
+    async fn send(&self, batch: Vec<TracedCall>) -> Result<(), Dropped> {
+        let count = batch.len() as u64;
+        let began = Instant::now();
         let spans = batch.into_iter().flat_map(spans::of_call).collect();
         let request =
             ExportTraceServiceRequest { resource_spans: group_spans_by_resource_and_scope(spans, &self.resource) };
@@ -105,17 +118,17 @@ impl Link {
         let worked = began.elapsed();
         let sent = self.connection.forward(EXPORT, message.into()).await;
         tokio::time::sleep(worked * TRACES_PAUSE_FACTOR).await;
-        let accepted = sent.map_err(|error| error.to_string()).and_then(check_answer);
+        let accepted = sent.map_err(Dropped::Call).and_then(check_answer);
         accepted.inspect_err(|_| self.metrics.traces_dropped_total.add(count))
     }
 }
 
 /// Fails if the collector refused spans.
-fn check_answer(answer: Bytes) -> Result<(), String> {
-    let answer = ExportTraceServiceResponse::decode(answer).map_err(|error| error.to_string())?;
+fn check_answer(answer: Bytes) -> Result<(), Dropped> {
+    let answer = ExportTraceServiceResponse::decode(answer)?;
     match answer.partial_success {
         Some(refusal) if refusal.rejected_spans > 0 => {
-            Err(format!("the collector refused {} spans: {}", refusal.rejected_spans, refusal.error_message))
+            Err(Dropped::Refused { spans: refusal.rejected_spans, message: refusal.error_message })
         }
         _ => Ok(()),
     }
