@@ -109,11 +109,13 @@ impl OutlookRecords {
         let Some((took, ended)) = settled else { return };
         let began = before(ended, took);
         let paused = Duration::from_micros(self.pauses.lock().since(began, now).microseconds_max());
-        let has_lost_leadership = led_until.is_some_and(|until| until >= began);
+        let mut incidents = self.incidents.lock();
+        let earlier = incidents.near(Kind::DiskStall, (began, ended)).map_or(began, |stall| stall.began_milliseconds);
+        let has_lost_leadership = led_until.is_some_and(|until| until >= began.min(earlier));
         if syncs::is_stall(took.saturating_sub(paused), has_lost_leadership) {
             let effect = if has_lost_leadership { ", and it lost the leadership" } else { "" };
             let detail = format!("a sync of the write-ahead log took {}{effect}", units::time(took));
-            self.incidents.lock().add_span(Kind::DiskStall, (began, ended), &detail);
+            incidents.add_span(Kind::DiskStall, (began, ended), &detail);
         }
     }
 

@@ -46,14 +46,18 @@ impl Incidents {
 
     /// Something that has lasted for a time. It extends an incident that it overlaps or closely follows.
     pub fn add_span(&mut self, kind: Kind, (began, ended): (i64, i64), detail: &str) {
-        let is_near = |latest: &&mut Incident| {
-            began <= latest.ended_milliseconds.saturating_add(SPAN_GAP_MILLISECONDS)
-                && ended >= latest.began_milliseconds
-        };
-        let Some(latest) = self.latest(kind).filter(is_near) else { return self.add(kind, (began, ended), detail) };
+        let Some(latest) = self.near(kind, (began, ended)) else { return self.add(kind, (began, ended), detail) };
         latest.began_milliseconds = latest.began_milliseconds.min(began);
         latest.ended_milliseconds = latest.ended_milliseconds.max(ended);
         latest.detail = shortened(detail);
+    }
+
+    /// The incident that [`Self::add_span`] would extend.
+    pub(super) fn near(&mut self, kind: Kind, (began, ended): (i64, i64)) -> Option<&mut Incident> {
+        self.latest(kind).filter(|latest| {
+            began <= latest.ended_milliseconds.saturating_add(SPAN_GAP_MILLISECONDS)
+                && ended >= latest.began_milliseconds
+        })
     }
 
     /// A state as it is now: since when it lasts and why, or `None` if it does not. An empty reason keeps the last one.

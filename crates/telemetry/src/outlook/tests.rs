@@ -275,6 +275,18 @@ fn a_long_sync_is_remembered_unless_a_pause_explains_it() {
 }
 
 #[test]
+fn long_syncs_in_a_row_are_one_stall_that_keeps_its_effect() {
+    let found = remembered(|records| {
+        for second in [97, 100] {
+            records.note_sync(Duration::from_secs(3), || second * SECOND);
+            records.judge_long_sync((second + 1) * SECOND, Some(96 * SECOND));
+        }
+    });
+    let expected = "70 s ago, for 6.0 s: a sync of the write-ahead log took 3.0 s, and it lost the leadership.";
+    assert!(found.len() == 1 && found[0].ends_with(expected), "{found:?}");
+}
+
+#[test]
 fn short_pauses_that_repeated_and_a_slow_disk_are_remembered() {
     let paused = remembered(|records| {
         let pause = Duration::from_millis(800);
