@@ -4,6 +4,7 @@ mod audit;
 mod command_line;
 mod embed;
 mod failure;
+mod findings;
 mod grpc_options;
 mod limits;
 mod log_lines;

@@ -1,0 +1,92 @@
+//! Findings of real processes name what they are about, and keep their cause after it has ended.
+
+use std::time::Duration;
+
+use kvorum_client::diagnostics::Finding;
+use kvorum_client::{Client, Config, Tls};
+use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::client::put;
+use kvorum_testkit::process::Member;
+use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
+use kvorum_testkit::wait::until;
+use kvorum_testkit::{Folder, run, tools};
+use tonic::Status;
+
+fn prepare(folder: Folder, flags: &[&str]) -> Member {
+    Member::prepare_in(folder, &tools::server_under_test().expect("a server"), flags)
+}
+
+async fn start(mut member: Member) -> (Member, Client) {
+    member.restart().expect("the member starts");
+    let client = Client::connect(member.url()).await.expect("the member serves");
+    (member, client)
+}
+
+/// Waits for a finding with one of these causes and these words.
+async fn expect(client: &Client, causes: &[&str], words: &str) {
+    let is_expected = |finding: &Finding| causes.contains(&&*finding.cause) && finding.summary.contains(words);
+    let found = until(async || {
+        let answer = client.diagnostics().diagnose().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        if answer.findings.iter().any(is_expected) { Ok(()) } else { Err(Status::unavailable(format!("{answer:#?}"))) }
+    });
+    found.await.expect("the finding");
+}
+
+#[test]
+fn a_finding_about_the_quota_names_the_largest_prefix() {
+    run(async {
+        let (member, client) = start(prepare(Folder::new(), &["--quota-backend-bytes=10000000"])).await;
+        for (kind, keys) in [("pods", 3), ("reports", 83)] {
+            for number in 0..keys {
+                member.client().put(&format!("/registry/{kind}/{number}"), vec![b'x'; 100_000]).await;
+            }
+        }
+        expect(&client, &["database-nearly-full", "database-fills-up"], r#"used by "/registry/reports/" (9"#).await;
+    });
+}
+
+#[test]
+fn a_sync_that_is_too_short_for_a_stalled_disk_is_remembered() {
+    run(async {
+        let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
+        let mut member = prepare(Folder::new(), &[]);
+        member.set_disk(&disk);
+        let (member, client) = start(member).await;
+        disk.set_sync_time(SyncTime::Fixed(Duration::from_millis(2_500)));
+        member.client().put("a", "1").await;
+        disk.set_sync_time(SyncTime::NONE);
+        expect(&client, &["recent-disk-stall"], "a sync of the write-ahead log took").await;
+    });
+}
+
+#[test]
+fn a_refusal_is_remembered_with_its_client() {
+    run(async {
+        let (member, client) = start(prepare(Folder::new(), &["--max-request-bytes=1000"])).await;
+        member.client().try_put(put("a", [0; 2000])).await.expect_err("too large");
+        expect(&client, &["recent-large-requests"], "from 127.0.0.1, in Put").await;
+    });
+}
+
+#[test]
+fn a_refused_certificate_is_named() {
+    run(async {
+        let folder = Folder::new();
+        let authority = Authority::new("authority");
+        let good = authority.issue(CertificateSpec { names: &["127.0.0.1"], ..CertificateSpec::default() });
+        let (certificate, key) = write_pair(folder.path(), "server", &good);
+        let trusted = write(folder.path(), "ca.crt", authority.pem());
+        let files = [("cert", certificate), ("key", key), ("trusted-ca", trusted)];
+        let flags = files.map(|(flag, path)| format!("--{flag}-file={}", path.display()));
+        let mut member = prepare(folder, &flags.each_ref().map(String::as_str));
+        member.restart().expect("the member starts");
+        let connect = |certificate: &str, key: &str| {
+            let tls = Tls::new().ca_pem(authority.pem()).identity_pem(certificate.to_owned(), key.to_owned());
+            Client::lazy(Config::new(member.url()).tls(tls).expect("usable")).expect("a valid URL")
+        };
+        let expired =
+            authority.issue(CertificateSpec { common_name: "billing", years: (2000, 2001), ..Default::default() });
+        let _refused = connect(&expired.certificate, &expired.key);
+        expect(&connect(&good.certificate, &good.key), &["recent-tls-failures"], r#"with certificate "billing""#).await;
+    });
+}
