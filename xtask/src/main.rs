@@ -27,7 +27,7 @@ const USAGE: &str = "usage: cargo xtask <command>
 commands:
   book             check the book's contents, links and translations alone
   check            lint, then test
-  codegen          regenerate crates/api/src/generated from crates/api/proto, and the book's lists of flags and metrics
+  codegen          regenerate crates/api/src/generated from crates/api/proto, and the book's lists of flags, metrics and causes
   codegen --check  fail if the generated files are stale
   compare --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--keys N] [--markdown]
                    compare the speed of a release build (or the binary given) with etcd's; takes minutes

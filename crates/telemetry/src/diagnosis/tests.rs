@@ -256,9 +256,10 @@ fn starts_and_handovers_are_no_alarm() {
         *of(activity(&mut reports[0])) =
             Condition { logins: 2, login_microseconds: 200_000, leases_granted: 50, ..started };
         // A learner that has nothing yet cannot be promoted.
-        reports
-            .iter_mut()
-            .for_each(|report| (activity(report).commit_index, report.members[2].is_learner) = (60, true));
+        reports.iter_mut().for_each(|report| {
+            activity(report).commit_index = 60;
+            report.members[2].is_learner = true;
+        });
         (activity(&mut reports[2]).applied_index, activity(&mut reports[2]).uptime_seconds) = (0, 1);
     });
     assert_eq!(found, []);
@@ -270,7 +271,10 @@ fn space() {
         (members[1].db_size, members[1].db_size_in_use) = (1_800_000_000, 1_700_000_000);
     });
     let words = ["m1 has 5.8 GB of free space (6.0 GB in total), as do 1 other members", "defrag --cluster"];
-    check("free-space", &words, |members| (members[0].db_size, members[1].db_size) = (6_000_000_000, 5_000_000_000));
+    check("free-space", &words, |members| {
+        members[0].db_size = 6_000_000_000;
+        members[1].db_size = 5_000_000_000;
+    });
 }
 
 #[test]

@@ -60,7 +60,10 @@ fn few_or_short_pauses_are_no_finding_and_no_lost_packets() {
             pause(&mut reports[2], count, milliseconds);
             for (index, report) in reports.iter_mut().enumerate() {
                 let contacts = report.contacts.iter_mut().filter(|to| index == 2 || to.member_id == 3);
-                contacts.for_each(|to| (to.probes, to.delayed_probes) = (8, 2));
+                for to in contacts {
+                    to.probes = 8;
+                    to.delayed_probes = 2;
+                }
             }
         });
         assert_eq!(found, []);
@@ -100,7 +103,10 @@ fn a_remedy_that_drops_tls_says_so() {
 
 #[test]
 fn one_key_is_singular() {
-    let found = findings_after(|reports| (activity(&mut reports[0]).revision, reports[0].keys) = (500_000, 1));
+    let found = findings_after(|reports| {
+        activity(&mut reports[0]).revision = 500_000;
+        reports[0].keys = 1;
+    });
     expect(&found, "history-not-compacted", &["for 1 key, in"]);
 }
 
