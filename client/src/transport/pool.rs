@@ -121,14 +121,19 @@ impl Slot {
     /// Stores a new connection.
     fn set_connected(&self, connection: Arc<HttpConnection>, membership: Membership) {
         let mut state = self.state.lock();
-        (state.connection, state.membership, state.trouble, state.lost_at) = (Some(connection), membership, None, None);
+        state.connection = Some(connection);
+        state.membership = membership;
+        state.trouble = None;
+        state.lost_at = None;
     }
 
     /// Records why there is no connection. Returns true if the endpoint no longer counts for a cluster, so that the
     /// choice must be reviewed.
     fn set_disconnected(&self, trouble: ConnectionFailure) -> bool {
         let mut state = self.state.lock();
-        (state.connection, state.usable, state.trouble) = (None, None, Some(trouble));
+        state.connection = None;
+        state.usable = None;
+        state.trouble = Some(trouble);
         let lost_at = *state.lost_at.get_or_insert_with(Instant::now);
         let lost_cluster = match state.membership {
             Membership::Connecting => true,
@@ -310,7 +315,8 @@ impl Pool {
             }
         };
         let began = Instant::now();
-        let (may_move, is_chosen) = (head.may_move, head.endpoint.is_none());
+        let may_move = head.may_move;
+        let is_chosen = head.endpoint.is_none();
         let mut call = std::pin::pin!(call(Arc::clone(&connection), head));
         let ended = tokio::select! {
             biased;
@@ -350,7 +356,8 @@ impl Pool {
         let mut timer = std::pin::pin!(tokio::time::sleep_until(by(began + PROBE_AFTER)));
         loop {
             timer.as_mut().await;
-            let (now, last_received) = (Instant::now(), connection.last_received());
+            let now = Instant::now();
+            let last_received = connection.last_received();
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return AbandonReason::DeadlineExceeded;
             }
@@ -493,7 +500,8 @@ async fn query_cluster(connection: &HttpConnection, config: &Config) -> Membersh
         methods.reverse();
     }
     for method in methods {
-        let (path, call_deadline) = (method.path, Some(deadline));
+        let path = method.path;
+        let call_deadline = Some(deadline);
         let head = CallHead {
             path,
             token: None,

@@ -60,7 +60,8 @@ pub fn port(text: &str) -> Option<u16> {
 
 fn listed_port(services: &str, name: &str) -> Option<u16> {
     rows(services).find_map(|mut words| {
-        let (service, port) = (words.next()?, words.next()?.strip_suffix("/tcp")?);
+        let service = words.next()?;
+        let port = words.next()?.strip_suffix("/tcp")?;
         words.chain([service]).any(|listed| listed.eq_ignore_ascii_case(name)).then(|| port.parse().ok())?
     })
 }

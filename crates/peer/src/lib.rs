@@ -286,7 +286,8 @@ impl PeerTransport {
             }
             members.peers.remove(&member_id)
         };
-        let (local, remote) = (to_hex(self.shared.config.member_id), to_hex(member_id));
+        let local = to_hex(self.shared.config.member_id);
+        let remote = to_hex(member_id);
         match removed {
             Some(peer) => {
                 peer.stop();

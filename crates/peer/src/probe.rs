@@ -39,7 +39,8 @@ pub(crate) async fn run(remote: Arc<Remote>) {
         let is_measuring =
             !smoothed.is_zero() && failures.count == 0 && remote.status.metrics.probes.round_trip().is_none();
         tokio::time::sleep(if is_measuring { FIRST_INTERVAL } else { INTERVAL }).await;
-        let (url, began) = (remote.pick_url(), Instant::now());
+        let url = remote.pick_url();
+        let began = Instant::now();
         let probed = tokio::time::timeout(remote.shared.config.read_timeout, probe(&remote, &url)).await;
         match probed.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "probe: i/o timeout"))) {
             Ok((round_trip, their_time)) => {

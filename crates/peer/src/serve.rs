@@ -69,7 +69,8 @@ impl Shared {
             return Err(Refusal::RemovedSender);
         }
         if message.to() != self.config.member_id {
-            let (local, other) = (local(), to_hex(message.to()));
+            let local = local();
+            let other = to_hex(message.to());
             self.refusals.report(&other, |repeated| {
                 tracing::warn!(
                     local_member_id = local.as_str(),
@@ -98,7 +99,8 @@ pub(crate) async fn accept(
     listener: Acceptor,
     permits: Arc<Semaphore>,
 ) {
-    let (limit_logs, failure_logs) = (RepeatLimit::per_minute(1), RepeatLimit::per_minute(1));
+    let limit_logs = RepeatLimit::per_minute(1);
+    let failure_logs = RepeatLimit::per_minute(1);
     shared.permits.lock().push(Arc::clone(&permits));
     loop {
         match listener.accept().await.and_then(TcpStream::from_std) {
@@ -116,7 +118,8 @@ pub(crate) async fn accept(
                     });
                     continue;
                 };
-                let (shared, tls) = (Arc::clone(&shared), tls.clone());
+                let shared = Arc::clone(&shared);
+                let tls = tls.clone();
                 tokio::spawn(async move {
                     serve(shared, tls, stream).await;
                     drop(permit);
@@ -133,7 +136,8 @@ pub(crate) async fn accept(
 }
 
 async fn serve(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, stream: TcpStream) {
-    let (head_time, address) = (shared.config.head_time, stream.peer_addr().ok().map(|address| address.ip()));
+    let head_time = shared.config.head_time;
+    let address = stream.peer_addr().ok().map(|address| address.ip());
     let Some(stream) = timed::accepted(stream, tls.as_deref(), shared.config.write_timeout).await else { return };
     let service = service_fn(|request: Request<Incoming>| {
         if ["/v2", "/v3"].iter().any(|api| request.uri().path().starts_with(api)) {

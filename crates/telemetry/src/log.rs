@@ -405,7 +405,8 @@ impl Subscriber for Writer {
         event.record(&mut collected);
         let metadata = event.metadata();
         let file = metadata.file().unwrap_or(metadata.target());
-        let (level, line) = (Level::of(metadata.level()), metadata.line().unwrap_or(0));
+        let level = Level::of(metadata.level());
+        let line = metadata.line().unwrap_or(0);
         if level == Level::Info {
             self.repeats.lock().forget_lines();
         }

@@ -114,7 +114,8 @@ fn condition() -> Condition {
 fn interval(calls: u64, stages: &[(Stage, u64)]) -> Interval {
     let stage =
         |(stage, microseconds): &(Stage, u64)| StageTime { stage: (*stage).into(), microseconds: *microseconds };
-    let (sent_bytes, slowest_microseconds) = (calls * 100, 12_000);
+    let sent_bytes = calls * 100;
+    let slowest_microseconds = 12_000;
     let stages = stages.iter().map(stage).collect();
     Interval { milliseconds: 6_000, calls, sent_bytes, slowest_microseconds, stages, ..Interval::default() }
 }
@@ -211,7 +212,9 @@ fn stalls() {
     let stalled = |stalls: [Stall; 3]| {
         findings_after(|reports| reports.iter_mut().zip(stalls).for_each(|(report, stall)| report.set_stall(stall)))
     };
-    let (none, log, waits) = (Stall::NotStalled, Stall::LogStalled, Stall::ReplicationStalled);
+    let none = Stall::NotStalled;
+    let log = Stall::LogStalled;
+    let waits = Stall::ReplicationStalled;
     expect(&stalled([none, log, none]), "stalled-disk", &["disk of m2", "its log"]);
     expect(&stalled([none, none, Stall::DatabaseStalled]), "stalled-disk", &["disk of m3", "its database"]);
     expect(&stalled([Stall::ApplyStalled, none, none]), "stalled-member", &["m1 has applied no"]);
@@ -233,7 +236,8 @@ fn settings_and_history() {
     let history = |keys: u64, has_auto_compaction: bool| {
         findings_after(|reports| {
             activity(&mut reports[0]).revision = 500_000;
-            (reports[0].keys, reports[1].has_auto_compaction) = (keys, has_auto_compaction);
+            reports[0].keys = keys;
+            reports[1].has_auto_compaction = has_auto_compaction;
         })
     };
     expect(&history(30, false), "history-not-compacted", &["500,000 revisions are kept for 30 keys"]);
@@ -260,7 +264,8 @@ fn starts_and_handovers_are_no_alarm() {
             activity(report).commit_index = 60;
             report.members[2].is_learner = true;
         });
-        (activity(&mut reports[2]).applied_index, activity(&mut reports[2]).uptime_seconds) = (0, 1);
+        activity(&mut reports[2]).applied_index = 0;
+        activity(&mut reports[2]).uptime_seconds = 1;
     });
     assert_eq!(found, []);
 }
@@ -268,7 +273,8 @@ fn starts_and_handovers_are_no_alarm() {
 #[test]
 fn space() {
     check("database-nearly-full", &["m2 use 85 % of their quota (1.7 GB of 2.0 GB)"], |members| {
-        (members[1].db_size, members[1].db_size_in_use) = (1_800_000_000, 1_700_000_000);
+        members[1].db_size = 1_800_000_000;
+        members[1].db_size_in_use = 1_700_000_000;
     });
     let words = ["m1 has 5.8 GB of free space (6.0 GB in total), as do 1 other members", "defrag --cluster"];
     check("free-space", &words, |members| {
@@ -319,7 +325,8 @@ fn failing_requests() {
 fn a_slow_disk() {
     let words = ["disk of m1 is slow: a sync of its log took 300 ms", "waited 40 s for it", "move-leader"];
     check("slow-disk", &words, |members| {
-        (of(&mut members[0]).log_syncs, of(&mut members[0]).log_sync_microseconds) = (180, 54_000_000);
+        of(&mut members[0]).log_syncs = 180;
+        of(&mut members[0]).log_sync_microseconds = 54_000_000;
         of(&mut members[0]).leader_changes = 4;
     });
     let found =
@@ -411,7 +418,8 @@ fn a_slow_compaction() {
         &["on m1", "held the store 40 times, for 250 ms on average; it is still running"],
         |members| {
             let condition = of(&mut members[0]);
-            (condition.compaction_steps, condition.compaction_microseconds) = (40, 10_000_000);
+            condition.compaction_steps = 40;
+            condition.compaction_microseconds = 10_000_000;
             condition.is_compacting = true;
         },
     );
@@ -422,14 +430,16 @@ fn a_busy_processor() {
     let words = ["processor of m1 is busy: its threads waited 90 s", "uses 3.0 of 4 processors", "kvorumctl top"];
     check("busy-processor", &words, |members| {
         let condition = of(&mut members[0]);
-        (condition.processor_microseconds, condition.processor_wait_microseconds) = (180_000_000, 90_000_000);
+        condition.processor_microseconds = 180_000_000;
+        condition.processor_wait_microseconds = 90_000_000;
         condition.machine_processor_microseconds = 230_000_000;
         delay(&mut members[0]);
         members.iter_mut().for_each(|member| member.prefixes.clear());
     });
     check("busy-processor", &["other programs on the machine use 3.5", "move the other programs"], |members| {
         let condition = of(&mut members[0]);
-        (condition.processor_wait_microseconds, condition.machine_processor_microseconds) = (30_000_000, 240_000_000);
+        condition.processor_wait_microseconds = 30_000_000;
+        condition.machine_processor_microseconds = 240_000_000;
         delay(&mut members[0]);
     });
     // Requests are as fast as ever.
@@ -448,7 +458,8 @@ fn expensive_logins() {
     let words = ["m1 checked 900 passwords in the last minute, each for 60 ms", "use their token"];
     check("expensive-logins", &words, |members| {
         let condition = of(&mut members[0]);
-        (condition.logins, condition.login_microseconds) = (900, 54_000_000);
+        condition.logins = 900;
+        condition.login_microseconds = 54_000_000;
         condition.processor_wait_microseconds = 60_000_000;
     });
 }
@@ -461,7 +472,8 @@ fn a_hot_prefix() {
         members[0].keys = vec![usage("/app/config", 150_000, 1, 9_000_000)];
         members[0].clients.push(usage("10.0.0.8", 100_000, 1, 1));
         let condition = of(&mut members[0]);
-        (condition.processor_microseconds, condition.processor_wait_microseconds) = (180_000_000, 90_000_000);
+        condition.processor_microseconds = 180_000_000;
+        condition.processor_wait_microseconds = 90_000_000;
         condition.machine_processor_microseconds = 230_000_000;
         delay(&mut members[0]);
     });
@@ -484,8 +496,8 @@ fn different_token_keys_are_a_warning_while_tokens_are_used() {
     for (auth_revision, severity) in [(0, Severity::Notice), (5, Severity::Warning)] {
         let found = findings_after(|reports| {
             for (report, key) in reports.iter_mut().zip(["aa", "aa", "bb"]) {
-                (report.auth_revision, report.settings) =
-                    (auth_revision, vec![format!("--auth-token=jwt,key-digest={key}")]);
+                report.auth_revision = auth_revision;
+                report.settings = vec![format!("--auth-token=jwt,key-digest={key}")];
             }
         });
         expect(&found, "different-settings", &["m3 has --auth-token=jwt,key-digest=bb"]);
@@ -509,8 +521,10 @@ fn a_client_url_that_was_copied_from_another_member() {
 fn histories_of_large_values_and_compactions_that_have_stopped() {
     let history = |revision, compact_revision, db_size_in_use| {
         findings_after(|reports| {
-            (activity(&mut reports[0]).revision, activity(&mut reports[0]).db_size_in_use) = (revision, db_size_in_use);
-            (reports[0].keys, reports[0].compact_revision) = (30, compact_revision);
+            activity(&mut reports[0]).revision = revision;
+            activity(&mut reports[0]).db_size_in_use = db_size_in_use;
+            reports[0].keys = 30;
+            reports[0].compact_revision = compact_revision;
         })
     };
     expect(&history(900, 0, 900_000_000), "history-not-compacted", &["900 revisions"]);
@@ -523,7 +537,8 @@ fn a_slow_disk_that_has_only_the_database() {
     let commits = |seconds: [u64; 3]| {
         findings_after(|reports| {
             for (report, seconds) in reports.iter_mut().zip(seconds) {
-                (report.database_commits, report.database_commit_microseconds) = (100, seconds * 1_000_000);
+                report.database_commits = 100;
+                report.database_commit_microseconds = seconds * 1_000_000;
             }
         })
     };
@@ -540,7 +555,8 @@ fn a_throttled_processor_and_a_clock_that_is_far_off() {
     });
     let mut members = healthy();
     members[1].links.iter_mut().for_each(|link| link.clock_behind_milliseconds = -90_000);
-    (members[0].links[0].clock_behind_milliseconds, members[2].links[1].clock_behind_milliseconds) = (90_000, 90_000);
+    members[0].links[0].clock_behind_milliseconds = 90_000;
+    members[2].links[1].clock_behind_milliseconds = 90_000;
     assert_eq!(findings(&members, &[])[0].severity(), Severity::Warning);
 }
 
@@ -550,12 +566,14 @@ fn a_full_database_of_history_is_compacted_first_and_a_smaller_quota_is_named() 
         let mut found = findings_after(|reports| {
             reports[2].keys = keys;
             let member = activity(&mut reports[2]);
-            (member.revision, member.db_size_quota) = (84, quota);
+            member.revision = 84;
+            member.db_size_quota = quota;
             member.alarms = vec![AlarmMember { member_id: 3, alarm: AlarmType::Nospace.into() }];
         });
         found.remove(0).advice
     };
-    let (history, data) = (advice(1, 8_000_000), advice(80, 2_000_000_000));
+    let history = advice(1, 8_000_000);
+    let data = advice(80, 2_000_000_000);
     assert!(history.starts_with("Most revisions are history: run `kvorumctl compaction`"), "{history}");
     assert!(history.contains("on m3: its quota of 8.0 MB is smaller than that of m2 (2.0 GB)"), "{history}");
     assert!(data.starts_with("Delete") && !data.contains("smaller"), "{data}");
@@ -566,7 +584,8 @@ fn a_busy_processor_comes_after_other_warnings() {
     let found = findings_after(|reports| {
         let member = activity(&mut reports[0]);
         delay(member);
-        (of(member).processor_wait_microseconds, member.db_size_in_use) = (50_000_000, 1_700_000_000);
+        of(member).processor_wait_microseconds = 50_000_000;
+        member.db_size_in_use = 1_700_000_000;
         member.prefixes.clear();
     });
     assert_eq!(found.iter().map(|one| &*one.cause).collect::<Vec<_>>(), ["database-nearly-full", "busy-processor"]);

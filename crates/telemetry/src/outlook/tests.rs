@@ -339,7 +339,8 @@ fn the_journal_tells_how_earlier_runs_ended() {
 
 #[test]
 fn a_journal_that_is_copied_foreign_or_damaged_counts_as_empty() {
-    let (folder, copy) = (Folder::new(), Folder::new());
+    let folder = Folder::new();
+    let copy = Folder::new();
     let path = folder.join("incidents");
     run(folder.path(), 1, 0, None);
     fs::copy(&path, copy.join("incidents")).expect("writable");
@@ -361,7 +362,9 @@ fn a_journal_that_is_copied_foreign_or_damaged_counts_as_empty() {
 
 #[test]
 fn the_file_has_room_for_all_incidents() {
-    let (folder, incidents, now) = (Folder::new(), Mutex::new(Incidents::default()), 1 << 50);
+    let folder = Folder::new();
+    let incidents = Mutex::new(Incidents::default());
+    let now = 1 << 50;
     let mut journal = Journal::open(folder.path(), (u64::MAX, u64::MAX), now, &mut incidents.lock());
     for kind in incidents::kinds() {
         for minute in 0..30 {

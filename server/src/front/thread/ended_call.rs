@@ -59,7 +59,8 @@ impl<'a> EndedCall<'a> {
 
     /// Logs a slow call, with etcd's messages and fields.
     pub fn log_if_slow(&self) {
-        let (core, took) = (self.core, self.took);
+        let core = self.core;
+        let took = self.took;
         let prefix = match self.record.measured_as {
             Some(RequestType::Kind(RequestKind::Range)) => "read-only range ",
             Some(RequestType::ReadOnlyTxn) => "read-only txn ",
@@ -79,7 +80,8 @@ impl<'a> EndedCall<'a> {
     fn warn(&self) {
         static LIMIT: RepeatLimit = RepeatLimit::per_second(SLOW_REQUEST_LINES_PER_SECOND_MAX);
         LIMIT.report(|repeated| {
-            let (record, reason) = (self.record, self.reason());
+            let record = self.record;
+            let reason = self.reason();
             let start_time = SystemTime::now().checked_sub(self.took).unwrap_or(SystemTime::UNIX_EPOCH);
             tracing::warn!(
                 "start time" = utc_text(start_time).as_str(),
@@ -193,7 +195,8 @@ impl<'a> EndedCall<'a> {
     }
 
     fn times(&self) -> Slow {
-        let (record, waited) = (self.record, &self.record.waited);
+        let record = self.record;
+        let waited = &self.record.waited;
         let began = self.core.microseconds_at(record.began);
         let took = microseconds(self.took);
         let is_login = self.method == GrpcMethod::Authenticate;

@@ -6,7 +6,8 @@ use super::*;
 
 /// The last of the pauses has just ended.
 fn pause(report: &mut MemberReport, count: u64, milliseconds: i64) {
-    let (kind, began_milliseconds) = (Kind::Pause.into(), -milliseconds);
+    let kind = Kind::Pause.into();
+    let began_milliseconds = -milliseconds;
     let series = Incident { kind, began_milliseconds, count, is_ongoing: true, ..Incident::default() };
     report.outlook = Some(Outlook { incidents: vec![series], ..Outlook::default() });
 }
@@ -28,7 +29,8 @@ fn very_many_watchers_on_few_connections() {
     let watching = |watchers, connections| {
         findings_after(|reports| {
             let member = activity(&mut reports[1]);
-            (member.watchers, member.connections) = (watchers, connections);
+            member.watchers = watchers;
+            member.connections = connections;
         })
     };
     let found = watching(30_000, 2);
@@ -43,10 +45,13 @@ fn repeated_pauses_are_named_instead_of_their_consequences() {
         pause(&mut reports[0], 30, 18_000);
         let member = activity(&mut reports[0]);
         member.links.iter_mut().for_each(|link| link.round_trip_microseconds = 28_000);
-        (of(member).log_syncs, of(member).log_sync_microseconds, of(member).leader_changes) = (60, 4_000_000, 4);
+        of(member).log_syncs = 60;
+        of(member).log_sync_microseconds = 4_000_000;
+        of(member).leader_changes = 4;
         reports[0].recent_sync_microseconds = 90_000;
         for (report, seconds) in reports.iter_mut().zip([20, 1, 1]) {
-            (report.database_commits, report.database_commit_microseconds) = (100, seconds * 1_000_000);
+            report.database_commits = 100;
+            report.database_commit_microseconds = seconds * 1_000_000;
         }
     });
     expect(&found, "paused-member", &["m1 did not run 30 times in the last minute, for 18 s", "SIGSTOP"]);
@@ -75,7 +80,8 @@ fn pauses_do_not_hide_what_they_cannot_explain() {
     let found = findings_after(|reports| {
         pause(&mut reports[0], 4, 4_000);
         let condition = of(activity(&mut reports[0]));
-        (condition.log_syncs, condition.log_sync_microseconds) = (180, 54_000_000);
+        condition.log_syncs = 180;
+        condition.log_sync_microseconds = 54_000_000;
     });
     assert_eq!(found.iter().map(|one| &*one.cause).collect::<Vec<_>>(), ["slow-disk", "paused-member"]);
     // The syncs have stayed slow since a pause.
@@ -84,7 +90,8 @@ fn pauses_do_not_hide_what_they_cannot_explain() {
         reports[0].outlook.as_mut().expect("an outlook").now_milliseconds = 20_000;
         reports[0].recent_sync_microseconds = 100_000;
         let condition = of(activity(&mut reports[0]));
-        (condition.log_syncs, condition.log_sync_microseconds) = (30, 3_000_000);
+        condition.log_syncs = 30;
+        condition.log_sync_microseconds = 3_000_000;
     });
     expect(&found, "slow-disk", &["disk of m1"]);
 }
@@ -94,7 +101,8 @@ fn a_remedy_that_drops_tls_says_so() {
     for (new, drops_tls) in [("http://10.0.0.3:2380", true), ("https://10.0.0.33:2380", false)] {
         let mut reports = reports(&healthy());
         reports.iter_mut().for_each(|report| report.members[2].peer_urls = vec!["https://10.0.0.3:2380".to_owned()]);
-        (reports[2].advertised_peer_urls, reports[2].listen_peer_urls) = (vec![new.to_owned()], vec![new.to_owned()]);
+        reports[2].advertised_peer_urls = vec![new.to_owned()];
+        reports[2].listen_peer_urls = vec![new.to_owned()];
         let cluster = Cluster::new(0, reports, Vec::new());
         let advice = addresses::moved(&cluster, &cluster.members[2]).expect("a finding").into_message(&[]).advice;
         assert_eq!(advice.contains("drops TLS for m3"), drops_tls, "{advice}");

@@ -19,7 +19,8 @@ fn cluster(leaders: &[u64], cuts: &[(u64, u64)]) -> Vec<MemberReport> {
     let mut reports = reports(&(1..).zip(leaders).map(member).collect::<Vec<_>>());
     for (from, to) in cuts {
         let contact = contact(&mut reports, *from, *to);
-        (contact.failure, contact.failing_milliseconds) = (TIMEOUT.to_owned(), 8_000);
+        contact.failure = TIMEOUT.to_owned();
+        contact.failing_milliseconds = 8_000;
     }
     reports
 }
@@ -216,7 +217,10 @@ fn strangers_among_the_endpoints() {
         let mut reports = cluster(&[1, 1, 1], &[]);
         let mut stranger = MemberReport { cluster_id, endpoint: "there:2379".to_owned(), ..reports[0].clone() };
         let own = activity(&mut stranger);
-        (own.member_id, own.member_name, own.leader, own.applied_index) = (9, "m9".to_owned(), leader, 5);
+        own.member_id = 9;
+        own.member_name = "m9".to_owned();
+        own.leader = leader;
+        own.applied_index = 5;
         reports.push(stranger);
         found(reports)
     };
@@ -284,7 +288,8 @@ fn a_forced_cluster_is_critical_only_beside_former_members_that_ran() {
 fn a_member_that_does_not_serve_yet() {
     let after = |uptime_seconds| {
         findings_after(|reports| {
-            (reports[2].is_not_serving, activity(&mut reports[2]).uptime_seconds) = (true, uptime_seconds)
+            reports[2].is_not_serving = true;
+            activity(&mut reports[2]).uptime_seconds = uptime_seconds;
         })
     };
     expect(&after(60), "member-not-serving", &["m3 runs, but serves no clients"]);
@@ -301,7 +306,9 @@ fn a_member_at_another_peer_url_is_told_from_a_firewall() {
         reports[2].listen_peer_urls = vec![listen.to_owned()];
         found(reports)
     };
-    let (cuts, any, default) = ([(1, 3), (2, 3)], "http://0.0.0.0:2380", "http://localhost:2380");
+    let cuts = [(1, 3), (2, 3)];
+    let any = "http://0.0.0.0:2380";
+    let default = "http://localhost:2380";
     for new in ["http://10.0.0.33:2380", "https://10.0.0.3:2380", "http://10.0.0.3:2390"] {
         let update = format!("member update 3 --peer-urls={new}`");
         for advertised in [new, default] {
