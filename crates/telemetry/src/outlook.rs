@@ -32,7 +32,6 @@ use kvorum_api::kvorumpb::{Condition, Outlook, PrefixShare, Reserve};
 use kvorum_base::units;
 use parking_lot::Mutex;
 
-use crate::condition::READING_INTERVAL;
 use incidents::Incidents;
 use syncs::{LONG_SYNC_MIN, SLOW_SYNC_MICROSECONDS, SlowSyncs};
 
@@ -119,8 +118,8 @@ impl OutlookRecords {
         }
     }
 
-    /// Remembers a slow disk for longer than the minute that the condition covers. Called at each reading of the counters.
-    pub fn note_condition(&self, now: i64, condition: &Condition, recent_sync: Duration) {
+    /// Remembers a slow disk for longer than the minute that the condition covers. Called once in each `interval`.
+    pub fn note_condition(&self, now: i64, interval: Duration, condition: &Condition, recent_sync: Duration) {
         let recent = u64::try_from(recent_sync.as_micros()).unwrap_or(u64::MAX);
         let slow = SlowSyncs::of(condition, recent, self.pauses.lock().of_last_minute(now));
         if let Some(SlowSyncs::OfMinute { average_microseconds, .. } | SlowSyncs::Recent { average_microseconds }) =
@@ -131,7 +130,7 @@ impl OutlookRecords {
                 "a sync of its log took {} on average",
                 units::time(Duration::from_micros(average_microseconds))
             );
-            self.incidents.lock().add_span(Kind::SlowDisk, (before(now, READING_INTERVAL), now), &detail);
+            self.incidents.lock().add_span(Kind::SlowDisk, (before(now, interval), now), &detail);
         }
     }
 

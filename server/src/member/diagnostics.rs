@@ -72,11 +72,8 @@ pub async fn watch_condition(core: &Core) {
     loop {
         let reading = read_counters(core);
         core.records.readings.add(reading);
-        core.records.outlook.note_condition(
-            unix_now(),
-            &core.records.readings.since_oldest(&reading),
-            core.sync_time(),
-        );
+        let condition = core.records.readings.since_oldest(&reading);
+        core.records.outlook.note_condition(unix_now(), READING_INTERVAL, &condition, core.sync_time());
         tokio::time::sleep(READING_INTERVAL).await;
     }
 }

@@ -296,7 +296,8 @@ fn short_pauses_that_repeated_and_a_slow_disk_are_remembered() {
     let slow = remembered(|records| {
         let condition = Condition { log_syncs: 100, log_sync_microseconds: 30_000_000, ..Condition::default() };
         for (second, recent_milliseconds) in [(90, 300), (95, 300), (100, 300), (105, 1)] {
-            records.note_condition(second * SECOND, &condition, Duration::from_millis(recent_milliseconds));
+            let recent = Duration::from_millis(recent_milliseconds);
+            records.note_condition(second * SECOND, Duration::from_secs(5), &condition, recent);
         }
     });
     let expected =
