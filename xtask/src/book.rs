@@ -12,18 +12,24 @@ const CONTENTS: &str = "docs/SUMMARY.md";
 const INCLUDE: &str = "{{#include ";
 
 /// Pages by their path in the repository.
-type Pages = BTreeMap<PathBuf, String>;
+pub type Pages = BTreeMap<PathBuf, String>;
 
 pub fn check() -> Result<(), String> {
     let root = workspace_root();
-    let mut pages = Pages::new();
-    read_pages(&root, Path::new(""), &mut pages)?;
+    let pages = pages()?;
     let exists = |path: &Path| root.join(path).exists();
     let mut errors = contents(&pages);
     for (path, text) in &pages {
         errors.extend(links(path, text, &pages, &exists));
     }
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+}
+
+/// All Markdown pages of the repository.
+pub fn pages() -> Result<Pages, String> {
+    let mut pages = Pages::new();
+    read_pages(&workspace_root(), Path::new(""), &mut pages)?;
+    Ok(pages)
 }
 
 fn read_pages(root: &Path, folder: &Path, pages: &mut Pages) -> Result<(), String> {

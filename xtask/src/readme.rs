@@ -1,10 +1,11 @@
 //! README.md, some pages of the book and their Chinese translations must match: the same heading levels, code, links, and
 //! figures in every row of every table. Whether their sentences say the same is for readers to judge.
 //!
-//! What the READMEs repeat must equal its source: the headline figures, and the client's example.
+//! What pages repeat must equal its source: the headline figures, and the programs that they show.
 
 use std::fs;
 
+use crate::book;
 use crate::cargo::workspace_root;
 use crate::pictures::MEASURED;
 
@@ -21,6 +22,9 @@ const PAGES: [(&str, &str); 3] = [
 const PROGRAM: &str = "client/examples/readme.rs";
 const CLIENT: &str = "client/README.md";
 
+/// Begins the line before a block of code that is a copy of a program. The program's path follows.
+const COPY: &str = "<!-- test: copy of ";
+
 /// Fails with the first difference.
 pub fn check() -> Result<(), String> {
     for (english, chinese) in PAGES {
@@ -31,14 +35,31 @@ pub fn check() -> Result<(), String> {
     if with_headlines(&readme, &read(MEASURED)?)? != readme {
         return Err(format!("{ENGLISH} has other figures than {MEASURED}: run `cargo xtask pictures`"));
     }
-    // The program follows the line that describes it.
-    let program = read(PROGRAM)?;
-    let program = program.split_once("\n\n").map_or("", |(_, program)| program);
-    if read(CLIENT)?.contains(&format!("```rust\n{program}```")) {
-        Ok(())
-    } else {
-        Err(format!("{PROGRAM} is not the program in {CLIENT}"))
+    if !read(CLIENT)?.contains(&format!("```rust\n{}```", without_heading(&read(PROGRAM)?))) {
+        return Err(format!("{PROGRAM} is not the program in {CLIENT}"));
     }
+    for (path, page) in book::pages()? {
+        check_copies(&page, read).map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Compares each block that is marked as a copy with its program.
+fn check_copies(page: &str, read: fn(&str) -> Result<String, String>) -> Result<(), String> {
+    for marked in page.split(&format!("\n{COPY}")).skip(1) {
+        let (path, block) = marked.split_once(" -->\n```").ok_or("a block of code must follow the mark of a copy")?;
+        let code = block.split_once('\n').and_then(|(_, rest)| rest.split("```").next());
+        if code != Some(without_heading(&read(path)?)) {
+            return Err(format!("the copy of {path} differs from that file"));
+        }
+    }
+    Ok(())
+}
+
+/// Pages leave out the comment at the top of a program.
+fn without_heading(program: &str) -> &str {
+    let heading = program.split_inclusive('\n').take_while(|line| line.starts_with("//") || *line == "\n");
+    &program[heading.map(str::len).sum()..]
 }
 
 /// Copies the headline figures into both READMEs.
@@ -183,6 +204,17 @@ mod tests {
         for title in ["one", "<!-- range -->", "<!-- put 3 -->", "<!-- put 0 -->"] {
             assert!(with_headlines(&format!("| {title} | 1 → 2 | 3 → 4 |\n"), measured).is_err(), "{title}");
         }
+    }
+
+    #[test]
+    fn a_copy_must_equal_its_program() {
+        let read = |_: &str| Ok("//! A heading.\n\none\n// two\n".to_owned());
+        let page = |code: &str| format!("# Page\n{COPY}a.rs -->\n```rust\n{code}```\n");
+        assert_eq!(check_copies(&page("one\n// two\n"), read), Ok(()));
+        for code in ["one\n", "one\n// two\nthree\n", "uno\n// two\n"] {
+            assert!(check_copies(&page(code), read).is_err(), "{code}");
+        }
+        assert!(check_copies(&format!("# Page\n{COPY}a.rs -->\nText.\n"), read).is_err());
     }
 
     #[test]

@@ -13,6 +13,7 @@
 //! | `<!-- test: … -->` | meaning |
 //! |---|---|
 //! | `file NAME` | the block is a file, which the next commands use |
+//! | `copy of PATH` | the block is a program that is built with the tests; `cargo xtask book` compares it with that file |
 //! | `needs go` | skipped without this program |
 //! | `numbers vary` | the numbers that are shown are examples |
 //! | `soon` | the output appears after some seconds: until then, each command is repeated |
@@ -67,6 +68,7 @@ struct Marks {
     file: Option<String>,
     tolerance: Tolerance,
     not_run: Option<String>,
+    is_copy: bool,
 }
 
 /// Reads a page. The error names a line.
@@ -110,6 +112,10 @@ fn read_marks(comment: &str) -> Result<Marks, String> {
         marks.not_run = Some(reason.to_owned());
         return Ok(marks);
     }
+    if comment.starts_with("copy of ") {
+        marks.is_copy = true;
+        return Ok(marks);
+    }
     for mark in comment.split(';').map(str::trim) {
         match mark.split_once(' ') {
             Some(("file", name)) => marks.file = Some(name.to_owned()),
@@ -129,17 +135,15 @@ fn read_block(
     marks: Marks,
     parts: &mut Vec<Part>,
 ) -> Result<(), String> {
-    let Marks { needs, file, tolerance, not_run } = marks;
+    let Marks { needs, file, tolerance, not_run, is_copy } = marks;
     let text = || block.iter().map(|(_, line)| format!("{line}\n")).collect::<String>();
-    // Included programs are built with the workspace.
-    let is_include = block.iter().all(|(_, line)| line.starts_with("{{#include "));
     if let Some(reason) = not_run {
         parts.push(Part { line, needs, action: Action::NotRun { reason } });
     } else if let Some(file) = file {
         parts.push(Part { line, needs, action: Action::Write { file, text: text() } });
     } else if language == "console" {
         read_session(block, &needs, tolerance, parts)?;
-    } else if !SHOWN_ONLY.contains(&language) && !is_include {
+    } else if !SHOWN_ONLY.contains(&language) && !is_copy {
         return Err(format!(
             "line {line}: nothing runs this block; tests/interop/tests/suite/book/page.rs lists the marks"
         ));
@@ -184,7 +188,7 @@ mod tests {
     fn a_page_is_read_in_order() {
         let page = "# Page\n\n```console\n$ echo \\\n  a\na\n$ true\n```\n\n<!-- test: needs go; file a.go -->\n```go\nx\n```\n\
             <!-- test: Ctrl-C infra1 -->\n<!-- test: setup true -->\n<!-- test: not run, it takes minutes -->\n```sh\nx\n```\n```text\nx\n```\n\
-            ```rust\n{{#include a.rs}}\n```\n";
+            <!-- test: copy of a.rs -->\n```rust\nx\n```\n";
         let parts = read(page).expect("a valid page");
         let run = |command: &str, output: &str| Action::Run {
             command: command.to_owned(),
@@ -207,6 +211,7 @@ mod tests {
     #[test]
     fn a_block_that_nothing_runs_is_an_error() {
         assert!(read("```sh\nkvorum\n```\n").is_err());
+        assert!(read("```rust\n{{#include a.rs}}\n```\n").is_err());
         assert!(read("```console\nkvorum\n```\n").is_err());
         assert!(read("<!-- test: unknown -->\n").is_err());
     }
