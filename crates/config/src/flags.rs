@@ -151,7 +151,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("discovery-endpoints", K::TextSet, "", Real, G::Clustering, "Comma-separated endpoints of an etcd or Kvorum cluster at which the members of a new cluster find each other, instead of --initial-cluster. First put the number of members there, at '/_etcd/registry/TOKEN/_config/size'."),
     flag("discovery-dial-timeout", K::Duration, "2s", Real, G::Clustering, "Discovery service: timeout for connecting."),
     flag("discovery-request-timeout", K::Duration, "5s", Real, G::Clustering, "Discovery service: timeout for a request. Failed requests are repeated."),
-    flag("discovery-keepalive-time", K::Duration, "2s", Real, G::Clustering, "Discovery service: interval of keepalive pings (at least 5s)."),
+    flag("discovery-keepalive-time", K::Duration, "2s", Real, G::Clustering, "Discovery service: interval of keepalive pings. Values below 5s, such as the default, count as 5s; 0 turns pings off."),
     flag("discovery-keepalive-timeout", K::Duration, "6s", Real, G::Clustering, "Discovery service: timeout for the answer to a keepalive ping."),
     flag("discovery-insecure-transport", K::Bool, "true", Real, G::Clustering, "Discovery service: connect without TLS to endpoints that do not begin with https://."),
     flag("discovery-insecure-skip-tls-verify", K::Bool, "false", Real, G::Clustering, "Discovery service: do not verify the server's certificate."),
