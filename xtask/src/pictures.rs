@@ -54,7 +54,7 @@ fn speed(tables: &str) -> Result<String, String> {
     const WIDTH: f64 = 425.0;
     let mut bars = String::new();
     for (number, (case, title)) in SHOWN.iter().enumerate() {
-        let (etcd, kvorum) = per_second(tables, case)?;
+        let Rates { etcd, kvorum, ratio } = per_second(tables, case)?;
         let top = 34 + 44 * number;
         let middle = top + 19;
         let longest = etcd.max(kvorum);
@@ -63,7 +63,7 @@ fn speed(tables: &str) -> Result<String, String> {
             let (y, width) = (top + offset, (WIDTH * rate / longest).max(1.0));
             add(&mut bars, format_args!("<rect x='{LEFT}' y='{y}' width='{width:.0}' height='13' class='{class}'/>"));
         }
-        let (x, ratio) = (LEFT + WIDTH + 12.0, kvorum / etcd);
+        let x = LEFT + WIDTH + 12.0;
         add(&mut bars, format_args!("<text x='{x}' y='{middle}' class='strong'>{ratio:.1}x</text>"));
     }
     let height = 40 + 44 * SHOWN.len();
@@ -75,14 +75,25 @@ fn speed(tables: &str) -> Result<String, String> {
     ))
 }
 
-/// The requests per second of etcd and Kvorum in the row of this case, from a cell such as `42,215 → 186,764 (4.42x)`.
-fn per_second(tables: &str, case: &str) -> Result<(f64, f64), String> {
+/// Requests per second. The ratio is that of the rates before they were rounded.
+#[derive(Debug, PartialEq)]
+struct Rates {
+    etcd: f64,
+    kvorum: f64,
+    ratio: f64,
+}
+
+/// The rates in the row of this case, from a cell such as `42,000 → 190,000 (4.4x)`.
+fn per_second(tables: &str, case: &str) -> Result<Rates, String> {
     let missing = || format!("{MEASURED} has no row `{case}` with requests per second");
     let row = tables.lines().find_map(|line| line.strip_prefix(&format!("| `{case}` |"))).ok_or_else(missing)?;
     let cell = row.split('|').nth(1).ok_or_else(missing)?;
-    let (etcd, kvorum) = cell.split_once('→').ok_or_else(missing)?;
-    let number = |text: &str| text.split_whitespace().next()?.replace(',', "").parse::<f64>().ok();
-    number(etcd).zip(number(kvorum)).ok_or_else(missing)
+    let numbers: Vec<f64> =
+        cell.split_whitespace().filter_map(|word| word.replace([',', '(', 'x', ')'], "").parse().ok()).collect();
+    match numbers[..] {
+        [etcd, kvorum, ratio] => Ok(Rates { etcd, kvorum, ratio }),
+        _ => Err(missing()),
+    }
 }
 
 /// The path of a request, from the client to the disk and to the watchers.
@@ -95,7 +106,7 @@ fn member() -> String {
         (450, 80, "log", "one sync for many writes"),
         (450, 160, "store", "applies what is committed"),
         (675, 0, "other members", "Kvorum or etcd 3.7"),
-        (675, 160, "database", "LMDB, 10 times a second"),
+        (675, 160, "database", "LMDB, after 5 s or 1 MiB"),
         (225, 160, "answers, watches", "each change encoded once"),
     ];
     let arrows = [
@@ -137,7 +148,7 @@ mod tests {
     #[test]
     fn figures_come_from_the_matching_row() {
         let table = "| `put-1` | one | 1 → 2 |\n| `put` | many | 4,210 → 186,764 (44.36x) | 22.3 → 7.47 |\n";
-        assert_eq!(per_second(table, "put"), Ok((4_210.0, 186_764.0)));
+        assert_eq!(per_second(table, "put"), Ok(Rates { etcd: 4_210.0, kvorum: 186_764.0, ratio: 44.36 }));
         assert!(per_second(table, "range").is_err());
     }
 }

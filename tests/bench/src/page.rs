@@ -1,6 +1,7 @@
 //! `kvorum-bench page`: measures the tables of `docs/performance.md`, and writes each into the page as soon as it is
 //! complete. A case that fails says so in its row, and the others still run.
 
+mod rounding;
 mod tables;
 
 use std::fmt::Write;
@@ -100,7 +101,7 @@ fn markdown(table: &Table, reports: &[Result<Report, String>]) -> String {
             {
                 let cell = |&figure: &Figure| match report.difference(&line.label, figure) {
                     Some(difference) if table.base != Base::Etcd => difference.to_string(),
-                    _ => line.pair(figure),
+                    _ => rounding::two_digits(&line.pair(figure)),
                 };
                 add(&line.label, table.columns.iter().map(cell).collect());
             }
@@ -211,7 +212,7 @@ mod tests {
             Ok(Report { sides: vec!["a".to_owned(), "b".to_owned()], runs, about: String::new() })
         };
         let table = Table { cases: &["x", "y"], columns: &[Figure::PerSecond], ..tables::ALL[0] };
-        let expected = "| case | load | per second |\n|---|---|---|\n| `x` | puts | 150 → 165 (1.10x) |\n\
+        let expected = "| case | load | per second |\n|---|---|---|\n| `x` | puts | 150 → 170 (1.1x) |\n\
                         | `y` | puts | 150 → 110 (0.73x) |\n| `y` | **a run failed** |  |\n";
         assert_eq!(markdown(&table, &[report(run(220.0)), report(Err("no".to_owned()))]), expected);
         let text = markdown(&Table { base: Base::Itself, ..table }, &[report(run(220.0))]);
