@@ -367,6 +367,20 @@ async function looksRight() {
   }
 }
 
+/** Replaces the picture of a key by one without the hostile keys, for the documentation. */
+async function picturesOrdinaryKeys(token) {
+  await post("kv/deleterange", { key: base64("hostile/"), range_end: base64("hostile0") }, token);
+  const page = await open();
+  await logIn(page, "root");
+  await page.locator(".chart").first().waitFor();
+  await visit(page, address("config/web"));
+  await page.getByRole("link", { name: "web" }).waitFor();
+  await page.getByLabel("Compare with").selectOption({ index: 2 });
+  await page.getByText("Changes from revision").waitFor();
+  await picture(page, "console-keys-wide-light");
+  await page.context().close();
+}
+
 /** Something for the charts to show, until the returned function is called. */
 function makeLoad(token) {
   let running = true;
@@ -408,6 +422,7 @@ try {
     await page.context().close();
     await readerSeesOnlyHisKeys();
     await looksRight();
+    await picturesOrdinaryKeys(token);
   } finally {
     await endLoad();
   }

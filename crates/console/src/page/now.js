@@ -34,6 +34,8 @@ export function showNow(main, rest, signal) {
 /** For administrators: everything. Returns the function that updates it. */
 function showActivity(content, period, signal) {
   const [findings, members, reach, usage, slow, lagging] = Array.from({ length: 6 }, () => h("div", {}));
+  // It outlasts the updates, so that it stays open and keeps the focus.
+  const scope = h("details", { class: "scope quiet", hidden: true }, h("summary", {}, "What was checked"), h("p", {}));
   const requests = chart("Requests per second", rate, [{ name: "requests", class: "requests" }]);
   const times = chart(
     "Time per request",
@@ -70,6 +72,7 @@ function showActivity(content, period, signal) {
     replaceTables(lagging, laggingWatchers(all));
     if (diagnosis) {
       replace(findings, showDiagnosis(diagnosis, all));
+      showScope(scope, diagnosis);
       replace(reach, showReach(diagnosis.members ?? []));
       replaceTables(slow, slowRequests(requestsOfDay.requests ?? [], all));
     }
@@ -77,6 +80,7 @@ function showActivity(content, period, signal) {
       replace(
         content,
         findings,
+        scope,
         members,
         reach,
         periods(period),
@@ -265,12 +269,14 @@ const nameOf = (members, id) => members.find((member) => member.member_id === id
 
 const severities = { CRITICAL: ["bad", "Critical"], WARNING: ["warn", "Warning"], NOTICE: ["note", "Notice"] };
 
-function showDiagnosis({ findings = [], summary, checked, not_checked }, members) {
-  if (findings.length === 0) {
-    const text = checked && ` Checked: ${checked.join("; ")}. Not checked: ${not_checked.join("; ")}.`;
-    const scope = text && h("span", { class: "quiet" }, withCode(text));
-    return h("p", { class: "message good" }, h("b", {}, "Nothing is wrong."), " ", summary, scope);
-  }
+/** "Nothing is wrong" covers only what was checked. */
+function showScope(scope, { findings = [], checked, not_checked }) {
+  scope.hidden = findings.length > 0 || !checked;
+  if (checked) replace(scope.lastChild, withCode(`Checked: ${checked.join("; ")}. Not checked: ${not_checked.join("; ")}.`));
+}
+
+function showDiagnosis({ findings = [], summary }, members) {
+  if (findings.length === 0) return h("p", { class: "message good" }, h("b", {}, "Nothing is wrong."), " ", summary);
   return h(
     "ul",
     { class: "findings" },
