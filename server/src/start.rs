@@ -327,7 +327,7 @@ fn snapshots(config: &Config, backend: &Arc<LmdbBackend>) -> Result<Snapshots, S
         backend: Arc::clone(backend),
         file_system: Arc::new(RealFileSystem),
         directory,
-        lease_checkpoint_interval_milliseconds: checkpoint_interval(config),
+        lease_checkpoint_interval: checkpoint_interval(config),
         receiving: AtomicBool::new(false),
         prepared: Mutex::new(None),
     })

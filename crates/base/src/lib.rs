@@ -1,5 +1,6 @@
 //! Small helpers that several crates need and the standard library lacks. In reading order: text formats of Go's
-//! standard library ([`golang`]) and dates ([`calendar`]), member and cluster identifiers ([`ids`]), URLs ([`urls`]),
+//! standard library ([`golang`]) and dates ([`calendar`]), a member's [`clock`], member and cluster
+//! identifiers ([`ids`]), URLs ([`urls`]),
 //! flags of command lines ([`flags`]), manual pages ([`manual`]), sizes and times for people ([`units`]), metrics
 //! ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines ([`repeats`]), and a seeded
 //! random number generator ([`random`]).
@@ -7,6 +8,7 @@
 //! Nothing here opens a file or a socket, or depends on how a member works.
 
 pub mod calendar;
+pub mod clock;
 pub mod flags;
 pub mod golang;
 pub mod ids;

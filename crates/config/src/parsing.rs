@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kvorum_base::golang::{self, quote};
-use kvorum_node::lease_timers::CHECKPOINT_INTERVAL_MILLISECONDS;
+use kvorum_node::lease_timers::CHECKPOINT_INTERVAL;
 use kvorum_peer::{READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN};
 use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 
@@ -291,7 +291,7 @@ impl Config {
                     .max(milliseconds(1)),
                 backend_batch_limit: count(values, "backend-batch-limit", 10_000, 1),
                 memory_mlock: values.bool("memory-mlock"),
-                lease_checkpoint_interval: Duration::from_millis(CHECKPOINT_INTERVAL_MILLISECONDS),
+                lease_checkpoint_interval: CHECKPOINT_INTERVAL,
             },
             auth: AuthConfig {
                 auth_token: values.text("auth-token"),

@@ -8,7 +8,7 @@ use kvorum_base::urls::Url;
 use kvorum_cluster::bootstrap::InitialCluster;
 use kvorum_disk::directory::MemberPaths;
 use kvorum_net::tls::TlsOptions;
-use kvorum_replica::request_timeout_milliseconds;
+use kvorum_replica::request_timeout;
 use kvorum_telemetry::audit::AuditConfig;
 use kvorum_telemetry::log::LogConfig;
 
@@ -235,11 +235,7 @@ impl Config {
 
     /// How long a request may take before it times out.
     pub fn request_timeout(&self) -> Duration {
-        Duration::from_millis(request_timeout_milliseconds(self.election_timeout_milliseconds()))
-    }
-
-    pub fn election_timeout_milliseconds(&self) -> u64 {
-        u64::try_from(self.cluster.election_timeout.as_millis()).expect("`validate` limits the election timeout")
+        request_timeout(self.cluster.election_timeout)
     }
 
     /// The client URLs to advertise. Port 0 is replaced by the port that the matching socket listens on.

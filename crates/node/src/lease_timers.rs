@@ -1,28 +1,29 @@
 //! Lease expiry. Only the leader's timers count. They are kept in memory, extended when a member becomes the leader,
-//! and saved from time to time as checkpoints. Nothing here reads a clock: times are milliseconds since any start that
-//! the caller chooses.
+//! and saved from time to time as checkpoints. Nothing here reads a clock.
 //!
 //! The rules are those of etcd's lessor (server/lease/lessor.go). An expired lease is proposed for revocation, and
-//! again after [`REVOKE_RETRY_MILLISECONDS`] if it still exists. A renewal of an expired lease waits for the
+//! again after [`REVOKE_RETRY`] if it still exists. A renewal of an expired lease waits for the
 //! revocation, so an acknowledged renewal always counts. A checkpoint is due one interval after a lease with more time
 //! than that left was granted or checkpointed, or its member became the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kvorum_api::etcdserverpb::LeaseCheckpoint;
+use kvorum_base::clock::MemberTime;
 
 use crate::limits::{LEASE_CHECKPOINTS_PER_PROPOSAL_MAX, LEASE_EXPIRIES_PER_CHECK_MAX};
 
 /// How long a proposed revocation may take before it is proposed again.
-pub const REVOKE_RETRY_MILLISECONDS: u64 = 3_000;
+pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
 
 /// Default time between checkpoints of one lease.
-pub const CHECKPOINT_INTERVAL_MILLISECONDS: u64 = 300_000;
+pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The expected rate of revocations. After an election, leases that would exceed three quarters of it expire later.
 pub const REVOKES_PER_SECOND: usize = 1_000;
 
-const SECOND: u64 = 1_000;
+const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 struct Timer {
@@ -30,10 +31,10 @@ struct Timer {
     /// From the last checkpoint; 0 when there is none.
     remaining_ttl_seconds: i64,
     /// `None` while this member is not the leader.
-    deadline: Option<u64>,
+    deadline: Option<MemberTime>,
     /// When the lease is checked next; later than the deadline while a revocation is in flight.
-    due: Option<u64>,
-    checkpoint_due: Option<u64>,
+    due: Option<MemberTime>,
+    checkpoint_due: Option<MemberTime>,
     /// The last term in which this member, as the leader, granted or renewed the lease.
     renewed_in_term: u64,
     /// Its revocation was proposed, or is next.
@@ -58,13 +59,13 @@ pub enum Renewal {
 pub struct LeaseTimers {
     timers: BTreeMap<i64, Timer>,
     /// (due, id) of leases with a deadline.
-    expiries: BTreeSet<(u64, i64)>,
+    expiries: BTreeSet<(MemberTime, i64)>,
     /// (due, id) of leases to be checkpointed.
-    checkpoints: BTreeSet<(u64, i64)>,
+    checkpoints: BTreeSet<(MemberTime, i64)>,
     /// The term for whose leader the timers run; `None` while they are stopped.
     term: Option<u64>,
     /// `None` if checkpoints are off.
-    checkpoint_interval_milliseconds: Option<u64>,
+    checkpoint_interval: Option<Duration>,
     /// How many timers [`Self::demote`] has stopped.
     #[cfg(test)]
     stopped: usize,
@@ -72,12 +73,12 @@ pub struct LeaseTimers {
 
 impl LeaseTimers {
     /// `None` turns checkpoints off (feature gate LeaseCheckpoint).
-    pub fn new(checkpoint_interval_milliseconds: Option<u64>) -> Self {
-        Self { checkpoint_interval_milliseconds, ..Self::default() }
+    pub fn new(checkpoint_interval: Option<Duration>) -> Self {
+        Self { checkpoint_interval, ..Self::default() }
     }
 
     /// A lease was granted, or read from the backend at start (`remaining_ttl_seconds` as stored).
-    pub fn insert(&mut self, now: u64, id: i64, ttl_seconds: i64, remaining_ttl_seconds: i64) {
+    pub fn insert(&mut self, now: MemberTime, id: i64, ttl_seconds: i64, remaining_ttl_seconds: i64) {
         self.remove(id);
         let timer = Timer {
             ttl_seconds,
@@ -91,7 +92,7 @@ impl LeaseTimers {
         self.timers.insert(id, timer);
         if self.term.is_some() {
             let left = if remaining_ttl_seconds > 0 { remaining_ttl_seconds } else { ttl_seconds };
-            self.set_deadline(id, now + seconds_to_milliseconds(left));
+            self.set_deadline(id, now + duration_of(left));
             self.schedule_checkpoint(now, id);
         }
     }
@@ -105,7 +106,7 @@ impl LeaseTimers {
     }
 
     /// A checkpoint was applied. It counts at the next election, not for a running timer.
-    pub fn checkpoint(&mut self, now: u64, id: i64, remaining_ttl_seconds: i64) {
+    pub fn checkpoint(&mut self, now: MemberTime, id: i64, remaining_ttl_seconds: i64) {
         let Some(timer) = self.timers.get_mut(&id) else { return };
         timer.remaining_ttl_seconds = remaining_ttl_seconds;
         if self.term.is_some() {
@@ -118,30 +119,30 @@ impl LeaseTimers {
         self.term == Some(term)
     }
 
-    /// This member became the leader of `term`: every lease gets its remaining time again, plus `extend_milliseconds`.
+    /// This member became the leader of `term`: every lease gets its remaining time again, plus `extension`.
     /// Further calls in the same term change nothing.
-    pub fn promote(&mut self, term: u64, now: u64, extend_milliseconds: u64) {
+    pub fn promote(&mut self, term: u64, now: MemberTime, extension: Duration) {
         if self.term.replace(term) == Some(term) {
             return;
         }
-        let interval = self.checkpoint_interval_milliseconds;
+        let interval = self.checkpoint_interval;
         for timer in self.timers.values_mut() {
             let left = if timer.renewed_in_term == term { timer.ttl_seconds } else { remaining_ttl_seconds(timer) };
-            let left = seconds_to_milliseconds(left);
-            timer.deadline = Some(now + left + extend_milliseconds);
+            let left = duration_of(left);
+            timer.deadline = Some(now + left + extension);
             timer.due = timer.deadline;
             timer.is_expired = false;
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
         self.rebuild_due_sets();
         if self.timers.len() >= REVOKES_PER_SECOND {
-            self.spread_out(now, extend_milliseconds);
+            self.spread_out(now, extension);
             self.rebuild_due_sets();
         }
     }
 
     /// Running timers take the deadlines that the previous leader had for them, unless they were restarted since.
-    pub fn shorten(&mut self, deadlines: &[(i64, u64)]) {
+    pub fn shorten(&mut self, deadlines: &[(i64, MemberTime)]) {
         for (id, deadline) in deadlines {
             if let Some(timer) = self.timers.get_mut(id)
                 && Some(timer.renewed_in_term) != self.term
@@ -155,7 +156,7 @@ impl LeaseTimers {
     }
 
     /// The deadlines at the end of `term`. `inherited` are those of the previous leader, if the timers do not have them yet.
-    pub fn final_deadlines(&mut self, term: u64, mut inherited: Vec<(i64, u64)>) -> Vec<(i64, u64)> {
+    pub fn final_deadlines(&mut self, term: u64, mut inherited: Vec<(i64, MemberTime)>) -> Vec<(i64, MemberTime)> {
         if !self.run_in(term) {
             inherited.retain(|(id, _)| self.timers.get(id).is_none_or(|timer| timer.renewed_in_term != term));
             return inherited;
@@ -168,10 +169,8 @@ impl LeaseTimers {
 
     /// Rebuilds both sets of due times from all timers. In bulk, because the new leader's first heartbeats wait for it.
     fn rebuild_due_sets(&mut self) {
-        let due = |of: fn(&Timer) -> Option<u64>| {
-            self.timers.iter().filter_map(move |(id, timer)| Some((of(timer)?, *id))).collect()
-        };
-        (self.expiries, self.checkpoints) = (due(|timer| timer.due), due(|timer| timer.checkpoint_due));
+        self.expiries = due_times(&self.timers, |timer| timer.due);
+        self.checkpoints = due_times(&self.timers, |timer| timer.checkpoint_due);
     }
 
     /// This member is not the leader, so its timers stop. Followers call this in every turn: repeated calls cost
@@ -196,7 +195,7 @@ impl LeaseTimers {
 
     /// Renews a lease as the leader of `term`: its full TTL starts again, unless its deadline is `expired_until` or earlier.
     /// If the timers do not run in that term yet, it starts when they do.
-    pub fn renew(&mut self, term: u64, now: u64, expired_until: u64, id: i64) -> Renewal {
+    pub fn renew(&mut self, term: u64, now: MemberTime, expired_until: MemberTime, id: i64) -> Renewal {
         let Some(timer) = self.timers.get_mut(&id) else { return Renewal::NotFound };
         let ttl_seconds = timer.ttl_seconds;
         let renewed = Renewal::Renewed { ttl_seconds, has_checkpoint: timer.remaining_ttl_seconds > 0 };
@@ -207,48 +206,49 @@ impl LeaseTimers {
         if !timer.is_expired && timer.deadline.is_some_and(|deadline| deadline <= expired_until) {
             // It is revoked first, because its holder waits for the answer.
             timer.is_expired = true;
-            self.expiries.remove_due(timer.due.replace(0), id);
-            self.expiries.insert((0, id));
+            self.expiries.remove_due(timer.due.replace(MemberTime::START), id);
+            self.expiries.insert((MemberTime::START, id));
         }
         if timer.is_expired {
             return Renewal::Expired;
         }
         timer.renewed_in_term = term;
-        self.set_deadline(id, now + seconds_to_milliseconds(ttl_seconds));
+        self.set_deadline(id, now + duration_of(ttl_seconds));
         renewed
     }
 
     /// The granted TTL and the seconds left, rounded as by etcd: towards zero, and negative after expiry.
-    pub fn time_to_live(&self, now: u64, id: i64) -> Option<(i64, i64)> {
+    pub fn time_to_live(&self, now: MemberTime, id: i64) -> Option<(i64, i64)> {
         let timer = self.timers.get(&id)?;
         let left = match timer.deadline {
-            Some(deadline) if deadline >= now => i64::try_from((deadline - now) / SECOND).unwrap_or(i64::MAX),
+            Some(deadline) if deadline >= now => whole_seconds(deadline - now),
             Some(_) if !timer.is_expired => 0,
-            Some(deadline) => -i64::try_from((now - deadline) / SECOND).unwrap_or(i64::MAX),
+            Some(deadline) => -whole_seconds(now - deadline),
             None => timer.ttl_seconds,
         };
         Some((timer.ttl_seconds, left))
     }
 
     /// Expired leases to propose for revocation now: a bounded number, the longest overdue first.
-    pub fn take_expired(&mut self, now: u64) -> Vec<i64> {
+    pub fn take_expired(&mut self, now: MemberTime) -> Vec<i64> {
         let mut expired = Vec::new();
         while let Some(&(due, id)) = self.expiries.first() {
             if due > now || expired.len() == LEASE_EXPIRIES_PER_CHECK_MAX {
                 break;
             }
             self.expiries.pop_first();
-            let again = now + REVOKE_RETRY_MILLISECONDS;
+            let again = now + REVOKE_RETRY;
             self.expiries.insert((again, id));
             let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
-            (timer.due, timer.is_expired) = (Some(again), true);
+            timer.due = Some(again);
+            timer.is_expired = true;
             expired.push(id);
         }
         expired
     }
 
     /// Checkpoints to propose now: a bounded number.
-    pub fn take_checkpoints(&mut self, now: u64) -> Vec<LeaseCheckpoint> {
+    pub fn take_checkpoints(&mut self, now: MemberTime) -> Vec<LeaseCheckpoint> {
         let mut checkpoints = Vec::new();
         while let Some(&(due, id)) = self.checkpoints.first() {
             if due > now || checkpoints.len() == LEASE_CHECKPOINTS_PER_PROPOSAL_MAX {
@@ -257,9 +257,9 @@ impl LeaseTimers {
             self.checkpoints.pop_first();
             let timer = self.timers.get_mut(&id).expect("a checkpoint belongs to a timer");
             timer.checkpoint_due = None;
-            let left = timer.deadline.map_or(0, |deadline| deadline.saturating_sub(now));
-            let remaining = i64::try_from(left.div_ceil(SECOND)).unwrap_or(i64::MAX);
-            if left > 0 && remaining < timer.ttl_seconds {
+            let left = timer.deadline.map_or(Duration::ZERO, |deadline| deadline - now);
+            let remaining = whole_seconds(left) + i64::from(left.subsec_nanos() > 0);
+            if !left.is_zero() && remaining < timer.ttl_seconds {
                 checkpoints.push(LeaseCheckpoint { id, remaining_ttl: remaining });
             }
         }
@@ -267,13 +267,13 @@ impl LeaseTimers {
     }
 
     /// When `take_expired` or `take_checkpoints` may next have something.
-    pub fn next_due(&self) -> Option<u64> {
+    pub fn next_due(&self) -> Option<MemberTime> {
         let expiry = self.expiries.first().map(|&(due, _)| due);
         let checkpoint = self.checkpoints.first().map(|&(due, _)| due);
         expiry.into_iter().chain(checkpoint).min()
     }
 
-    fn set_deadline(&mut self, id: i64, deadline: u64) {
+    fn set_deadline(&mut self, id: i64, deadline: MemberTime) {
         let timer = self.timers.get_mut(&id).expect("the caller checked that the lease exists");
         let previous = timer.due.replace(deadline);
         timer.deadline = Some(deadline);
@@ -281,11 +281,11 @@ impl LeaseTimers {
         self.expiries.insert((deadline, id));
     }
 
-    fn schedule_checkpoint(&mut self, now: u64, id: i64) {
-        let Some(interval) = self.checkpoint_interval_milliseconds else { return };
+    fn schedule_checkpoint(&mut self, now: MemberTime, id: i64) {
+        let Some(interval) = self.checkpoint_interval else { return };
         let timer = self.timers.get_mut(&id).expect("the caller checked that the lease exists");
         let previous = timer.checkpoint_due.take();
-        let left = seconds_to_milliseconds(remaining_ttl_seconds(timer));
+        let left = duration_of(remaining_ttl_seconds(timer));
         let due = (left > interval).then_some(now + interval);
         timer.checkpoint_due = due;
         self.checkpoints.remove_due(previous, id);
@@ -297,9 +297,9 @@ impl LeaseTimers {
     /// Spreads out expiries after an election, when many leases may expire in the same second. Leases beyond three
     /// quarters of [`REVOKES_PER_SECOND`] expire later, once there is room; none expires earlier than before. The
     /// caller must rebuild the sets of due times afterwards.
-    fn spread_out(&mut self, now: u64, extend_milliseconds: u64) {
+    fn spread_out(&mut self, now: MemberTime, extension: Duration) {
         let per_second = REVOKES_PER_SECOND * 3 / 4;
-        let due: Vec<(u64, i64)> = self.expiries.iter().copied().collect();
+        let due: Vec<(MemberTime, i64)> = self.expiries.iter().copied().collect();
         let mut window_start = due.first().map_or(now, |&(deadline, _)| deadline);
         let mut window_count = 0;
         for (deadline, id) in due {
@@ -316,27 +316,35 @@ impl LeaseTimers {
             let target = window_start.max(deadline);
             if target > deadline {
                 let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
-                timer.deadline = Some(target + extend_milliseconds);
+                timer.deadline = Some(target + extension);
                 timer.due = timer.deadline;
             }
         }
     }
 }
 
+fn due_times(timers: &BTreeMap<i64, Timer>, of: fn(&Timer) -> Option<MemberTime>) -> BTreeSet<(MemberTime, i64)> {
+    timers.iter().filter_map(|(id, timer)| Some((of(timer)?, *id))).collect()
+}
+
 fn remaining_ttl_seconds(timer: &Timer) -> i64 {
     if timer.remaining_ttl_seconds > 0 { timer.remaining_ttl_seconds } else { timer.ttl_seconds }
 }
 
-fn seconds_to_milliseconds(seconds: i64) -> u64 {
-    u64::try_from(seconds).unwrap_or(0).saturating_mul(SECOND)
+fn duration_of(seconds: i64) -> Duration {
+    Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+}
+
+fn whole_seconds(duration: Duration) -> i64 {
+    i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }
 
 trait RemoveDue {
-    fn remove_due(&mut self, due: Option<u64>, id: i64);
+    fn remove_due(&mut self, due: Option<MemberTime>, id: i64);
 }
 
-impl RemoveDue for BTreeSet<(u64, i64)> {
-    fn remove_due(&mut self, due: Option<u64>, id: i64) {
+impl RemoveDue for BTreeSet<(MemberTime, i64)> {
+    fn remove_due(&mut self, due: Option<MemberTime>, id: i64) {
         if let Some(due) = due {
             self.remove(&(due, id));
         }
@@ -347,48 +355,61 @@ impl RemoveDue for BTreeSet<(u64, i64)> {
 mod tests {
     use super::*;
 
+    fn at(milliseconds: u64) -> MemberTime {
+        MemberTime::from_millis(milliseconds)
+    }
+
     fn leader_timers() -> LeaseTimers {
-        let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS));
-        timers.promote(2, 0, 0);
+        let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
+        timers.promote(2, at(0), Duration::ZERO);
         timers
     }
 
     #[test]
     fn an_expired_lease_is_proposed_for_revocation_until_it_is_revoked() {
         let mut timers = leader_timers();
-        timers.insert(0, 1, 10, 0);
-        assert!(timers.take_expired(9_999).is_empty());
-        assert_eq!(timers.next_due(), Some(10_000));
-        assert_eq!(timers.take_expired(10_000), [1]);
-        assert!(timers.take_expired(10_001).is_empty());
-        assert_eq!(timers.take_expired(13_000), [1]);
+        timers.insert(at(0), 1, 10, 0);
+        assert!(timers.take_expired(at(9_999)).is_empty());
+        assert_eq!(timers.next_due(), Some(at(10_000)));
+        assert_eq!(timers.take_expired(at(10_000)), [1]);
+        assert!(timers.take_expired(at(10_001)).is_empty());
+        assert_eq!(timers.take_expired(at(13_000)), [1]);
         timers.remove(1);
-        assert!(timers.take_expired(99_000).is_empty());
+        assert!(timers.take_expired(at(99_000)).is_empty());
         assert_eq!(timers.next_due(), None);
     }
 
     #[test]
     fn a_renewal_after_the_deadline_waits_for_the_revocation() {
         let mut timers = leader_timers();
-        timers.insert(0, 1, 10, 0);
-        assert_eq!(timers.renew(2, 9_000, 9_000, 1), Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false });
-        assert!(timers.take_expired(18_999).is_empty());
-        assert_eq!(timers.renew(2, 19_000, 19_000, 1), Renewal::Expired);
-        assert_eq!(timers.take_expired(19_000), [1]);
+        timers.insert(at(0), 1, 10, 0);
+        assert_eq!(
+            timers.renew(2, at(9_000), at(9_000), 1),
+            Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
+        );
+        assert!(timers.take_expired(at(18_999)).is_empty());
+        assert_eq!(timers.renew(2, at(19_000), at(19_000), 1), Renewal::Expired);
+        assert_eq!(timers.take_expired(at(19_000)), [1]);
         timers.remove(1);
-        assert_eq!(timers.renew(2, 19_001, 19_001, 1), Renewal::NotFound);
+        assert_eq!(timers.renew(2, at(19_001), at(19_001), 1), Renewal::NotFound);
     }
 
     #[test]
     fn only_the_leaders_timers_run_and_an_election_extends_them() {
-        let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS));
-        timers.insert(0, 1, 10, 4);
-        assert!(timers.take_expired(u64::MAX / 2).is_empty());
-        timers.promote(2, 100_000, 1_000);
-        assert_eq!(timers.time_to_live(100_000, 1), Some((10, 5)));
-        assert_eq!(timers.renew(2, 100_001, 100_001, 1), Renewal::Renewed { ttl_seconds: 10, has_checkpoint: true });
-        timers.checkpoint(100_001, 1, 0);
-        assert_eq!(timers.renew(2, 100_001, 100_001, 1), Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false });
+        let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
+        timers.insert(at(0), 1, 10, 4);
+        assert!(timers.take_expired(at(u64::MAX / 2)).is_empty());
+        timers.promote(2, at(100_000), Duration::from_millis(1_000));
+        assert_eq!(timers.time_to_live(at(100_000), 1), Some((10, 5)));
+        assert_eq!(
+            timers.renew(2, at(100_001), at(100_001), 1),
+            Renewal::Renewed { ttl_seconds: 10, has_checkpoint: true }
+        );
+        timers.checkpoint(at(100_001), 1, 0);
+        assert_eq!(
+            timers.renew(2, at(100_001), at(100_001), 1),
+            Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
+        );
         timers.demote();
         assert_eq!(timers.next_due(), None);
     }
@@ -396,21 +417,21 @@ mod tests {
     #[test]
     fn a_renewal_before_the_timers_run_overrides_a_checkpoint_and_the_previous_leader() {
         let mut timers = LeaseTimers::new(None);
-        (1..=2).for_each(|id| timers.insert(0, id, 10, 4));
-        timers.renew(2, 0, 0, 1);
-        let inherited = vec![(1, 500), (2, 500)];
-        assert_eq!(timers.final_deadlines(2, inherited.clone()), [(2, 500)]);
-        timers.promote(2, 0, 1_000);
-        assert_eq!(timers.final_deadlines(2, inherited), [(1, 11_000), (2, 500)]);
+        (1..=2).for_each(|id| timers.insert(at(0), id, 10, 4));
+        timers.renew(2, at(0), at(0), 1);
+        let inherited = vec![(1, at(500)), (2, at(500))];
+        assert_eq!(timers.final_deadlines(2, inherited.clone()), [(2, at(500))]);
+        timers.promote(2, at(0), Duration::from_millis(1_000));
+        assert_eq!(timers.final_deadlines(2, inherited), [(1, at(11_000)), (2, at(500))]);
     }
 
     #[test]
     fn a_follower_with_many_leases_looks_at_none_of_them_in_its_turns() {
-        let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS));
-        (1..=1_000).for_each(|id| timers.insert(0, id, 1_000, 0));
+        let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
+        (1..=1_000).for_each(|id| timers.insert(at(0), id, 1_000, 0));
         timers.demote();
         assert_eq!(timers.stopped, 0, "none was running");
-        timers.promote(2, 0, 0);
+        timers.promote(2, at(0), Duration::ZERO);
         timers.demote();
         assert_eq!(timers.stopped, 1_000);
         timers.demote();
@@ -421,26 +442,26 @@ mod tests {
     #[test]
     fn long_leases_are_checkpointed_every_interval() {
         let mut timers = leader_timers();
-        timers.insert(0, 1, 1_000, 0);
-        timers.insert(0, 2, 300, 0);
-        assert!(timers.take_checkpoints(299_999).is_empty());
-        assert_eq!(timers.take_checkpoints(300_000), [LeaseCheckpoint { id: 1, remaining_ttl: 700 }]);
-        timers.checkpoint(300_000, 1, 700);
-        assert_eq!(timers.take_checkpoints(600_000), [LeaseCheckpoint { id: 1, remaining_ttl: 400 }]);
+        timers.insert(at(0), 1, 1_000, 0);
+        timers.insert(at(0), 2, 300, 0);
+        assert!(timers.take_checkpoints(at(299_999)).is_empty());
+        assert_eq!(timers.take_checkpoints(at(300_000)), [LeaseCheckpoint { id: 1, remaining_ttl: 700 }]);
+        timers.checkpoint(at(300_000), 1, 700);
+        assert_eq!(timers.take_checkpoints(at(600_000)), [LeaseCheckpoint { id: 1, remaining_ttl: 400 }]);
     }
 
     #[test]
     fn after_an_election_expiries_are_spread_out_and_none_comes_earlier() {
         let mut timers = LeaseTimers::new(None);
         for id in 1..=3_000 {
-            timers.insert(0, id, 5, 0);
+            timers.insert(at(0), id, 5, 0);
         }
-        timers.promote(2, 0, 0);
+        timers.promote(2, at(0), Duration::ZERO);
         let mut revoked = 0;
         for second in 0..20u64 {
             let mut here = 0;
             loop {
-                let expired = timers.take_expired(second * 1_000);
+                let expired = timers.take_expired(at(second * 1_000));
                 if expired.is_empty() {
                     break;
                 }

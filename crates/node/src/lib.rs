@@ -1,6 +1,6 @@
 //! Raft without I/O: consensus, the log window, request ids, lease deadlines.
 //!
-//! It uses no clock (time comes in as milliseconds), no disk (writes go out as values), no network, no thread, and no
+//! It uses no clock (time is an argument), no disk (writes go out as values), no network, no thread, and no
 //! randomness but the seed in its configuration. The `raft` crate's types stay inside this crate.
 //!
 //! In reading order: [`consensus`] drives raft over a [`log_window`]; [`lease_timers`] decides when leases expire;

@@ -2,8 +2,10 @@
 //! kept until the caller can propose them; etcd drops them, and their clients wait in vain.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use kvorum_api::raftpb;
+use kvorum_base::clock::MemberTime;
 
 use crate::limits::{FORWARDED_BYTES_MAX, FORWARDED_MESSAGES_MAX};
 
@@ -11,7 +13,7 @@ use crate::limits::{FORWARDED_BYTES_MAX, FORWARDED_MESSAGES_MAX};
 #[derive(Default)]
 pub struct ForwardedMessages {
     /// Each with its deadline, once a tick has set it.
-    messages: VecDeque<(Option<u64>, raftpb::Message)>,
+    messages: VecDeque<(Option<MemberTime>, raftpb::Message)>,
     bytes: usize,
 }
 
@@ -39,14 +41,14 @@ impl ForwardedMessages {
     }
 
     /// Drops messages whose clients have timed out, and gives new messages their deadline.
-    pub fn drop_expired(&mut self, now: u64, timeout_milliseconds: u64) {
+    pub fn drop_expired(&mut self, now: MemberTime, timeout: Duration) {
         while self.messages.front().is_some_and(|(deadline, _)| deadline.is_some_and(|deadline| deadline <= now)) {
             let (_, message) = self.messages.pop_front().expect("front() returned it");
             self.bytes -= entry_bytes(&message);
         }
         // Only the newest messages have no deadline yet.
         for (deadline, _) in self.messages.iter_mut().rev().take_while(|(deadline, _)| deadline.is_none()) {
-            *deadline = Some(now + timeout_milliseconds);
+            *deadline = Some(now + timeout);
         }
     }
 }
@@ -58,6 +60,10 @@ fn entry_bytes(message: &raftpb::Message) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn at(milliseconds: u64) -> MemberTime {
+        MemberTime::from_millis(milliseconds)
+    }
 
     fn proposal(bytes: usize) -> raftpb::Message {
         let entry = raftpb::Entry { data: Some(vec![0; bytes].into()), ..raftpb::Entry::default() };
@@ -73,10 +79,10 @@ mod tests {
         forwarded.push(proposal(FORWARDED_BYTES_MAX));
         forwarded.push(proposal(1));
         assert_eq!(forwarded.messages.len(), 1);
-        forwarded.drop_expired(100, 50);
-        forwarded.drop_expired(149, 50);
+        forwarded.drop_expired(at(100), Duration::from_millis(50));
+        forwarded.drop_expired(at(149), Duration::from_millis(50));
         assert_eq!(forwarded.messages.len(), 1);
-        forwarded.drop_expired(150, 50);
+        forwarded.drop_expired(at(150), Duration::from_millis(50));
         assert!(forwarded.is_empty());
         forwarded.push(proposal(FORWARDED_BYTES_MAX));
         assert_eq!(forwarded.take().count(), 1, "expired messages no longer count");

@@ -5,8 +5,11 @@
 //! A *trial* shows both. The leader appends an empty entry, and a majority must store it quickly while the leader is
 //! still stuck. An election needs the same: a sync at a majority, within an election timeout.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, PeerProgress};
 
 use crate::ReplicaConfig;
@@ -17,14 +20,14 @@ use crate::stalls::{Stalls, Stuck};
 pub(crate) struct Handover {
     trial: Option<Trial>,
     /// When this member last resigned, or was chosen by a leader that did.
-    last: Option<u64>,
+    last: Option<MemberTime>,
     /// The trial that made this leader begin its current transfer.
     passed: Option<Trial>,
 }
 
 #[derive(Clone, Copy)]
 struct Trial {
-    began: u64,
+    began: MemberTime,
     proof: Proof,
 }
 
@@ -39,17 +42,17 @@ impl Handover {
     /// Called at every tick. Returns the successor and the reason if a transfer has begun.
     pub(crate) fn handle_tick(
         &mut self,
-        now: u64,
+        now: MemberTime,
         stalls: &Stalls,
         consensus: &mut Consensus,
         config: &ReplicaConfig,
     ) -> Option<(u64, Stuck)> {
-        let timeout = config.election_timeout_milliseconds;
+        let timeout = config.election_timeout;
         self.passed = self.passed.filter(|_| consensus.transferee() != 0);
         let trial = self.trial.take().filter(|trial| now <= trial.began + timeout * 3 / 4);
-        let since_last = self.last.map_or(u64::MAX, |last| now.saturating_sub(last));
+        let since_last = self.last.map_or(Duration::MAX, |last| now - last);
         let is_cautious = since_last < HANDOVER_CAUTION_ELECTION_TIMEOUTS * timeout;
-        let patience = if is_cautious { config.request_timeout_milliseconds } else { timeout };
+        let patience = if is_cautious { config.request_timeout } else { timeout };
         let reason = stalls.of_leader(patience, config).filter(|_| since_last >= patience)?;
         let Some(trial) = trial else {
             if !consensus.is_single_voter() && consensus.propose(std::iter::once(Bytes::new())) {
@@ -76,7 +79,7 @@ impl Handover {
         }
     }
 
-    pub(crate) fn note_order(&mut self, now: u64, order: &Message) {
+    pub(crate) fn note_order(&mut self, now: MemberTime, order: &Message) {
         if order.index() != 0 {
             self.last = Some(now);
         }

@@ -10,9 +10,11 @@ mod remaining_times;
 mod unapplied;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::{EtcdError, raftpb};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
 use kvorum_store::{Caller, GrantRules};
@@ -25,11 +27,11 @@ use crate::shared::Shared;
 use crate::{Renewed, ReplicaConfig, requests};
 
 /// The longest time by which a leader postpones an expiry, in election timeouts.
-const POSTPONEMENT_MAX: u64 = 3;
+const POSTPONEMENT_MAX: u32 = 3;
 
 /// The longest time without a leader that counts against leases in a transfer, in election timeouts. Renewals that have
 /// waited for the successor get the rest of [`POSTPONEMENT_MAX`] to reach it.
-const TRANSFER_MAX: u64 = POSTPONEMENT_MAX - 1;
+const TRANSFER_MAX: u32 = POSTPONEMENT_MAX - 1;
 
 const LEADER_HAS_ITS_LOG: &str = "a leader has its unapplied entries in memory";
 
@@ -46,23 +48,23 @@ pub(crate) struct LeaseKeeper<W> {
     /// The last round that renewals have requested.
     requested_round: u64,
     /// The confirmed round, and the time of the tick that saw it first.
-    contact: (u64, u64),
+    contact: (u64, MemberTime),
     /// Renewals may not have reached this member for a while. They get until this time to arrive.
-    postponed_until: u64,
+    postponed_until: MemberTime,
     hold: Hold,
     /// From the previous leader, in this step.
     received: Option<raftpb::Message>,
     /// From the previous leader, until the timers run.
     inherited: Option<Inherited>,
     /// A leader that follows by this time counts as the result of a transfer.
-    handing_over_until: u64,
+    handing_over_until: MemberTime,
 }
 
 /// The answer to one call, which may not be given yet.
 struct Unconfirmed<W> {
     waiter: W,
     ttls: Vec<Option<i64>>,
-    deadline: u64,
+    deadline: MemberTime,
     /// The first round after its arrival. An earlier one would not rule out that a later leader has revoked a lease.
     round: u64,
     /// The index that must be applied first.
@@ -72,7 +74,7 @@ struct Unconfirmed<W> {
 }
 
 impl<W> LeaseKeeper<W> {
-    pub(crate) fn new(now: u64, consensus: &Consensus, config: ReplicaConfig) -> Self {
+    pub(crate) fn new(now: MemberTime, consensus: &Consensus, config: ReplicaConfig) -> Self {
         let term = consensus.term();
         let mut terms = (0..consensus.last_index()).rev().map_while(|index| consensus.term_of_entry(index));
         Self {
@@ -84,11 +86,11 @@ impl<W> LeaseKeeper<W> {
             unconfirmed: VecDeque::new(),
             requested_round: 0,
             contact: (0, now),
-            postponed_until: 0,
+            postponed_until: MemberTime::START,
             hold: Hold::default(),
             received: None,
             inherited: None,
-            handing_over_until: 0,
+            handing_over_until: MemberTime::START,
         }
     }
 
@@ -99,14 +101,14 @@ impl<W> LeaseKeeper<W> {
     /// Takes renewals as far as they can get. Returns whether raft has got something to do.
     pub(crate) fn advance(
         &mut self,
-        now: u64,
+        now: MemberTime,
         consensus: &mut Consensus,
         ids: &RequestIds,
         shared: &Shared<W>,
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
         if consensus.transferee() != 0 {
-            self.handing_over_until = now + TRANSFER_MAX * self.config.election_timeout_milliseconds;
+            self.handing_over_until = now + TRANSFER_MAX * self.config.election_timeout;
         }
         if let Some(message) = self.received.take() {
             self.inherited = Inherited::from_message(now, &message);
@@ -114,12 +116,12 @@ impl<W> LeaseKeeper<W> {
         if let Some(inherited) = &mut self.inherited {
             self.arrived.iter().flat_map(|(_, ids)| ids).for_each(|id| inherited.note_renewal(*id));
             if !consensus.has_committed_in_term() {
-                inherited.note_unanswered(now, self.config.election_timeout_milliseconds);
+                inherited.note_unanswered(now, self.config.election_timeout);
             }
         }
         if let Some(inherited) = self.inherited.take_if(|_| shared.leases().run_in(self.term)) {
             shared.leases().shorten(&inherited.into_deadlines());
-            self.postponed_until = now + self.config.election_timeout_milliseconds;
+            self.postponed_until = now + self.config.election_timeout;
         }
         let arrivals = self.arrived.len();
         if arrivals > 0 {
@@ -128,7 +130,7 @@ impl<W> LeaseKeeper<W> {
         let confirmed = consensus.confirmed_round();
         let waits = |call: &Unconfirmed<W>| call.index > consensus.applied_index() || call.ttls.contains(&None);
         if self.unconfirmed.iter().rev().take(arrivals.max(1)).any(waits) {
-            self.hold.note_waiting(now, consensus, self.config.election_timeout_milliseconds);
+            self.hold.note_waiting(now, consensus, self.config.election_timeout);
         }
         let is_due = |call: &Unconfirmed<W>| {
             call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()
@@ -151,7 +153,7 @@ impl<W> LeaseKeeper<W> {
         arrivals > 0 || needs_round
     }
 
-    fn decide_arrived(&mut self, now: u64, consensus: &mut Consensus, ids: &RequestIds, shared: &Shared<W>) {
+    fn decide_arrived(&mut self, now: MemberTime, consensus: &mut Consensus, ids: &RequestIds, shared: &Shared<W>) {
         let expired_until = self.expired_until(now, consensus);
         let commit_index = consensus.commit_index();
         let grant_rules = *shared.grant_rules();
@@ -165,7 +167,7 @@ impl<W> LeaseKeeper<W> {
             self.unconfirmed.push_back(Unconfirmed {
                 waiter,
                 ttls: leases.iter().copied().map(renew).collect(),
-                deadline: now + self.config.request_timeout_milliseconds,
+                deadline: now + self.config.request_timeout,
                 round: consensus.current_round() + 1,
                 index: if self.config.fast_lease_keep_alive { 0 } else { commit_index },
                 renewed_again: if self.config.fast_lease_keep_alive { Vec::new() } else { leases },
@@ -183,9 +185,9 @@ impl<W> LeaseKeeper<W> {
     }
 
     /// Raft has just begun the round of a tick.
-    pub(crate) fn handle_tick(&mut self, now: u64, consensus: &Consensus, answers: &mut Vec<(W, Renewed)>) {
+    pub(crate) fn handle_tick(&mut self, now: MemberTime, consensus: &Consensus, answers: &mut Vec<(W, Renewed)>) {
         if self.has_lost_contact(now, consensus) {
-            self.postponed_until = now + self.config.election_timeout_milliseconds;
+            self.postponed_until = now + self.config.election_timeout;
         }
         if consensus.confirmed_round() > self.contact.0 {
             self.contact = (consensus.confirmed_round(), now);
@@ -197,7 +199,7 @@ impl<W> LeaseKeeper<W> {
     /// Proposes the revocations and checkpoints that are due. Returns the number of expired leases.
     pub(crate) fn propose_due(
         &mut self,
-        now: u64,
+        now: MemberTime,
         consensus: &mut Consensus,
         ids: &RequestIds,
         timers: &mut LeaseTimers,
@@ -223,16 +225,17 @@ impl<W> LeaseKeeper<W> {
     }
 
     /// The time up to which deadlines count as passed.
-    fn expired_until(&self, now: u64, consensus: &Consensus) -> u64 {
+    fn expired_until(&self, now: MemberTime, consensus: &Consensus) -> MemberTime {
         let is_postponed = now < self.postponed_until || self.has_lost_contact(now, consensus);
-        let postponement = if is_postponed { POSTPONEMENT_MAX * self.config.election_timeout_milliseconds } else { 0 };
-        now.saturating_sub(postponement).min(self.hold.since(now).unwrap_or(now))
+        let postponement = if is_postponed { POSTPONEMENT_MAX * self.config.election_timeout } else { Duration::ZERO };
+        (now - postponement).min(self.hold.since(now).unwrap_or(now))
     }
 
     /// Whether the next confirmation is half an election timeout overdue.
-    fn has_lost_contact(&self, now: u64, consensus: &Consensus) -> bool {
-        let timeout = self.config.election_timeout_milliseconds;
-        now > self.contact.1 + timeout / consensus.election_ticks() + timeout / 2
+    fn has_lost_contact(&self, now: MemberTime, consensus: &Consensus) -> bool {
+        let timeout = self.config.election_timeout;
+        let tick = timeout / u32::try_from(consensus.election_ticks()).unwrap_or(u32::MAX);
+        now > self.contact.1 + tick + timeout / 2
     }
 
     /// Takes a message of an earlier term, which may have the remaining times of the previous leader.
@@ -246,15 +249,14 @@ impl<W> LeaseKeeper<W> {
     /// nothing: holders may have had no leader for long.
     pub(crate) fn end(
         mut self,
-        now: u64,
+        now: MemberTime,
         consensus: &Consensus,
         shared: &Shared<W>,
         answers: &mut Vec<(W, Renewed)>,
-    ) -> Option<(RemainingTimes, u64)> {
+    ) -> Option<(RemainingTimes, MemberTime)> {
         self.fail(EtcdError::NoLeader, answers);
         // Since its last contact with a quorum, this member has acknowledged no renewal.
-        let until =
-            self.handing_over_until.min(self.contact.1 + TRANSFER_MAX * self.config.election_timeout_milliseconds);
+        let until = self.handing_over_until.min(self.contact.1 + TRANSFER_MAX * self.config.election_timeout);
         if now >= until {
             return None;
         }
@@ -262,7 +264,7 @@ impl<W> LeaseKeeper<W> {
         let inherited = self.inherited.map(Inherited::into_deadlines).unwrap_or_default();
         let mut deadlines = shared.leases().final_deadlines(self.term, inherited);
         deadlines.retain(|(id, _)| !unapplied.revokes(*id));
-        let held = self.hold.since(now).map_or(0, |since| now - since);
+        let held = self.hold.since(now).map_or(Duration::ZERO, |since| now - since);
         deadlines.iter_mut().for_each(|(_, deadline)| *deadline += held);
         (!deadlines.is_empty()).then_some((RemainingTimes { term: self.term, deadlines }, until))
     }

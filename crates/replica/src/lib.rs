@@ -29,6 +29,8 @@ pub mod requests;
 pub mod shared;
 pub mod stalls;
 
+use std::time::Duration;
+
 use kvorum_api::EtcdError;
 use kvorum_store::{Applied, ApplyError};
 
@@ -50,9 +52,9 @@ pub type Renewed = Result<Vec<Option<i64>>, EtcdError>;
 /// Timeouts and limits of a member.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaConfig {
-    pub election_timeout_milliseconds: u64,
+    pub election_timeout: Duration,
     /// How long a request may wait for a leader, or a read for its confirmation.
-    pub request_timeout_milliseconds: u64,
+    pub request_timeout: Duration,
     /// Accept clients' revocations of leases when other requests are already refused.
     pub prioritizes_revocations: bool,
     /// Whether a renewal need not wait until all committed entries are applied.
@@ -67,11 +69,10 @@ pub struct ReplicaConfig {
 }
 
 impl ReplicaConfig {
-    pub const fn new(election_timeout_milliseconds: u64) -> Self {
-        let request_timeout_milliseconds = request_timeout_milliseconds(election_timeout_milliseconds);
+    pub const fn new(election_timeout: Duration) -> Self {
         Self {
-            election_timeout_milliseconds,
-            request_timeout_milliseconds,
+            election_timeout,
+            request_timeout: request_timeout(election_timeout),
             prioritizes_revocations: false,
             fast_lease_keep_alive: true,
             protects_quorum: false,
@@ -83,6 +84,6 @@ impl ReplicaConfig {
 }
 
 /// How long a request may take before it times out, as in etcd: 5 s plus two election timeouts.
-pub const fn request_timeout_milliseconds(election_timeout_milliseconds: u64) -> u64 {
-    5_000 + 2 * election_timeout_milliseconds
+pub const fn request_timeout(election_timeout: Duration) -> Duration {
+    Duration::from_secs(5).saturating_add(election_timeout.saturating_mul(2))
 }

@@ -19,7 +19,7 @@ pub const DATABASE_BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const LAGGING_LOG_BYTES_MIN: u64 = 1024 * 1024 * 1024;
 
 /// Election timeouts after a handover during which the next one needs a stall of a request timeout.
-pub const HANDOVER_CAUTION_ELECTION_TIMEOUTS: u64 = 60;
+pub const HANDOVER_CAUTION_ELECTION_TIMEOUTS: u32 = 60;
 
 /// Changes of the membership that wait for their turn; more are refused with "too many requests", or dropped if another
 /// member forwarded them.

@@ -9,6 +9,7 @@ use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{AlarmMember, InternalRaftRequest, TxnRequest};
 use kvorum_api::raftpb;
+use kvorum_base::clock::MemberTime;
 use kvorum_node::consensus::decode_conf_change;
 use kvorum_node::{LeaseTimers, LogEntry, conf_state};
 use kvorum_store::{
@@ -173,7 +174,7 @@ impl<W> Machine<W> {
     /// Applies committed entries, in order.
     pub fn apply(
         &mut self,
-        now: u64,
+        now: MemberTime,
         shared: &Shared<W>,
         amount: ApplyAmount,
         output: &mut MachineOutput<W>,
@@ -186,7 +187,7 @@ impl<W> Machine<W> {
     /// before may have taken long.
     pub fn apply_each(
         &mut self,
-        clock: impl Fn() -> u64,
+        clock: impl Fn() -> MemberTime,
         shared: &Shared<W>,
         amount: ApplyAmount,
         output: &mut MachineOutput<W>,
@@ -245,7 +246,7 @@ impl<W> Machine<W> {
 
     fn apply_entry(
         &mut self,
-        clock: &impl Fn() -> u64,
+        clock: &impl Fn() -> MemberTime,
         shared: &Shared<W>,
         entry: &LogEntry,
         command: Command,
@@ -265,7 +266,7 @@ impl<W> Machine<W> {
                 // The first entry of a term: its leader now knows of all leases that were granted before.
                 if self.leading_term == Some(entry.term) {
                     *shared.grant_rules() = Some(self.writer.grant_rules());
-                    shared.leases().promote(entry.term, clock(), self.config.election_timeout_milliseconds);
+                    shared.leases().promote(entry.term, clock(), self.config.election_timeout);
                 }
                 Ok(())
             }
@@ -278,7 +279,7 @@ impl<W> Machine<W> {
 
     fn apply_request(
         &mut self,
-        clock: &impl Fn() -> u64,
+        clock: &impl Fn() -> MemberTime,
         shared: &Shared<W>,
         position: Position,
         output: &mut MachineOutput<W>,
@@ -300,7 +301,7 @@ impl<W> Machine<W> {
     /// Passes on the effects of an applied request, and answers it.
     fn finish_request(
         &mut self,
-        clock: &impl Fn() -> u64,
+        clock: &impl Fn() -> MemberTime,
         shared: &Shared<W>,
         id: u64,
         outcome: Outcome,
@@ -408,7 +409,7 @@ impl<W> Machine<W> {
     }
 }
 
-fn update_lease_timer(leases: &mut LeaseTimers, now: u64, change: LeaseChange) {
+fn update_lease_timer(leases: &mut LeaseTimers, now: MemberTime, change: LeaseChange) {
     match change {
         LeaseChange::Granted { id, ttl_seconds } => leases.insert(now, id, ttl_seconds, 0),
         LeaseChange::Revoked { id } => leases.remove(id),

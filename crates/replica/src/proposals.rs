@@ -5,6 +5,7 @@
 //!    [`InDoubt`].
 
 use kvorum_api::EtcdError;
+use kvorum_base::clock::MemberTime;
 
 use crate::requests::RequestMap;
 
@@ -42,7 +43,7 @@ impl From<NotExecuted> for EtcdError {
 /// A request that was appended or forwarded.
 pub(crate) struct Proposed<W> {
     pub id: u64,
-    pub deadline: u64,
+    pub deadline: MemberTime,
     pub waiter: W,
 }
 
@@ -50,12 +51,12 @@ pub(crate) struct Proposed<W> {
 pub(crate) struct Waiters<W> {
     by_id: RequestMap<Proposed<W>>,
     /// No deadline is earlier.
-    first_deadline: u64,
+    first_deadline: MemberTime,
 }
 
 impl<W> Default for Waiters<W> {
     fn default() -> Self {
-        Self { by_id: RequestMap::default(), first_deadline: u64::MAX }
+        Self { by_id: RequestMap::default(), first_deadline: MemberTime::END }
     }
 }
 
@@ -78,12 +79,13 @@ impl<W> Waiters<W> {
     }
 
     /// Removes the waiters whose deadline has passed, in the order of their ids.
-    pub(crate) fn take_expired(&mut self, now: u64) -> impl Iterator<Item = W> + use<W> {
+    pub(crate) fn take_expired(&mut self, now: MemberTime) -> impl Iterator<Item = W> + use<W> {
         let mut expired = Vec::new();
         if self.first_deadline <= now {
             expired.extend(self.by_id.extract_if(|_, proposed| proposed.deadline <= now));
             expired.sort_unstable_by_key(|(id, _)| *id);
-            self.first_deadline = self.by_id.values().map(|proposed| proposed.deadline).min().unwrap_or(u64::MAX);
+            self.first_deadline =
+                self.by_id.values().map(|proposed| proposed.deadline).min().unwrap_or(MemberTime::END);
         }
         expired.into_iter().map(|(_, proposed)| proposed.waiter)
     }

@@ -8,6 +8,7 @@ mod transfers;
 use std::sync::Arc;
 
 use kvorum_api::{EtcdError, raftpb};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, DataLoss, Persist, ReadIndex, Refusal, RequestIds, Role};
 use kvorum_store::{Caller, auth};
 
@@ -84,7 +85,7 @@ pub struct Raft<W> {
     /// `None` unless this member leads.
     leases: Option<LeaseKeeper<W>>,
     /// After a transfer of leadership: what the successor gets, if it is known by this time.
-    remaining_times: Option<(RemainingTimes, u64)>,
+    remaining_times: Option<(RemainingTimes, MemberTime)>,
     stalls: Stalls,
     handover: Handover,
     reads: Reads<W>,
@@ -92,7 +93,7 @@ pub struct Raft<W> {
     /// Work that was not handed to the machine yet.
     work: Vec<Work>,
     /// The time of the current step.
-    now: u64,
+    now: MemberTime,
     leader: u64,
     /// The term in which this member is the leader.
     leading_term: Option<u64>,
@@ -122,7 +123,7 @@ impl<W> Raft<W> {
             reads,
             writes: Vec::new(),
             work: Vec::new(),
-            now: 0,
+            now: MemberTime::START,
             leader: 0,
             leading_term: None,
             ticks_as_leader: 0,
@@ -137,7 +138,7 @@ impl<W> Raft<W> {
     /// must be made durable, and the machine has what was committed.
     pub fn step(
         &mut self,
-        now: u64,
+        now: MemberTime,
         shared: &Shared<W>,
         output: &mut RaftOutput<W>,
         act: impl FnOnce(&mut Self, &mut RaftOutput<W>),
@@ -181,7 +182,7 @@ impl<W> Raft<W> {
     }
 
     /// Runs one round. Returns false if nothing was left to do.
-    fn run_round(&mut self, now: u64, shared: &Shared<W>, output: &mut RaftOutput<W>) -> bool {
+    fn run_round(&mut self, now: MemberTime, shared: &Shared<W>, output: &mut RaftOutput<W>) -> bool {
         self.track_leader(now, shared, output);
         self.propose_kept(now, output);
         self.propose_changes(now, output);
@@ -299,8 +300,8 @@ impl<W> Raft<W> {
     }
 
     /// Requests a linearizable read; `waiter` is returned in [`RaftOutput::reads`].
-    pub fn read(&mut self, now: u64, waiter: W) {
-        self.reads.push(now + self.config.request_timeout_milliseconds, waiter);
+    pub fn read(&mut self, now: MemberTime, waiter: W) {
+        self.reads.push(now + self.config.request_timeout, waiter);
     }
 
     /// Sends a request for the round of reads in flight, if there is one.
@@ -321,7 +322,7 @@ impl<W> Raft<W> {
         }
     }
 
-    fn track_leader(&mut self, now: u64, shared: &Shared<W>, output: &mut RaftOutput<W>) {
+    fn track_leader(&mut self, now: MemberTime, shared: &Shared<W>, output: &mut RaftOutput<W>) {
         let leading_term = (self.consensus.role() == Role::Leader).then(|| self.consensus.term());
         if self.leading_term != leading_term {
             self.leading_term = leading_term;
@@ -366,7 +367,7 @@ impl<W> Raft<W> {
     /// One heartbeat interval has passed: advances raft's clock, times out reads and requests, and proposes revocations
     /// and checkpoints of leases if this member is the leader. `root` is the auth revision while authentication is on:
     /// expired leases are revoked as root, because they delete all their keys, whatever the permissions.
-    pub fn handle_tick(&mut self, now: u64, shared: &Shared<W>, root: Option<u64>, output: &mut RaftOutput<W>) {
+    pub fn handle_tick(&mut self, now: MemberTime, shared: &Shared<W>, root: Option<u64>, output: &mut RaftOutput<W>) {
         let led = self.consensus.role() == Role::Leader;
         // First, so that the heartbeats of this tick serve it.
         self.request_read_index();
@@ -444,8 +445,8 @@ impl<W> Raft<W> {
     fn answer_all(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) {
         self.close(output);
         self.advance_transfers(self.now, output);
-        output.in_doubt.extend(shared.waiters().take_expired(u64::MAX).map(|waiter| (waiter, InDoubt::Stopped)));
-        self.reads.take_expired(u64::MAX, |waiter| output.reads.push((waiter, Err(EtcdError::Stopped))));
+        output.in_doubt.extend(shared.waiters().take_expired(MemberTime::END).map(|waiter| (waiter, InDoubt::Stopped)));
+        self.reads.take_expired(MemberTime::END, |waiter| output.reads.push((waiter, Err(EtcdError::Stopped))));
         if let Some(leases) = &mut self.leases {
             leases.fail(EtcdError::Stopped, &mut output.renewals);
         }

@@ -5,8 +5,10 @@
 
 use std::collections::VecDeque;
 
+use kvorum_base::clock::MemberTime;
+
 struct Waiting<W> {
-    deadline: u64,
+    deadline: MemberTime,
     waiter: W,
 }
 
@@ -15,7 +17,7 @@ struct Round<W> {
     reads: Vec<Waiting<W>>,
 }
 
-/// The reads of one member. Times are milliseconds of the member's clock.
+/// The reads of one member.
 pub(crate) struct Reads<W> {
     next: Vec<Waiting<W>>,
     round: Option<Round<W>>,
@@ -30,7 +32,7 @@ impl<W> Reads<W> {
         Self { next: Vec::new(), round: None, confirmed: VecDeque::new(), next_context: first_context }
     }
 
-    pub(crate) fn push(&mut self, deadline: u64, waiter: W) {
+    pub(crate) fn push(&mut self, deadline: MemberTime, waiter: W) {
         self.next.push(Waiting { deadline, waiter });
     }
 
@@ -79,7 +81,7 @@ impl<W> Reads<W> {
     }
 
     /// Removes the reads whose deadline has passed.
-    pub(crate) fn take_expired(&mut self, now: u64, mut time_out: impl FnMut(W)) {
+    pub(crate) fn take_expired(&mut self, now: MemberTime, mut time_out: impl FnMut(W)) {
         let round = self.round.iter_mut().map(|round| &mut round.reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
         for reads in round.chain(confirmed).chain(std::iter::once(&mut self.next)) {
@@ -96,6 +98,10 @@ impl<W> Reads<W> {
 mod tests {
     use super::*;
 
+    fn at(milliseconds: u64) -> MemberTime {
+        MemberTime::from_millis(milliseconds)
+    }
+
     fn served(reads: &mut Reads<u32>, applied: u64) -> Vec<u32> {
         let mut served = Vec::new();
         reads.take_applied(applied, |waiter| served.push(waiter));
@@ -105,11 +111,11 @@ mod tests {
     #[test]
     fn reads_share_rounds_and_wait_for_their_index() {
         let mut reads = Reads::new(70);
-        reads.push(100, 1);
+        reads.push(at(100), 1);
         assert!(reads.needs_round());
         reads.begin();
         assert_eq!(reads.take_context(), Some(70));
-        reads.push(100, 2);
+        reads.push(at(100), 2);
         assert!(!reads.needs_round(), "one round at a time");
         reads.confirm(69, 9);
         assert_eq!(reads.take_context(), Some(71), "an old answer changes nothing");
@@ -128,17 +134,17 @@ mod tests {
     #[test]
     fn a_read_times_out_at_its_deadline_in_every_state() {
         let mut reads = Reads::new(70);
-        reads.push(10, 1);
+        reads.push(at(10), 1);
         reads.begin();
         assert_eq!(reads.take_context(), Some(70));
         reads.confirm(70, 5);
-        reads.push(20, 2);
+        reads.push(at(20), 2);
         reads.begin();
         assert_eq!(reads.take_context(), Some(71));
-        reads.push(30, 3);
+        reads.push(at(30), 3);
         let mut timed_out = Vec::new();
         for now in [9, 10, 20, 30] {
-            reads.take_expired(now, |waiter| timed_out.push((now, waiter)));
+            reads.take_expired(at(now), |waiter| timed_out.push((now, waiter)));
         }
         assert_eq!(timed_out, [(10, 1), (20, 2), (30, 3)]);
         assert!(reads.next.is_empty() && reads.round.is_none() && reads.confirmed.is_empty());

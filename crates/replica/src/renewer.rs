@@ -6,11 +6,13 @@
 //! that arrived before its question, so those of one lease are answered in order.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use kvorum_api::EtcdError;
+use kvorum_base::clock::MemberTime;
 
 use crate::ReplicaConfig;
-use crate::leader_call::PAUSE_MILLISECONDS;
+use crate::leader_call::PAUSE;
 use crate::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
 
 /// A request that the host must send to the leader, which may be this member.
@@ -56,19 +58,19 @@ pub struct Renewer<W> {
     /// In both queues, an id counts only if that is the `place` of its lease.
     fresh: VecDeque<i64>,
     /// Leases that were asked for in vain, each with the end of its pause.
-    repeated: VecDeque<(u64, i64)>,
+    repeated: VecDeque<(MemberTime, i64)>,
     open: BTreeMap<u64, OpenQuestion>,
     next_number: u64,
     /// The last leader that was known.
     leader: u64,
     /// When it refused a list.
-    refused_list_at: Option<u64>,
+    refused_list_at: Option<MemberTime>,
     /// When a leader last decided a lease.
-    decided_at: u64,
+    decided_at: MemberTime,
     /// How long the last response took, of those that cannot have waited for long at the leader.
-    response_milliseconds: u64,
+    response_time: Duration,
     /// No renewal times out earlier.
-    next_timeout: u64,
+    next_timeout: MemberTime,
 }
 
 struct Lease<W> {
@@ -79,7 +81,7 @@ struct Lease<W> {
 
 struct Waiting<W> {
     waiter: W,
-    arrived: u64,
+    arrived: MemberTime,
     /// The first question that may answer it.
     question: u64,
 }
@@ -95,7 +97,7 @@ enum Place {
 struct OpenQuestion {
     ids: Vec<i64>,
     is_repeated: bool,
-    began: u64,
+    began: MemberTime,
 }
 
 impl<W> Renewer<W> {
@@ -109,18 +111,18 @@ impl<W> Renewer<W> {
             next_number: 0,
             leader: 0,
             refused_list_at: None,
-            decided_at: 0,
-            response_milliseconds: 0,
-            next_timeout: 0,
+            decided_at: MemberTime::START,
+            response_time: Duration::ZERO,
+            next_timeout: MemberTime::START,
         }
     }
 
     /// `waiter` is returned in [`RenewerOutput::answers`].
-    pub fn renew(&mut self, now: u64, id: i64, waiter: W) {
+    pub fn renew(&mut self, now: MemberTime, id: i64, waiter: W) {
         if self.leases.is_empty() {
             // The leader may have been upgraded.
-            self.refused_list_at.take_if(|refused| *refused + self.config.request_timeout_milliseconds <= now);
-            self.next_timeout = now + self.config.request_timeout_milliseconds;
+            self.refused_list_at.take_if(|refused| *refused + self.config.request_timeout <= now);
+            self.next_timeout = now + self.config.request_timeout;
         }
         let new = || Lease { waiters: VecDeque::with_capacity(1), place: Place::Repeated, failures: 0 };
         let lease = self.leases.entry(id).or_insert_with(new);
@@ -132,10 +134,10 @@ impl<W> Renewer<W> {
     }
 
     /// Responses to cancelled questions are ignored.
-    pub fn handle_response(&mut self, now: u64, number: u64, response: Response, output: &mut RenewerOutput<W>) {
+    pub fn handle_response(&mut self, now: MemberTime, number: u64, response: Response, output: &mut RenewerOutput<W>) {
         let Some(question) = self.open.remove(&number) else { return };
         if response != Response::Failed && (!question.is_repeated || self.refused_list_at.is_none()) {
-            self.response_milliseconds = now - question.began;
+            self.response_time = now - question.began;
         }
         let is_refused = response == Response::TakesNoLists;
         if is_refused {
@@ -160,7 +162,7 @@ impl<W> Renewer<W> {
                 lease.failures += 1;
                 if lease.place == Place::Asked(number) {
                     lease.place = Place::Repeated;
-                    self.repeated.push_back((now + PAUSE_MILLISECONDS, id));
+                    self.repeated.push_back((now + PAUSE, id));
                 }
             }
         }
@@ -168,7 +170,7 @@ impl<W> Renewer<W> {
 
     /// Must follow the other calls, and every change of the leader, which is 0 while none is known. Returns when it must be
     /// called again at the latest.
-    pub fn advance(&mut self, now: u64, leader: u64, output: &mut RenewerOutput<W>) -> Option<u64> {
+    pub fn advance(&mut self, now: MemberTime, leader: u64, output: &mut RenewerOutput<W>) -> Option<MemberTime> {
         if ![0, self.leader].contains(&leader) {
             self.leader = leader;
             self.refused_list_at = None;
@@ -191,7 +193,7 @@ impl<W> Renewer<W> {
         let pause = self.repeated.front().map(|(until, _)| *until).filter(|until| *until > now);
         let patience = self.open.values().map(|question| self.patience_ends(question));
         let timeout = (!self.leases.is_empty()).then_some(self.next_timeout);
-        patience.chain(pause).chain(timeout).min().map(|time| time.max(now + 1))
+        patience.chain(pause).chain(timeout).min().map(|time| time.max(now + Duration::from_millis(1)))
     }
 
     /// All waiters, when the member stops.
@@ -201,12 +203,12 @@ impl<W> Renewer<W> {
 
     /// Not long at first, since the connection may have stalled, and longer then, since the network may be slow. A question
     /// that takes much longer than others waits at the leader or is lost, and gives up its slot if fresh renewals need that.
-    fn patience_ends(&self, question: &OpenQuestion) -> u64 {
-        let timeout = self.config.election_timeout_milliseconds;
+    fn patience_ends(&self, question: &OpenQuestion) -> MemberTime {
+        let timeout = self.config.election_timeout;
         let is_crowded = self.open.len() >= self.capacity().0 && !self.fresh.is_empty();
         let patience = match question.is_repeated {
             true => 4 * timeout,
-            false if is_crowded => (2 * timeout).min(timeout / 4 + 2 * self.response_milliseconds),
+            false if is_crowded => (2 * timeout).min(timeout / 4 + 2 * self.response_time),
             false => 2 * timeout,
         };
         question.began + patience
@@ -220,7 +222,7 @@ impl<W> Renewer<W> {
         }
     }
 
-    fn ask(&mut self, now: u64, output: &mut RenewerOutput<W>) {
+    fn ask(&mut self, now: MemberTime, output: &mut RenewerOutput<W>) {
         let (slots, ids_max) = self.capacity();
         let mut repetitions = self.open.values().filter(|question| question.is_repeated).count();
         while self.open.len() < slots {
@@ -257,11 +259,11 @@ impl<W> Renewer<W> {
 
     /// A leader that takes one lease per question may need longer than the request timeout for all. So until a lease has had
     /// its turn, the timeout counts from the leader's last decision.
-    fn time_out(&mut self, now: u64, error: EtcdError, output: &mut RenewerOutput<W>) {
-        let timeout = self.config.request_timeout_milliseconds;
+    fn time_out(&mut self, now: MemberTime, error: EtcdError, output: &mut RenewerOutput<W>) {
+        let timeout = self.config.request_timeout;
         let mut oldest = now;
         self.leases.retain(|_, lease| {
-            let since = if lease.failures == 0 { self.decided_at } else { 0 };
+            let since = if lease.failures == 0 { self.decided_at } else { MemberTime::START };
             let expired = lease.waiters.partition_point(|waiting| since.max(waiting.arrived) + timeout <= now);
             output.answers.extend(lease.waiters.drain(..expired).map(|waiting| (waiting.waiter, Err(error))));
             lease.waiters.front().inspect(|waiting| oldest = oldest.min(waiting.arrived)).is_some()
@@ -269,6 +271,6 @@ impl<W> Renewer<W> {
         self.fresh.retain(|id| self.leases.contains_key(id));
         self.repeated.retain(|(_, id)| self.leases.contains_key(id));
         // This reads every lease, so it pauses too.
-        self.next_timeout = (oldest + timeout).max(now + 2 * PAUSE_MILLISECONDS);
+        self.next_timeout = (oldest + timeout).max(now + 2 * PAUSE);
     }
 }

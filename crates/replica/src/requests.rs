@@ -5,6 +5,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, RequestHeader};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::RequestIds;
 use kvorum_store::Caller;
 use prost::Message;
@@ -17,7 +18,7 @@ pub struct Proposal<W> {
     /// An encoded `InternalRaftRequest`.
     pub data: Bytes,
     /// The waiter is answered by the first tick from this time on, at the latest.
-    pub deadline: u64,
+    pub deadline: MemberTime,
     pub waiter: W,
 }
 

@@ -1,5 +1,8 @@
 //! Notices stages of a write that make no progress, for health checks and for `handover`.
 
+use std::time::Duration;
+
+use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, Role};
 
 use crate::ReplicaConfig;
@@ -30,20 +33,20 @@ impl std::fmt::Display for Stuck {
 #[derive(Default)]
 struct Stall {
     position: Option<u64>,
-    milliseconds: u64,
+    lasted: Duration,
 }
 
 impl Stall {
     /// `position` is `None` while there is no work.
-    fn observe(&mut self, position: Option<u64>, passed: u64) {
+    fn observe(&mut self, position: Option<u64>, passed: Duration) {
         let is_stalled = position.is_some() && position == self.position;
-        *self = Self { position, milliseconds: if is_stalled { self.milliseconds + passed } else { 0 } };
+        *self = Self { position, lasted: if is_stalled { self.lasted + passed } else { Duration::ZERO } };
     }
 }
 
 #[derive(Default)]
 pub(crate) struct Stalls {
-    last_tick: u64,
+    last_tick: MemberTime,
     /// This member leads and takes proposals.
     leads: bool,
     log: Stall,
@@ -63,9 +66,15 @@ pub(crate) struct Stalls {
 
 impl Stalls {
     /// Called at every tick.
-    pub(crate) fn observe(&mut self, now: u64, consensus: &Consensus, can_propose: bool, config: &ReplicaConfig) {
+    pub(crate) fn observe(
+        &mut self,
+        now: MemberTime,
+        consensus: &Consensus,
+        can_propose: bool,
+        config: &ReplicaConfig,
+    ) {
         // No heartbeat interval is longer. Time in which the whole process did not run says nothing about its disk.
-        let passed = now.saturating_sub(self.last_tick).min(config.election_timeout_milliseconds / 5);
+        let passed = (now - self.last_tick).min(config.election_timeout / 5);
         self.last_tick = now;
         self.leads = consensus.role() == Role::Leader && can_propose;
         let commit = consensus.commit_index();
@@ -81,7 +90,7 @@ impl Stalls {
     }
 
     pub(crate) fn stuck(&self, config: &ReplicaConfig) -> Option<Stuck> {
-        let timeout = config.request_timeout_milliseconds;
+        let timeout = config.request_timeout;
         let stages = [
             (&self.log, timeout / 2, Stuck::Log),
             (&self.backlog, timeout / 2, Stuck::Database),
@@ -90,15 +99,15 @@ impl Stalls {
             (&self.apply, timeout, Stuck::Apply),
             (&self.proposals, timeout / 2, Stuck::Proposals),
         ];
-        first_stuck(&stages, 0)
+        first_stuck(&stages, Duration::ZERO)
     }
 
     /// On a leader: the work of its own that has made no progress for `patience`, and for longer than it may take when
     /// all is well.
-    pub(crate) fn of_leader(&self, patience: u64, config: &ReplicaConfig) -> Option<Stuck> {
-        let timeout = config.request_timeout_milliseconds;
+    pub(crate) fn of_leader(&self, patience: Duration, config: &ReplicaConfig) -> Option<Stuck> {
+        let timeout = config.request_timeout;
         let stages = [
-            (&self.log, 0, Stuck::Log),
+            (&self.log, Duration::ZERO, Stuck::Log),
             (&self.backlog, timeout / 2, Stuck::Database),
             (&self.export, timeout, Stuck::Database),
             (&self.leader_apply, 2 * timeout, Stuck::Apply),
@@ -107,6 +116,6 @@ impl Stalls {
     }
 }
 
-fn first_stuck(stages: &[(&Stall, u64, Stuck)], patience: u64) -> Option<Stuck> {
-    stages.iter().find(|(stall, limit, _)| stall.milliseconds >= patience.max(*limit)).map(|(.., stuck)| *stuck)
+fn first_stuck(stages: &[(&Stall, Duration, Stuck)], patience: Duration) -> Option<Stuck> {
+    stages.iter().find(|(stall, limit, _)| stall.lasted >= patience.max(*limit)).map(|(.., stuck)| *stuck)
 }

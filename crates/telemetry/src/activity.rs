@@ -147,7 +147,8 @@ impl Activity {
 
     /// Writes what happened in the period into the answer, with up to `limit` entries in each list. `unix_now` is the same
     /// moment as `now`, in Unix time; both are in milliseconds.
-    pub fn fill(&self, now: u64, unix_now: i64, period: Period, limit: usize, answer: &mut MemberActivity) {
+    pub fn fill(&self, now: MemberTime, unix_now: i64, period: Period, limit: usize, answer: &mut MemberActivity) {
+        let now = now.as_millis();
         let history = match period {
             Period::Minute => &self.minute,
             Period::Hour => &self.hour,
@@ -182,7 +183,8 @@ impl Activity {
 
     /// Adds what a thread has counted since the last time, and replaces its list of lagging watchers. `now` is in
     /// milliseconds since the member started.
-    pub fn collect(&self, now: u64, thread: usize, counted: &mut ThreadActivity, lagging: Vec<LaggingWatcher>) {
+    pub fn collect(&self, now: MemberTime, thread: usize, counted: &mut ThreadActivity, lagging: Vec<LaggingWatcher>) {
+        let now = now.as_millis();
         self.lagging.lock()[thread] = lagging;
         if let Some(gathered) = counted.take() {
             self.minute.lock().add(now, &gathered);

@@ -30,6 +30,7 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, ResponseHeader};
+use kvorum_base::clock::MemberTime;
 use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::Wal;
 use kvorum_node::RequestIds;
@@ -287,9 +288,8 @@ impl Core {
         }
     }
 
-    /// Milliseconds since the member started: the clock of lease timers.
-    pub fn now(&self) -> u64 {
-        self.now_microseconds() / 1_000
+    pub fn now(&self) -> MemberTime {
+        MemberTime::from_millis(self.now_microseconds() / 1_000)
     }
 
     /// Microseconds since the member started: the clock of the [`Timeline`].
@@ -304,8 +304,8 @@ impl Core {
     }
 
     /// The first millisecond on the clock of [`Self::now`] that is not before this moment.
-    pub fn deadline_at(&self, moment: Instant) -> u64 {
-        self.microseconds_at(moment).div_ceil(1_000)
+    pub fn deadline_at(&self, moment: Instant) -> MemberTime {
+        MemberTime::from_millis(self.microseconds_at(moment).div_ceil(1_000))
     }
 
     pub fn header(&self, revision: i64) -> Header {
@@ -356,7 +356,7 @@ impl Core {
 
     /// Counts failed requests for the diagnosis.
     pub fn count_failures(&self, error: &'static str, caller: failures::Caller, count: u64) {
-        self.records.activity.failures.lock().add(self.now(), error, caller, count);
+        self.records.activity.failures.lock().add(self.now().as_millis(), error, caller, count);
     }
 
     /// Locks the store's writer if nobody uses it.
@@ -430,14 +430,13 @@ impl Core {
     /// The error for a proposal that has timed out and may still be applied. As in etcd, it tells whether the leader was
     /// lost meanwhile, or the connection to it, or neither.
     fn timeout_error(&self) -> EtcdError {
-        let began = self.now().saturating_sub(self.raft().config().request_timeout_milliseconds);
-        let elected = self.status.leader_elected_milliseconds();
-        let two_timeouts = 2 * u64::try_from(self.config.election_timeout.as_millis()).unwrap_or(u64::MAX / 2);
-        if began > elected.saturating_sub(two_timeouts) && began < elected {
+        let began = self.now() - self.config.request_timeout;
+        let elected = self.status.leader_elected_at();
+        if began > elected - 2 * self.config.election_timeout && began < elected {
             return EtcdError::TimeoutDueToLeaderFail;
         }
         let Some(peers) = self.outgoing.peers() else { return EtcdError::Timeout };
-        let up_since = |id| peers.up_milliseconds(id).is_some_and(|up| up >= self.now().saturating_sub(began));
+        let up_since = |id| peers.up_milliseconds(id).is_some_and(|up| Duration::from_millis(up) >= self.now() - began);
         let connected = match self.leader() {
             0 => true,
             leader if leader == self.config.member_id => {

@@ -55,7 +55,7 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
         db_size: signed(core.backend.size_bytes()),
         db_size_in_use: signed(core.backend.in_use_bytes()),
         db_size_quota: core.config.reported_quota,
-        uptime_seconds: core.now() / 1000,
+        uptime_seconds: core.now().as_millis() / 1000,
         watchers: u64::try_from(core.publisher.statistics().watchers).unwrap_or(0),
         leases: core.reader.lease_count() as u64,
         condition: Some(condition(core)),
@@ -63,7 +63,13 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
         alarms: core.reader.alarms(),
         ..MemberActivity::default()
     };
-    core.records.activity.fill(core.now(), unix_now(), request.period(), list_limit(request.limit), &mut answer);
+    core.records.activity.fill(
+        core.now().as_millis(),
+        unix_now(),
+        request.period(),
+        list_limit(request.limit),
+        &mut answer,
+    );
     answer
 }
 
@@ -79,7 +85,12 @@ pub async fn watch_condition(core: &Core) {
 }
 
 fn read_counters(core: &Core) -> Reading {
-    Reading::now(core.now(), &core.metrics, core.authenticator.passwords.work_done(), core.status.elections())
+    Reading::now(
+        core.now().as_millis(),
+        &core.metrics,
+        core.authenticator.passwords.work_done(),
+        core.status.elections(),
+    )
 }
 
 /// The last minute, and what is going on now.
@@ -109,7 +120,7 @@ pub fn slow_requests(core: &Core, request: &SlowRequestsRequest) -> Vec<SlowRequ
         0 => 0,
         age => unix_now() - i64::from(age) * 1_000,
     };
-    core.records.activity.slowest.lock().slowest(core.now(), since, list_limit(request.limit))
+    core.records.activity.slowest.lock().slowest(core.now().as_millis(), since, list_limit(request.limit))
 }
 
 /// Answers another member. `None` for a method or request that is not known.

@@ -1,8 +1,7 @@
 //! Takes a question to whichever member leads. [`LeaderCall`] decides whom to ask and for how long; this module waits.
 
-use std::time::Duration;
-
 use kvorum_api::EtcdError;
+use kvorum_base::clock::MemberTime;
 use kvorum_base::urls::Url;
 use kvorum_replica::leader_call::{Attempt, LeaderCall};
 
@@ -18,7 +17,7 @@ pub enum Leader {
 /// too long, or when another member leads.
 pub async fn ask_leader<T>(
     core: &Core,
-    began: u64,
+    began: MemberTime,
     mut ask: impl AsyncFnMut(Leader) -> Option<T>,
 ) -> Result<T, EtcdError> {
     let mut call = LeaderCall::new(began, core.raft().config());
@@ -43,7 +42,7 @@ pub async fn ask_leader<T>(
             answer = answer => if let Some(answer) = answer { return Ok(answer) },
             _ = stop.wait_for(|stopping| *stopping) => return Err(EtcdError::Stopped),
             _ = seen.wait_for(|_| ![0, leader].contains(&core.leader())) => {}
-            () = tokio::time::sleep(Duration::from_millis(until - now)) => {}
+            () = tokio::time::sleep(until - now) => {}
         }
     }
 }

@@ -14,7 +14,7 @@ use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
 use kvorum_replica::Renewed;
-use kvorum_replica::leader_call::PAUSE_MILLISECONDS;
+use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
 use kvorum_replica::renewer::{self, Question, RenewerOutput, Response};
 use parking_lot::Mutex;
@@ -106,7 +106,7 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
             handles.insert(number, handle);
         }
         output.cancelled.drain(..).filter_map(|number| handles.remove(&number)).for_each(|handle| handle.abort());
-        let pause = Duration::from_millis(wake_at.map_or(0, |time| time - now));
+        let pause = wake_at.map_or(Duration::ZERO, |time| time - now);
         tokio::select! {
             _ = stop.wait_for(|stopping| *stopping) => break,
             Some(first) = forwarded.recv() => {
@@ -164,7 +164,7 @@ pub async fn renew_all_as_leader(core: &Core, ids: &[i64]) -> Result<Vec<i64>, E
         if began.elapsed() >= core.config.request_timeout {
             return Err(EtcdError::Timeout);
         }
-        tokio::time::sleep(Duration::from_millis(PAUSE_MILLISECONDS)).await;
+        tokio::time::sleep(PAUSE).await;
         let undecided: Vec<i64> = ids.iter().zip(&ttls).filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| *id).collect();
         let renewed = renew_as_leader(core, &undecided).await?;
         ttls.iter_mut().filter(|ttl| ttl.is_none()).zip(renewed).for_each(|(ttl, renewed)| *ttl = renewed);

@@ -229,7 +229,7 @@ impl Observer {
         };
         let followers: Vec<Follower> =
             progress.iter().filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
-        self.files.records.others.lock().observe(core.now(), commit_index, followers.into_iter());
+        self.files.records.others.lock().observe(core.now().as_millis(), commit_index, followers.into_iter());
     }
 
     fn note_counters(&mut self) {
@@ -263,7 +263,7 @@ impl Observer {
         let of_database = self.database_reserves(&measured.reserves);
         measured.reserves.extend(of_database.into_iter().chain(self.client_reserves()));
         measured.reserves.extend(self.core.archive.iter().map(|archive| archive.reserve()));
-        self.seen.forecast.update((self.core.now() / 1000).cast_signed(), &mut measured.reserves);
+        self.seen.forecast.update((self.core.now().as_millis() / 1000).cast_signed(), &mut measured.reserves);
         // The quota has its alarm. Each port holds a place for its next connection, so a few of those are never taken.
         let is_used_up = |one: &&Reserve| {
             let rest = (one.margin / 50).max(2).min(one.margin);
@@ -321,7 +321,7 @@ impl Observer {
         ];
         let peers = self.bridge.transport().map(|transport| transport.connections());
         all.extend(peers.map(|(open, limit)| reserve(Kind::Connections, "peer port", open as u64, limit as u64)));
-        let tokens = core.authenticator.token_count(core.now());
+        let tokens = core.authenticator.token_count(core.now().as_millis());
         all.extend(tokens.map(|count| reserve(Kind::Tokens, "--auth-token", count as u64, SIMPLE_TOKENS_MAX as u64)));
         all
     }

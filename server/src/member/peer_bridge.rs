@@ -332,7 +332,8 @@ impl PeerEvents for PeerBridge {
     fn is_removed(&self, member_id: u64) -> bool {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
         // The transport asks this only about callers.
-        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id)).is_some()
+        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now().as_millis(), member_id))
+            .is_some()
     }
 
     fn misdirected_client(&self, address: Option<std::net::IpAddr>) {
@@ -422,8 +423,10 @@ impl PeerAnswers for PeerBridge {
             let core = core.ok_or(EtcdError::Stopped)?;
             if core.reader.auth_generation() != 0 {
                 let credentials = Credentials::of_token(token.as_deref());
-                let identity =
-                    core.authenticator.identify(&core.reader, core.now(), &credentials, core.linearize()).await?;
+                let identity = core
+                    .authenticator
+                    .identify(&core.reader, core.now().as_millis(), &credentials, core.linearize())
+                    .await?;
                 let caller = identity.as_ref().map(Identity::caller);
                 matrix::authorize_method(&core.reader.auth(), GrpcMethod::MemberPromote, caller, &[])?;
             }

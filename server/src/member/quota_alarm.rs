@@ -2,14 +2,16 @@
 //! [`super::quota_recovery`] disarms it, and the alarms of members that are gone.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
+use kvorum_base::clock::MemberTime;
 use kvorum_store::Membership;
 use parking_lot::Mutex;
 
 /// If a requested alarm is not raised within this time, it never will be.
-const RAISING_MILLISECONDS_MAX: u64 = 30_000;
+const RAISING_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Member ids are hashes of 64 bits. An alarm for a lower id, such as 0 or 123, was activated by hand.
 const HASHED_ID_MIN: u64 = 1 << 32;
@@ -35,7 +37,7 @@ impl QuotaAlarm {
     pub fn from_opened(opened: &[AlarmMember], member_id: u64) -> Self {
         let space = Self { inherited: Mutex::new(opened.to_vec()), ..Self::default() };
         if opened.contains(&own_alarm(member_id)) {
-            space.note_requested(0);
+            space.note_requested(MemberTime::START);
         }
         space
     }
@@ -46,7 +48,7 @@ impl QuotaAlarm {
     }
 
     /// Called for each raised alarm.
-    pub fn note_raised(&self, alarm: &AlarmMember, member_id: u64, now: u64) {
+    pub fn note_raised(&self, alarm: &AlarmMember, member_id: u64, now: MemberTime) {
         if self.is_serving.load(Ordering::Acquire) {
             return;
         }
@@ -66,8 +68,8 @@ impl QuotaAlarm {
             && (membership.removed.contains(&id) || is_restored())
     }
 
-    pub fn note_requested(&self, now: u64) {
-        self.requested_milliseconds.store(now, Ordering::Relaxed);
+    pub fn note_requested(&self, now: MemberTime) {
+        self.requested_milliseconds.store(now.as_millis(), Ordering::Relaxed);
         self.is_requested.store(true, Ordering::Release);
     }
 
@@ -95,8 +97,9 @@ impl QuotaAlarm {
     }
 
     /// Forgets an alarm that was requested but not raised in time.
-    pub fn forget_if_never_raised(&self, now: u64) {
-        if self.is_requested() && now > self.requested_milliseconds.load(Ordering::Relaxed) + RAISING_MILLISECONDS_MAX {
+    pub fn forget_if_never_raised(&self, now: MemberTime) {
+        let requested = MemberTime::from_millis(self.requested_milliseconds.load(Ordering::Relaxed));
+        if self.is_requested() && now > requested + RAISING_TIME_MAX {
             self.forget();
         }
     }
@@ -130,14 +133,14 @@ mod tests {
         assert!(is_requested(&QuotaAlarm::from_opened(&[foreign, own], 1)), "the alarm was in the database");
         let space = QuotaAlarm::from_opened(&[foreign, corrupt], 1);
         for alarm in [foreign, corrupt] {
-            space.note_raised(&alarm, 1, 5);
+            space.note_raised(&alarm, 1, MemberTime::from_millis(5));
         }
         assert!(!is_requested(&space));
-        space.note_raised(&own, 1, 5);
+        space.note_raised(&own, 1, MemberTime::from_millis(5));
         assert!(is_requested(&space), "the alarm was applied from the log");
         let space = QuotaAlarm::from_opened(&[], 1);
         space.set_serving();
-        space.note_raised(&own, 1, 5);
+        space.note_raised(&own, 1, MemberTime::from_millis(5));
         assert!(!is_requested(&space), "an operator activated it");
     }
 
@@ -148,7 +151,7 @@ mod tests {
         membership.members.insert(present, kvorum_store::Member::default());
         let space = QuotaAlarm::from_opened(&[present, restored, 0, 123].map(own_alarm), 1);
         space.set_serving();
-        space.note_raised(&own_alarm(later), 1, 5);
+        space.note_raised(&own_alarm(later), 1, MemberTime::from_millis(5));
         let mut ids = vec![present, removed, restored, later, 0, 123];
         ids.retain(|id| space.is_orphaned(&own_alarm(*id), &membership));
         assert_eq!(ids, [removed, restored]);

@@ -39,7 +39,7 @@ pub struct Snapshots {
     pub backend: Arc<LmdbBackend>,
     pub file_system: Arc<dyn FileSystem>,
     pub directory: SnapDirectory,
-    pub lease_checkpoint_interval_milliseconds: Option<u64>,
+    pub lease_checkpoint_interval: Option<Duration>,
     /// Whether a database is being received; only one at a time is allowed.
     pub receiving: AtomicBool,
     /// The received database that raft is deciding about.
@@ -163,7 +163,7 @@ impl Snapshots {
                 Ok(())
             };
             let restored = machine.writer().install(received, switch).map_err(|error| error.to_string())?;
-            let mut leases = LeaseTimers::new(self.lease_checkpoint_interval_milliseconds);
+            let mut leases = LeaseTimers::new(self.lease_checkpoint_interval);
             for lease in &restored.leases {
                 leases.insert(core.now(), lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
             }

@@ -4,9 +4,10 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum_api::{LogEntry, raftpb};
+use kvorum_base::clock::MemberTime;
 use kvorum_disk::REPLACE;
 use kvorum_disk::file::sync_name;
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
@@ -139,7 +140,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let ids = Arc::new(RequestIds::new(start.metadata.node_id, unix_milliseconds()));
     let mut leases = LeaseTimers::new(checkpoint_interval(config));
     for lease in &restored.leases {
-        leases.insert(0, lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
+        leases.insert(MemberTime::from_millis(0), lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
     }
     let replica_config = ReplicaConfig {
         prioritizes_revocations: config.feature_gates.priority_request,
@@ -147,7 +148,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
         protects_quorum: config.cluster.strict_reconfig_check,
         unsynced_entries_max: config.requests.proposal_limits.count,
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
-        ..ReplicaConfig::new(config.election_timeout_milliseconds())
+        ..ReplicaConfig::new(config.cluster.election_timeout)
     };
     if let Err(error) = kvorum_disk::format::write_if_missing(&*file_system, &config.member_dir()) {
         // A member on a full disk must start, so that data can be deleted.
@@ -218,10 +219,9 @@ fn directory_mode(mode: u32) -> String {
     std::iter::once('d').chain(special).chain(permissions).collect()
 }
 
-/// Milliseconds between checkpoints of a lease; `None` if the feature gate LeaseCheckpoint is off.
-pub fn checkpoint_interval(config: &Config) -> Option<u64> {
-    let interval = u64::try_from(config.store.lease_checkpoint_interval.as_millis()).unwrap_or(u64::MAX);
-    config.feature_gates.lease_checkpoint.then_some(interval)
+/// The time between checkpoints of a lease; `None` if the feature gate LeaseCheckpoint is off.
+pub fn checkpoint_interval(config: &Config) -> Option<Duration> {
+    config.feature_gates.lease_checkpoint.then_some(config.store.lease_checkpoint_interval)
 }
 
 /// Checks the cluster that a restarting member finds in its data, as etcd does: it must not have more learners than

@@ -33,7 +33,9 @@ mod watchers;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::time::Duration;
 
+use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
 use kvorum_node::LogEntry;
 use kvorum_node::bootstrap::BootstrapMember;
@@ -304,7 +306,7 @@ impl World {
         let Some(running) = self.machines[machine].running.as_ref() else { return Ok(()) };
         let shared = Arc::clone(&running.shared);
         self.step_raft(machine, |raft, now, output| {
-            raft.handle_tick(now.saturating_sub(1), &shared, None, output);
+            raft.handle_tick(now - Duration::from_millis(1), &shared, None, output);
         })?;
         self.check_deadlines(machine)
     }
@@ -313,7 +315,7 @@ impl World {
     fn step_raft(
         &mut self,
         machine: usize,
-        action: impl FnOnce(&mut Raft<Waiter>, u64, &mut RaftOutput<Waiter>),
+        action: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
     ) -> Result<(), Violation> {
         let now = self.machines[machine].local_time(self.now);
         let id = self.machines[machine].id;

@@ -4,15 +4,17 @@
 //! that term, which raft ignores as outdated. So members of etcd ignore it too, and restart their timers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 use prost::Message as _;
 
 /// The deadlines of leases at the end of a term, by this member's clock.
 pub(crate) struct RemainingTimes {
     pub(super) term: u64,
-    pub(super) deadlines: Vec<(i64, u64)>,
+    pub(super) deadlines: Vec<(i64, MemberTime)>,
 }
 
 /// The context of the message.
@@ -27,9 +29,11 @@ struct Context {
 
 impl RemainingTimes {
     /// The message to the present leader.
-    pub(crate) fn to_message(&self, now: u64, consensus: &Consensus) -> Message {
+    pub(crate) fn to_message(&self, now: MemberTime, consensus: &Consensus) -> Message {
         // One more, because both clocks round down.
-        let remaining = |(id, deadline): &(i64, u64)| (*id, (deadline + 1).wrapping_sub(now).cast_signed());
+        let remaining = |(id, deadline): &(i64, MemberTime)| {
+            (*id, (deadline.as_millis() + 1).wrapping_sub(now.as_millis()).cast_signed())
+        };
         let (ids, remaining_milliseconds) = self.deadlines.iter().map(remaining).unzip();
         Message {
             r#type: Some(MessageType::MsgTimeoutNow.into()),
@@ -44,24 +48,25 @@ impl RemainingTimes {
 
 /// The deadlines of the previous leader, until the timers of this one run.
 pub(super) struct Inherited {
-    deadlines: BTreeMap<i64, u64>,
-    arrived: u64,
+    deadlines: BTreeMap<i64, MemberTime>,
+    arrived: MemberTime,
     /// Time that does not count against the leases.
-    delay: u64,
+    delay: Duration,
 }
 
 impl Inherited {
     /// The time that the message took is added to every lease.
-    pub(super) fn from_message(now: u64, message: &Message) -> Option<Self> {
+    pub(super) fn from_message(now: MemberTime, message: &Message) -> Option<Self> {
         let context = Context::decode(message.context.clone()?).ok()?;
-        let deadlines = context.remaining_milliseconds.into_iter().map(|left| now.saturating_add_signed(left));
-        Some(Self { deadlines: context.ids.into_iter().zip(deadlines).collect(), arrived: now, delay: 0 })
+        let deadline = |left| MemberTime::from_millis(now.as_millis().saturating_add_signed(left));
+        let deadlines = context.remaining_milliseconds.into_iter().map(deadline);
+        Some(Self { deadlines: context.ids.into_iter().zip(deadlines).collect(), arrived: now, delay: Duration::ZERO })
     }
 
     /// The leader has committed nothing yet, so it answers no renewal, and later ones may wait behind those. Only the first
     /// half of an election timeout of that counts.
-    pub(super) fn note_unanswered(&mut self, now: u64, election_timeout_milliseconds: u64) {
-        self.delay = now.saturating_sub(self.arrived + election_timeout_milliseconds / 2);
+    pub(super) fn note_unanswered(&mut self, now: MemberTime, election_timeout: Duration) {
+        self.delay = now - (self.arrived + election_timeout / 2);
     }
 
     /// The lease may have no timer yet that could note it.
@@ -69,7 +74,7 @@ impl Inherited {
         self.deadlines.remove(&id);
     }
 
-    pub(super) fn into_deadlines(self) -> Vec<(i64, u64)> {
-        self.deadlines.into_iter().map(|(id, deadline)| (id, deadline.saturating_add(self.delay))).collect()
+    pub(super) fn into_deadlines(self) -> Vec<(i64, MemberTime)> {
+        self.deadlines.into_iter().map(|(id, deadline)| (id, deadline + self.delay)).collect()
     }
 }

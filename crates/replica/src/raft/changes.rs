@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use kvorum_api::{EtcdError, raftpb};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::consensus::decode_conf_change;
 use kvorum_node::{Role, conf_state};
 use kvorum_store::MemberChange;
@@ -16,7 +17,7 @@ pub(super) struct Change<W> {
     /// The proposal, which raft gets unchanged.
     message: raftpb::Message,
     change: raftpb::ConfChange,
-    deadline: u64,
+    deadline: MemberTime,
     /// The request's id and its waiter; `None` if another member forwarded it.
     caller: Option<(u64, W)>,
     /// The round of heartbeats that a majority of its new voters must answer.
@@ -35,7 +36,7 @@ impl<W> Raft<W> {
     /// promotion with "not leader".
     pub fn propose_conf_change(
         &mut self,
-        now: u64,
+        now: MemberTime,
         id: u64,
         change: raftpb::ConfChange,
         waiter: W,
@@ -61,7 +62,7 @@ impl<W> Raft<W> {
 
     pub(super) fn queue_change(
         &mut self,
-        now: u64,
+        now: MemberTime,
         message: raftpb::Message,
         change: raftpb::ConfChange,
         caller: Option<(u64, W)>,
@@ -70,12 +71,12 @@ impl<W> Raft<W> {
         if self.changes.len() >= CHANGES_WAITING_MAX {
             return output.not_executed.extend(caller.map(|(_, waiter)| (waiter, NotExecuted::Overloaded)));
         }
-        let deadline = now + self.config.request_timeout_milliseconds;
+        let deadline = now + self.config.request_timeout;
         self.changes.push(Change { message, change, deadline, caller, round: None });
     }
 
     /// Gives consensus the changes whose turn has come, and discards those that are refused or too late.
-    pub(super) fn propose_changes(&mut self, now: u64, output: &mut RaftOutput<W>) {
+    pub(super) fn propose_changes(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         for mut change in std::mem::take(&mut self.changes) {
             let turn =
                 if change.deadline <= now { Turn::Refuse(self.too_late(&change)) } else { self.turn(now, &mut change) };
@@ -114,7 +115,7 @@ impl<W> Raft<W> {
         }
     }
 
-    fn turn(&mut self, now: u64, change: &mut Change<W>) -> Turn {
+    fn turn(&mut self, now: MemberTime, change: &mut Change<W>) -> Turn {
         let subject = change.change.node_id();
         let is_promotion = change.caller.is_some()
             && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
@@ -146,7 +147,7 @@ impl<W> Raft<W> {
         // would wait for its vote for ever. So the other takes over first.
         if before.voters.len() == 2 && !voters.contains(&self.consensus.id()) {
             if self.transfers.is_empty() {
-                self.begin_transfer(None, now + self.config.election_timeout_milliseconds, None);
+                self.begin_transfer(None, now + self.config.election_timeout, None);
             }
             return Turn::Wait;
         }

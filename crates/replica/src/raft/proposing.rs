@@ -2,6 +2,7 @@
 //! `changes` answer [`NotExecuted`].
 
 use kvorum_api::raftpb;
+use kvorum_base::clock::MemberTime;
 use kvorum_node::Role;
 
 use super::changes::change_in;
@@ -112,7 +113,7 @@ impl<W> Raft<W> {
     }
 
     /// Gives consensus what was kept, if it takes proposals.
-    pub(super) fn propose_kept(&mut self, now: u64, output: &mut RaftOutput<W>) {
+    pub(super) fn propose_kept(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         if !self.admission.forwarded.is_empty() && self.takes_forwarded() {
             for message in self.admission.forwarded.take() {
                 self.pass_to_consensus(message, output);
@@ -131,9 +132,9 @@ impl<W> Raft<W> {
         }
     }
 
-    pub(super) fn discard_expired(&mut self, now: u64, output: &mut RaftOutput<W>) {
+    pub(super) fn discard_expired(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         self.discard(|proposal| proposal.deadline <= now, NotExecuted::Expired, output);
-        self.admission.forwarded.drop_expired(now, self.config.request_timeout_milliseconds);
+        self.admission.forwarded.drop_expired(now, self.config.request_timeout);
     }
 
     /// Refuses all further proposals of this member, and those that wait for a leader.

@@ -2,6 +2,7 @@
 //! attempt, so one begins only when the successor answers and has caught up. Attempts are repeated until the deadline.
 
 use kvorum_api::EtcdError;
+use kvorum_base::clock::MemberTime;
 use kvorum_node::Role;
 
 use super::{Raft, RaftOutput};
@@ -11,22 +12,22 @@ pub(super) struct Transfer<W> {
     /// `None` if any voter will do.
     target: Option<u64>,
     proof: Proof,
-    deadline: u64,
+    deadline: MemberTime,
     waiter: Option<W>,
 }
 
 impl<W> Raft<W> {
     /// Transfers leadership to `target`, or to any voter. `waiter` is returned in [`RaftOutput::transfers`] once that
     /// member leads.
-    pub fn move_leader(&mut self, now: u64, target: Option<u64>, waiter: W, output: &mut RaftOutput<W>) {
+    pub fn move_leader(&mut self, now: MemberTime, target: Option<u64>, waiter: W, output: &mut RaftOutput<W>) {
         if self.consensus.role() == Role::Leader {
-            self.begin_transfer(target, now + self.config.request_timeout_milliseconds, Some(waiter));
+            self.begin_transfer(target, now + self.config.request_timeout, Some(waiter));
         } else {
             output.transfers.push((waiter, Err(EtcdError::NotLeader)));
         }
     }
 
-    pub(super) fn begin_transfer(&mut self, target: Option<u64>, deadline: u64, waiter: Option<W>) {
+    pub(super) fn begin_transfer(&mut self, target: Option<u64>, deadline: MemberTime, waiter: Option<W>) {
         let next_round = self.consensus.request_round();
         // A member that was named need only have answered one of the last rounds.
         let round = if target.is_some() { next_round.saturating_sub(3) } else { next_round };
@@ -35,7 +36,7 @@ impl<W> Raft<W> {
     }
 
     /// Answers the transfers that have ended, and begins an attempt if one is due.
-    pub(super) fn advance_transfers(&mut self, now: u64, output: &mut RaftOutput<W>) {
+    pub(super) fn advance_transfers(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         for mut transfer in std::mem::take(&mut self.transfers) {
             if let Some(result) = self.result_of(now, &transfer) {
                 output.transfers.extend(transfer.waiter.map(|waiter| (waiter, result)));
@@ -51,7 +52,7 @@ impl<W> Raft<W> {
         }
     }
 
-    fn result_of(&self, now: u64, transfer: &Transfer<W>) -> Option<Result<(), EtcdError>> {
+    fn result_of(&self, now: MemberTime, transfer: &Transfer<W>) -> Option<Result<(), EtcdError>> {
         let consensus = &self.consensus;
         let leader = consensus.leader();
         let has_moved = ![0, consensus.id()].contains(&leader);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_api::raftpb::MessageType;
+use kvorum_base::clock::MemberTime;
 use kvorum_replica::NotExecuted;
 use kvorum_replica::stalls::Stuck;
 
@@ -81,14 +82,14 @@ fn transfers_that_fail_are_repeated_after_pauses_of_up_to_16_seconds() {
     cluster.act(1, |raft, _| raft.consensus_mut().release_applied_log());
     let mut began = Vec::new();
     while began.len() < 11 {
-        assert!(cluster.now < 100_000, "{began:?}");
+        assert!(cluster.now < MemberTime::from_millis(100_000), "{began:?}");
         cluster.pass(100);
         if cluster.databases.pop().is_some() {
             began.push(cluster.now);
             cluster.act(1, |raft, _| raft.consensus_mut().report_snapshot(3, false));
         }
     }
-    let pauses: Vec<u64> = began.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    let pauses: Vec<u64> = began.windows(2).map(|pair| pair[1].as_millis() - pair[0].as_millis()).collect();
     assert_eq!(pauses, [100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 16_000, 16_000]);
 }
 

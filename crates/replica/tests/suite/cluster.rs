@@ -1,11 +1,13 @@
 //! A cluster whose network, disks and clocks a test moves by hand.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start, WantedEntries};
 use kvorum_replica::requests::{self, Proposal};
@@ -30,7 +32,7 @@ pub enum Answer {
 
 pub struct Cluster {
     pub members: BTreeMap<u64, Member>,
-    pub now: u64,
+    pub now: MemberTime,
     /// Messages wait in `network` while this is true of the member that sent them, and of the message.
     pub holds: fn(u64, &Message) -> bool,
     pub network: Vec<(u64, Message)>,
@@ -69,7 +71,7 @@ impl Cluster {
         let start = || Start::Bootstrap { members: (1..=size).map(initial).collect() };
         let mut cluster = Self {
             members: (1..=size).map(|id| (id, Member::with_id(id, start(), config))).collect(),
-            now: 0,
+            now: MemberTime::START,
             holds: |_, _| false,
             network: Vec::new(),
             stalls: |_, _| false,
@@ -119,7 +121,10 @@ impl Cluster {
     pub fn propose(&mut self, member: u64, request: InternalRaftRequest) -> usize {
         let (id, data) = requests::number(&self.ids, Caller::NOBODY, request);
         self.call(member, |raft, now, waiter, output| {
-            raft.propose(std::iter::once(Proposal { id, data, deadline: now + 7_000, waiter }), output);
+            raft.propose(
+                std::iter::once(Proposal { id, data, deadline: now + Duration::from_secs(7), waiter }),
+                output,
+            );
         })
     }
 
@@ -166,7 +171,11 @@ impl Cluster {
         assert_eq!(self.leader(to), to);
     }
 
-    fn call(&mut self, member: u64, act: impl FnOnce(&mut Raft<usize>, u64, usize, &mut RaftOutput<usize>)) -> usize {
+    fn call(
+        &mut self,
+        member: u64,
+        act: impl FnOnce(&mut Raft<usize>, MemberTime, usize, &mut RaftOutput<usize>),
+    ) -> usize {
         let (now, waiter) = (self.now, self.answers.len());
         self.answers.push(None);
         self.act(member, |raft, output| act(raft, now, waiter, output));
@@ -181,7 +190,7 @@ impl Cluster {
     /// Lets time pass, in ticks of 100 ms.
     pub fn pass(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds / 100 {
-            self.now += 100;
+            self.now += Duration::from_millis(100);
             for id in 1..=self.members.len() as u64 {
                 self.step(id, !self.paused.contains(&id), |_, _| {});
                 self.settle();

@@ -2,6 +2,7 @@
 
 use crate::support::Member;
 use kvorum_api::raftpb::{self, MessageType};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::{HardState, LeaseTimers, Start};
 use kvorum_replica::durable::Write;
 use kvorum_replica::{RaftOutput, Shared};
@@ -30,7 +31,7 @@ fn a_read_that_waits_for_a_database_does_not_block_raft() {
     assert_eq!(member.machine.conf_state().voters, conf_state.voters, "both halves start with the same members");
     member.step(|raft, output| raft.handle_message(from_leader(MessageType::MsgHeartbeat, 0), output));
 
-    let sent = member.step(|raft, _| raft.read(0, 7)).messages;
+    let sent = member.step(|raft, _| raft.read(MemberTime::START, 7)).messages;
     let request = sent.into_iter().find(|message| message.r#type() == MessageType::MsgReadIndex).expect("a request");
     let answer = raftpb::Message { entries: request.entries, ..from_leader(MessageType::MsgReadIndexResp, INDEX) };
     assert!(member.step(|raft, output| raft.handle_message(answer, output)).reads.is_empty(), "nothing is applied yet");
@@ -39,7 +40,9 @@ fn a_read_that_waits_for_a_database_does_not_block_raft() {
     let snapshot = raftpb::Snapshot { metadata: Some(metadata), data: None };
     let message = raftpb::Message { snapshot: Some(snapshot), ..from_leader(MessageType::MsgSnap, 0) };
     let mut output = RaftOutput::default();
-    let taken = member.raft.step(0, &member.shared, &mut output, |raft, output| raft.handle_message(message, output));
+    let taken = member
+        .raft
+        .step(MemberTime::START, &member.shared, &mut output, |raft, output| raft.handle_message(message, output));
     taken.expect("raft continues");
     let writes = member.raft.take_writes();
     let [Write::Install(install)] = &writes[..] else { panic!("expected a database to install: {writes:?}") };
@@ -47,9 +50,11 @@ fn a_read_that_waits_for_a_database_does_not_block_raft() {
     assert_eq!(install.position().index, INDEX);
 
     let shared = Shared::new(LeaseTimers::new(None), INDEX);
-    member.raft.step(0, &shared, &mut output, |_, _| {}).expect("raft continues");
+    member.raft.step(MemberTime::START, &shared, &mut output, |_, _| {}).expect("raft continues");
     assert!(output.reads.is_empty(), "a crash may still bring the old store back");
-    let synced = member.raft.step(0, &shared, &mut output, |raft, _| raft.consensus_mut().handle_persisted(number));
+    let synced = member
+        .raft
+        .step(MemberTime::START, &shared, &mut output, |raft, _| raft.consensus_mut().handle_persisted(number));
     synced.expect("raft continues");
     assert_eq!(output.reads, [(7, Ok(()))]);
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_base::clock::MemberTime;
 use kvorum_disk::SnapDirectory;
 use kvorum_disk::file::SimulatedFileSystem;
 use kvorum_disk::wal::{self, Wal, WalMetadata, WalOptions};
@@ -45,11 +46,14 @@ impl Logged {
     }
 
     fn step(&mut self, act: impl FnOnce(&mut kvorum_replica::Raft<usize>, &mut RaftOutput<usize>)) {
-        self.member.raft.step(0, &self.member.shared, &mut RaftOutput::default(), act).expect("raft continues");
+        self.member
+            .raft
+            .step(MemberTime::START, &self.member.shared, &mut RaftOutput::default(), act)
+            .expect("raft continues");
     }
 
     fn propose(&mut self) {
-        let proposal = Proposal { id: 0, data: Bytes::new(), deadline: 1, waiter: 0 };
+        let proposal = Proposal { id: 0, data: Bytes::new(), deadline: MemberTime::from_millis(1), waiter: 0 };
         self.step(|raft, output| raft.propose(std::iter::once(proposal), output));
     }
 
@@ -67,8 +71,12 @@ impl Logged {
     }
 
     fn apply(&mut self) {
-        let applied =
-            self.member.machine.apply(0, &self.member.shared, ApplyAmount::All, &mut MachineOutput::default());
+        let applied = self.member.machine.apply(
+            MemberTime::START,
+            &self.member.shared,
+            ApplyAmount::All,
+            &mut MachineOutput::default(),
+        );
         assert!(!applied.expect("valid entries").is_left);
     }
 

@@ -1,5 +1,7 @@
 //! A leader that is stuck resigns only for a member that can be elected and will do better, and not again soon after.
 
+use kvorum_base::clock::MemberTime;
+
 use crate::cluster::{Answer, Cluster};
 
 /// The leader's disk stalls, and those of the others complete a sync every `sync_milliseconds`.
@@ -7,7 +9,7 @@ fn leader_after_slow_syncs(sync_milliseconds: u64) -> u64 {
     let mut cluster = Cluster::new(3);
     cluster.stalls = |_, _| true;
     cluster.put(2);
-    while cluster.now < 20_000 {
+    while cluster.now < MemberTime::from_millis(20_000) {
         // A sync covers what had arrived when it began.
         let covered = [2, 3].map(|id| cluster.members[&id].writes.len());
         cluster.pass(sync_milliseconds);

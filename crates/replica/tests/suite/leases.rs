@@ -1,6 +1,7 @@
 //! Timely renewals keep a lease, whatever is slow; abandoned leases end on time.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
@@ -9,7 +10,7 @@ use kvorum_api::raftpb::MessageType;
 use kvorum_replica::{ApplyAmount, MachineOutput};
 
 use crate::cluster::{Answer, Cluster, isolates};
-use crate::support::CHECKPOINT_INTERVAL_MILLISECONDS;
+use crate::support::CHECKPOINT_INTERVAL;
 use crate::support::config;
 use kvorum_replica::ReplicaConfig;
 
@@ -105,7 +106,7 @@ fn after_a_pause_the_leader_reads_waiting_renewals_before_leases_expire() {
     cluster.grant(1, 7, 2);
     cluster.grant(1, 8, 2);
     cluster.pass(1_200);
-    cluster.now += 900;
+    cluster.now += Duration::from_millis(900);
     cluster.pass(100);
     let renewal = cluster.renew(1, &[7]);
     cluster.pass(1_200);
@@ -128,7 +129,7 @@ fn a_renewal_clears_a_checkpoint_that_is_not_applied_yet() {
     let mut cluster = Cluster::new(3);
     cluster.grant(1, 7, 32);
     cluster.stalled_stores = vec![1];
-    cluster.pass(CHECKPOINT_INTERVAL_MILLISECONDS);
+    cluster.pass(CHECKPOINT_INTERVAL);
     assert_eq!(cluster.renew_now(1, &[7]), renewed(&[UNDECIDED]));
     assert_eq!(cluster.renew_now(1, &[7]), renewed(&[32]), "the others have committed the entry that clears it");
     cluster.holds = isolates::<1>;
@@ -199,7 +200,7 @@ fn an_old_timer_neither_ends_nor_checkpoints_the_next_lease_with_its_id() {
         cluster.stalled_stores = vec![1];
         cluster.revoke(2, 7);
         cluster.grant(2, 7, 60);
-        cluster.pass(CHECKPOINT_INTERVAL_MILLISECONDS - 23_000);
+        cluster.pass(CHECKPOINT_INTERVAL - 23_000);
         assert_eq!(cluster.members[&2].reader.lease(7).map(|lease| lease.remaining_ttl_seconds), Some(0));
     }
 }
@@ -219,7 +220,7 @@ fn a_timer_starts_when_its_grant_is_applied_however_long_the_entries_before_took
         ApplyAmount::All,
         output,
         |_, _, _| {
-            clock.set(cluster.now + 4_000);
+            clock.set(cluster.now + Duration::from_secs(4));
         },
     );
     assert!(!applied.expect("valid entries").is_left);
@@ -236,12 +237,15 @@ fn handovers_keep_no_abandoned_lease_and_end_no_renewed_one() {
         cluster.stalled_stores = stalled_stores;
         let granted = cluster.now;
         while cluster.has_lease(2, 7) {
-            assert!(cluster.now <= granted + 13_000 + pause, "a handover every {pause} ms keeps the lease");
+            assert!(
+                cluster.now <= granted + Duration::from_secs(13) + Duration::from_millis(pause),
+                "a handover every {pause} ms keeps the lease"
+            );
             let leader = cluster.move_leader_on();
             assert_eq!(cluster.renew_now(leader, &[8]), renewed(&[2]));
             cluster.pass(pause);
         }
-        assert!(cluster.now >= granted + 10_000);
+        assert!(cluster.now >= granted + Duration::from_secs(10));
     }
 }
 
@@ -378,7 +382,7 @@ fn a_renewal_does_not_lengthen_the_log_of_a_leader_of_two_that_inherits_its_own_
     for renews in [false, true] {
         let mut cluster = Cluster::new(2);
         cluster.grant(1, 7, 600);
-        cluster.pass(CHECKPOINT_INTERVAL_MILLISECONDS + 100);
+        cluster.pass(CHECKPOINT_INTERVAL + 100);
         assert_eq!(cluster.members[&1].raft.consensus().last_index(), 5, "the checkpoint");
         cluster.stalls = |member, _| member == 1;
         cluster.remove(1, 2);

@@ -1,5 +1,7 @@
 //! Every proposal is answered by its deadline, and "not executed" is true.
 
+use std::time::Duration;
+
 use kvorum_api::raftpb::MessageType;
 use kvorum_replica::stalls::Stuck;
 use kvorum_replica::{InDoubt, NotExecuted};
@@ -18,7 +20,7 @@ fn a_write_that_waited_too_long_for_a_leader_is_never_applied() {
     let (abandoned, in_time) = (cluster.put(2), cluster.put(2));
     cluster.act(2, |raft, output| raft.withdraw(|waiter| *waiter == abandoned, output));
     assert_eq!(cluster.answer(between_ticks), None);
-    cluster.now += 100;
+    cluster.now += Duration::from_millis(100);
     cluster.heal();
     for put in [at_a_tick, between_ticks, abandoned] {
         assert_eq!(cluster.answer(put), Some(Answer::NotExecuted(NotExecuted::Expired)));

@@ -1,6 +1,9 @@
 //! No renewal holds up another one on its way to the leader.
 
+use std::time::Duration;
+
 use kvorum_api::EtcdError;
+use kvorum_base::clock::MemberTime;
 use kvorum_replica::ReplicaConfig;
 use kvorum_replica::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
 use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response};
@@ -11,13 +14,18 @@ const TIMELY: i64 = -7;
 struct Follower {
     renewer: Renewer<i64>,
     output: RenewerOutput<i64>,
-    now: u64,
+    now: MemberTime,
     leader: u64,
 }
 
 impl Follower {
     fn new() -> Self {
-        Self { renewer: Renewer::new(ReplicaConfig::new(1_000)), output: RenewerOutput::default(), now: 0, leader: 2 }
+        Self {
+            renewer: Renewer::new(ReplicaConfig::new(Duration::from_secs(1))),
+            output: RenewerOutput::default(),
+            now: MemberTime::START,
+            leader: 2,
+        }
     }
 
     fn renew(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
@@ -32,7 +40,7 @@ impl Follower {
 
     /// Returns the new questions.
     fn pass(&mut self, milliseconds: u64) -> Vec<Question> {
-        self.now += milliseconds;
+        self.now += Duration::from_millis(milliseconds);
         self.renewer.advance(self.now, self.leader, &mut self.output);
         std::mem::take(&mut self.output.questions)
     }
@@ -81,13 +89,13 @@ fn renewals_that_wait_at_a_leader_of_etcd_give_up_their_slots() {
 fn a_burst_may_take_longer_than_the_request_timeout_while_the_leader_answers() {
     let mut follower = Follower::new();
     let lists = follower.renew(0..4_000);
-    follower.now += 600;
+    follower.now += Duration::from_millis(600);
     let mut asked = Vec::from_iter(lists.iter().flat_map(|list| follower.respond(list, Response::TakesNoLists)));
     while !asked.is_empty() {
-        follower.now += 600;
+        follower.now += Duration::from_millis(600);
         asked = asked.iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)]))).collect();
     }
-    assert!(follower.now > 7_000);
+    assert!(follower.now > MemberTime::from_millis(7_000));
     assert_eq!(follower.output.answers.iter().filter(|(_, ttl)| *ttl == Ok(5)).count(), 4_000);
 }
 

@@ -4,6 +4,7 @@ use crate::support::Member;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, PutRequest};
 use kvorum_api::raftpb;
+use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, Start};
 use kvorum_replica::limits::{COMMIT_APPLY_GAP_MAX, UNAPPLIED_BYTES_MAX};
@@ -18,7 +19,8 @@ const ENTRIES: usize = UNAPPLIED_BYTES_MAX / ENTRY_BYTES;
 
 fn apply(member: &mut Member) -> usize {
     let mut output = MachineOutput::default();
-    let progress = member.machine.apply(0, &member.shared, ApplyAmount::All, &mut output).expect("valid entries");
+    let progress =
+        member.machine.apply(MemberTime::START, &member.shared, ApplyAmount::All, &mut output).expect("valid entries");
     assert!(!progress.is_left);
     output.events.len()
 }
@@ -38,7 +40,7 @@ fn a_leader_refuses_proposals_while_its_backlog_is_full() {
     member.step(|raft, _| raft.campaign_if_alone());
     let data = large_put();
     let propose = |member: &mut Member, waiter| {
-        let proposal = Proposal { id: 0, data: data.clone(), deadline: 7_000, waiter };
+        let proposal = Proposal { id: 0, data: data.clone(), deadline: MemberTime::from_millis(7_000), waiter };
         let output = member.step(|raft, output| raft.propose([proposal].into_iter(), output));
         output.not_executed
     };
@@ -68,8 +70,12 @@ fn revocations_are_accepted_longer_than_other_requests() {
     let revoke = encoded(InternalRaftRequest { lease_revoke: Some(revoke), ..InternalRaftRequest::default() });
     let mut refused = |data: &[&Bytes], times: u64| {
         let data: Vec<Bytes> = (0..times).flat_map(|_| data.iter().map(|data| (*data).clone())).collect();
-        let proposals =
-            data.into_iter().enumerate().map(|(waiter, data)| Proposal { id: 0, data, deadline: 7_000, waiter });
+        let proposals = data.into_iter().enumerate().map(|(waiter, data)| Proposal {
+            id: 0,
+            data,
+            deadline: MemberTime::from_millis(7_000),
+            waiter,
+        });
         let output = member.step(|raft, output| raft.propose(proposals, output));
         output.not_executed.into_iter().map(|(waiter, _)| waiter).collect::<Vec<usize>>()
     };
@@ -128,11 +134,16 @@ fn proposals_that_wait_for_a_leader_or_for_the_disk_are_limited() {
         member.step(|raft, _| raft.campaign_if_alone());
         // Nothing is written from here on.
         let refused = [accepted - 1, 1, 1].map(|count| {
-            let proposals = (0..count).map(|waiter| Proposal { id: 0, data: data.clone(), deadline: 7_000, waiter });
+            let proposals = (0..count).map(|waiter| Proposal {
+                id: 0,
+                data: data.clone(),
+                deadline: MemberTime::from_millis(7_000),
+                waiter,
+            });
             let mut output = kvorum_replica::RaftOutput::default();
             member
                 .raft
-                .step(0, &member.shared, &mut output, |raft, output| raft.propose(proposals, output))
+                .step(MemberTime::START, &member.shared, &mut output, |raft, output| raft.propose(proposals, output))
                 .expect("raft continues");
             output.not_executed.len()
         });

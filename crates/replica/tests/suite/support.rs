@@ -1,17 +1,19 @@
 //! Shared by the tests of this crate.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RequestIds, Start};
 use kvorum_replica::durable::Write;
 use kvorum_replica::{Machine, Raft, RaftOutput, ReplicaConfig, Shared};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Reader, StoreConfig};
 
-pub const CHECKPOINT_INTERVAL_MILLISECONDS: u64 = 30_000;
+pub const CHECKPOINT_INTERVAL: u64 = 30_000;
 
 pub fn config() -> ReplicaConfig {
-    ReplicaConfig { prioritizes_revocations: true, ..ReplicaConfig::new(1_000) }
+    ReplicaConfig { prioritizes_revocations: true, ..ReplicaConfig::new(Duration::from_secs(1)) }
 }
 
 /// One member without a host: the test drives it.
@@ -44,7 +46,7 @@ impl Member {
         Self {
             machine: Machine::new(writer, consensus.conf_state(), config),
             raft: Raft::new(consensus, Arc::new(RequestIds::new(member_id, 1)), config),
-            shared: Shared::new(LeaseTimers::new(Some(CHECKPOINT_INTERVAL_MILLISECONDS)), 0),
+            shared: Shared::new(LeaseTimers::new(Some(Duration::from_millis(CHECKPOINT_INTERVAL))), 0),
             reader,
             writes: Vec::new(),
         }
@@ -53,11 +55,11 @@ impl Member {
     /// Runs `act`, and then raft until nothing is left to write.
     pub fn step(&mut self, act: impl FnOnce(&mut Raft<usize>, &mut RaftOutput<usize>)) -> RaftOutput<usize> {
         let mut output = RaftOutput::default();
-        self.raft.step(0, &self.shared, &mut output, act).expect("raft continues");
+        self.raft.step(MemberTime::START, &self.shared, &mut output, act).expect("raft continues");
         while let Some(last) = self.raft.take_writes().last() {
             let number = last.persist().number;
             let written = |raft: &mut Raft<usize>, _: &mut _| raft.consensus_mut().handle_persisted(number);
-            self.raft.step(0, &self.shared, &mut output, written).expect("raft continues");
+            self.raft.step(MemberTime::START, &self.shared, &mut output, written).expect("raft continues");
         }
         output
     }

@@ -84,8 +84,8 @@ pub fn error_of(status: &Status) -> &'static str {
 }
 
 impl Failures {
-    /// `now` is in milliseconds since the member started.
-    pub fn add(&mut self, now: u64, error: &'static str, caller: Caller, calls: u64) {
+    pub fn add(&mut self, now: MemberTime, error: &'static str, caller: Caller, calls: u64) {
+        let now = now.as_millis();
         self.forget(now);
         let mut key = (now / STEP_MILLISECONDS, error, caller);
         if self.0.len() >= COUNTED_FAILURES_MAX && !self.0.contains_key(&key) {
@@ -97,7 +97,8 @@ impl Failures {
     }
 
     /// Most frequent first.
-    pub fn of_last_minute(&mut self, now: u64) -> Vec<FailedCalls> {
+    pub fn of_last_minute(&mut self, now: MemberTime) -> Vec<FailedCalls> {
+        let now = now.as_millis();
         self.forget(now);
         let mut errors: BTreeMap<&str, Vec<(&Caller, &Count)>> = BTreeMap::new();
         for ((_, error, caller), count) in &self.0 {

@@ -25,7 +25,8 @@ pub struct SlowestRequests {
 
 impl SlowestRequests {
     /// Whether a request that took so long would be remembered.
-    pub fn would_keep(&self, now: u64, method: GrpcMethod, microseconds: u64) -> bool {
+    pub fn would_keep(&self, now: MemberTime, method: GrpcMethod, microseconds: u64) -> bool {
+        let now = now.as_millis();
         let Some((largest, requests)) = self.groups.iter().max_by_key(|(_, requests)| requests.len()) else {
             return true;
         };
@@ -34,8 +35,8 @@ impl SlowestRequests {
             || requests.first_key_value().is_none_or(|((least, _), _)| microseconds > *least)
     }
 
-    /// `now` is in milliseconds since the member started.
-    pub fn add(&mut self, now: u64, method: GrpcMethod, request: SlowRequest) {
+    pub fn add(&mut self, now: MemberTime, method: GrpcMethod, request: SlowRequest) {
+        let now = now.as_millis();
         self.forget_old(now);
         self.added += 1;
         let group = self.groups.entry((now / HOUR_MILLISECONDS, method.path())).or_default();
@@ -59,7 +60,8 @@ impl SlowestRequests {
     }
 
     /// The slowest requests that ended at `since` (Unix time in milliseconds) or later, slowest first.
-    pub fn slowest(&mut self, now: u64, since: i64, limit: usize) -> Vec<SlowRequest> {
+    pub fn slowest(&mut self, now: MemberTime, since: i64, limit: usize) -> Vec<SlowRequest> {
+        let now = now.as_millis();
         self.forget_old(now);
         let is_recent = |request: &&SlowRequest| request.ended_milliseconds >= since;
         let mut slowest: Vec<&SlowRequest> =

@@ -40,7 +40,8 @@ pub struct Follower {
 
 impl Others {
     /// Called about once per second; without followers if this member does not lead.
-    pub fn observe(&mut self, now: u64, commit_index: u64, followers: impl Iterator<Item = Follower>) {
+    pub fn observe(&mut self, now: MemberTime, commit_index: u64, followers: impl Iterator<Item = Follower>) {
+        let now = now.as_millis();
         let observed = |Follower { member_id, matched_index, needs_database, is_connected }| {
             // A stream that carries nothing is replaced every few seconds, so a short break does not count.
             let continues = |before: &&Observed| {
@@ -58,17 +59,20 @@ impl Others {
     }
 
     /// The id must be in the member list, which bounds their number.
-    pub fn note_last_error(&mut self, now: u64, error: &LastError) {
+    pub fn note_last_error(&mut self, now: MemberTime, error: &LastError) {
+        let now = now.as_millis();
         self.last_errors.insert(error.member_id, (error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect(), now));
     }
 
     /// The id must be that of a removed member.
-    pub fn note_removed_caller(&mut self, now: u64, member_id: u64) {
+    pub fn note_removed_caller(&mut self, now: MemberTime, member_id: u64) {
+        let now = now.as_millis();
         self.removed_callers.entry(member_id).or_insert((now, now)).1 = now;
     }
 
     /// The report must have its member list.
-    pub fn fill(&mut self, now: u64, report: &mut MemberReport) {
+    pub fn fill(&mut self, now: MemberTime, report: &mut MemberReport) {
+        let now = now.as_millis();
         self.last_errors.retain(|id, _| report.members.iter().any(|member| member.id == *id));
         let last_error = |(id, (error, at)): (&u64, &(String, u64))| LastError {
             member_id: *id,

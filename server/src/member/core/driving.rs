@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kvorum_api::{EtcdError, raftpb};
+use kvorum_base::clock::MemberTime;
 use kvorum_disk::{DiskError, Wal};
 use kvorum_node::DataLoss;
 use kvorum_replica::durable::{Appended, Synced, Write};
@@ -63,12 +64,16 @@ impl Core {
     }
 
     /// Runs `act` on raft and handles the results. Leaves the disk and the store to other threads.
-    pub fn with_raft(&self, act: impl FnOnce(&mut Raft<Waiter>, u64, &mut RaftOutput<Waiter>)) {
+    pub fn with_raft(&self, act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>)) {
         self.drive(None, act);
     }
 
     /// Runs `act` on raft, applies up to `amount`, and delivers the results.
-    fn drive(&self, amount: Option<ApplyAmount>, act: impl FnOnce(&mut Raft<Waiter>, u64, &mut RaftOutput<Waiter>)) {
+    fn drive(
+        &self,
+        amount: Option<ApplyAmount>,
+        act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
+    ) {
         let mut outputs = Outputs::default();
         let applied = self.step(&mut outputs.raft, act).and_then(|has_new_work| match amount {
             Some(amount) => self.apply(amount, &mut outputs),
@@ -87,7 +92,7 @@ impl Core {
     fn step(
         &self,
         output: &mut RaftOutput<Waiter>,
-        act: impl FnOnce(&mut Raft<Waiter>, u64, &mut RaftOutput<Waiter>),
+        act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
     ) -> Result<bool, String> {
         // Needed here because some callers' panics would otherwise only end a connection.
         let _guard = self.guard();
@@ -96,7 +101,7 @@ impl Core {
             return Ok(false);
         }
         let moment = self.now_microseconds();
-        let now = moment / 1_000;
+        let now = MemberTime::from_millis(moment / 1_000);
         raft.note_database_backlog(self.backend.backlog_bytes());
         raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
         let consensus = raft.consensus();
@@ -132,7 +137,7 @@ impl Core {
             raft.note_database_commit(self.backend.running_commit());
             // The clock rounds down. Without this correction, a lease renewed late in a millisecond could expire a
             // fraction of a millisecond too early.
-            raft.handle_tick(now.saturating_sub(1), &self.shared, root, output);
+            raft.handle_tick(now - Duration::from_millis(1), &self.shared, root, output);
         });
     }
 
@@ -182,7 +187,7 @@ impl Core {
         }
         let moment = self.now_microseconds();
         self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
-        self.authenticator.note_applied(now, &self.reader, std::mem::take(&mut output.tokens));
+        self.authenticator.note_applied(now.as_millis(), &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
             // Before anybody gets a reply: a learner that has published itself begins to serve clients.
             self.update_learner_status(&machine);

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 use kvorum_peer::metrics::RecentEvents;
 use tokio::sync::watch;
@@ -87,19 +88,19 @@ impl RaftStatus {
     }
 
     /// Records when the leader changed, and notifies tasks that wait for a change. Returns the previous leader, or 0.
-    pub fn note_leader_change(&self, now: u64) -> u64 {
+    pub fn note_leader_change(&self, now: MemberTime) -> u64 {
         let leader = self.leader();
         if leader != 0 {
-            self.leader_elected_milliseconds.store(now, Ordering::Relaxed);
+            self.leader_elected_milliseconds.store(now.as_millis(), Ordering::Relaxed);
         }
-        self.leader_lost_milliseconds.store(if leader == 0 { now } else { u64::MAX }, Ordering::Relaxed);
+        self.leader_lost_milliseconds.store(if leader == 0 { now.as_millis() } else { u64::MAX }, Ordering::Relaxed);
         self.leader_seen.send_replace(leader)
     }
 
     /// The leader and 0, or else 0 and for how many milliseconds there has been none.
-    pub fn leader_or_time_without(&self, now: u64) -> (u64, u64) {
+    pub fn leader_or_time_without(&self, now: MemberTime) -> (u64, u64) {
         match self.leader() {
-            0 => (0, now.saturating_sub(self.leader_lost_milliseconds.load(Ordering::Relaxed)).max(1)),
+            0 => (0, now.as_millis().saturating_sub(self.leader_lost_milliseconds.load(Ordering::Relaxed)).max(1)),
             leader => (leader, 0),
         }
     }
@@ -139,8 +140,8 @@ impl RaftStatus {
         self.leader_seen.subscribe()
     }
 
-    pub fn leader_elected_milliseconds(&self) -> u64 {
-        self.leader_elected_milliseconds.load(Ordering::Relaxed)
+    pub fn leader_elected_at(&self) -> MemberTime {
+        MemberTime::from_millis(self.leader_elected_milliseconds.load(Ordering::Relaxed))
     }
 }
 

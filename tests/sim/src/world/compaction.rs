@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
+use kvorum_base::clock::MemberTime;
 use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
 
 use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
@@ -20,7 +21,7 @@ impl World {
     }
 
     pub(super) fn auto_compaction_due(&mut self, machine: usize) -> Result<(), Violation> {
-        let now = Duration::from_millis(self.machines[machine].local_time(self.now));
+        let now = self.machines[machine].local_time(self.now) - MemberTime::START;
         let running = self.running(machine);
         let (leads, current) = (running.leads(), running.reader.revision());
         let Some(compactor) = &mut running.compactor else { return Ok(()) };
@@ -35,7 +36,7 @@ impl World {
 
     /// Ends one check, in which the history may have been `compacted` up to a revision, and schedules the next.
     pub(super) fn auto_compaction_ended(&mut self, machine: usize, compacted: Option<i64>) {
-        let now = Duration::from_millis(self.machines[machine].local_time(self.now));
+        let now = self.machines[machine].local_time(self.now) - MemberTime::START;
         let Some(compactor) = &mut self.running(machine).compactor else { return };
         if let Some(revision) = compacted {
             compactor.completed(now, revision);

@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvorum_api::raftpb;
+use kvorum_base::clock::MemberTime;
 use kvorum_base::random::Random;
 use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{FileSystem, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming};
@@ -25,7 +27,7 @@ use super::faults::MachineFaults;
 use super::planted::Planted;
 use super::recovery::Sent;
 use super::renewals::Renewals;
-use super::timing::{ELECTION_MILLISECONDS, ELECTION_TICKS};
+use super::timing::{ELECTION_TICKS, ELECTION_TIMEOUT};
 use super::waiters::{Waiter, Waiting};
 use crate::bug::Bug;
 use crate::invariants::durable_first::LogExtent;
@@ -182,11 +184,12 @@ impl Machine {
         )
     }
 
-    /// Milliseconds since its process started, by its own clock.
-    pub fn local_time(&self, now: u64) -> u64 {
-        let Some(running) = &self.running else { return 0 };
+    /// What its own clock shows.
+    pub fn local_time(&self, now: u64) -> MemberTime {
+        let Some(running) = &self.running else { return MemberTime::START };
         let elapsed = i128::from(now - running.started);
-        u64::try_from(elapsed * (1_000_000 + i128::from(self.drift)) / 1_000_000).expect("time never goes back")
+        let drifted = elapsed * (1_000_000 + i128::from(self.drift)) / 1_000_000;
+        MemberTime::from_millis(u64::try_from(drifted).expect("time never goes back"))
     }
 
     /// Starts the process from what disk and backend hold.
@@ -227,7 +230,7 @@ impl Machine {
             database_backlog_bytes_max: DATABASE_BACKLOG_BYTES_MAX,
             protects_quorum: options.protects_quorum,
             fast_lease_keep_alive: options.fast_lease_keep_alive,
-            ..ReplicaConfig::new(ELECTION_MILLISECONDS)
+            ..ReplicaConfig::new(ELECTION_TIMEOUT)
         };
         let leases = lease_timers(options.checkpoint_interval, &restored);
         self.running = Some(Running {
@@ -356,9 +359,9 @@ impl Running {
 }
 
 pub fn lease_timers(checkpoint_interval: Option<u64>, restored: &Restored) -> LeaseTimers {
-    let mut leases = LeaseTimers::new(checkpoint_interval);
+    let mut leases = LeaseTimers::new(checkpoint_interval.map(Duration::from_millis));
     for lease in &restored.leases {
-        leases.insert(0, lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
+        leases.insert(MemberTime::START, lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
     }
     leases
 }

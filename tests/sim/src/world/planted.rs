@@ -1,10 +1,12 @@
 //! Planted bugs that need more than a line at their seam. Nothing here has an effect in a run without a bug.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState, EntryType, Message, MessageType};
+use kvorum_base::clock::MemberTime;
 use kvorum_node::consensus::removed_member;
 use kvorum_replica::{Answer, requests};
 use kvorum_store::Caller;
@@ -95,7 +97,9 @@ impl World {
                     self.running(machine).planted.swept.insert(waiter);
                 }
             }
-            Bug::LeaseClockAhead if running.leads() && has_current_timers => self.revoke_expired(machine, now + 2_000),
+            Bug::LeaseClockAhead if running.leads() && has_current_timers => {
+                self.revoke_expired(machine, now + Duration::from_secs(2))
+            }
             Bug::OldTimersRevoke if running.leads() && !has_current_timers => self.revoke_expired(machine, now),
             Bug::RevocationsLost => drop(running.shared.leases().take_expired(now)),
             _ => {}
@@ -103,7 +107,7 @@ impl World {
         Ok(())
     }
 
-    fn revoke_expired(&mut self, machine: usize, now: u64) {
+    fn revoke_expired(&mut self, machine: usize, now: MemberTime) {
         let running = self.running(machine);
         let expired = running.shared.leases().take_expired(now);
         running.raft.consensus_mut().propose(expired.into_iter().map(|id| {

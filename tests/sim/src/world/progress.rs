@@ -20,7 +20,7 @@ const SETTLE_MILLISECONDS: u64 = 750;
 const STALLED_LEADER_MILLISECONDS_MAX: u64 = 4 * ELECTION_MILLISECONDS;
 
 /// How long after a handover a leader is more patient, with the drift of its clock.
-const CAUTION_MILLISECONDS: u64 = (HANDOVER_CAUTION_ELECTION_TIMEOUTS + 2) * ELECTION_MILLISECONDS;
+const CAUTION_MILLISECONDS: u64 = (HANDOVER_CAUTION_ELECTION_TIMEOUTS as u64 + 2) * ELECTION_MILLISECONDS;
 
 /// How long a member may call itself healthy while one sync of its log does not end.
 const STALLED_HEALTHY_MILLISECONDS_MAX: u64 = REQUEST_TIMEOUT_MILLISECONDS / 2 + 5 * TICK_MILLISECONDS;

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_replica::leader_call::PAUSE_MILLISECONDS;
+use kvorum_base::clock::MemberTime;
+use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response};
 use kvorum_replica::{Renewed, ReplicaConfig};
 
@@ -22,24 +23,24 @@ const READ_TOGETHER_CHANCE: u64 = 800;
 pub struct Renewals {
     /// Its waiters also have their position in the history.
     renewer: Renewer<(Waiter, usize)>,
-    /// When the renewer is called next, by the member's clock.
-    wake_at: Option<u64>,
+    /// When the renewer is called next.
+    wake_at: Option<MemberTime>,
     /// The questions that this member's replica is answering.
     asked: BTreeMap<Asker, Question>,
     /// A millisecond, and the number of steps in it.
-    steps: (u64, u64),
+    steps: (MemberTime, u64),
 }
 
 pub enum RenewalStep {
     /// The question reaches the member that was asked.
     Asked(Asker, Question),
     Answered(u64, Response),
-    Wake(u64),
+    Wake(MemberTime),
 }
 
 impl Renewals {
     pub fn new(config: ReplicaConfig) -> Self {
-        Self { renewer: Renewer::new(config), wake_at: None, asked: BTreeMap::new(), steps: (0, 0) }
+        Self { renewer: Renewer::new(config), wake_at: None, asked: BTreeMap::new(), steps: (MemberTime::START, 0) }
     }
 }
 
@@ -83,15 +84,15 @@ impl World {
 
     /// A member has learned of another leader.
     pub(super) fn redirect_calls(&mut self, machine: usize) {
-        self.wake_renewer(machine, 0);
+        self.wake_renewer(machine, MemberTime::START);
     }
 
-    fn wake_renewer(&mut self, machine: usize, time: u64) {
+    fn wake_renewer(&mut self, machine: usize, time: MemberTime) {
         let now = self.machines[machine].local_time(self.now);
         let wake_at = &mut self.running(machine).renewals.wake_at;
         if wake_at.is_none_or(|planned| time < planned) {
             *wake_at = Some(time);
-            self.step_after(time.saturating_sub(now), machine, Step::Renewal(RenewalStep::Wake(time)));
+            self.step_after((time - now).as_millis() as u64, machine, Step::Renewal(RenewalStep::Wake(time)));
         }
     }
 
@@ -176,7 +177,7 @@ impl World {
         let Some(Purpose::Renewal(asker)) = purpose else { return Ok(()) };
         let question = self.running(machine).renewals.asked.remove(&asker).expect("the question is open");
         if !question.is_list && renewed.as_ref().is_ok_and(|ttls| ttls.contains(&None)) {
-            self.step_after(PAUSE_MILLISECONDS, machine, Step::Renewal(RenewalStep::Asked(asker, question)));
+            self.step_after(PAUSE.as_millis() as u64, machine, Step::Renewal(RenewalStep::Asked(asker, question)));
         } else {
             self.respond(machine, asker, renewed.map_or(Response::Failed, Response::Ttls));
         }

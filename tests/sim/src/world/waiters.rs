@@ -1,8 +1,11 @@
 //! Everything that waits inside a member. Only the replica answers a waiter: this module has no timeout, and checks
 //! that each gets exactly one answer, by its deadline.
 
+use std::time::Duration;
+
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
+use kvorum_base::clock::MemberTime;
 use kvorum_replica::NotExecuted;
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_store::Caller;
@@ -22,8 +25,7 @@ pub struct Waiter(pub u64);
 pub struct Waiting {
     pub purpose: Purpose,
     pub began: Time,
-    /// By the member's clock.
-    pub deadline: u64,
+    pub deadline: MemberTime,
 }
 
 /// Who gets the answer.
@@ -60,7 +62,8 @@ pub enum Fate {
 
 impl World {
     pub(super) fn register(&mut self, machine: usize, id: u64, purpose: Purpose, timeout: u64) -> Waiter {
-        let (began, deadline) = (self.stamp(), self.machines[machine].local_time(self.now) + timeout);
+        let began = self.stamp();
+        let deadline = self.machines[machine].local_time(self.now) + Duration::from_millis(timeout);
         self.running(machine).waiters.insert(Waiter(id), Waiting { purpose, began, deadline });
         Waiter(id)
     }
@@ -81,7 +84,7 @@ impl World {
         let (id, now) = (self.machines[machine].id, self.machines[machine].local_time(self.now));
         let mut in_replica = running.waiters.values().filter(|waiting| !matches!(waiting.purpose, Purpose::LeaderCall));
         match in_replica.find(|waiting| waiting.deadline < now) {
-            Some(late) => Err(Violation::new(GUARANTEE, format!("member {id:x} still has {late:?} at its time {now}"))),
+            Some(late) => Err(Violation::new(GUARANTEE, format!("member {id:x} still has {late:?} at {now:?}"))),
             None => Ok(()),
         }
     }
@@ -104,7 +107,10 @@ impl World {
         let is_swept = self.has(Bug::HostAnswersDeferred) && self.running(machine).raft.consensus().leader() == 0;
         let timeout = if is_swept { REQUEST_TIMEOUT_MILLISECONDS } else { timeout };
         self.step_raft(machine, |raft, now, output| {
-            raft.propose(std::iter::once(Proposal { id, data, deadline: now + timeout, waiter }), output);
+            raft.propose(
+                std::iter::once(Proposal { id, data, deadline: now + Duration::from_millis(timeout), waiter }),
+                output,
+            );
         })
     }
 
