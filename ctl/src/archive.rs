@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use kvorum_api::LogIndex;
 use kvorum_archive::encryption::{self, Identities, Recipients};
 use kvorum_archive::location::{Access, Location};
 use kvorum_archive::{Archive, At, Error, Fault, ObjectError, Point, Timeline};
@@ -45,7 +46,7 @@ impl Wanted {
         let at = match read_when(parsed, at_flag)? {
             When::Latest => At::Latest,
             When::Revision(revision) => At::Revision(revision),
-            When::Entry(index) => At::Entry(index),
+            When::Entry(index) => At::Entry(LogIndex(index)),
             When::Time { time, .. } => At::Time(when::system_time(&time)),
         };
         Ok(Self { at, timeline: read_timeline(parsed, timeline_flag)?, flags: (at_flag, timeline_flag) })

@@ -160,9 +160,9 @@ impl Config {
         }
         check_learners(0, cluster.max_learners).map_err(ConfigError::new)?;
         let members = configured_members(&cluster, &SystemResolver).map_err(ConfigError::new)?.members;
-        let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
+        let ids: Vec<u64> = members.iter().map(|member| member.id.0).collect();
         let own = members.into_iter().find(|member| member.name == cluster.name).expect("the name was checked");
-        Ok(Bootstrap { member_id: own.id, cluster_id: crate::ids::cluster_id(&ids), peer_urls: own.peer_urls })
+        Ok(Bootstrap { member_id: own.id.0, cluster_id: crate::ids::cluster_id(&ids), peer_urls: own.peer_urls })
     }
 
     /// How long a request may take before it times out.

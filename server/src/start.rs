@@ -25,6 +25,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use kvorum_disk::wal::Wal;
@@ -241,7 +242,7 @@ fn resources(
 
 /// As in etcd, a member starts whatever the collector's address is.
 fn start_traces(config: &Config, core: &Core) -> Option<Traces> {
-    let member = MemberNames { id: core.config.member_id, name: config.name.clone() };
+    let member = MemberNames { id: core.config.member_id.0, name: config.name.clone() };
     let report = |error: &_| tracing::error!(%error, "cannot send traces; check --distributed-tracing-address");
     Traces::start(config.traces.as_ref()?, &member, &core.metrics).inspect_err(report).ok()
 }
@@ -262,7 +263,7 @@ fn audit(config: &Config, replica: &ReplicaParts, metrics: &Arc<Metrics>) -> Opt
     Some(audit)
 }
 
-fn core_config(config: &Config, member_id: u64, cluster_id: u64) -> CoreConfig {
+fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreConfig {
     CoreConfig {
         member_id,
         cluster_id,
@@ -377,7 +378,7 @@ const BECOME_LEADER_TIME_MAX: Duration = Duration::from_secs(10);
 fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<(), StartError> {
     let began = Instant::now();
     core.run_until_idle();
-    while core.leader() != core.config.member_id {
+    while core.leader() != Some(core.config.member_id) {
         if let Some(reason) = core.lifecycle.failure() {
             return Err(StartError::of(reason));
         }
@@ -402,11 +403,11 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
 }
 
 /// The request that publishes this member's name and client URLs.
-fn attributes(member_id: u64, config: &Config, client_urls: &[Url]) -> InternalRaftRequest {
+fn attributes(member_id: MemberId, config: &Config, client_urls: &[Url]) -> InternalRaftRequest {
     let advertised = config.advertised_client_urls(client_urls);
     InternalRaftRequest {
         cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
-            member_id,
+            member_id: member_id.0,
             member_attributes: Some(Attributes {
                 name: config.name.clone(),
                 client_urls: advertised.iter().map(Url::to_string).collect(),

@@ -14,6 +14,7 @@ pub mod fields;
 pub mod framing;
 mod methods;
 pub mod nested;
+mod numbers;
 mod raft_log;
 pub mod ranges;
 mod secrets;
@@ -22,7 +23,8 @@ pub mod status;
 pub use causes::Cause;
 pub use error::{Code, EtcdError};
 pub use methods::GrpcMethod;
-pub use raft_log::{HardState, LogEntry};
+pub use numbers::{LogIndex, MemberId, Term};
+pub use raft_log::{HardState, LogEntry, Position};
 
 /// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.
 pub const ETCD_VERSION: &str = "3.7.1";

@@ -2,34 +2,55 @@
 
 use bytes::Bytes;
 
-use crate::raftpb;
+use crate::{LogIndex, MemberId, Term, raftpb};
 
 /// Raft's hard state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    pub term: u64,
-    pub vote: u64,
-    pub commit: u64,
+    pub term: Term,
+    pub vote: Option<MemberId>,
+    pub commit: LogIndex,
+}
+
+/// The index and the term of an entry, which identify it in a cluster. The default is the end of an empty log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    pub index: LogIndex,
+    pub term: Term,
 }
 
 /// A log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {
     pub kind: raftpb::EntryType,
-    pub term: u64,
-    pub index: u64,
+    pub term: Term,
+    pub index: LogIndex,
     pub data: Bytes,
 }
 
 impl LogEntry {
+    pub fn position(&self) -> Position {
+        Position { index: self.index, term: self.term }
+    }
+
     /// Converts an entry from the write-ahead log. Absent fields count as zero, as in etcd.
     ///
     /// # Errors
     /// The entry has a type that etcd does not know.
     pub fn from_message(entry: raftpb::Entry) -> Result<Self, String> {
-        let index = entry.index.unwrap_or(0);
+        let index = LogIndex(entry.index());
         let kind = raftpb::EntryType::try_from(entry.r#type.unwrap_or(0))
             .map_err(|error| format!("entry {index} of the write-ahead log: {error}"))?;
-        Ok(Self { kind, term: entry.term.unwrap_or(0), index, data: entry.data.unwrap_or_default() })
+        Ok(Self { kind, term: Term(entry.term()), index, data: entry.data.unwrap_or_default() })
+    }
+}
+
+impl raftpb::Message {
+    pub fn sender(&self) -> MemberId {
+        MemberId(self.from())
+    }
+
+    pub fn recipient(&self) -> MemberId {
+        MemberId(self.to())
     }
 }

@@ -16,6 +16,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{Either, select};
+use kvorum_api::Term;
 
 use crate::cipher::Cipher;
 use crate::member::Member;
@@ -90,7 +91,7 @@ impl Archiver {
         }
     }
 
-    async fn lead(&self, term: u64) {
+    async fn lead(&self, term: Term) {
         let context = &self.0;
         loop {
             let Err(stop) = self.write(term).await;
@@ -106,7 +107,7 @@ impl Archiver {
         }
     }
 
-    async fn write(&self, term: u64) -> Result<std::convert::Infallible, Stop> {
+    async fn write(&self, term: Term) -> Result<std::convert::Infallible, Stop> {
         let context = &self.0;
         let (mut writer, first_view) = attach::attach(context, term).await?;
         let session = writer.session();

@@ -215,7 +215,7 @@ fn follows(entry: &Entry, before: &Point) -> bool {
             writes += 1;
         }
     }
-    let is_next_index = match point.index.checked_sub(before.index) {
+    let is_next_index = match point.index.0.checked_sub(before.index.0) {
         None => false,
         Some(_) if entry.replaces_buckets => point.is_exact,
         Some(0) if point.is_exact => before.is_exact && entry.operations.is_empty(),

@@ -3,6 +3,7 @@
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
+use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_base::ids::bytes_to_hex;
 use kvorum_store::{Bucket, Operation, Progress, RangeCursor, ReadError, Reader};
@@ -13,7 +14,7 @@ const STEP_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hashes {
-    pub(crate) index: u64,
+    pub(crate) index: LogIndex,
     pub(crate) revision: i64,
     pub(crate) keys: String,
     pub(crate) leases: String,
@@ -22,7 +23,7 @@ pub(crate) struct Hashes {
 
 impl Hashes {
     /// `records` are the small buckets in order.
-    pub(crate) fn new(index: u64, revision: i64, keys: String, records: &[Operation]) -> Self {
+    pub(crate) fn new(index: LogIndex, revision: i64, keys: String, records: &[Operation]) -> Self {
         let leases = hash_buckets(records, &[Bucket::Lease]);
         let users = hash_buckets(records, &[Bucket::Auth, Bucket::AuthRoles, Bucket::AuthUsers]);
         Self { index, revision, keys, leases, users }

@@ -1,5 +1,6 @@
 //! The readable headers of segments, and of the parts and the manifest of a full copy.
 
+use kvorum_api::LogIndex;
 use serde::{Deserialize, Serialize};
 
 use crate::hashes::Hashes;
@@ -40,7 +41,7 @@ pub(crate) struct Segment {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Witness {
     /// Index and fingerprint of the last entry that has data, or zeros; `None` if the writer did not have that entry.
-    pub(crate) entry: Option<(u64, u32)>,
+    pub(crate) entry: Option<(LogIndex, u32)>,
 }
 
 /// A segment after which the chain can be read: the next one begins with a whole entry.
@@ -70,10 +71,10 @@ pub(crate) struct Manifest {
     /// The segments after this one hold all that the copy lacks.
     pub(crate) anchor: Link,
     /// The copy holds the effects of the entries up to this index and revision.
-    pub(crate) index: u64,
+    pub(crate) index: LogIndex,
     pub(crate) revision: i64,
     /// Earlier points cannot be restored from the copy. Above `index` if a compaction began while it was read.
-    pub(crate) usable_index: u64,
+    pub(crate) usable_index: LogIndex,
     /// A point from which on the copy is certainly usable.
     pub(crate) first: Point,
     /// The hash of each part.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
+use kvorum_api::{LogIndex, Term};
 use kvorum_disk::{FileSystem, wal};
 use kvorum_store::{Backend, Reader};
 
@@ -13,13 +14,13 @@ use crate::tail::fingerprint;
 
 pub trait Member: Send + Sync {
     /// The term in which the member believes that it leads. It may be wrong.
-    fn leading_term(&self) -> Option<u64>;
+    fn leading_term(&self) -> Option<Term>;
 
     /// The index of a linearizable read that begins after this call, or a later applied one; `None` if the read fails.
-    fn read_index(&self) -> BoxFuture<'_, Option<u64>>;
+    fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>>;
 
     /// The term and [`fingerprint`] of an applied entry, if the log on disk still has it. See [`read_logged`].
-    fn logged(&self, index: u64) -> Option<(u64, u32)>;
+    fn logged(&self, index: LogIndex) -> Option<(Term, u32)>;
 
     fn backend(&self) -> &dyn Backend;
 
@@ -39,9 +40,9 @@ pub trait Member: Send + Sync {
 
 /// [`Member::logged`] from the folder of a write-ahead log. Entries of term 1 do not count: they only list the first
 /// members, and are the same after every restore.
-pub fn read_logged(file_system: &dyn FileSystem, folder: &Path, index: u64) -> Option<(u64, u32)> {
+pub fn read_logged(file_system: &dyn FileSystem, folder: &Path, index: LogIndex) -> Option<(Term, u32)> {
     let entry = wal::read_entries(file_system, folder, index, index + 1, usize::MAX).ok()?.pop()?;
-    (entry.term() > 1).then(|| (entry.term(), fingerprint(entry.data())))
+    (entry.term() > 1).then(|| (Term(entry.term()), fingerprint(entry.data())))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_disk::{DiskError, FileSystem, OpenMode, RealFileSystem};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,7 @@ pub enum Origin {
     /// Without a timeline, from a snapshot file.
     Restored { timeline: Option<u32>, revision: i64 },
     /// The last entry of the log when the new cluster was forced.
-    Forced { index: u64, term: u64 },
+    Forced { index: LogIndex, term: Term },
 }
 
 impl Origin {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_base::calendar::utc_text;
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +14,8 @@ const MICROSECONDS_MAX: u64 = 253_402_300_799_999_999;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
     pub timeline: u32,
-    pub index: u64,
-    pub term: u64,
+    pub index: LogIndex,
+    pub term: Term,
     pub revision: i64,
     /// The entry was committed no later than this. Within a timeline, times never go backwards.
     #[serde(with = "as_microseconds")]
@@ -25,7 +26,7 @@ pub struct Point {
 
 impl Point {
     /// Orders the states of a timeline.
-    pub(crate) fn rank(&self) -> (u64, i64) {
+    pub(crate) fn rank(&self) -> (LogIndex, i64) {
         (self.index, self.revision)
     }
 }
@@ -45,7 +46,7 @@ pub enum At {
     /// The last point with this revision.
     Revision(i64),
     /// The state after the log entry with this index.
-    Entry(u64),
+    Entry(LogIndex),
 }
 
 impl At {

@@ -1,6 +1,7 @@
 //! The content of a body: operations, and in segments a record that ends each entry. A record is a tag followed by
 //! varints and byte strings with their lengths.
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::{Bucket, Operation, Revision};
 use prost::encoding::{decode_varint, encode_varint};
 
@@ -59,7 +60,7 @@ pub(crate) fn put_end(End { point, is_late, replaces_buckets }: &End, body: &mut
         | (u64::from(*is_late) * IS_LATE)
         | (u64::from(*replaces_buckets) * REPLACES_BUCKETS);
     body.push(END);
-    for number in [flags, point.index, point.term, point.revision as u64, to_microseconds(point.time)] {
+    for number in [flags, point.index.0, point.term.0, point.revision as u64, to_microseconds(point.time)] {
         encode_varint(number, body);
     }
 }
@@ -87,7 +88,8 @@ fn take_end(body: &mut &[u8], timeline: u32) -> Option<End> {
     let flags = take_number(body).filter(|flags| flags & !(IS_EXACT | IS_LATE | REPLACES_BUCKETS) == 0)?;
     let (index, term, revision) = (take_number(body)?, take_number(body)?, take_revision(body)?);
     let time = from_microseconds(take_number(body)?);
-    let point = Point { timeline, index, term, revision, time, is_exact: flags & IS_EXACT != 0 };
+    let point =
+        Point { timeline, index: LogIndex(index), term: Term(term), revision, time, is_exact: flags & IS_EXACT != 0 };
     Some(End { point, is_late: flags & IS_LATE != 0, replaces_buckets: flags & REPLACES_BUCKETS != 0 })
 }
 

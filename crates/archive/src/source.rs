@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Backend, BackendError, Bucket, Operation, ReadTransaction, Revision};
 
@@ -13,8 +14,8 @@ const RECORD_BYTES: usize = 16;
 
 /// All of a backend but its revisions, from one transaction.
 pub(crate) struct View {
-    pub(crate) index: u64,
-    pub(crate) term: u64,
+    pub(crate) index: LogIndex,
+    pub(crate) term: Term,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     /// The small buckets in order, as puts.
@@ -36,14 +37,14 @@ impl View {
                     ControlFlow::Continue(())
                 })?;
             }
-            Ok(Self { index, term, revision, compacted, records })
+            Ok(Self { index, term: Term(term), revision, compacted, records })
         })
     }
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct Position {
-    pub(crate) index: u64,
+    pub(crate) index: LogIndex,
     /// The last scheduled compaction; 0 if there was none. All later revisions are stored.
     pub(crate) compacted: i64,
 }
@@ -56,7 +57,7 @@ impl Position {
     fn within(transaction: &dyn ReadTransaction) -> Result<Self, BackendError> {
         let index = fetch(transaction, meta::CONSISTENT_INDEX, meta::parse_number)?.unwrap_or(0);
         let compacted = fetch(transaction, meta::SCHEDULED_COMPACTION, meta::parse_compaction)?.unwrap_or(0);
-        Ok(Self { index, compacted })
+        Ok(Self { index: LogIndex(index), compacted })
     }
 }
 

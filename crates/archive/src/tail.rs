@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::time::SystemTime;
 
+use kvorum_api::LogIndex;
 use kvorum_store::{EntryChanges, Operation, Position};
 use parking_lot::Mutex;
 
@@ -53,7 +54,7 @@ struct Inner {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Summary {
     pub(crate) bytes: usize,
-    pub(crate) last_index: u64,
+    pub(crate) last_index: LogIndex,
     /// The last entry that wrote something.
     pub(crate) last_change: Position,
     /// When the oldest change was applied that is not marked as archived.
@@ -93,13 +94,13 @@ impl Tail {
     }
 
     /// Some of the entries from this index on; none if that entry is not here.
-    pub(crate) fn slice(&self, index: u64) -> Vec<Applied> {
+    pub(crate) fn slice(&self, index: LogIndex) -> Vec<Applied> {
         self.inner.lock().from(index).take(SLICE_ENTRIES).cloned().collect()
     }
 
-    pub(crate) fn mark_archived(&self, index: u64) {
+    pub(crate) fn mark_archived(&self, index: LogIndex) {
         let mut inner = self.inner.lock();
-        let next = inner.from(index.saturating_add(1)).next().map(|applied| applied.time);
+        let next = inner.from(LogIndex(index.0.saturating_add(1))).next().map(|applied| applied.time);
         if index >= inner.summary.last_change.index {
             inner.summary.unarchived_since = None;
         } else if next.is_some() {
@@ -127,8 +128,8 @@ impl Tail {
 }
 
 impl Inner {
-    fn from(&self, index: u64) -> impl Iterator<Item = &Applied> {
-        let offset = self.entries.front().and_then(|first| index.checked_sub(first.position.index));
+    fn from(&self, index: LogIndex) -> impl Iterator<Item = &Applied> {
+        let offset = self.entries.front().and_then(|first| index.0.checked_sub(first.position.index.0));
         let length = self.entries.len();
         self.entries.range(offset.map_or(length, |offset| offset.min(length as u64) as usize)..)
     }

@@ -11,12 +11,14 @@ pub mod tokens;
 pub mod jwt;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::{digest, rand};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue};
 use kvorum_api::EtcdError;
+use kvorum_base::clock::MemberTime;
 use kvorum_base::ids::bytes_to_hex;
 use kvorum_store::{AuthState, Caller, Reader, TokenChange};
 use parking_lot::Mutex;
@@ -188,7 +190,7 @@ impl Authenticator {
 
     /// Updates the tokens as applied entries require. Must be called before further entries are applied, and before the
     /// replies to these are sent.
-    pub fn note_applied(&self, now: u64, reader: &Reader, changes: Vec<TokenChange>) {
+    pub fn note_applied(&self, now: MemberTime, reader: &Reader, changes: Vec<TokenChange>) {
         if let Tokens::Simple(tokens) = &self.tokens {
             tokens.note_applied(now, StorePosition::of(reader), changes);
         }
@@ -202,7 +204,7 @@ impl Authenticator {
     }
 
     /// Whether another login is possible.
-    pub fn has_room(&self, now: u64) -> bool {
+    pub fn has_room(&self, now: MemberTime) -> bool {
         match &self.tokens {
             Tokens::Simple(tokens) => !tokens.is_full(now),
             _ => true,
@@ -210,7 +212,7 @@ impl Authenticator {
     }
 
     /// The number of simple tokens; `None` with another kind.
-    pub fn token_count(&self, now: u64) -> Option<usize> {
+    pub fn token_count(&self, now: MemberTime) -> Option<usize> {
         if let Tokens::Simple(tokens) = &self.tokens { Some(tokens.count(now)) } else { None }
     }
 
@@ -229,7 +231,7 @@ impl Authenticator {
     }
 
     /// Checks that a verified token is still valid, and returns its user.
-    pub fn confirm(&self, now: u64, proven: &VerifiedToken) -> Option<Identity> {
+    pub fn confirm(&self, now: MemberTime, proven: &VerifiedToken) -> Option<Identity> {
         match (proven, &self.tokens) {
             (VerifiedToken::Simple(user, session), Tokens::Simple(tokens)) => {
                 tokens.confirm(now, session).map(|revision| Identity { user: user.clone(), revision })
@@ -245,7 +247,7 @@ impl Authenticator {
     /// the store, it may also wait for `linearize`, which ends when the store has all that was committed before.
     pub async fn verify_token(
         &self,
-        now: u64,
+        now: MemberTime,
         reader: &Reader,
         token: &str,
         linearize: impl Future<Output = Result<(), EtcdError>>,
@@ -298,7 +300,7 @@ impl Authenticator {
     pub async fn identify(
         &self,
         reader: &Reader,
-        now: u64,
+        now: MemberTime,
         credentials: &Credentials,
         linearize: impl Future<Output = Result<(), EtcdError>>,
     ) -> Result<Option<Identity>, EtcdError> {
@@ -342,7 +344,7 @@ impl Tokens {
             "simple" => {
                 // 0 means the default, as in etcd.
                 let seconds = if ttl_seconds == 0 { 300 } else { ttl_seconds };
-                Ok(Self::Simple(SimpleTokens::new(seconds.saturating_mul(1000).min(u64::MAX / 4))))
+                Ok(Self::Simple(SimpleTokens::new(Duration::from_secs(seconds))))
             }
             "jwt" => {
                 let jwt = Jwt::from_options(&options, |path| std::fs::read(path)).map_err(TokenOptionError::Jwt)?;

@@ -9,8 +9,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, LogIndex};
+use kvorum_base::clock::MemberTime;
 use kvorum_store::{Reader, Token, TokenChange};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -18,7 +20,7 @@ use tokio::sync::oneshot;
 use crate::limits::{AWAITED_TOKENS_MAX, SIMPLE_TOKENS_MAX};
 
 /// How often expired tokens are removed, and the precision of deadlines.
-const RESOLUTION_MILLISECONDS: u64 = 1000;
+const RESOLUTION: Duration = Duration::from_secs(1);
 
 /// An issued token.
 #[derive(Debug)]
@@ -29,15 +31,19 @@ pub struct Session {
 }
 
 impl Session {
+    fn deadline(&self) -> MemberTime {
+        MemberTime::from_millis(self.deadline_milliseconds.load(Ordering::Relaxed))
+    }
+
     /// Whether the token is still valid. If so, its time to live starts again.
-    fn touch(&self, now: u64, ttl_milliseconds: u64) -> bool {
-        let deadline = self.deadline_milliseconds.load(Ordering::Relaxed);
+    fn touch(&self, now: MemberTime, ttl: Duration) -> bool {
+        let deadline = self.deadline();
         if self.ended.load(Ordering::Relaxed) || deadline <= now {
             return false;
         }
         // Many threads read the deadline, so it is updated only about once per second.
-        if now + ttl_milliseconds >= deadline + RESOLUTION_MILLISECONDS.min(ttl_milliseconds / 4) {
-            self.deadline_milliseconds.store(now + ttl_milliseconds, Ordering::Relaxed);
+        if now + ttl >= deadline + RESOLUTION.min(ttl / 4) {
+            self.deadline_milliseconds.store((now + ttl).as_millis(), Ordering::Relaxed);
         }
         true
     }
@@ -46,7 +52,7 @@ impl Session {
 /// How far a store has applied the log.
 #[derive(Clone, Copy, Debug)]
 pub struct StorePosition {
-    pub index: u64,
+    pub index: LogIndex,
     /// 0 while authentication is disabled.
     pub auth_revision: u64,
 }
@@ -61,30 +67,30 @@ impl StorePosition {
 #[derive(Default)]
 struct Table {
     sessions: HashMap<Token, Arc<Session>>,
-    swept_at: u64,
+    swept_at: MemberTime,
     /// No entry up to this index adds a token any more.
-    noted_index: u64,
+    noted_index: LogIndex,
     /// The applied index at which the member began to serve. Logins up to there may be of any age, so their tokens may
     /// have expired at all other members.
-    serving_since: Option<u64>,
+    serving_since: Option<LogIndex>,
     /// Calls that wait until an index is noted; the oldest first.
-    awaited: Vec<(u64, oneshot::Sender<()>)>,
+    awaited: Vec<(LogIndex, oneshot::Sender<()>)>,
 }
 
 pub struct SimpleTokens {
-    ttl_milliseconds: u64,
+    ttl: Duration,
     table: Mutex<Table>,
     /// The auth revision for which the table is right. The store has a new one a moment before the table.
     auth_revision: AtomicU64,
 }
 
 impl SimpleTokens {
-    pub fn new(ttl_milliseconds: u64) -> Self {
-        Self { ttl_milliseconds, table: Mutex::default(), auth_revision: AtomicU64::new(0) }
+    pub fn new(ttl: Duration) -> Self {
+        Self { ttl, table: Mutex::default(), auth_revision: AtomicU64::new(0) }
     }
 
     /// Whether the table is full. If so, logins are refused.
-    pub fn is_full(&self, now: u64) -> bool {
+    pub fn is_full(&self, now: MemberTime) -> bool {
         let mut table = self.table.lock();
         if table.sessions.len() >= SIMPLE_TOKENS_MAX {
             table.sweep(now);
@@ -93,34 +99,34 @@ impl SimpleTokens {
     }
 
     /// How many places of the table are taken.
-    pub fn count(&self, now: u64) -> usize {
+    pub fn count(&self, now: MemberTime) -> usize {
         let mut table = self.table.lock();
         // Without logins, nothing else removes expired tokens.
-        if now >= table.swept_at.saturating_add(self.ttl_milliseconds) {
+        if now >= table.swept_at + self.ttl {
             table.sweep(now);
         }
         table.sessions.len()
     }
 
     /// The member has caught up after its start. Until now it has refused all tokens.
-    pub fn note_serving(&self, applied_index: u64) {
+    pub fn note_serving(&self, applied_index: LogIndex) {
         let mut table = self.table.lock();
         table.serving_since = Some(applied_index);
         table.advance(applied_index);
     }
 
     /// The store has applied entries that made these changes.
-    pub fn note_applied(&self, now: u64, position: StorePosition, changes: Vec<TokenChange>) {
+    pub fn note_applied(&self, now: MemberTime, position: StorePosition, changes: Vec<TokenChange>) {
         let mut table = self.table.lock();
         let has_changes = !changes.is_empty();
         for change in changes {
             match change {
-                TokenChange::Assigned { user, token } => table.insert(token, user, now + self.ttl_milliseconds),
+                TokenChange::Assigned { user, token } => table.insert(token, user, now + self.ttl),
                 TokenChange::Forgotten { user } => table.end(|session| session.user == user),
                 TokenChange::AllForgotten => table.end(|_| true),
             }
         }
-        if has_changes && now >= table.swept_at + RESOLUTION_MILLISECONDS {
+        if has_changes && now >= table.swept_at + RESOLUTION {
             table.sweep(now);
         }
         self.move_to(&mut table, position);
@@ -141,10 +147,10 @@ impl SimpleTokens {
     }
 
     /// An auth revision at which the session is valid, if it still is. Its time to live starts again.
-    pub fn confirm(&self, now: u64, session: &Session) -> Option<u64> {
+    pub fn confirm(&self, now: MemberTime, session: &Session) -> Option<u64> {
         // Loaded first: a session that this revision has ended is then seen as ended.
         let revision = self.auth_revision.load(Ordering::Acquire);
-        session.touch(now, self.ttl_milliseconds).then_some(revision)
+        session.touch(now, self.ttl).then_some(revision)
     }
 
     /// Returns the session of a token. A token that names an entry beyond the applied ones was issued by another member
@@ -155,11 +161,11 @@ impl SimpleTokens {
     /// `InvalidAuthToken`, also if `catch_up` fails, or if too many newer calls wait.
     pub async fn verify(
         &self,
-        now: u64,
+        now: MemberTime,
         token: &str,
-        catch_up: impl Future<Output = Option<u64>>,
+        catch_up: impl Future<Output = Option<LogIndex>>,
     ) -> Result<Arc<Session>, EtcdError> {
-        let login_index = Self::index_of(token).ok_or(EtcdError::InvalidAuthToken)?.saturating_add(1);
+        let login_index = LogIndex(Self::index_of(token).ok_or(EtcdError::InvalidAuthToken)?.saturating_add(1));
         let log_end = async { self.wait_until_noted(catch_up.await?).await };
         tokio::select! {
             biased;
@@ -170,7 +176,7 @@ impl SimpleTokens {
     }
 
     /// `None` if the call had to make room for newer ones.
-    async fn wait_until_noted(&self, index: u64) -> Option<()> {
+    async fn wait_until_noted(&self, index: LogIndex) -> Option<()> {
         let noted = self.table.lock().await_index(index);
         match noted {
             Some(noted) => noted.await.ok(),
@@ -178,9 +184,9 @@ impl SimpleTokens {
         }
     }
 
-    fn find(&self, now: u64, token: &str) -> Option<Arc<Session>> {
+    fn find(&self, now: MemberTime, token: &str) -> Option<Arc<Session>> {
         let session = self.table.lock().sessions.get(&Token(token.into())).cloned()?;
-        session.touch(now, self.ttl_milliseconds).then_some(session)
+        session.touch(now, self.ttl).then_some(session)
     }
 
     /// The index in a token, which is one less than that of the entry that issued it; `None` if the text is not a
@@ -194,17 +200,17 @@ impl SimpleTokens {
 }
 
 impl Table {
-    fn insert(&mut self, token: Token, user: Arc<str>, deadline_milliseconds: u64) {
-        let is_recent = self.serving_since.is_some_and(|since| SimpleTokens::index_of(&token.0) >= Some(since));
+    fn insert(&mut self, token: Token, user: Arc<str>, deadline: MemberTime) {
+        let is_recent = self.serving_since.is_some_and(|since| SimpleTokens::index_of(&token.0) >= Some(since.0));
         // When the table is full, tokens that other members issue are not stored here.
         if is_recent && self.sessions.len() < SIMPLE_TOKENS_MAX {
-            let deadline_milliseconds = AtomicU64::new(deadline_milliseconds);
+            let deadline_milliseconds = AtomicU64::new(deadline.as_millis());
             let session = Session { user, deadline_milliseconds, ended: AtomicBool::new(false) };
             self.sessions.insert(token, Arc::new(session));
         }
     }
 
-    fn advance(&mut self, index: u64) {
+    fn advance(&mut self, index: LogIndex) {
         self.noted_index = self.noted_index.max(index);
         for (_, waiting) in self.awaited.extract_if(.., |(awaited, waiting)| *awaited <= index || waiting.is_closed()) {
             // The receiver is gone if the caller has given up.
@@ -214,7 +220,7 @@ impl Table {
 
     /// `None` if there is nothing to wait for. When too many calls wait, the oldest gives way, because real entries
     /// arrive soon.
-    fn await_index(&mut self, index: u64) -> Option<oneshot::Receiver<()>> {
+    fn await_index(&mut self, index: LogIndex) -> Option<oneshot::Receiver<()>> {
         if index <= self.noted_index || self.serving_since.is_none() {
             return None;
         }
@@ -237,9 +243,9 @@ impl Table {
         });
     }
 
-    fn sweep(&mut self, now: u64) {
+    fn sweep(&mut self, now: MemberTime) {
         self.swept_at = now;
-        self.sessions.retain(|_, session| session.deadline_milliseconds.load(Ordering::Relaxed) > now);
+        self.sessions.retain(|_, session| session.deadline() > now);
     }
 }
 
@@ -257,13 +263,13 @@ mod tests {
     const AUTH_REVISION: u64 = 4;
 
     fn serving() -> SimpleTokens {
-        let tokens = SimpleTokens::new(10_000);
-        tokens.note_serving(0);
+        let tokens = SimpleTokens::new(Duration::from_millis(10_000));
+        tokens.note_serving(LogIndex(0));
         tokens
     }
 
     fn at(index: u64) -> StorePosition {
-        StorePosition { index, auth_revision: AUTH_REVISION }
+        StorePosition { index: LogIndex(index), auth_revision: AUTH_REVISION }
     }
 
     fn assigned(user: &str, token: &str) -> TokenChange {
@@ -271,17 +277,17 @@ mod tests {
     }
 
     fn user(tokens: &SimpleTokens, now: u64, token: &str) -> Option<String> {
-        tokens.find(now, token).map(|session| session.user.to_string())
+        tokens.find(MemberTime::from_millis(now), token).map(|session| session.user.to_string())
     }
 
     #[test]
     fn a_token_stays_valid_while_it_is_used() {
         let tokens = serving();
-        tokens.note_applied(0, at(3), vec![assigned("alice", "a.1"), assigned("bob", "b.2")]);
+        tokens.note_applied(MemberTime::from_millis(0), at(3), vec![assigned("alice", "a.1"), assigned("bob", "b.2")]);
         assert_eq!(user(&tokens, 9_999, "a.1").as_deref(), Some("alice"));
         assert_eq!(user(&tokens, 10_000, "b.2"), None);
         assert_eq!(user(&tokens, 19_000, "a.1").as_deref(), Some("alice"));
-        tokens.note_applied(28_000, at(4), vec![assigned("carol", "c.3")]);
+        tokens.note_applied(MemberTime::from_millis(28_000), at(4), vec![assigned("carol", "c.3")]);
         assert_eq!(tokens.table.lock().sessions.len(), 2, "expired tokens are removed");
         assert_eq!(user(&tokens, 29_001, "a.1"), None);
         assert_eq!(user(&tokens, 29_001, "d.4"), None);
@@ -290,13 +296,23 @@ mod tests {
     #[test]
     fn a_revoked_token_ends_sessions_that_are_in_use() {
         let tokens = serving();
-        tokens.note_applied(0, at(3), vec![assigned("alice", "a.1"), assigned("alice", "a.2"), assigned("bob", "b.3")]);
-        let (alice, bob) = (tokens.find(1, "a.2").expect("alice's"), tokens.find(1, "b.3").expect("bob's"));
-        tokens.note_applied(2, at(4), vec![TokenChange::Forgotten { user: "alice".into() }]);
-        assert!(!alice.touch(3, 10_000) && bob.touch(3, 10_000));
+        tokens.note_applied(
+            MemberTime::from_millis(0),
+            at(3),
+            vec![assigned("alice", "a.1"), assigned("alice", "a.2"), assigned("bob", "b.3")],
+        );
+        let (alice, bob) = (
+            tokens.find(MemberTime::from_millis(1), "a.2").expect("alice's"),
+            tokens.find(MemberTime::from_millis(1), "b.3").expect("bob's"),
+        );
+        tokens.note_applied(MemberTime::from_millis(2), at(4), vec![TokenChange::Forgotten { user: "alice".into() }]);
+        assert!(
+            !alice.touch(MemberTime::from_millis(3), Duration::from_millis(10_000))
+                && bob.touch(MemberTime::from_millis(3), Duration::from_millis(10_000))
+        );
         assert_eq!(user(&tokens, 3, "a.1"), None);
-        tokens.note_applied(4, at(5), vec![TokenChange::AllForgotten]);
-        assert!(!bob.touch(5, 10_000));
+        tokens.note_applied(MemberTime::from_millis(4), at(5), vec![TokenChange::AllForgotten]);
+        assert!(!bob.touch(MemberTime::from_millis(5), Duration::from_millis(10_000)));
     }
 
     /// Polls once. `wakes` counts how often the future asked to be polled again.
@@ -321,12 +337,12 @@ mod tests {
     fn a_call_waits_for_its_entry_without_polling() {
         let tokens = serving();
         let wakes = Arc::default();
-        let mut coming = Box::pin(tokens.verify(0, "a.7", pending()));
-        let mut made_up = Box::pin(tokens.verify(0, "x.7", pending()));
+        let mut coming = Box::pin(tokens.verify(MemberTime::from_millis(0), "a.7", pending()));
+        let mut made_up = Box::pin(tokens.verify(MemberTime::from_millis(0), "x.7", pending()));
         assert!(poll(&mut coming, &wakes).is_pending() && !is_refused(&mut made_up));
-        tokens.note_applied(0, at(7), vec![assigned("bob", "b.6")]);
+        tokens.note_applied(MemberTime::from_millis(0), at(7), vec![assigned("bob", "b.6")]);
         assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
-        tokens.note_applied(0, at(8), vec![assigned("alice", "a.7")]);
+        tokens.note_applied(MemberTime::from_millis(0), at(8), vec![assigned("alice", "a.7")]);
         assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
         assert!(matches!(poll(&mut coming, &wakes), Poll::Ready(Ok(session)) if &*session.user == "alice"));
         assert!(is_refused(&mut made_up));
@@ -336,36 +352,40 @@ mod tests {
     #[test]
     fn a_token_beyond_the_log_is_refused_once_the_table_has_caught_up() {
         let tokens = serving();
-        let mut call = Box::pin(tokens.verify(0, "x.900", ready(Some(8))));
+        let mut call = Box::pin(tokens.verify(MemberTime::from_millis(0), "x.900", ready(Some(LogIndex(8)))));
         assert!(!is_refused(&mut call));
-        tokens.note_applied(0, at(8), Vec::new());
+        tokens.note_applied(MemberTime::from_millis(0), at(8), Vec::new());
         assert!(is_refused(&mut call));
-        assert!(is_refused(&mut Box::pin(tokens.verify(0, "x.900", ready(None)))), "the member cannot catch up");
+        assert!(
+            is_refused(&mut Box::pin(tokens.verify(MemberTime::from_millis(0), "x.900", ready(None)))),
+            "the member cannot catch up"
+        );
     }
 
     #[test]
     fn a_database_with_the_same_users_ends_no_token() {
         let tokens = serving();
-        tokens.note_applied(0, at(2), vec![assigned("alice", "a.1")]);
-        let session = tokens.find(0, "a.1").expect("alice's");
+        tokens.note_applied(MemberTime::from_millis(0), at(2), vec![assigned("alice", "a.1")]);
+        let session = tokens.find(MemberTime::from_millis(0), "a.1").expect("alice's");
         tokens.note_installed(at(50));
-        assert_eq!(tokens.confirm(0, &session), Some(AUTH_REVISION));
-        tokens.note_installed(StorePosition { index: 90, auth_revision: AUTH_REVISION + 1 });
-        assert_eq!(tokens.confirm(0, &session), None);
+        assert_eq!(tokens.confirm(MemberTime::from_millis(0), &session), Some(AUTH_REVISION));
+        tokens.note_installed(StorePosition { index: LogIndex(90), auth_revision: AUTH_REVISION + 1 });
+        assert_eq!(tokens.confirm(MemberTime::from_millis(0), &session), None);
     }
 
     #[test]
     fn of_too_many_tokens_the_oldest_is_refused_at_once() {
         let tokens = serving();
-        let mut shown: Vec<_> =
-            (0..=AWAITED_TOKENS_MAX).map(|_| Box::pin(tokens.verify(0, "x.7", pending()))).collect();
+        let mut shown: Vec<_> = (0..=AWAITED_TOKENS_MAX)
+            .map(|_| Box::pin(tokens.verify(MemberTime::from_millis(0), "x.7", pending())))
+            .collect();
         assert!(!shown.iter_mut().any(is_refused));
         let refused: Vec<usize> = (0..shown.len()).filter(|number| is_refused(&mut shown[*number])).collect();
         assert_eq!(refused, [0]);
         assert_eq!(tokens.table.lock().awaited.len(), AWAITED_TOKENS_MAX);
         // A caller that gives up makes room for another one.
         drop(shown.remove(2));
-        let mut next = Box::pin(tokens.verify(0, "y.7", pending()));
+        let mut next = Box::pin(tokens.verify(MemberTime::from_millis(0), "y.7", pending()));
         assert!(!is_refused(&mut next) && !is_refused(&mut shown[1]));
     }
 
@@ -387,10 +407,21 @@ mod tests {
     #[test]
     fn a_million_tokens_fill_the_table_until_they_expire() {
         let tokens = serving();
-        tokens.note_applied(0, at(2), (1..1_000_000).map(|number| assigned("a", &format!("{number}.1"))).collect());
-        assert!(!tokens.is_full(0));
-        tokens.note_applied(0, at(2), vec![assigned("a", "last.1"), assigned("a", "further.1")]);
-        assert_eq!(["last.1", "further.1"].map(|token| tokens.find(0, token).is_some()), [true, false]);
-        assert_eq!([9_999, 10_000].map(|now| tokens.is_full(now)), [true, false]);
+        tokens.note_applied(
+            MemberTime::from_millis(0),
+            at(2),
+            (1..1_000_000).map(|number| assigned("a", &format!("{number}.1"))).collect(),
+        );
+        assert!(!tokens.is_full(MemberTime::from_millis(0)));
+        tokens.note_applied(
+            MemberTime::from_millis(0),
+            at(2),
+            vec![assigned("a", "last.1"), assigned("a", "further.1")],
+        );
+        assert_eq!(
+            ["last.1", "further.1"].map(|token| tokens.find(MemberTime::from_millis(0), token).is_some()),
+            [true, false]
+        );
+        assert_eq!([9_999, 10_000].map(|now| tokens.is_full(MemberTime::from_millis(now))), [true, false]);
     }
 }

@@ -1,6 +1,8 @@
 //! Member and cluster identifiers, computed as etcd computes them, so that data directories and mixed clusters agree on
 //! identities. Pure functions without a clock: callers pass in the time at which a member was added.
 
+use std::fmt::LowerHex;
+
 use sha1::{Digest, Sha1};
 
 /// The identifier of a member. A bootstrap member has `token`, the initial cluster token, and no `added_unix_seconds`;
@@ -34,7 +36,7 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
 }
 
 /// Formats an identifier as etcd's logs and metrics do: hexadecimal without leading zeros.
-pub fn to_hex(id: u64) -> String {
+pub fn to_hex(id: impl LowerHex) -> String {
     format!("{id:x}")
 }
 

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_api::MemberId;
 use kvorum_store::Member;
 
 use super::addresses::{EndpointMismatch, Resolve, same_endpoints, same_texts};
@@ -79,21 +80,21 @@ pub enum BootstrapPlan {
     /// Bootstraps a new cluster of `members`. The log begins with one `ConfChangeAddNode` for each.
     New {
         cluster_id: u64,
-        member_id: u64,
+        member_id: MemberId,
         /// Sorted by id.
         members: Vec<Member>,
     },
     /// Joins a cluster that has already added this member. The log begins empty: all data comes from the other members.
     Join {
         cluster_id: u64,
-        member_id: u64,
+        member_id: MemberId,
         /// The members that the flags name, with their ids in the cluster; sorted by id.
         members: Vec<Member>,
         /// The members as the cluster lists them, including this one: the peers to contact until the log has them.
         remotes: Vec<Member>,
     },
     /// Has run before: the ids are in the log's metadata, the members in the backend.
-    Restart { cluster_id: u64, member_id: u64 },
+    Restart { cluster_id: u64, member_id: MemberId },
 }
 
 /// Why a member cannot start as configured. `Display` is etcd's text.
@@ -109,7 +110,7 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, BootstrapError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Logged {
     pub cluster_id: u64,
-    pub member_id: u64,
+    pub member_id: MemberId,
 }
 
 /// Decides how a member starts. If there is a write-ahead log, `logged` has its ids, and no peer is queried.
@@ -153,7 +154,7 @@ async fn plan_new_cluster(
             replace_member(own)
         ));
     }
-    let ids: Vec<u64> = configured.members.iter().map(|member| member.id).collect();
+    let ids: Vec<u64> = configured.members.iter().map(|member| member.id.0).collect();
     Ok(BootstrapPlan::New { cluster_id: ids::cluster_id(&ids), member_id: own.id, members: configured.members })
 }
 
@@ -213,14 +214,14 @@ fn assign_ids(config: &InitialCluster, members: &[(String, Vec<Url>)]) -> Result
         .map(|(name, urls)| {
             let peer_urls: Vec<String> = urls.iter().map(Url::to_string).collect();
             let id = ids::member_id(&peer_urls, &config.token, None);
-            Member { id, name: name.clone(), peer_urls, ..Member::default() }
+            Member { id: MemberId(id), name: name.clone(), peer_urls, ..Member::default() }
         })
         .collect();
     configured.sort_by_key(|member| member.id);
     if let Some(pair) = configured.windows(2).find(|pair| pair[0].id == pair[1].id) {
         return refuse(format!("member exists with identical ID {:x}", pair[1].id));
     }
-    if configured.first().is_some_and(|member| member.id == 0) {
+    if configured.first().is_some_and(|member| member.id == MemberId(0)) {
         return refuse("cannot use 0 as member id");
     }
     Ok(ConfiguredMembers { members: configured })
@@ -275,7 +276,7 @@ fn check_advertised_urls(
 
 /// Whether a peer knows that the member has run and published its client URLs. All peers are asked, because one that
 /// lags behind may not know it yet. Peers that do not answer are skipped: they may not have started yet.
-async fn has_run(id: u64, urls: &[String], peers: &impl Peers) -> bool {
+async fn has_run(id: MemberId, urls: &[String], peers: &impl Peers) -> bool {
     // At once: members that start together have opened their ports, but do not answer yet.
     let answers = join_all(urls.iter().map(|url| peers.members_of(url, BOOTSTRAP_TIMEOUT))).await;
     answers.iter().flatten().any(|cluster| cluster.has_run(id))
@@ -349,7 +350,7 @@ enum MemberMismatch {
         .peer_urls.join(" "),
         .last.as_ref().map(ToString::to_string).unwrap_or_default()
     )]
-    Unmatched { id: u64, peer_urls: Vec<String>, last: Option<EndpointMismatch> },
+    Unmatched { id: MemberId, peer_urls: Vec<String>, last: Option<EndpointMismatch> },
 }
 
 /// Gives the configured members their ids in the cluster, matching them by their URLs. Both lists are sorted by id.
@@ -386,7 +387,7 @@ fn adopt_cluster_ids(
 }
 
 /// Whether this release may join the cluster, by the versions that the other members report.
-async fn is_compatible(members: &[Member], own: u64, timeout: Duration, peers: &impl Peers) -> bool {
+async fn is_compatible(members: &[Member], own: MemberId, timeout: Duration, peers: &impl Peers) -> bool {
     let mut answers = Vec::new();
     for member in members.iter().filter(|member| member.id != own) {
         let versions = versions::ask(member, timeout, peers).await;

@@ -9,6 +9,7 @@
 use std::fmt::Display;
 
 use kvorum_api::raftpb::{ConfChange, ConfState, Entry, EntryType};
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_node::{HardState, RecoveredLog};
 use kvorum_store::{Member, MemberChange};
 use prost::Message;
@@ -34,17 +35,18 @@ pub struct Forced {
 #[derive(Debug, thiserror::Error)]
 #[error("entry {index} of the write-ahead log: {reason}")]
 pub struct UnreadableEntry {
-    pub index: u64,
+    pub index: LogIndex,
     reason: String,
 }
 
 /// Computes the new log of the member `own_id`. `log` must match its backend, which holds the entries up to `applied`.
-pub fn force(log: RecoveredLog, applied: u64, own_id: u64) -> Result<Forced, UnreadableEntry> {
-    let last = (log.last_index(), log.entries.last().map_or(log.snapshot.1, Entry::term));
+pub fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<Forced, UnreadableEntry> {
+    let last_index = log.last_index();
+    let last_term = log.entries.last().map_or(log.snapshot.term, |entry| Term(entry.term()));
     let mut kept = log.entries;
     let mut members = Members::new(&log.conf_state);
     let mut removal = None;
-    for (position, entry) in kept.iter().enumerate().filter(|(_, entry)| entry.index() > applied) {
+    for (position, entry) in kept.iter().enumerate().filter(|(_, entry)| entry.index() > applied.0) {
         match read_change(entry)? {
             Some(MemberChange::Remove { id }) if id == own_id => removal = removal.or(Some(position)),
             Some(change) => members.apply(&change),
@@ -52,24 +54,24 @@ pub fn force(log: RecoveredLog, applied: u64, own_id: u64) -> Result<Forced, Unr
         }
     }
     // A new term, since another leader may have written other entries at these indexes.
-    let term = log.hard_state.term.max(last.1) + 1;
+    let term = log.hard_state.term.max(last_term).next();
     let mut written = removal.map_or_else(Vec::new, |position| kept.split_off(position));
     for entry in &mut written {
-        entry.term = Some(term);
+        entry.term = Some(term.0);
         if matches!(read_change(entry)?, Some(MemberChange::Remove { id }) if id == own_id) {
             *entry = Entry { r#type: Some(EntryType::EntryNormal as i32), data: None, ..entry.clone() };
         }
     }
-    written.extend(members.changes_to(own_id).into_iter().zip(last.0 + 1..).map(|(change, index)| Entry {
+    written.extend(members.changes_to(own_id).into_iter().zip(last_index.0 + 1..).map(|(change, index)| Entry {
         r#type: Some(EntryType::EntryConfChange as i32),
-        term: Some(term),
+        term: Some(term.0),
         index: Some(index),
         data: Some(change.encode_to_vec().into()),
     }));
-    let commit = written.last().map_or(last.0, Entry::index);
+    let commit = written.last().map_or(last_index, |entry| LogIndex(entry.index()));
     let hard_state = match written.is_empty() {
         true => HardState { commit, ..log.hard_state },
-        false => HardState { term, vote: own_id, commit },
+        false => HardState { term, vote: Some(own_id), commit },
     };
     Ok(Forced { kept, written, hard_state })
 }
@@ -78,7 +80,7 @@ fn read_change(entry: &Entry) -> Result<Option<MemberChange>, UnreadableEntry> {
     if entry.r#type() != EntryType::EntryConfChange {
         return Ok(None);
     }
-    let failed = |error: &dyn Display| UnreadableEntry { index: entry.index(), reason: error.to_string() };
+    let failed = |error: &dyn Display| UnreadableEntry { index: LogIndex(entry.index()), reason: error.to_string() };
     let change = ConfChange::decode(entry.data()).map_err(|error| failed(&error))?;
     MemberChange::from_conf_change(&change).map(Some).map_err(|error| failed(&error))
 }
@@ -86,13 +88,14 @@ fn read_change(entry: &Entry) -> Result<Option<MemberChange>, UnreadableEntry> {
 /// The members as raft counts them. A change that the membership will refuse may add one too many; its removal will be
 /// refused as well.
 struct Members {
-    voters: Vec<u64>,
-    learners: Vec<u64>,
+    voters: Vec<MemberId>,
+    learners: Vec<MemberId>,
 }
 
 impl Members {
     fn new(conf_state: &ConfState) -> Self {
-        Self { voters: conf_state.voters.clone(), learners: conf_state.learners.clone() }
+        let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect();
+        Self { voters: ids(&conf_state.voters), learners: ids(&conf_state.learners) }
     }
 
     fn apply(&mut self, change: &MemberChange) {
@@ -116,7 +119,7 @@ impl Members {
     }
 
     /// The changes that make `own_id` the only member. It becomes a voter first: raft must always have one.
-    fn changes_to(&self, own_id: u64) -> Vec<ConfChange> {
+    fn changes_to(&self, own_id: MemberId) -> Vec<ConfChange> {
         let own = if self.voters.contains(&own_id) {
             None
         } else if self.learners.contains(&own_id) {
@@ -124,7 +127,7 @@ impl Members {
         } else {
             Some(add_change(&Member { id: own_id, peer_urls: vec![PEER_URL.to_owned()], ..Member::default() }))
         };
-        let mut others: Vec<u64> = self.voters.iter().chain(&self.learners).copied().collect();
+        let mut others: Vec<MemberId> = self.voters.iter().chain(&self.learners).copied().collect();
         others.retain(|id| *id != own_id);
         others.sort_unstable();
         own.into_iter().chain(others.into_iter().map(remove_change)).collect()

@@ -21,6 +21,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use kvorum_api::MemberId;
 use kvorum_store::Member;
 
 use kvorum_base::ids::to_hex;
@@ -38,7 +39,7 @@ pub enum ProbeResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub cluster_id: u64,
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The peer URLs that it announces; may be empty.
     pub peer_urls: String,
 }
@@ -155,8 +156,8 @@ mod tests {
     const OWN: u64 = 0xb;
     const OTHER: u64 = 0xa;
 
-    fn member(id: u64) -> Member {
-        Member { id, peer_urls: vec![format!("http://b{id}:2380")], ..Member::default() }
+    fn member(id: MemberId) -> Member {
+        Member { id, peer_urls: vec![format!("http://b{id:x}:2380")], ..Member::default() }
     }
 
     /// Member 1 of cluster b, at its address in the member list.
@@ -164,9 +165,9 @@ mod tests {
         MemberView {
             data_dir: PathBuf::from("/data"),
             cluster_id: OWN,
-            own: Some(member(1)),
-            configured_urls: member(1).peer_urls,
-            voters: (2..).map(member).zip(contacts.iter().copied()).collect(),
+            own: Some(member(MemberId(1))),
+            configured_urls: member(MemberId(1)).peer_urls,
+            voters: (2..).map(MemberId).map(member).zip(contacts.iter().copied()).collect(),
             has_leader: false,
             is_reached: false,
             callers: Vec::new(),
@@ -175,7 +176,7 @@ mod tests {
     }
 
     fn caller() -> Caller {
-        Caller { cluster_id: OTHER, member_id: 7, peer_urls: "http://a1:2380".to_owned() }
+        Caller { cluster_id: OTHER, member_id: MemberId(7), peer_urls: "http://a1:2380".to_owned() }
     }
 
     #[test]
@@ -197,7 +198,7 @@ mod tests {
             assert_eq!(led.judge(), Ok(()), "{contacts:?}: a leader has a majority");
         }
         let mut learner = at_home(&[Connected, foreign]);
-        learner.own = Some(Member { is_learner: true, ..member(1) });
+        learner.own = Some(Member { is_learner: true, ..member(MemberId(1)) });
         assert!(learner.judge().is_err(), "a learner is no part of a majority");
         let text = at_home(&[foreign, foreign]).judge().expect_err("no majority").to_string();
         assert!(
@@ -213,7 +214,7 @@ mod tests {
     #[test]
     fn members_keep_running_while_their_cluster_is_restored_in_place() {
         let restored = at_home(&[ProbeResult::OtherCluster(OTHER); 2]);
-        let own = Some(Member { client_urls: vec!["http://b1:2379".to_owned()], ..member(1) });
+        let own = Some(Member { client_urls: vec!["http://b1:2379".to_owned()], ..member(MemberId(1)) });
         let swapped = MemberView { own, ..restored.clone() };
         let last_old = MemberView { has_served: true, ..swapped.clone() };
         let must_stop = [restored, last_old, swapped].map(|view| view.judge().expect_err("no majority").must_stop);

@@ -19,6 +19,7 @@ use std::future::Future;
 use std::num::ParseIntError;
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_store::{Member, members_from_json};
 
 use versions::Versions;
@@ -76,7 +77,7 @@ impl PeerMembers {
     }
 
     /// Whether the member has published its client URLs, as it does at its first start.
-    pub fn has_run(&self, member_id: u64) -> bool {
+    pub fn has_run(&self, member_id: MemberId) -> bool {
         self.members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
     }
 }

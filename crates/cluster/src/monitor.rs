@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::future::Future;
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use kvorum_store::{Downgrade, Member, Version};
@@ -24,7 +25,7 @@ pub trait Observer {
     /// Why a proposal may not have been applied, for the log.
     type Error: Display;
 
-    fn member_id(&self) -> u64;
+    fn member_id(&self) -> MemberId;
     fn is_leader(&self) -> bool;
     /// All members, this one included.
     fn members(&self) -> Vec<Member>;
@@ -40,7 +41,7 @@ pub struct Monitor<O, P> {
     /// How long one peer may take to answer.
     timeout: Duration,
     /// Members that did not answer last time, which has been logged.
-    silent: Mutex<BTreeSet<u64>>,
+    silent: Mutex<BTreeSet<MemberId>>,
 }
 
 impl<O: Observer, P: Peers> Monitor<O, P> {
@@ -147,8 +148,8 @@ mod tests {
     impl Observer for &Scripted {
         type Error = std::convert::Infallible;
 
-        fn member_id(&self) -> u64 {
-            1
+        fn member_id(&self) -> MemberId {
+            MemberId(1)
         }
 
         fn is_leader(&self) -> bool {
@@ -156,7 +157,9 @@ mod tests {
         }
 
         fn members(&self) -> Vec<Member> {
-            (1..=3).map(|id| Member { id, peer_urls: vec![local(0), local(id as u16)], ..Member::default() }).collect()
+            (1..=3)
+                .map(|id| Member { id: MemberId(id), peer_urls: vec![local(0), local(id as u16)], ..Member::default() })
+                .collect()
         }
 
         fn cluster_version(&self) -> Option<Version> {

@@ -3,7 +3,7 @@
 //!
 //! Pure functions: the caller supplies times and the state of connections.
 
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, MemberId, raftpb};
 use kvorum_store::{Member, Membership};
 use serde::Serialize;
 
@@ -15,12 +15,12 @@ pub const HEALTHY_MILLISECONDS_MIN: u64 = 5_000;
 
 /// The connections of this member to the other members.
 pub struct Connections<F> {
-    pub own_id: u64,
+    pub own_id: MemberId,
     /// How long the connection to a member has been up without interruption, in milliseconds; `None` while it is down.
     pub up_milliseconds: F,
 }
 
-impl<F: Fn(u64) -> Option<u64>> Connections<F> {
+impl<F: Fn(MemberId) -> Option<u64>> Connections<F> {
     /// The number of healthy voters: this member, and those that it has been connected to for long enough.
     fn healthy_voters(&self, membership: &Membership) -> usize {
         let up = |id| (self.up_milliseconds)(id).is_some_and(|time| time > HEALTHY_MILLISECONDS_MIN);
@@ -43,7 +43,7 @@ fn started<'a>(voters: impl Iterator<Item = &'a Member>) -> (usize, usize) {
 }
 
 /// Checks a `MemberAdd` under `--strict-reconfig-check`. The new member counts as down.
-pub fn check_add<F: Fn(u64) -> Option<u64>>(
+pub fn check_add<F: Fn(MemberId) -> Option<u64>>(
     membership: &Membership,
     learner: bool,
     connections: &Connections<F>,
@@ -61,9 +61,9 @@ pub fn check_add<F: Fn(u64) -> Option<u64>>(
 }
 
 /// Checks a `MemberRemove` under `--strict-reconfig-check`. A learner may always be removed.
-pub fn check_remove<F: Fn(u64) -> Option<u64>>(
+pub fn check_remove<F: Fn(MemberId) -> Option<u64>>(
     membership: &Membership,
-    id: u64,
+    id: MemberId,
     connections: &Connections<F>,
 ) -> Result<(), EtcdError> {
     if membership.members.get(&id).is_some_and(|member| member.is_learner) {
@@ -103,7 +103,7 @@ pub fn new_member(peer_urls: &[String], learner: bool, unix_seconds: i64) -> Res
     urls.sort();
     let peer_urls: Vec<String> = urls.iter().map(Url::to_string).collect();
     let id = ids::member_id(&peer_urls, "", Some(unix_seconds));
-    Ok(Member { id, peer_urls, is_learner: learner, ..Member::default() })
+    Ok(Member { id: MemberId(id), peer_urls, is_learner: learner, ..Member::default() })
 }
 
 /// The configuration change that adds a member. The proposer sets its `id`, and that of the changes below, to the
@@ -114,20 +114,20 @@ pub fn add_change(member: &Member) -> raftpb::ConfChange {
     change(kind, member.id, Some(member.to_json()))
 }
 
-pub fn remove_change(id: u64) -> raftpb::ConfChange {
+pub fn remove_change(id: MemberId) -> raftpb::ConfChange {
     change(raftpb::ConfChangeType::ConfChangeRemoveNode, id, None)
 }
 
 /// The configuration change that sets a member's peer URLs. etcd does not check the URLs, nor whether there are any.
-pub fn update_change(id: u64, peer_urls: &[String]) -> raftpb::ConfChange {
+pub fn update_change(id: MemberId, peer_urls: &[String]) -> raftpb::ConfChange {
     let member = Member { id, peer_urls: peer_urls.to_vec(), ..Member::default() };
     change(raftpb::ConfChangeType::ConfChangeUpdateNode, id, Some(member.to_json()))
 }
 
-pub fn promote_change(id: u64) -> raftpb::ConfChange {
+pub fn promote_change(id: MemberId) -> raftpb::ConfChange {
     #[derive(Serialize)]
     struct Context {
-        id: u64,
+        id: MemberId,
         #[serde(rename = "peerURLs")]
         peer_urls: Option<()>,
         #[serde(rename = "isPromote")]
@@ -138,8 +138,8 @@ pub fn promote_change(id: u64) -> raftpb::ConfChange {
     change(raftpb::ConfChangeType::ConfChangeAddNode, id, Some(context))
 }
 
-fn change(kind: raftpb::ConfChangeType, id: u64, context: Option<Vec<u8>>) -> raftpb::ConfChange {
-    raftpb::ConfChange { id: None, r#type: Some(kind as i32), node_id: Some(id), context: context.map(Into::into) }
+fn change(kind: raftpb::ConfChangeType, id: MemberId, context: Option<Vec<u8>>) -> raftpb::ConfChange {
+    raftpb::ConfChange { id: None, r#type: Some(kind as i32), node_id: Some(id.0), context: context.map(Into::into) }
 }
 
 /// etcd's error texts towards other members; clients get those of [`EtcdError`].

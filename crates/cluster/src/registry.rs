@@ -4,6 +4,7 @@
 //! Under `/_etcd/registry/TOKEN`, an operator puts the number of members at `_config/size`. Each member puts its name and
 //! peer URLs at `members/ID` and waits until there are enough. Nothing here sends a request.
 
+use kvorum_api::MemberId;
 use kvorum_base::ids::to_hex;
 use kvorum_base::urls::Url;
 
@@ -47,7 +48,7 @@ impl Keys {
         Keys { size: format!("{cluster}/_config/size"), members: format!("{cluster}/members") }
     }
 
-    pub fn member(&self, id: u64) -> String {
+    pub fn member(&self, id: MemberId) -> String {
         format!("{}/{}", self.members, to_hex(id))
     }
 }
@@ -131,7 +132,7 @@ mod tests {
     fn keys_are_those_of_etcd() {
         let keys = Keys::new("a6b3");
         assert_eq!(keys.size, "/_etcd/registry/a6b3/_config/size");
-        assert_eq!(keys.member(0x1f), "/_etcd/registry/a6b3/members/1f");
+        assert_eq!(keys.member(MemberId(0x1f)), "/_etcd/registry/a6b3/members/1f");
         for (token, members) in [
             ("a/b", "/_etcd/registry/a/b/members"),
             ("/a//./b/", "/_etcd/registry/a/b/members"),

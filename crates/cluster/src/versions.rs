@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_store::version::CLUSTER_VERSION_MAX;
 use kvorum_store::{Downgrade, Member, Version};
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ impl Versions {
 /// A member's answer; `versions` is `None` if it did not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Name and URLs, for messages.
     pub member: String,
     pub versions: Option<Versions>,

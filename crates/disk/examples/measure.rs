@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::LogEntry;
 use kvorum_api::raftpb::{ConfState, EntryType};
+use kvorum_api::{LogEntry, LogIndex, MemberId, Term};
 use kvorum_disk::wal::purge;
 use kvorum_disk::{
     FileSystem, HardState, LmdbBackend, LmdbOptions, RealFileSystem, SnapDirectory, SnapshotFile, Wal, WalMetadata,
@@ -30,7 +30,7 @@ fn log(folder: &Path) -> Result<(), Box<dyn Error>> {
     let files: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let directory = folder.join("member/wal");
     let snapshots = SnapDirectory::open(files.clone(), &folder.join("member/snap"))?;
-    let metadata = WalMetadata { node_id: 1, cluster_id: 2 };
+    let metadata = WalMetadata { node_id: MemberId(1), cluster_id: 2 };
     let mut wal = Wal::create(files.clone(), &directory, metadata, WalOptions::default())?;
     let data = Bytes::from(vec![0x55; ENTRY_BYTES]);
     let mut index = 0;
@@ -44,9 +44,17 @@ fn log(folder: &Path) -> Result<(), Box<dyn Error>> {
             batch.clear();
             for _ in 0..entries {
                 index += 1;
-                batch.push(LogEntry { kind: EntryType::EntryNormal, term: 1, index, data: data.clone() });
+                batch.push(LogEntry {
+                    kind: EntryType::EntryNormal,
+                    term: Term(1),
+                    index: LogIndex(index),
+                    data: data.clone(),
+                });
             }
-            wal.append(&batch, Some(&HardState { term: 1, vote: 1, commit: index - 1 }))?;
+            wal.append(
+                &batch,
+                Some(&HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(index - 1) }),
+            )?;
             appending += turn.elapsed();
             wal.sync()?;
             turns.push(turn.elapsed());
@@ -64,13 +72,13 @@ fn log(folder: &Path) -> Result<(), Box<dyn Error>> {
         );
         let conf_state = ConfState { voters: vec![1], ..ConfState::default() };
         snapshots.save(&SnapshotFile {
-            index: index - 1,
-            term: 1,
+            index: LogIndex(index - 1),
+            term: Term(1),
             conf_state: conf_state.clone(),
             ..Default::default()
         })?;
-        wal.save_snapshot(&WalSnapshot { index: index - 1, term: 1, conf_state: Some(conf_state) })?;
-        wal.release_to(index - 1);
+        wal.save_snapshot(&WalSnapshot { index: LogIndex(index - 1), term: Term(1), conf_state: Some(conf_state) })?;
+        wal.release_to(LogIndex(index - 1));
         for path in purge(&*files, &directory, 2)? {
             println!("wal: purged {}", path.display());
         }
@@ -79,7 +87,7 @@ fn log(folder: &Path) -> Result<(), Box<dyn Error>> {
     println!("wal: {statistics:?}");
     drop(wal);
     let begin = Instant::now();
-    let from = WalSnapshot { index: index - 1, term: 1, conf_state: None };
+    let from = WalSnapshot { index: LogIndex(index - 1), term: Term(1), conf_state: None };
     let (_, recovered) = Wal::open(files, &directory, &from, WalOptions::default())?;
     println!("wal: opened in {:?}, {} entries", begin.elapsed(), recovered.entries.len());
     Ok(())

@@ -5,13 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kvorum_api::LogIndex;
+
 use crate::{DiskError, File, FileSystem, OpenMode};
 
 const TEMPORARY_PREFIX: &str = "tmp";
 
 /// The path of the database received with the snapshot at `index`.
-pub fn database_path(folder: &Path, index: u64) -> PathBuf {
-    folder.join(format!("{index:016x}.snap.db"))
+pub fn database_path(folder: &Path, index: LogIndex) -> PathBuf {
+    folder.join(format!("{:016x}.snap.db", index.0))
 }
 
 /// Whether this is the name of a [`database_path`].
@@ -67,7 +69,7 @@ impl IncomingDatabase {
 
     /// Makes the database durable under its final name, and returns its path and the number of bytes received. If the
     /// file for this index already exists, it is kept, as in etcd.
-    pub fn finish(mut self, index: u64) -> Result<(PathBuf, u64), DiskError> {
+    pub fn finish(mut self, index: LogIndex) -> Result<(PathBuf, u64), DiskError> {
         let path = database_path(&self.folder, index);
         self.file.sync_all().map_err(DiskError::at("sync", &self.temporary))?;
         if !self.file_system.exists(&path).map_err(DiskError::at("look for", &path))? {
@@ -104,13 +106,13 @@ mod tests {
         first.write(b"base").expect("written");
         assert_eq!(names().len(), 2);
         drop(second);
-        let (path, length) = first.finish(0x1f).expect("finished");
+        let (path, length) = first.finish(LogIndex(0x1f)).expect("finished");
         assert_eq!((names(), length), (vec!["000000000000001f.snap.db".to_owned()], 8));
         assert_eq!(std::fs::read(path).expect("readable"), b"database");
 
         let mut again = IncomingDatabase::create(Arc::clone(&files), folder.path()).expect("created");
         again.write(b"other").expect("written");
-        let (path, length) = again.finish(0x1f).expect("finished");
+        let (path, length) = again.finish(LogIndex(0x1f)).expect("finished");
         assert_eq!((names().len(), length), (1, 5));
         assert_eq!(std::fs::read(path).expect("readable"), b"database", "the first one stays");
 

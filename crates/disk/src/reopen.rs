@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvorum_api::Position;
 use kvorum_api::raftpb::ConfState;
 
 use crate::wal::{self, Recovered, Wal, WalOpenError, WalOptions, WalSnapshot};
@@ -14,8 +15,8 @@ use crate::{DiskError, FileSystem, SnapDirectory, SnapshotFile};
 pub struct Reopened {
     pub wal: Wal,
     pub recovered: Recovered,
-    /// Index and term of the snapshot that recovery started from; zeros if there is none.
-    pub snapshot: (u64, u64),
+    /// The snapshot that recovery started from; the default if there is none.
+    pub snapshot: Position,
     /// The configuration at that snapshot.
     pub conf_state: ConfState,
     /// Corrupt snapshot files that were renamed, with the reasons.
@@ -53,7 +54,7 @@ pub fn reopen(
     let loaded = snap.load_newest(&known).map_err(ReopenError::Snapshots)?;
     let (from, conf_state, is_file_missing) = newest_snapshot(loaded.snapshot, &known);
     let (wal, recovered) = Wal::open(Arc::clone(file_system), directory, &from, options).map_err(ReopenError::Wal)?;
-    let snapshot = (from.index, from.term);
+    let snapshot = Position { index: from.index, term: from.term };
     Ok(Reopened { wal, recovered, snapshot, conf_state, broken: loaded.broken, is_file_missing })
 }
 

@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use kvorum_api::raftpb::ConfState;
-use kvorum_api::{raftpb, snappb};
+use kvorum_api::{LogIndex, Term, raftpb, snappb};
 use prost::Message;
 
 use crate::file::{create_durable_directories, read_whole};
@@ -19,8 +19,8 @@ const TEMPORARY_SUFFIX: &str = ".tmp";
 /// The content of a `.snap` file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SnapshotFile {
-    pub index: u64,
-    pub term: u64,
+    pub index: LogIndex,
+    pub term: Term,
     pub conf_state: ConfState,
     /// etcd up to 3.6 stores its v2 store here as JSON, and reads it at startup.
     pub data: Bytes,
@@ -84,10 +84,10 @@ impl SnapDirectory {
     /// Saves a snapshot durably. It is written under a temporary name first, so that no incomplete file ever has the
     /// final name.
     pub fn save(&self, snapshot: &SnapshotFile) -> Result<PathBuf, SnapError> {
-        if snapshot.index == 0 {
+        if snapshot.index == LogIndex(0) {
             return Err(SnapError::Empty);
         }
-        let path = self.directory.join(format!("{:016x}-{:016x}{SUFFIX}", snapshot.term, snapshot.index));
+        let path = self.directory.join(format!("{:016x}-{:016x}{SUFFIX}", snapshot.term.0, snapshot.index.0));
         let mut temporary = path.clone().into_os_string();
         temporary.push(TEMPORARY_SUFFIX);
         let temporary = PathBuf::from(temporary);
@@ -187,8 +187,8 @@ fn encode(snapshot: &SnapshotFile) -> Vec<u8> {
     conf_state.auto_leave.get_or_insert(false);
     let metadata = raftpb::SnapshotMetadata {
         conf_state: Some(conf_state),
-        index: Some(snapshot.index),
-        term: Some(snapshot.term),
+        index: Some(snapshot.index.0),
+        term: Some(snapshot.term.0),
     };
     let data = (!snapshot.data.is_empty()).then(|| snapshot.data.clone());
     let inner = raftpb::Snapshot { data, metadata: Some(metadata) }.encode_to_vec();
@@ -207,8 +207,8 @@ fn decode(contents: &[u8]) -> Result<SnapshotFile, String> {
     let snapshot = raftpb::Snapshot::decode(inner).map_err(|error| error.to_string())?;
     let metadata = snapshot.metadata.unwrap_or_default();
     Ok(SnapshotFile {
-        index: metadata.index(),
-        term: metadata.term(),
+        index: LogIndex(metadata.index()),
+        term: Term(metadata.term()),
         conf_state: metadata.conf_state.unwrap_or_default(),
         data: snapshot.data.unwrap_or_default(),
     })

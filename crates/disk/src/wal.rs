@@ -9,6 +9,8 @@
 //! Opening a log verifies every checksum from the chosen snapshot on, repairs a torn tail as etcd does, and rejects any
 //! other damage, naming file and offset.
 
+use kvorum_api::LogIndex;
+
 mod entry_reader;
 mod error;
 mod open;
@@ -54,15 +56,15 @@ pub const SMALL_BATCHES_MIN: u32 = 8;
 pub const KEPT_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The file name of a segment: its sequence number, and the index of the first entry that it may contain.
-pub fn segment_name(sequence: u64, first_index: u64) -> String {
-    format!("{sequence:016x}-{first_index:016x}.wal")
+pub fn segment_name(sequence: u64, first_index: LogIndex) -> String {
+    format!("{sequence:016x}-{:016x}.wal", first_index.0)
 }
 
 /// Parses a segment's file name; `None` for other files.
-pub fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
+pub fn parse_segment_name(name: &str) -> Option<(u64, LogIndex)> {
     let (sequence, first_index) = name.strip_suffix(".wal")?.split_once('-')?;
     if sequence.len() < 16 || first_index.len() < 16 {
         return None;
     }
-    Some((u64::from_str_radix(sequence, 16).ok()?, u64::from_str_radix(first_index, 16).ok()?))
+    Some((u64::from_str_radix(sequence, 16).ok()?, LogIndex(u64::from_str_radix(first_index, 16).ok()?)))
 }

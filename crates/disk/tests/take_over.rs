@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest, RangeRequest};
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::{LmdbBackend, LmdbOptions, RealFileSystem};
 use kvorum_store::{Backend, Effects, Position, Progress, Reader, ReplyTo, StoreConfig, Writer, open};
@@ -19,7 +20,7 @@ struct Member {
 impl Member {
     fn open(folder: &Path) -> Self {
         let config = StoreConfig {
-            member_id: 1,
+            member_id: MemberId(1),
             value_budget_bytes: 0,
             quota_bytes: None,
             learners_max: 1,
@@ -45,7 +46,10 @@ impl Member {
             }
         };
         let mut effects = Effects::default();
-        self.writer.apply(Position { index, term: 1 }, &request, ReplyTo::Nobody, &mut effects).unwrap().unwrap();
+        self.writer
+            .apply(Position { index: LogIndex(index), term: Term(1) }, &request, ReplyTo::Nobody, &mut effects)
+            .unwrap()
+            .unwrap();
     }
 
     fn commit(&mut self) {
@@ -84,7 +88,7 @@ fn a_follower_that_installs_the_leaders_database_has_the_same_data() {
     leader.commit();
     let file = folder.path().join("sent.db");
     let exported = leader.backend.generation().write_bolt(&file, true).unwrap();
-    assert_eq!((exported.consistent_index, exported.term), (900, 1));
+    assert_eq!((exported.consistent_index, exported.term), (LogIndex(900), Term(1)));
 
     let prepared = follower.backend.prepare(&BoltFile::open(&RealFileSystem, &file).unwrap()).unwrap();
     let (backend, received) = (follower.backend.clone(), prepared.received());
@@ -109,5 +113,5 @@ fn a_follower_that_installs_the_leaders_database_has_the_same_data() {
     drop(follower);
     let again = Member::open(&folder.path().join("follower"));
     assert!(again.all_records() == before, "and after a restart");
-    assert_eq!(again.reader.applied_index(), 950);
+    assert_eq!(again.reader.applied_index(), LogIndex(950));
 }

@@ -2,7 +2,7 @@
 //! (etcd's `membership.Member`) in its context.
 
 use bytes::Bytes;
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use prost::Message;
 use serde_json::json;
 
@@ -11,13 +11,13 @@ use kvorum_api::LogEntry;
 /// A member as given by `--initial-cluster`.
 #[derive(Clone, Debug)]
 pub struct BootstrapMember {
-    pub id: u64,
+    pub id: MemberId,
     pub name: String,
     pub peer_urls: Vec<String>,
 }
 
 /// The term of the bootstrap entries; the first election makes term 2.
-pub const BOOTSTRAP_TERM: u64 = 1;
+pub const BOOTSTRAP_TERM: Term = Term(1);
 
 /// The entries, in the order of member ids.
 pub fn bootstrap_entries(members: &[BootstrapMember]) -> Vec<LogEntry> {
@@ -30,13 +30,13 @@ pub fn bootstrap_entries(members: &[BootstrapMember]) -> Vec<LogEntry> {
             let change = raftpb::ConfChange {
                 id: None,
                 r#type: Some(raftpb::ConfChangeType::ConfChangeAddNode as i32),
-                node_id: Some(member.id),
+                node_id: Some(member.id.0),
                 context: Some(context_json(member).into()),
             };
             LogEntry {
                 kind: raftpb::EntryType::EntryConfChange,
                 term: BOOTSTRAP_TERM,
-                index,
+                index: LogIndex(index),
                 data: Bytes::from(change.encode_to_vec()),
             }
         })
@@ -45,7 +45,7 @@ pub fn bootstrap_entries(members: &[BootstrapMember]) -> Vec<LogEntry> {
 
 fn context_json(member: &BootstrapMember) -> String {
     // serde_json's map sorts keys; etcd's order is id, peerURLs, name. Readers accept both, but the bytes should match.
-    format!("{{\"id\":{},\"peerURLs\":{},\"name\":{}}}", member.id, json!(member.peer_urls), json!(member.name))
+    format!("{{\"id\":{},\"peerURLs\":{},\"name\":{}}}", member.id.0, json!(member.peer_urls), json!(member.name))
 }
 
 #[cfg(test)]
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn the_first_entry_is_etcds_byte_for_byte() {
         let member = BootstrapMember {
-            id: 6_662_698_563_040_693_991,
+            id: MemberId(6_662_698_563_040_693_991),
             name: "default".to_owned(),
             peer_urls: vec!["http://127.0.0.1:33380".to_owned()],
         };
@@ -65,6 +65,6 @@ mod tests {
         expected
             .extend_from_slice(br#"{"id":6662698563040693991,"peerURLs":["http://127.0.0.1:33380"],"name":"default"}"#);
         assert_eq!(entries[0].data.as_ref(), expected.as_slice());
-        assert_eq!((entries[0].term, entries[0].index), (1, 1));
+        assert_eq!((entries[0].term, entries[0].index), (Term(1), LogIndex(1)));
     }
 }

@@ -50,7 +50,7 @@ pub fn of_database(json: &[u8], membership: &Membership) -> Result<ConfState, St
     }
     let ids = |are_learners: bool| {
         let members = membership.members.iter().filter(|(_, member)| member.is_learner == are_learners);
-        members.map(|(id, _)| *id).collect()
+        members.map(|(id, _)| id.0).collect()
     };
     Ok(ConfState { voters: ids(false), learners: ids(true), ..stored })
 }
@@ -78,6 +78,8 @@ pub fn from_json(json: &[u8]) -> Result<ConfState, String> {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_api::MemberId;
+
     use super::*;
 
     #[test]
@@ -91,7 +93,7 @@ mod tests {
     #[test]
     fn the_members_of_a_database_override_its_stale_key() {
         let member = |id, is_learner| (id, kvorum_store::Member { id, is_learner, ..Default::default() });
-        let members = [member(3, false), member(1, false), member(2, true)].into();
+        let members = [member(MemberId(3), false), member(MemberId(1), false), member(MemberId(2), true)].into();
         let state = of_database(br#"{"voters":[1]}"#, &Membership { members, ..Membership::default() }).expect("JSON");
         assert_eq!((state.voters, state.learners), (vec![1, 3], vec![2]));
     }

@@ -12,7 +12,7 @@ mod start;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::random::Random;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, RawNode, StateRole};
@@ -50,19 +50,19 @@ pub struct Persist {
 /// The position of a snapshot in the log, and the configuration there.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SnapshotPosition {
-    pub index: u64,
-    pub term: u64,
+    pub index: LogIndex,
+    pub term: Term,
     pub conf_state: raftpb::ConfState,
 }
 
 /// The leader's view of how far a member has replicated the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The last entry that the member is known to have.
-    pub matched: u64,
+    pub matched: LogIndex,
     /// The next entry to send to it.
-    pub next: u64,
+    pub next: LogIndex,
     /// The leader is searching for the last entry that both have.
     pub is_probed: bool,
     pub is_learner: bool,
@@ -88,7 +88,7 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadIndex {
     /// Reads may be served once this index is applied.
-    At(u64),
+    At(LogIndex),
     /// A quorum must confirm the leader first. The index arrives through [`Consensus::take_read_states`], unless a
     /// message is lost.
     Pending,
@@ -100,12 +100,12 @@ pub enum ReadIndex {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadState {
     pub context: u64,
-    pub index: u64,
+    pub index: LogIndex,
 }
 
 #[derive(Clone, Debug)]
 pub struct ConsensusConfig {
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Length of an election timeout in ticks; a tick is a heartbeat interval.
     pub election_ticks: usize,
     pub pre_vote: bool,
@@ -137,7 +137,7 @@ pub struct Consensus {
     last_reset: (u64, StateRole),
     random: Random,
     election_ticks: usize,
-    applied: u64,
+    applied: LogIndex,
     /// The highest commit index that this leader has sent in a separate message.
     sent_commit_index: u64,
     /// Term and index of this follower's last acknowledgement.
@@ -156,14 +156,14 @@ impl Consensus {
         let window = LogWindow::new(
             to_raft_hard_state(parts.hard_state),
             to_raft_conf_state(&parts.conf_state),
-            parts.snapshot,
+            (parts.snapshot.index.0, parts.snapshot.term.0),
             parts.entries.iter().map(to_raft_entry).collect(),
         );
         let raft_config = raft::Config {
-            id: config.member_id,
+            id: config.member_id.0,
             election_tick: config.election_ticks,
             heartbeat_tick: 1,
-            applied: parts.applied,
+            applied: parts.applied.0,
             max_size_per_msg: APPEND_MESSAGE_BYTES_MAX,
             max_inflight_msgs: APPEND_MESSAGES_INFLIGHT_MAX,
             // No limit, but the crate counts these bytes only if there is one.
@@ -205,7 +205,7 @@ impl Consensus {
         consensus.pending_changes.note_appended(&parts.entries);
         consensus.pending_changes.note_applied(parts.applied);
         consensus.raw.raft.skip_bcast_commit(true);
-        consensus.raw.mut_store().trim(parts.applied);
+        consensus.raw.mut_store().trim(parts.applied.0);
         consensus.draw_election_timeout();
         Ok(consensus)
     }
@@ -245,7 +245,7 @@ impl Consensus {
         if !self.has_pending_change() && self.has_committed_in_term() {
             self.raw.raft.pending_conf_index = 0;
         }
-        let first = self.last_index() + 1;
+        let first = self.raw.raft.raft_log.last_index() + 1;
         let mut changes = BTreeMap::new();
         for (entry, index) in message.mut_entries().iter_mut().zip(first..) {
             if is_change(entry) {
@@ -278,7 +278,7 @@ impl Consensus {
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
         let kind = fences::check_incoming(&message, &self.raw)?;
         let message = to_raft_message(message, kind);
-        if kind == MessageType::MsgTimeoutNow && message.term == self.term() {
+        if kind == MessageType::MsgTimeoutNow && message.term == self.raw.raft.term {
             self.order = Some((message.clone(), self.election_ticks));
         }
         // From a correct peer these are only outdated, and raft tolerates lost messages.
@@ -288,7 +288,7 @@ impl Consensus {
         {
             return Ok(());
         }
-        let answers_this_leader = self.role() == Role::Leader && message.term == self.term();
+        let answers_this_leader = self.role() == Role::Leader && message.term == self.raw.raft.term;
         // Raft's own refusals (a stale term, an unknown peer) are normal and not reported.
         match kind {
             MessageType::MsgPropose => drop(self.step_proposal(message)),
@@ -299,7 +299,7 @@ impl Consensus {
                 self.follow_heartbeat_response(message.from);
             }
             MessageType::MsgReadIndex if self.role() == Role::Leader => {
-                self.handle_read_request(message.from, message.entries[0].data.clone());
+                self.handle_read_request(MemberId(message.from), message.entries[0].data.clone());
             }
             _ => drop(self.raw.step(message)),
         }
@@ -334,25 +334,25 @@ impl Consensus {
     }
 
     /// A message to the peer could not be sent.
-    pub fn report_unreachable(&mut self, member_id: u64) {
-        self.raw.report_unreachable(member_id);
+    pub fn report_unreachable(&mut self, member_id: MemberId) {
+        self.raw.report_unreachable(member_id.0);
     }
 
     /// The peer's process is known to have stopped: nothing listens on its port. If it was the leader, this member acts
     /// as if it had heard no heartbeat for an election timeout: it votes for other candidates, and campaigns itself
     /// after the random part of its own timeout. Raft is safe with any timing, so a false report costs no more than an
     /// election that the other members refuse.
-    pub fn report_gone(&mut self, member_id: u64) {
+    pub fn report_gone(&mut self, member_id: MemberId) {
         let raft = &mut self.raw.raft;
-        if raft.state == StateRole::Follower && member_id != 0 && raft.leader_id == member_id {
+        if raft.state == StateRole::Follower && MemberId::from_wire(raft.leader_id) == Some(member_id) {
             raft.election_elapsed = raft.election_elapsed.max(self.election_ticks);
         }
     }
 
     /// Asks the leader to transfer leadership to `member_id`, which happens once that member has the whole log. The
     /// attempt ends after an election timeout.
-    pub fn transfer_leader(&mut self, member_id: u64) {
-        self.raw.transfer_leader(member_id);
+    pub fn transfer_leader(&mut self, member_id: MemberId) {
+        self.raw.transfer_leader(member_id.0);
     }
 
     /// One heartbeat interval has passed.
@@ -375,9 +375,11 @@ impl Consensus {
     /// A member ignores the order to take over until it has applied all committed changes of the membership, such as its
     /// own promotion. So the leader repeats the order, and the member does: the other may be etcd, which does neither.
     fn repeat_order(&mut self) {
-        let transferee = self.transferee();
-        if self.raw.raft.prs().get(transferee).is_some_and(|peer| peer.matched == self.last_index()) {
-            self.raw.raft.send_timeout_now(transferee);
+        let raft = &mut self.raw.raft;
+        if let Some(transferee) = raft.lead_transferee
+            && raft.prs().get(transferee).is_some_and(|peer| peer.matched == raft.raft_log.last_index())
+        {
+            raft.send_timeout_now(transferee);
         }
         let Some((order, ticks)) = self.order.take() else { return };
         if !self.must_ignore_now(order.msg_type) {
@@ -444,18 +446,18 @@ impl Consensus {
 
     /// Entries up to `index` are applied. Ignored while a snapshot replaces the log: raft then takes the applied index
     /// from the snapshot, once that is durable.
-    pub fn handle_applied(&mut self, index: u64) {
+    pub fn handle_applied(&mut self, index: LogIndex) {
         if index > self.applied && !self.is_restoring() {
             self.applied = index;
-            self.raw.advance_apply_to(index);
+            self.raw.advance_apply_to(index.0);
             self.pending_changes.note_applied(index);
-            self.raw.mut_store().trim(index);
+            self.raw.mut_store().trim(index.0);
         }
     }
 
     /// The write-ahead log no longer holds entries before `first`.
-    pub fn release_log_before(&mut self, first: u64) {
-        self.raw.mut_store().release_before(first);
+    pub fn release_log_before(&mut self, first: LogIndex) {
+        self.raw.mut_store().release_before(first.0);
     }
 
     /// Stops sending applied entries to peers: a peer that lacks one gets a snapshot.
@@ -478,9 +480,9 @@ impl Consensus {
         }
         let state = self.raw.apply_conf_change(&translated).map_err(|error| format!("raft: {error}"))?;
         self.step_down_if_removed();
-        if translated.node_id == self.leader() && self.raw.raft.prs().get(translated.node_id).is_none() {
+        if translated.node_id == self.raw.raft.leader_id && self.raw.raft.prs().get(translated.node_id).is_none() {
             // Proposals must wait for the successor of a removed leader, who need not wait for an election timeout.
-            self.report_gone(translated.node_id);
+            self.report_gone(MemberId(translated.node_id));
             self.raw.raft.leader_id = raft::INVALID_ID;
         }
         self.follow_term_and_role();
@@ -502,6 +504,11 @@ impl Consensus {
         from_raft_conf_state(&self.raw.raft.prs().conf().to_conf_state())
     }
 
+    /// Sorted by id.
+    pub fn voters(&self) -> Vec<MemberId> {
+        self.conf_state().voters.into_iter().map(MemberId).collect()
+    }
+
     /// The leader's view of every member, itself included, sorted by id. Empty on other members.
     pub fn progress(&self) -> Vec<PeerProgress> {
         if self.role() != Role::Leader {
@@ -516,13 +523,13 @@ impl Consensus {
             .prs()
             .iter()
             .map(|(id, progress)| PeerProgress {
-                member_id: *id,
-                matched: progress.matched,
-                next: progress.next_idx,
+                member_id: MemberId(*id),
+                matched: LogIndex(progress.matched),
+                next: LogIndex(progress.next_idx),
                 is_probed: progress.state == ProgressState::Probe,
                 is_learner: learners.contains(id),
                 is_recently_active: *id == own || progress.recent_active,
-                answered_round: self.rounds.answered_by(*id),
+                answered_round: self.rounds.answered_by(MemberId(*id)),
                 in_snapshot: progress.state == ProgressState::Snapshot,
                 needs_leaders_disk: progress.next_idx < first_in_memory,
                 waits_for_leaders_disk: progress.state == ProgressState::Snapshot
@@ -547,27 +554,26 @@ impl Consensus {
     }
 
     /// This member's id.
-    pub fn id(&self) -> u64 {
-        self.raw.raft.id
+    pub fn id(&self) -> MemberId {
+        MemberId(self.raw.raft.id)
     }
 
-    /// The leader's member id, 0 while there is none.
-    pub fn leader(&self) -> u64 {
-        self.raw.raft.leader_id
+    pub fn leader(&self) -> Option<MemberId> {
+        MemberId::from_wire(self.raw.raft.leader_id)
     }
 
-    /// The member that leadership is being transferred to, 0 if none.
-    pub fn transferee(&self) -> u64 {
-        self.raw.raft.lead_transferee.unwrap_or(0)
+    /// The member that leadership is being transferred to.
+    pub fn transferee(&self) -> Option<MemberId> {
+        self.raw.raft.lead_transferee.map(MemberId)
     }
 
-    /// The member that this one voted for in its term, or 0.
-    pub fn vote(&self) -> u64 {
-        self.raw.raft.vote
+    /// The member that this one voted for in its term.
+    pub fn vote(&self) -> Option<MemberId> {
+        MemberId::from_wire(self.raw.raft.vote)
     }
 
-    pub fn term(&self) -> u64 {
-        self.raw.raft.term
+    pub fn term(&self) -> Term {
+        Term(self.raw.raft.term)
     }
 
     /// Whether an entry of the current term is committed. Only then does a leader know all earlier commits.
@@ -596,39 +602,39 @@ impl Consensus {
         self.is_removal_pending() && self.raw.raft.promotable() && self.conf_state().voters.len() == 2
     }
 
-    pub fn commit_index(&self) -> u64 {
-        self.raw.raft.raft_log.committed
+    pub fn commit_index(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.committed)
     }
 
     /// The last entry that is on this member's disk.
-    pub fn persisted_index(&self) -> u64 {
-        self.raw.raft.raft_log.persisted
+    pub fn persisted_index(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.persisted)
     }
 
-    pub fn last_index(&self) -> u64 {
-        self.raw.raft.raft_log.last_index()
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.last_index())
     }
 
     /// The term of an entry; `None` if the log does not reach it, or no longer holds it.
-    pub fn term_of_entry(&self, index: u64) -> Option<u64> {
-        fences::LogView::term(&self.raw, index)
+    pub fn term_of_entry(&self, index: LogIndex) -> Option<Term> {
+        fences::LogView::term(&self.raw, index.0).map(Term)
     }
 
     /// The entries from `first` on that are not applied, also those that are not on disk. `None` while a snapshot replaces
     /// them.
-    pub fn unapplied_entries(&self, first: u64) -> Option<Vec<LogEntry>> {
+    pub fn unapplied_entries(&self, first: LogIndex) -> Option<Vec<LogEntry>> {
         let log = &self.raw.raft.raft_log;
-        let entries = log.entries(first.max(self.applied + 1), None, raft::GetEntriesContext::empty(false));
+        let entries = log.entries(first.max(self.applied + 1).0, None, raft::GetEntriesContext::empty(false));
         Some(entries.ok()?.iter().map(convert::from_raft_entry).collect())
     }
 
-    pub fn applied_index(&self) -> u64 {
+    pub fn applied_index(&self) -> LogIndex {
         self.applied
     }
 
     fn hard_state(&self) -> HardState {
         let state = self.raw.raft.hard_state();
-        HardState { term: state.term, vote: state.vote, commit: state.commit }
+        HardState { term: Term(state.term), vote: MemberId::from_wire(state.vote), commit: LogIndex(state.commit) }
     }
 
     /// Raft picks a random election timeout whenever its term or role changes. This replaces it with one from our seed.

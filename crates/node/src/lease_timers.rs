@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvorum_api::Term;
 use kvorum_api::etcdserverpb::LeaseCheckpoint;
 use kvorum_base::clock::MemberTime;
 
@@ -36,7 +37,7 @@ struct Timer {
     due: Option<MemberTime>,
     checkpoint_due: Option<MemberTime>,
     /// The last term in which this member, as the leader, granted or renewed the lease.
-    renewed_in_term: u64,
+    renewed_in_term: Option<Term>,
     /// Its revocation was proposed, or is next.
     is_expired: bool,
 }
@@ -63,7 +64,7 @@ pub struct LeaseTimers {
     /// (due, id) of leases to be checkpointed.
     checkpoints: BTreeSet<(MemberTime, i64)>,
     /// The term for whose leader the timers run; `None` while they are stopped.
-    term: Option<u64>,
+    term: Option<Term>,
     /// `None` if checkpoints are off.
     checkpoint_interval: Option<Duration>,
     /// How many timers [`Self::demote`] has stopped.
@@ -86,7 +87,7 @@ impl LeaseTimers {
             deadline: None,
             due: None,
             checkpoint_due: None,
-            renewed_in_term: self.term.unwrap_or(0),
+            renewed_in_term: self.term,
             is_expired: false,
         };
         self.timers.insert(id, timer);
@@ -115,19 +116,20 @@ impl LeaseTimers {
     }
 
     /// Whether the timers run for the leader of this term. Those of an earlier term lack renewals at other leaders.
-    pub fn run_in(&self, term: u64) -> bool {
+    pub fn run_in(&self, term: Term) -> bool {
         self.term == Some(term)
     }
 
     /// This member became the leader of `term`: every lease gets its remaining time again, plus `extension`.
     /// Further calls in the same term change nothing.
-    pub fn promote(&mut self, term: u64, now: MemberTime, extension: Duration) {
+    pub fn promote(&mut self, term: Term, now: MemberTime, extension: Duration) {
         if self.term.replace(term) == Some(term) {
             return;
         }
         let interval = self.checkpoint_interval;
         for timer in self.timers.values_mut() {
-            let left = if timer.renewed_in_term == term { timer.ttl_seconds } else { remaining_ttl_seconds(timer) };
+            let left =
+                if timer.renewed_in_term == Some(term) { timer.ttl_seconds } else { remaining_ttl_seconds(timer) };
             let left = duration_of(left);
             timer.deadline = Some(now + left + extension);
             timer.due = timer.deadline;
@@ -145,7 +147,7 @@ impl LeaseTimers {
     pub fn shorten(&mut self, deadlines: &[(i64, MemberTime)]) {
         for (id, deadline) in deadlines {
             if let Some(timer) = self.timers.get_mut(id)
-                && Some(timer.renewed_in_term) != self.term
+                && timer.renewed_in_term != self.term
                 && !timer.is_expired
             {
                 timer.deadline = timer.deadline.min(Some(*deadline));
@@ -156,9 +158,9 @@ impl LeaseTimers {
     }
 
     /// The deadlines at the end of `term`. `inherited` are those of the previous leader, if the timers do not have them yet.
-    pub fn final_deadlines(&mut self, term: u64, mut inherited: Vec<(i64, MemberTime)>) -> Vec<(i64, MemberTime)> {
+    pub fn final_deadlines(&mut self, term: Term, mut inherited: Vec<(i64, MemberTime)>) -> Vec<(i64, MemberTime)> {
         if !self.run_in(term) {
-            inherited.retain(|(id, _)| self.timers.get(id).is_none_or(|timer| timer.renewed_in_term != term));
+            inherited.retain(|(id, _)| self.timers.get(id).is_none_or(|timer| timer.renewed_in_term != Some(term)));
             return inherited;
         }
         if !inherited.is_empty() {
@@ -195,12 +197,12 @@ impl LeaseTimers {
 
     /// Renews a lease as the leader of `term`: its full TTL starts again, unless its deadline is `expired_until` or earlier.
     /// If the timers do not run in that term yet, it starts when they do.
-    pub fn renew(&mut self, term: u64, now: MemberTime, expired_until: MemberTime, id: i64) -> Renewal {
+    pub fn renew(&mut self, term: Term, now: MemberTime, expired_until: MemberTime, id: i64) -> Renewal {
         let Some(timer) = self.timers.get_mut(&id) else { return Renewal::NotFound };
         let ttl_seconds = timer.ttl_seconds;
         let renewed = Renewal::Renewed { ttl_seconds, has_checkpoint: timer.remaining_ttl_seconds > 0 };
         if self.term != Some(term) {
-            timer.renewed_in_term = term;
+            timer.renewed_in_term = Some(term);
             return renewed;
         }
         if !timer.is_expired && timer.deadline.is_some_and(|deadline| deadline <= expired_until) {
@@ -212,7 +214,7 @@ impl LeaseTimers {
         if timer.is_expired {
             return Renewal::Expired;
         }
-        timer.renewed_in_term = term;
+        timer.renewed_in_term = Some(term);
         self.set_deadline(id, now + duration_of(ttl_seconds));
         renewed
     }
@@ -361,7 +363,7 @@ mod tests {
 
     fn leader_timers() -> LeaseTimers {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
-        timers.promote(2, at(0), Duration::ZERO);
+        timers.promote(Term(2), at(0), Duration::ZERO);
         timers
     }
 
@@ -384,14 +386,14 @@ mod tests {
         let mut timers = leader_timers();
         timers.insert(at(0), 1, 10, 0);
         assert_eq!(
-            timers.renew(2, at(9_000), at(9_000), 1),
+            timers.renew(Term(2), at(9_000), at(9_000), 1),
             Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
         );
         assert!(timers.take_expired(at(18_999)).is_empty());
-        assert_eq!(timers.renew(2, at(19_000), at(19_000), 1), Renewal::Expired);
+        assert_eq!(timers.renew(Term(2), at(19_000), at(19_000), 1), Renewal::Expired);
         assert_eq!(timers.take_expired(at(19_000)), [1]);
         timers.remove(1);
-        assert_eq!(timers.renew(2, at(19_001), at(19_001), 1), Renewal::NotFound);
+        assert_eq!(timers.renew(Term(2), at(19_001), at(19_001), 1), Renewal::NotFound);
     }
 
     #[test]
@@ -399,15 +401,15 @@ mod tests {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
         timers.insert(at(0), 1, 10, 4);
         assert!(timers.take_expired(at(u64::MAX / 2)).is_empty());
-        timers.promote(2, at(100_000), Duration::from_millis(1_000));
+        timers.promote(Term(2), at(100_000), Duration::from_millis(1_000));
         assert_eq!(timers.time_to_live(at(100_000), 1), Some((10, 5)));
         assert_eq!(
-            timers.renew(2, at(100_001), at(100_001), 1),
+            timers.renew(Term(2), at(100_001), at(100_001), 1),
             Renewal::Renewed { ttl_seconds: 10, has_checkpoint: true }
         );
         timers.checkpoint(at(100_001), 1, 0);
         assert_eq!(
-            timers.renew(2, at(100_001), at(100_001), 1),
+            timers.renew(Term(2), at(100_001), at(100_001), 1),
             Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
         );
         timers.demote();
@@ -418,11 +420,11 @@ mod tests {
     fn a_renewal_before_the_timers_run_overrides_a_checkpoint_and_the_previous_leader() {
         let mut timers = LeaseTimers::new(None);
         (1..=2).for_each(|id| timers.insert(at(0), id, 10, 4));
-        timers.renew(2, at(0), at(0), 1);
+        timers.renew(Term(2), at(0), at(0), 1);
         let inherited = vec![(1, at(500)), (2, at(500))];
-        assert_eq!(timers.final_deadlines(2, inherited.clone()), [(2, at(500))]);
-        timers.promote(2, at(0), Duration::from_millis(1_000));
-        assert_eq!(timers.final_deadlines(2, inherited), [(1, at(11_000)), (2, at(500))]);
+        assert_eq!(timers.final_deadlines(Term(2), inherited.clone()), [(2, at(500))]);
+        timers.promote(Term(2), at(0), Duration::from_millis(1_000));
+        assert_eq!(timers.final_deadlines(Term(2), inherited), [(1, at(11_000)), (2, at(500))]);
     }
 
     #[test]
@@ -431,7 +433,7 @@ mod tests {
         (1..=1_000).for_each(|id| timers.insert(at(0), id, 1_000, 0));
         timers.demote();
         assert_eq!(timers.stopped, 0, "none was running");
-        timers.promote(2, at(0), Duration::ZERO);
+        timers.promote(Term(2), at(0), Duration::ZERO);
         timers.demote();
         assert_eq!(timers.stopped, 1_000);
         timers.demote();
@@ -456,7 +458,7 @@ mod tests {
         for id in 1..=3_000 {
             timers.insert(at(0), id, 5, 0);
         }
-        timers.promote(2, at(0), Duration::ZERO);
+        timers.promote(Term(2), at(0), Duration::ZERO);
         let mut revoked = 0;
         for second in 0..20u64 {
             let mut here = 0;

@@ -4,6 +4,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kvorum_api::MemberId;
+
 /// Generates the request ids of one member, for any thread.
 #[derive(Debug)]
 pub struct RequestIds {
@@ -16,9 +18,9 @@ const COUNTER_BITS: u32 = 8;
 
 impl RequestIds {
     /// `unix_milliseconds` is the wall clock at start.
-    pub fn new(member_id: u64, unix_milliseconds: u64) -> Self {
+    pub fn new(member_id: MemberId, unix_milliseconds: u64) -> Self {
         let suffix = low_bits(unix_milliseconds, 40) << COUNTER_BITS;
-        Self { prefix: member_id << SUFFIX_BITS, suffix: AtomicU64::new(suffix) }
+        Self { prefix: member_id.0 << SUFFIX_BITS, suffix: AtomicU64::new(suffix) }
     }
 
     pub fn next_id(&self) -> u64 {
@@ -43,12 +45,12 @@ mod tests {
 
     #[test]
     fn ids_have_etcds_layout_and_rise() {
-        let ids = RequestIds::new(0x8e9e_05c5_2164_694d, 0x0123_4567_89ab);
+        let ids = RequestIds::new(MemberId(0x8e9e_05c5_2164_694d), 0x0123_4567_89ab);
         let first = ids.next_id();
         assert_eq!(first, 0x694d_2345_6789_ab01);
         assert_eq!(ids.next_id(), first + 1);
         assert!(ids.next_lease_id() > 0);
-        let negative = RequestIds::new(u64::MAX, 1);
+        let negative = RequestIds::new(MemberId(u64::MAX), 1);
         assert!(negative.next_lease_id() > 0);
     }
 }

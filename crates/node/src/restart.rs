@@ -1,7 +1,7 @@
 //! Recovery: combines a member's log and backend into the state that raft starts from. The server and the simulator
 //! both restart through this path. If log and backend do not belong together, that is an error, never a guess.
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, Position, Term, raftpb};
 use kvorum_store::Restored;
 
 use crate::bootstrap::{BOOTSTRAP_TERM, BootstrapMember};
@@ -12,8 +12,8 @@ use crate::consensus::{HardState, LogEntry, SnapshotPosition, Start};
 #[derive(Default)]
 pub struct RecoveredLog {
     pub hard_state: HardState,
-    /// Index and term of the snapshot that the log was opened at; zeros without one.
-    pub snapshot: (u64, u64),
+    /// The snapshot that the log was opened at; the default without one.
+    pub snapshot: Position,
     /// The configuration at that snapshot; after [`Self::match_backend`], the one in the backend.
     pub conf_state: raftpb::ConfState,
     /// The entries after the snapshot.
@@ -25,16 +25,21 @@ impl RecoveredLog {
     /// log to begin right after the backend's last entry. Returns the position and hard state that must then be written
     /// to the log before anything else.
     pub fn reset_to_backend(&mut self, restored: &Restored) -> Result<Option<(SnapshotPosition, HardState)>, String> {
-        let (index, term) = (restored.consistent_index, restored.consistent_term);
-        let entry = self.entries.iter().find(|entry| entry.index == Some(index));
-        let known = if index == self.snapshot.0 { Some(self.snapshot.1) } else { entry.and_then(|entry| entry.term) };
-        if known == Some(term) || index < self.snapshot.0 {
+        let index = restored.consistent_index;
+        let term = restored.consistent_term;
+        let entry = self.entries.iter().find(|entry| entry.index == Some(index.0));
+        let known = if index == self.snapshot.index {
+            Some(self.snapshot.term)
+        } else {
+            entry.and_then(|entry| entry.term.map(Term))
+        };
+        if known == Some(term) || index < self.snapshot.index {
             return Ok(None);
         }
         let json = restored.conf_state.as_deref().ok_or("the received database does not hold the members")?;
         let conf_state =
             conf_state::of_database(json, &restored.membership).map_err(|error| format!("database: {error}"))?;
-        self.snapshot = (index, term);
+        self.snapshot = Position { index, term };
         self.conf_state = conf_state.clone();
         self.entries.clear();
         self.hard_state.commit = self.hard_state.commit.max(index);
@@ -49,10 +54,12 @@ impl RecoveredLog {
     /// Log and backend do not belong together; the text says why.
     pub fn match_backend(&mut self, restored: &Restored) -> Result<(), String> {
         // Entries with an older term than the snapshot were in the log before the snapshot replaced it.
-        if let Some(stale) = self.entries.iter().position(|entry| entry.term.unwrap_or(0) < self.snapshot.1) {
+        if let Some(stale) = self.entries.iter().position(|entry| Term(entry.term()) < self.snapshot.term) {
             self.entries.truncate(stale);
         }
-        let (first, last, applied) = (self.snapshot.0, self.last_index(), restored.consistent_index);
+        let first = self.snapshot.index;
+        let last = self.last_index();
+        let applied = restored.consistent_index;
         if applied > last || applied < first {
             return Err(format!(
                 "database and write-ahead log do not belong together: the database holds entries up to {applied}, the log those \
@@ -67,8 +74,8 @@ impl RecoveredLog {
     }
 
     /// The index of the last entry.
-    pub fn last_index(&self) -> u64 {
-        self.entries.last().map_or(self.snapshot.0, |entry| entry.index.unwrap_or(0))
+    pub fn last_index(&self) -> LogIndex {
+        self.entries.last().map_or(self.snapshot.index, |entry| LogIndex(entry.index()))
     }
 }
 
@@ -86,7 +93,11 @@ pub fn restart(
     log.match_backend(restored)?;
     let RecoveredLog { hard_state, snapshot, conf_state, mut entries } = log;
     let applied = restored.consistent_index;
-    if applied == 0 && snapshot.0 == 0 && hard_state.commit == 0 && hard_state.term <= BOOTSTRAP_TERM {
+    if applied == LogIndex(0)
+        && snapshot.index == LogIndex(0)
+        && hard_state.commit == LogIndex(0)
+        && hard_state.term <= BOOTSTRAP_TERM
+    {
         let members = founders()?;
         if !members.is_empty() {
             return Ok(Start::Bootstrap { members });
@@ -99,6 +110,8 @@ pub fn restart(
 
 #[cfg(test)]
 mod tests {
+    use kvorum_api::MemberId;
+
     use super::*;
 
     fn entry(index: u64, term: u64) -> raftpb::Entry {
@@ -107,8 +120,8 @@ mod tests {
 
     fn log(entries: Vec<raftpb::Entry>) -> RecoveredLog {
         RecoveredLog {
-            hard_state: HardState { term: 3, vote: 1, commit: 2 },
-            snapshot: (0, 0),
+            hard_state: HardState { term: Term(3), vote: Some(MemberId(1)), commit: LogIndex(2) },
+            snapshot: Position::default(),
             conf_state: raftpb::ConfState::default(),
             entries,
         }
@@ -116,20 +129,20 @@ mod tests {
 
     fn restored(consistent_index: u64, consistent_term: u64) -> Restored {
         Restored {
-            consistent_index,
-            consistent_term,
+            consistent_index: LogIndex(consistent_index),
+            consistent_term: Term(consistent_term),
             conf_state: Some(br#"{"voters":[1,2],"auto_leave":false}"#.to_vec()),
             ..Restored::default()
         }
     }
 
     fn founder() -> Result<Vec<BootstrapMember>, String> {
-        Ok(vec![BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: Vec::new() }])
+        Ok(vec![BootstrapMember { id: MemberId(1), name: "one".to_owned(), peer_urls: Vec::new() }])
     }
 
     #[test]
     fn a_member_without_entries_keeps_its_vote_whatever_its_flags_say() {
-        let voted = HardState { term: 5, vote: 2, commit: 0 };
+        let voted = HardState { term: Term(5), vote: Some(MemberId(2)), commit: LogIndex(0) };
         for founders in [founder(), Ok(Vec::new())] {
             let log = RecoveredLog { hard_state: voted, ..RecoveredLog::default() };
             let start = restart(log, &Restored::default(), || founders);
@@ -144,8 +157,8 @@ mod tests {
         let mut behind = log(vec![entry(1, 1), entry(2, 1)]);
         let (position, hard_state) =
             behind.reset_to_backend(&restored(9, 3)).expect("a valid configuration").expect("the log ends before");
-        assert_eq!((position.index, position.term, position.conf_state.voters), (9, 3, vec![1, 2]));
-        assert_eq!(hard_state, HardState { term: 3, vote: 1, commit: 9 });
+        assert_eq!((position.index, position.term, position.conf_state.voters), (LogIndex(9), Term(3), vec![1, 2]));
+        assert_eq!(hard_state, HardState { term: Term(3), vote: Some(MemberId(1)), commit: LogIndex(9) });
         assert!(matches!(restart(behind, &restored(9, 3), founder), Ok(Start::Restart { .. })));
 
         let mut conflicting = log(vec![entry(1, 1), entry(2, 1), entry(3, 2)]);
@@ -160,7 +173,10 @@ mod tests {
 
     #[test]
     fn entries_older_than_the_snapshot_are_dropped() {
-        let stale = RecoveredLog { snapshot: (9, 3), ..log(vec![entry(10, 2), entry(11, 2)]) };
+        let stale = RecoveredLog {
+            snapshot: Position { index: LogIndex(9), term: Term(3) },
+            ..log(vec![entry(10, 2), entry(11, 2)])
+        };
         let Ok(Start::Restart { entries, .. }) = restart(stale, &restored(9, 3), founder) else {
             panic!("the log matches the backend")
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use kvorum_store::{Member, members_to_json};
@@ -130,12 +131,12 @@ async fn promote_page(shared: &Shared, request: &Request<Incoming>, member: &str
         return with_cluster_id(shared, failure(StatusCode::NOT_FOUND, &text));
     };
     let token = request.headers().get(AUTHORIZATION).and_then(|token| token.to_str().ok()).map(str::to_owned);
-    let reply = match shared.answers.promote(id, token).await {
+    let reply = match shared.answers.promote(MemberId(id), token).await {
         Ok(members) => answer(StatusCode::OK, JSON, members_json(&members)),
         Err(error) => {
             tracing::warn!(
                 member_id = to_hex(id).as_str(),
-                member = shared.describe(id),
+                member = shared.describe(MemberId(id)),
                 error = error.text(),
                 "failed to promote a member"
             );

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
+use kvorum_api::MemberId;
 use parking_lot::Mutex;
 
 use super::identity::{self, CLUSTER_ID, SERVER_FROM};
@@ -41,7 +42,7 @@ impl Callers {
             let oldest = foreign.iter().min_by_key(|(_, (_, at))| *at).map(|(id, _)| *id);
             foreign.remove(&oldest.expect("the map is full"));
         }
-        foreign.insert(cluster_id, (Caller { cluster_id, member_id, peer_urls }, Instant::now()));
+        foreign.insert(cluster_id, (Caller { cluster_id, member_id: MemberId(member_id), peer_urls }, Instant::now()));
     }
 
     /// Whether any member of this cluster has ever reached this one.

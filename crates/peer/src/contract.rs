@@ -7,9 +7,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::raftpb;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_store::Member;
 
 use kvorum_cluster::versions::Versions;
@@ -46,24 +46,24 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn database_saved(&self, took: Duration, synced_in: Duration);
 
     /// Whether the member was permanently removed from the cluster.
-    fn is_removed(&self, member_id: u64) -> bool;
+    fn is_removed(&self, member_id: MemberId) -> bool;
 
     /// A client has sent its request to the peer port.
     fn misdirected_client(&self, _address: Option<std::net::IpAddr>) {}
 
     /// Messages to the member were lost (raft's `ReportUnreachable`).
-    fn unreachable(&self, member_id: u64);
+    fn unreachable(&self, member_id: MemberId);
 
     /// The member's process has ended: both its streams ended, and connections to all of its URLs are refused. Reported
     /// repeatedly while this lasts.
-    fn gone(&self, member_id: u64);
+    fn gone(&self, member_id: MemberId);
 
     /// The result of sending a snapshot (raft's `ReportSnapshot`).
-    fn snapshot_sent(&self, member_id: u64, ok: bool);
+    fn snapshot_sent(&self, member_id: MemberId, ok: bool);
 
     /// A peer refused a stream or a message because `sender` was removed from the cluster. That is this member, or one
     /// whose message it passed on. May be reported more than once.
-    fn removed_by_peer(&self, sender: u64);
+    fn removed_by_peer(&self, sender: MemberId);
 }
 
 /// An asynchronous answer.
@@ -90,7 +90,7 @@ pub trait PeerAnswers: Send + Sync + 'static {
 
     /// Promotes a learner to a voting member, as the leader. Returns the members afterwards (`/members/promote/`).
     /// `token` is the client's.
-    fn promote(&self, member_id: u64, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>>;
+    fn promote(&self, member_id: MemberId, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>>;
 
     /// The hash of the store at a revision, 0 for the current one.
     fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>>;

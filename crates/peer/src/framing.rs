@@ -10,6 +10,7 @@
 //! memory only for received bytes, never for announced ones.
 
 use bytes::{Buf, BufMut, BytesMut};
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Entry, Message, MessageType};
 use prost::Message as _;
 
@@ -129,8 +130,8 @@ fn position_after(message: &Message) -> (u64, u64) {
 /// Decodes one stream, which arrives in pieces. After an error the stream cannot be decoded further.
 pub struct Decoder {
     kind: StreamKind,
-    local: u64,
-    remote: u64,
+    local: MemberId,
+    remote: MemberId,
     term: u64,
     index: u64,
     buffer: BytesMut,
@@ -146,7 +147,7 @@ struct Entries {
 
 impl Decoder {
     /// For a stream from the member `remote` to the member `local`.
-    pub fn new(kind: StreamKind, local: u64, remote: u64) -> Decoder {
+    pub fn new(kind: StreamKind, local: MemberId, remote: MemberId) -> Decoder {
         Decoder { kind, local, remote, term: 0, index: 0, buffer: BytesMut::new(), entries: None }
     }
 
@@ -216,8 +217,8 @@ impl Decoder {
         self.index = index.wrapping_add(entries.decoded.len() as u64);
         Ok(Some(Message {
             r#type: Some(MessageType::MsgApp.into()),
-            from: Some(self.remote),
-            to: Some(self.local),
+            from: Some(self.remote.0),
+            to: Some(self.local.0),
             term: Some(self.term),
             log_term: Some(self.term),
             index: Some(index),

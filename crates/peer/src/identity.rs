@@ -132,7 +132,7 @@ impl Identity {
 }
 
 /// An identifier as a header value.
-pub fn hex_value(id: u64) -> HeaderValue {
+pub fn hex_value(id: impl std::fmt::LowerHex) -> HeaderValue {
     HeaderValue::try_from(to_hex(id)).expect("hexadecimal digits are a header value")
 }
 

@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 
 use http_client::Connection;
 use hyper::body::Body;
-use kvorum_api::raftpb;
+use kvorum_api::{MemberId, raftpb};
 use kvorum_disk::FileSystem;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
@@ -78,7 +78,7 @@ pub const DIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// This member's identity, and how it reaches others.
 #[derive(Clone)]
 pub struct PeerConfig {
-    pub member_id: u64,
+    pub member_id: MemberId,
     pub cluster_id: u64,
     /// The advertised peer URLs, sent to other members with every request.
     pub urls: Vec<Url>,
@@ -130,21 +130,21 @@ pub(crate) struct Shared {
 /// member list yet; messages to them are posted.
 #[derive(Default)]
 struct Members {
-    peers: BTreeMap<u64, Arc<Remote>>,
-    remotes: BTreeMap<u64, Arc<Remote>>,
+    peers: BTreeMap<MemberId, Arc<Remote>>,
+    remotes: BTreeMap<MemberId, Arc<Remote>>,
 }
 
 /// Message losses detected on callers' threads, reported to the member on the transport's thread. Bounded by the number
 /// of members.
 #[derive(Default)]
 pub(crate) struct UnreachableReports {
-    unreachable: Mutex<BTreeSet<u64>>,
+    unreachable: Mutex<BTreeSet<MemberId>>,
     wake: Notify,
 }
 
 impl UnreachableReports {
     /// Records that messages to the member were lost.
-    pub fn unreachable(&self, member_id: u64) {
+    pub fn unreachable(&self, member_id: MemberId) {
         self.unreachable.lock().insert(member_id);
         self.wake.notify_one();
     }
@@ -234,7 +234,7 @@ impl PeerTransport {
 
     /// Adds a member: dials its streams, and accepts messages for it. Does nothing if the member is known. Returns an
     /// error if there is no URL or an invalid one.
-    pub fn add_peer(&self, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
+    pub fn add_peer(&self, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
         {
             let mut members = self.shared.members.write();
@@ -259,12 +259,12 @@ impl PeerTransport {
     }
 
     /// Adds a member that is not in this member's member list yet. It has no streams; messages to it are posted.
-    pub fn add_remote(&self, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
+    pub fn add_remote(&self, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         self.shared.add_remote(member_id, urls)
     }
 
     /// Changes a member's URLs. Does nothing if the member is not known.
-    pub fn update_peer(&self, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
+    pub fn update_peer(&self, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
         let Some(peer) = self.shared.peer(member_id) else { return Ok(()) };
         peer.update(parsed);
@@ -278,7 +278,7 @@ impl PeerTransport {
     }
 
     /// Stops all traffic with a member.
-    pub fn remove_peer(&self, member_id: u64) {
+    pub fn remove_peer(&self, member_id: MemberId) {
         let removed = {
             let mut members = self.shared.members.write();
             if let Some(remote) = members.remotes.remove(&member_id) {
@@ -319,9 +319,8 @@ impl PeerTransport {
         let mut wakers = Vec::new();
         let members = self.shared.members.read();
         for message in messages {
-            let to = message.to();
+            let Some(to) = MemberId::from_wire(message.to()) else { continue };
             match members.peers.get(&to).or_else(|| members.remotes.get(&to)) {
-                _ if to == 0 => {}
                 Some(target) => target.send(message, &mut wakers),
                 None => tracing::debug!(
                     r#type = message.r#type().as_str_name(),
@@ -337,27 +336,27 @@ impl PeerTransport {
     /// Sends a `MsgSnap` followed by the database. The result is always reported as [`PeerEvents::snapshot_sent`],
     /// unless the transport is stopped or the member removed first.
     pub fn send_snapshot(&self, message: raftpb::Message, database: SnapshotSource) {
-        let peer = self.shared.peer(message.to());
+        let peer = self.shared.peer(message.recipient());
         let shared = Arc::clone(&self.shared);
         self.shared.runtime.spawn(async move {
             match peer {
                 Some(peer) => peer.send_snapshot(message, database).await,
-                None => shared.events.snapshot_sent(message.to(), false),
+                None => shared.events.snapshot_sent(message.recipient(), false),
             }
         });
     }
 
     /// Since when the connection with the member has been working; `None` if it is not.
-    pub fn active_since(&self, member_id: u64) -> Option<Instant> {
+    pub fn active_since(&self, member_id: MemberId) -> Option<Instant> {
         self.shared.peer(member_id)?.status.active_since()
     }
 
-    pub fn is_active(&self, member_id: u64) -> bool {
+    pub fn is_active(&self, member_id: MemberId) -> bool {
         self.active_since(member_id).is_some()
     }
 
     /// What answers at the member's address.
-    pub fn contact(&self, member_id: u64) -> ProbeResult {
+    pub fn contact(&self, member_id: MemberId) -> ProbeResult {
         self.shared.peer(member_id).map_or(ProbeResult::Silent, |peer| peer.contact())
     }
 
@@ -429,15 +428,15 @@ impl Shared {
     }
 
     /// A member with its name and URLs if known, for messages.
-    fn describe(&self, member_id: u64) -> String {
+    fn describe(&self, member_id: MemberId) -> String {
         status::describe(&*self.answers, member_id)
     }
 
-    fn peer(&self, member_id: u64) -> Option<Arc<Remote>> {
+    fn peer(&self, member_id: MemberId) -> Option<Arc<Remote>> {
         self.members.read().peers.get(&member_id).cloned()
     }
 
-    fn add_remote(self: &Arc<Self>, member_id: u64, urls: &[String]) -> Result<(), AddMemberError> {
+    fn add_remote(self: &Arc<Self>, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
         {
             let mut members = self.members.write();

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_api::MemberId;
 use kvorum_base::instruments::{Counter, Gauge, Histogram, Page, labels};
 use kvorum_net::failure::ConnectionFailure;
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ const SNAPSHOT_BUCKETS: &[f64] = &[0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6
 
 /// The metrics of one member, since it was added.
 pub struct PeerMetrics {
-    pub member_id: u64,
+    pub member_id: MemberId,
     member_hex: String,
     /// 1 while there is a working connection.
     pub active: Gauge,
@@ -155,7 +156,7 @@ impl Probes {
 }
 
 impl PeerMetrics {
-    pub fn new(member_id: u64) -> PeerMetrics {
+    pub fn new(member_id: MemberId) -> PeerMetrics {
         PeerMetrics {
             member_id,
             member_hex: kvorum_base::ids::to_hex(member_id),

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame};
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_node::limits::APPEND_MESSAGE_BYTES_MAX;
 use parking_lot::Mutex;
@@ -176,7 +177,12 @@ impl Outbox {
     }
 
     /// Attaches a new connection as the reader. Messages that the previous one did not send are lost, as in etcd.
-    pub fn attach(self: &Arc<Self>, shared: &Arc<Shared>, member_id: u64, status: &Arc<PeerStatus>) -> OutgoingStream {
+    pub fn attach(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        member_id: MemberId,
+        status: &Arc<PeerStatus>,
+    ) -> OutgoingStream {
         let (connection, replaced) = {
             let mut state = self.state.lock();
             let replaced = state.detach();
@@ -214,7 +220,7 @@ pub struct OutgoingStream {
     outbox: Arc<Outbox>,
     shared: Arc<Shared>,
     status: Arc<PeerStatus>,
-    member_id: u64,
+    member_id: MemberId,
     connection: u64,
     encoder: Encoder,
     heartbeat: Interval,

@@ -13,6 +13,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{
     HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     ResponseHeader,
@@ -164,11 +165,11 @@ pub async fn lease_times(
 pub async fn promote(
     dialer: &Dialer,
     url: &Url,
-    member_id: u64,
+    member_id: MemberId,
     token: Option<&str>,
     deadline: Duration,
 ) -> Result<Promotion, Unanswered> {
-    let path = format!("{}{member_id}", answers::PROMOTE_PREFIX);
+    let path = format!("{}{}", answers::PROMOTE_PREFIX, member_id.0);
     let mut peer_request = PeerRequest { method: Method::POST, repeatable: false, ..PeerRequest::get(&path) };
     if let Some(Ok(token)) = token.map(HeaderValue::from_str) {
         peer_request.headers.insert(AUTHORIZATION, token);

@@ -26,7 +26,7 @@ use super::outbox::{Outbox, Queue, SendOutcome};
 use super::status::PeerStatus;
 use super::{Arrival, DIAL_INTERVAL, Shared, SnapshotSource, snapshot};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
-use kvorum_api::ETCD_VERSION;
+use kvorum_api::{ETCD_VERSION, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::urls::Url;
@@ -43,7 +43,7 @@ const POST_IDLE_TIME_MAX: Duration = Duration::from_secs(3);
 const REMOVED_TEXT: &str = "removed member";
 
 pub(crate) struct Remote {
-    member_id: u64,
+    member_id: MemberId,
     pub shared: Arc<Shared>,
     urls: Mutex<UrlRotation>,
     pub status: Arc<PeerStatus>,
@@ -77,7 +77,7 @@ struct UrlRotation {
 }
 
 impl Remote {
-    pub fn start_peer(shared: &Arc<Shared>, member_id: u64, urls: Vec<Url>) -> Arc<Remote> {
+    pub fn start_peer(shared: &Arc<Shared>, member_id: MemberId, urls: Vec<Url>) -> Arc<Remote> {
         let remote = Remote::new(shared, member_id, urls, true);
         let mut tasks: Vec<AbortHandle> = Vec::new();
         for kind in StreamKind::ALL {
@@ -93,11 +93,11 @@ impl Remote {
         self.tasks.lock().push(task);
     }
 
-    pub fn start_remote(shared: &Arc<Shared>, member_id: u64, urls: Vec<Url>) -> Arc<Remote> {
+    pub fn start_remote(shared: &Arc<Shared>, member_id: MemberId, urls: Vec<Url>) -> Arc<Remote> {
         Remote::new(shared, member_id, urls, false)
     }
 
-    fn new(shared: &Arc<Shared>, member_id: u64, urls: Vec<Url>, with_streams: bool) -> Arc<Remote> {
+    fn new(shared: &Arc<Shared>, member_id: MemberId, urls: Vec<Url>, with_streams: bool) -> Arc<Remote> {
         let streams = with_streams.then(|| Streams {
             appends: Arc::new(Outbox::new(StreamKind::Append)),
             messages: Arc::new(Outbox::new(StreamKind::Message)),
@@ -393,7 +393,7 @@ impl Remote {
             };
             let is_snapshot = message.r#type() == MessageType::MsgSnap;
             let bytes = Bytes::from(message.encode_to_vec());
-            let sender = message.from();
+            let sender = message.sender();
             drop(message);
             let url = self.pick_url();
             let length = bytes.len() as u64;
@@ -426,7 +426,7 @@ impl Remote {
         &self,
         open_connection: &mut Option<PostConnection>,
         url: &Url,
-        sender: u64,
+        sender: MemberId,
         bytes: Bytes,
     ) -> io::Result<()> {
         let is_usable = |open: &PostConnection| {
@@ -446,7 +446,7 @@ impl Remote {
     }
 
     /// Interprets the response to a posted message or database.
-    async fn check_posted(&self, url: &Url, sender: u64, response: http::Response<Incoming>) -> io::Result<()> {
+    async fn check_posted(&self, url: &Url, sender: MemberId, response: http::Response<Incoming>) -> io::Result<()> {
         let (head, mut body) = response.into_parts();
         let text = collect(&mut body, PEER_REQUEST_BYTES_MAX, self.shared.config.read_timeout).await;
         let text = text.map_err(|error| io::Error::other(error.to_string()))?;
@@ -481,7 +481,7 @@ impl Remote {
         let started = Instant::now();
         let url = self.pick_url();
         let sent = match snapshot::post(&self.shared, &url, &message, database).await {
-            Ok(response) => self.check_posted(&url, message.from(), response).await,
+            Ok(response) => self.check_posted(&url, message.sender(), response).await,
             Err(error) => Err(error),
         };
         self.status.metrics.snapshots_sending.add(-1);

@@ -22,7 +22,7 @@ use super::reply::{Reply, ResponseBody, TEXT, answer, failure, with_cluster_id, 
 use super::snapshot::ReceiveError;
 use super::{Arrival, Shared, answers, snapshot, timed};
 use crate::limits::{PEER_MESSAGE_BYTES_MAX, PEER_SNAPSHOT_MESSAGE_BYTES_MAX};
-use kvorum_api::ETCD_VERSION;
+use kvorum_api::{ETCD_VERSION, LogIndex, MemberId};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
@@ -55,7 +55,7 @@ impl Shared {
     /// Checks that the sender is not a removed member, and that the message is for this member.
     pub fn check(&self, message: &Message) -> Result<(), Refusal> {
         let local = || to_hex(self.config.member_id);
-        if self.events.is_removed(message.from()) {
+        if self.events.is_removed(message.sender()) {
             let local = local();
             let removed = to_hex(message.from());
             self.refusals.report(&removed, |repeated| {
@@ -68,7 +68,7 @@ impl Shared {
             });
             return Err(Refusal::RemovedSender);
         }
-        if message.to() != self.config.member_id {
+        if message.recipient() != self.config.member_id {
             let local = local();
             let other = to_hex(message.to());
             self.refusals.report(&other, |repeated| {
@@ -207,7 +207,7 @@ async fn receive_body(shared: &Arc<Shared>, body: &mut Incoming) -> Reply {
             return failure(StatusCode::BAD_REQUEST, "error unmarshalling raft message");
         }
     };
-    if let Some(peer) = shared.peer(message.from()) {
+    if let Some(peer) = shared.peer(message.sender()) {
         peer.status.metrics.received_bytes.add(bytes.len() as u64);
     }
     match shared.admit(&message) {
@@ -244,7 +244,7 @@ async fn receive_database(shared: &Arc<Shared>, body: &mut Incoming) -> Result<(
     })?;
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let from = to_hex(message.from());
-    let sender = shared.describe(message.from());
+    let sender = shared.describe(message.sender());
     let (MessageType::MsgSnap, Some(metadata)) = (message.r#type(), metadata) else {
         let kind = message.r#type().as_str_name();
         tracing::warn!(
@@ -271,12 +271,12 @@ async fn receive_database(shared: &Arc<Shared>, body: &mut Incoming) -> Result<(
         incoming_snapshot_message_size_bytes = message.encoded_len(),
         "receiving database snapshot"
     );
-    let peer = shared.peer(message.from());
+    let peer = shared.peer(message.sender());
     if let Some(peer) = &peer {
         peer.status.metrics.snapshots_receiving.add(1);
     }
     let started = std::time::Instant::now();
-    let received = snapshot::receive(shared, first, body, index).await;
+    let received = snapshot::receive(shared, first, body, LogIndex(index)).await;
     if let Some(peer) = &peer {
         let metrics = &peer.status.metrics;
         metrics.snapshots_receiving.add(-1);
@@ -353,7 +353,7 @@ fn accept_stream(shared: &Arc<Shared>, headers: &HeaderMap, path: &str) -> Reply
     let Some((kind, id)) = found.filter(|(_, id)| !id.contains('/')) else {
         return failure(StatusCode::NOT_FOUND, "invalid path");
     };
-    let Some(from) = identity::parse_id(id) else {
+    let Some(from) = identity::parse_id(id).map(MemberId) else {
         tracing::warn!(local_member_id = local.as_str(), path = id, "failed to parse path into ID");
         return failure(StatusCode::NOT_FOUND, "invalid from");
     };
@@ -410,15 +410,14 @@ fn accept_stream(shared: &Arc<Shared>, headers: &HeaderMap, path: &str) -> Reply
 /// Remembers a member that introduces itself, so that it can be answered even before it is in this member's member
 /// list.
 fn add_remote(shared: &Arc<Shared>, headers: &HeaderMap, from: Option<&str>) {
-    let (Some(from), Some(urls)) = (from.and_then(identity::parse_id), identity::text(headers, &PEER_URLS)) else {
-        return;
-    };
+    let Some(from) = from.and_then(identity::parse_id).map(MemberId) else { return };
+    let Some(urls) = identity::text(headers, &PEER_URLS) else { return };
     if urls.is_empty() {
         return;
     }
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
     if let Err(reason) = shared.add_remote(from, &urls) {
-        shared.refusals.report(&format!("add {from}"), |repeated| {
+        shared.refusals.report(&format!("add {from:x}"), |repeated| {
             tracing::warn!(
                 remote_peer_id = to_hex(from).as_str(),
                 error = %reason,

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Method, Response};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use kvorum_api::LogIndex;
 use kvorum_api::raftpb::Message;
 use kvorum_disk::{FileSystem, IncomingDatabase, incoming};
 use tokio::sync::mpsc;
@@ -160,7 +161,7 @@ pub(crate) async fn receive(
     shared: &Shared,
     first: BytesMut,
     body: &mut Incoming,
-    index: u64,
+    index: LogIndex,
 ) -> Result<(PathBuf, u64), ReceiveError> {
     let (sender, mut pieces) = mpsc::channel::<BodyChunk>(PEER_SNAPSHOT_PIECES_MAX);
     let file_system = Arc::clone(&shared.config.file_system);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_api::MemberId;
 use parking_lot::Mutex;
 
 use super::PeerAnswers;
@@ -16,14 +17,14 @@ use kvorum_cluster::foreign::ProbeResult;
 const OTHER_CLUSTER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// A member with its name and URLs if known, for messages.
-pub(crate) fn describe(answers: &dyn PeerAnswers, member_id: u64) -> String {
+pub(crate) fn describe(answers: &dyn PeerAnswers, member_id: MemberId) -> String {
     let members = answers.members();
     let member = members.iter().find(|member| member.id == member_id);
     member.map_or_else(|| to_hex(member_id), ToString::to_string)
 }
 
 pub(crate) struct PeerStatus {
-    member_id: u64,
+    member_id: MemberId,
     /// Supplies the member's name and URLs for messages.
     answers: Arc<dyn PeerAnswers>,
     active_since: Mutex<Option<Instant>>,
@@ -35,7 +36,7 @@ pub(crate) struct PeerStatus {
 }
 
 impl PeerStatus {
-    pub fn new(member_id: u64, answers: Arc<dyn PeerAnswers>) -> PeerStatus {
+    pub fn new(member_id: MemberId, answers: Arc<dyn PeerAnswers>) -> PeerStatus {
         PeerStatus {
             member_id,
             answers,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::raftpb::ConfState;
+use kvorum_api::{LogIndex, Term};
 use kvorum_disk::snap::{SnapDirectory, SnapError, SnapshotFile};
 use kvorum_disk::wal::{self, Wal, WalSnapshot};
 use kvorum_disk::{DiskError, FileSystem};
@@ -181,7 +182,7 @@ pub struct Committed {
 }
 
 impl Committed {
-    pub fn index(&self) -> u64 {
+    pub fn index(&self) -> LogIndex {
         self.position.index
     }
 
@@ -228,7 +229,7 @@ impl<Next> Record<Next> {
 /// Files that no start needs can be removed. Skipping this step only costs disk space.
 #[derive(Debug)]
 pub struct Purge {
-    index: u64,
+    index: LogIndex,
 }
 
 /// How many files a purge keeps; zero keeps all.
@@ -242,7 +243,7 @@ pub struct FileRetention {
 #[derive(Clone, Copy, Debug)]
 pub struct Lagging {
     /// From [`Consensus::first_entry_needed`](kvorum_node::Consensus::first_entry_needed).
-    pub first_entry: u64,
+    pub first_entry: LogIndex,
     pub database_bytes: u64,
     /// On the log's disk.
     pub free_bytes: u64,
@@ -262,12 +263,12 @@ pub struct Purged {
     /// Errors. The purge after the next snapshot tries again.
     pub failures: Vec<DiskError>,
     /// The first entry that the log holds. Raft can forget earlier ones.
-    pub first_index: Option<u64>,
+    pub first_index: Option<LogIndex>,
 }
 
 impl Purge {
     /// The index of the snapshot.
-    pub fn index(&self) -> u64 {
+    pub fn index(&self) -> LogIndex {
         self.index
     }
 
@@ -280,9 +281,9 @@ impl Purge {
         lagging: Option<Lagging>,
     ) -> Purged {
         let mut purged = Purged { removed: Vec::new(), failures: Vec::new(), first_index: None };
-        let first_needed = lagging.map_or(Ok(u64::MAX), |lagging| {
+        let first_needed = lagging.map_or(Ok(LogIndex::MAX), |lagging| {
             let bytes = wal::bytes_from(file_system, log_directory, lagging.first_entry)?;
-            Ok(if lagging.allows(bytes) { lagging.first_entry } else { u64::MAX })
+            Ok(if lagging.allows(bytes) { lagging.first_entry } else { LogIndex::MAX })
         });
         let segments =
             first_needed.and_then(|first| wal::purge_before(file_system, log_directory, kept.segments, first));
@@ -299,9 +300,9 @@ impl Purge {
 
 /// Raises the log's commit index to the last applied entry, for tools that read the log of a member that was killed.
 /// Raft writes the index only with further entries. This is not synced: the member itself does not need it.
-pub fn record_applied(log: &mut Wal, applied_index: u64) -> Result<(), DiskError> {
+pub fn record_applied(log: &mut Wal, applied_index: LogIndex) -> Result<(), DiskError> {
     let state = log.hard_state();
-    if state.term > 0 && (state.commit + 1..=log.last_index()).contains(&applied_index) {
+    if state.term > Term::default() && (state.commit + 1..=log.last_index()).contains(&applied_index) {
         log.append(&[], Some(&HardState { commit: applied_index, ..state }))?;
     }
     Ok(())
@@ -328,12 +329,14 @@ pub fn record_received(
 
 #[cfg(test)]
 mod tests {
+    use kvorum_api::LogIndex;
+
     use super::Lagging;
 
     #[test]
     fn the_kept_log_is_at_most_twice_the_database_or_one_gib() {
         for (database_bytes, longest) in [(0, 1 << 30), (3 << 30, 6 << 30)] {
-            let lagging = Lagging { first_entry: 1, database_bytes, free_bytes: u64::MAX };
+            let lagging = Lagging { first_entry: LogIndex(1), database_bytes, free_bytes: u64::MAX };
             assert_eq!([longest, longest + 1].map(|bytes| lagging.allows(bytes)), [true, false]);
         }
     }

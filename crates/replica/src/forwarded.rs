@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kvorum_api::raftpb;
+use kvorum_api::{MemberId, raftpb};
 use kvorum_base::clock::MemberTime;
 
 use crate::limits::{FORWARDED_BYTES_MAX, FORWARDED_MESSAGES_MAX};
@@ -35,8 +35,8 @@ impl ForwardedMessages {
     }
 
     /// Drops the messages of a member.
-    pub fn drop_from(&mut self, member_id: u64) {
-        self.messages.retain(|(_, message)| message.from() != member_id);
+    pub fn drop_from(&mut self, member_id: MemberId) {
+        self.messages.retain(|(_, message)| message.sender() != member_id);
         self.bytes = self.messages.iter().map(|(_, message)| entry_bytes(message)).sum();
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, PeerProgress};
 
@@ -34,7 +35,7 @@ struct Trial {
 /// What a successor must have done: stored the entry, and answered the round of heartbeats.
 #[derive(Clone, Copy)]
 pub(crate) struct Proof {
-    pub index: u64,
+    pub index: LogIndex,
     pub round: u64,
 }
 
@@ -46,9 +47,9 @@ impl Handover {
         stalls: &Stalls,
         consensus: &mut Consensus,
         config: &ReplicaConfig,
-    ) -> Option<(u64, Stuck)> {
+    ) -> Option<(MemberId, Stuck)> {
         let timeout = config.election_timeout;
-        self.passed = self.passed.filter(|_| consensus.transferee() != 0);
+        self.passed = self.passed.filter(|_| consensus.transferee().is_some());
         let trial = self.trial.take().filter(|trial| now <= trial.began + timeout * 3 / 4);
         let since_last = self.last.map_or(Duration::MAX, |last| now - last);
         let is_cautious = since_last < HANDOVER_CAUTION_ELECTION_TIMEOUTS * timeout;
@@ -75,7 +76,7 @@ impl Handover {
     /// The order of a leader that resigns names the entry of its trial. etcd ignores that field.
     pub(crate) fn mark_order(&self, message: &mut Message) {
         if let Some(trial) = self.passed.filter(|_| message.r#type() == MessageType::MsgTimeoutNow) {
-            message.index = Some(trial.proof.index);
+            message.index = Some(trial.proof.index.0);
         }
     }
 
@@ -98,7 +99,7 @@ fn has_majority(consensus: &Consensus, proof: Proof) -> bool {
 }
 
 /// The other voter that can take over: `wanted`, or else the one with the longest log.
-pub(crate) fn successor(consensus: &Consensus, wanted: Option<u64>, proof: Proof) -> Option<u64> {
+pub(crate) fn successor(consensus: &Consensus, wanted: Option<MemberId>, proof: Proof) -> Option<MemberId> {
     let mut able = consensus.progress();
     able.retain(|peer| !peer.is_learner && peer.member_id != consensus.id());
     able.retain(|peer| wanted.is_none_or(|wanted| wanted == peer.member_id));

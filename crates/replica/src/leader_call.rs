@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 
 use crate::ReplicaConfig;
@@ -17,7 +17,7 @@ pub const PAUSE: Duration = Duration::from_millis(50);
 pub enum Attempt {
     /// The leader may be this member.
     Ask {
-        leader: u64,
+        leader: MemberId,
         until: MemberTime,
     },
     Wait {
@@ -33,7 +33,7 @@ pub struct LeaderCall {
     /// since the network may be slow.
     patience: Duration,
     /// The member that was asked in vain just now.
-    asked: Option<u64>,
+    asked: Option<MemberId>,
 }
 
 impl LeaderCall {
@@ -42,16 +42,14 @@ impl LeaderCall {
         Self { deadline, patience: 2 * config.election_timeout, asked: None }
     }
 
-    /// `leader` is 0 while none is known.
-    pub fn next(&mut self, now: MemberTime, leader: u64) -> Attempt {
+    pub fn next(&mut self, now: MemberTime, leader: Option<MemberId>) -> Attempt {
         if now >= self.deadline {
-            return Attempt::GiveUp(if leader == 0 { EtcdError::NoLeader } else { EtcdError::Timeout });
+            return Attempt::GiveUp(if leader.is_none() { EtcdError::NoLeader } else { EtcdError::Timeout });
         }
-        if self.asked.take() == Some(leader) {
+        let asked = self.asked.take();
+        let Some(leader) = leader else { return Attempt::Wait { until: self.deadline } };
+        if asked == Some(leader) {
             return Attempt::Wait { until: self.deadline.min(now + PAUSE) };
-        }
-        if leader == 0 {
-            return Attempt::Wait { until: self.deadline };
         }
         let until = self.deadline.min(now + self.patience);
         self.patience = 2 * (until - now);
@@ -71,12 +69,12 @@ mod tests {
     #[test]
     fn a_silent_leader_is_asked_again_and_a_new_one_at_once() {
         let mut call = LeaderCall::new(at(0), &ReplicaConfig::new(Duration::from_millis(1_000)));
-        assert_eq!(call.next(at(0), 0), Attempt::Wait { until: at(7_000) });
-        assert_eq!(call.next(at(100), 2), Attempt::Ask { leader: 2, until: at(2_100) });
-        assert_eq!(call.next(at(2_100), 2), Attempt::Wait { until: at(2_150) });
-        assert_eq!(call.next(at(2_150), 2), Attempt::Ask { leader: 2, until: at(6_150) });
-        assert_eq!(call.next(at(3_000), 3), Attempt::Ask { leader: 3, until: at(7_000) });
-        assert_eq!(call.next(at(7_000), 3), Attempt::GiveUp(EtcdError::Timeout));
-        assert_eq!(call.next(at(7_000), 0), Attempt::GiveUp(EtcdError::NoLeader));
+        assert_eq!(call.next(at(0), None), Attempt::Wait { until: at(7_000) });
+        assert_eq!(call.next(at(100), Some(MemberId(2))), Attempt::Ask { leader: MemberId(2), until: at(2_100) });
+        assert_eq!(call.next(at(2_100), Some(MemberId(2))), Attempt::Wait { until: at(2_150) });
+        assert_eq!(call.next(at(2_150), Some(MemberId(2))), Attempt::Ask { leader: MemberId(2), until: at(6_150) });
+        assert_eq!(call.next(at(3_000), Some(MemberId(3))), Attempt::Ask { leader: MemberId(3), until: at(7_000) });
+        assert_eq!(call.next(at(7_000), Some(MemberId(3))), Attempt::GiveUp(EtcdError::Timeout));
+        assert_eq!(call.next(at(7_000), None), Attempt::GiveUp(EtcdError::NoLeader));
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, LogIndex, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
@@ -37,9 +37,9 @@ const LEADER_HAS_ITS_LOG: &str = "a leader has its unapplied entries in memory";
 
 pub(crate) struct LeaseKeeper<W> {
     config: ReplicaConfig,
-    term: u64,
+    term: Term,
     /// The term of the entry before this leader's first. No leader in between has committed, and hence renewed, anything.
-    previous_term: Option<u64>,
+    previous_term: Option<Term>,
     unapplied: Unapplied,
     /// The calls of this step.
     arrived: Vec<(W, Vec<i64>)>,
@@ -68,7 +68,7 @@ struct Unconfirmed<W> {
     /// The first round after its arrival. An earlier one would not rule out that a later leader has revoked a lease.
     round: u64,
     /// The index that must be applied first.
-    index: u64,
+    index: LogIndex,
     /// The ids of the call, if it waits for that.
     renewed_again: Vec<i64>,
 }
@@ -76,7 +76,7 @@ struct Unconfirmed<W> {
 impl<W> LeaseKeeper<W> {
     pub(crate) fn new(now: MemberTime, consensus: &Consensus, config: ReplicaConfig) -> Self {
         let term = consensus.term();
-        let mut terms = (0..consensus.last_index()).rev().map_while(|index| consensus.term_of_entry(index));
+        let mut terms = (0..consensus.last_index().0).rev().map_while(|index| consensus.term_of_entry(LogIndex(index)));
         Self {
             config,
             term,
@@ -107,7 +107,7 @@ impl<W> LeaseKeeper<W> {
         shared: &Shared<W>,
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
-        if consensus.transferee() != 0 {
+        if consensus.transferee().is_some() {
             self.handing_over_until = now + TRANSFER_MAX * self.config.election_timeout;
         }
         if let Some(message) = self.received.take() {
@@ -169,7 +169,7 @@ impl<W> LeaseKeeper<W> {
                 ttls: leases.iter().copied().map(renew).collect(),
                 deadline: now + self.config.request_timeout,
                 round: consensus.current_round() + 1,
-                index: if self.config.fast_lease_keep_alive { 0 } else { commit_index },
+                index: if self.config.fast_lease_keep_alive { LogIndex::default() } else { commit_index },
                 renewed_again: if self.config.fast_lease_keep_alive { Vec::new() } else { leases },
             });
         }
@@ -180,7 +180,7 @@ impl<W> LeaseKeeper<W> {
     }
 
     /// The lowest index that renewals wait for.
-    pub(crate) fn awaited_index(&self, consensus: &Consensus) -> Option<u64> {
+    pub(crate) fn awaited_index(&self, consensus: &Consensus) -> Option<LogIndex> {
         self.unconfirmed.front().map(|call| call.index).filter(|index| *index > consensus.applied_index())
     }
 
@@ -240,7 +240,7 @@ impl<W> LeaseKeeper<W> {
 
     /// Takes a message of an earlier term, which may have the remaining times of the previous leader.
     pub(crate) fn inherit(&mut self, message: raftpb::Message) {
-        if Some(message.term()) == self.previous_term && message.context.is_some() {
+        if Some(Term(message.term())) == self.previous_term && message.context.is_some() {
             self.received = Some(message);
         }
     }
@@ -279,7 +279,7 @@ impl<W> LeaseKeeper<W> {
 /// Corrects what the timers say by the entries that they do not know yet.
 struct LogEnd<'a> {
     unapplied: &'a Unapplied,
-    commit_index: u64,
+    commit_index: LogIndex,
     /// `None` if the outcome of a grant cannot be foreseen.
     grant_rules: Option<GrantRules>,
     /// Renewed leases whose checkpoints must be cleared.

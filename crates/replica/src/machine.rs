@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{AlarmMember, InternalRaftRequest, TxnRequest};
 use kvorum_api::raftpb;
+use kvorum_api::{EtcdError, LogIndex, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::consensus::decode_conf_change;
 use kvorum_node::{LeaseTimers, LogEntry, conf_state};
@@ -27,7 +27,7 @@ use crate::{Outcome, ReplicaConfig};
 pub struct Answer<W> {
     pub waiter: W,
     pub outcome: Outcome,
-    pub entry_index: u64,
+    pub entry_index: LogIndex,
 }
 
 /// What the caller must do after applying entries.
@@ -102,7 +102,7 @@ pub enum MachineFailure {
     /// An entry this version cannot apply.
     Apply(ApplyFailure),
     /// An entry that does not decode: the log is damaged, or another program wrote it.
-    Entry { index: u64, reason: String },
+    Entry { index: LogIndex, reason: String },
 }
 
 impl std::fmt::Display for MachineFailure {
@@ -139,9 +139,9 @@ pub struct Machine<W> {
     /// The request of the entry that was taken from the queue last.
     request: Box<InternalRaftRequest>,
     /// The term in which this member is the leader.
-    leading_term: Option<u64>,
+    leading_term: Option<Term>,
     /// The index of the last received database, which contains all entries up to it.
-    installed_index: u64,
+    installed_index: LogIndex,
     /// The last applied request, and whether it succeeded.
     last_request: Option<(RequestKind, bool)>,
     /// Why the last applied entry was refused.
@@ -162,7 +162,7 @@ impl<W> Machine<W> {
             postponed: None,
             request: Box::default(),
             leading_term: None,
-            installed_index: 0,
+            installed_index: LogIndex::default(),
             last_request: None,
             last_refusal: None,
             decisions: Vec::new(),
@@ -235,7 +235,7 @@ impl<W> Machine<W> {
                         None => Command::Other,
                         Some(Ok(())) => Command::Request,
                         Some(Err(DecodeError::NestedTooDeeply)) => Command::DeepRequest,
-                        Some(Err(error)) => return Err(failure(position(&entry), error)),
+                        Some(Err(error)) => return Err(failure(entry.position(), error)),
                     };
                     return Ok(Some((entry, command)));
                 }
@@ -252,7 +252,7 @@ impl<W> Machine<W> {
         command: Command,
         output: &mut MachineOutput<W>,
     ) -> Result<(), MachineFailure> {
-        let position = position(entry);
+        let position = entry.position();
         (self.last_request, self.last_refusal) = (None, None);
         match (entry.kind, command) {
             (raftpb::EntryType::EntryNormal, Command::Request) => self.apply_request(clock, shared, position, output),
@@ -476,10 +476,6 @@ fn is_expensive_txn(txn: &TxnRequest) -> bool {
         })
 }
 
-fn position(entry: &LogEntry) -> Position {
-    Position { index: entry.index, term: entry.term }
-}
-
 fn failure(position: Position, reason: impl ToString) -> MachineFailure {
     MachineFailure::Entry { index: position.index, reason: reason.to_string() }
 }
@@ -487,6 +483,8 @@ fn failure(position: Position, reason: impl ToString) -> MachineFailure {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use kvorum_api::MemberId;
 
     use super::*;
 
@@ -515,7 +513,7 @@ mod tests {
 
         assert_eq!(kvorum_store::decode_request(&data), Err(DecodeError::NestedTooDeeply));
         let config = kvorum_store::StoreConfig {
-            member_id: 1,
+            member_id: MemberId(1),
             value_budget_bytes: 0,
             quota_bytes: None,
             lease_ttl_seconds_min: 1,
@@ -524,9 +522,9 @@ mod tests {
         };
         let backend = Arc::new(kvorum_store::memory::MemoryBackend::new());
         let (mut writer, reader, _) = kvorum_store::open(config, backend).expect("an empty backend");
-        let (position, mut effects) = (Position { index: 1, term: 1 }, Effects::default());
+        let (position, mut effects) = (Position { index: LogIndex(1), term: Term(1) }, Effects::default());
         let (_, outcome) = apply_deep_request(&mut writer, position, &data, &mut effects).expect("it can be applied");
         assert_eq!(outcome.map(|applied| applied.revision), Ok(2));
-        assert_eq!((effects.events.len(), reader.applied_index()), (1, 1));
+        assert_eq!((effects.events.len(), reader.applied_index()), (1, LogIndex(1)));
     }
 }

@@ -7,7 +7,7 @@ mod transfers;
 
 use std::sync::Arc;
 
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, DataLoss, Persist, ReadIndex, Refusal, RequestIds, Role};
 use kvorum_store::{Caller, auth};
@@ -44,13 +44,13 @@ pub struct RaftOutput<W> {
     /// The leader changed or was lost.
     pub leader_changed: bool,
     /// This leader began to hand over: its successor, and the reason.
-    pub handed_over: Option<(u64, Stuck)>,
+    pub handed_over: Option<(MemberId, Stuck)>,
     /// Expired leases whose revocation was proposed.
     pub expired_leases: usize,
     /// Messages from peers that were refused: sender and reason.
-    pub refused_messages: Vec<(u64, String)>,
+    pub refused_messages: Vec<(MemberId, String)>,
     /// Data loss on this member or its leader, proven by a message that was refused, and the message's sender.
-    pub data_loss: Option<(u64, DataLoss)>,
+    pub data_loss: Option<(MemberId, DataLoss)>,
     /// Why messages of this member were withheld: each was invalid.
     pub withheld_messages: Vec<String>,
 }
@@ -94,12 +94,12 @@ pub struct Raft<W> {
     work: Vec<Work>,
     /// The time of the current step.
     now: MemberTime,
-    leader: u64,
+    leader: Option<MemberId>,
     /// The term in which this member is the leader.
-    leading_term: Option<u64>,
+    leading_term: Option<Term>,
     ticks_as_leader: u64,
     /// The index of the last snapshot that replaced the log. Decisions up to it are obsolete.
-    restored_index: u64,
+    restored_index: LogIndex,
     /// The machine's backlog is full.
     is_machine_full: bool,
     is_stopped: bool,
@@ -124,10 +124,10 @@ impl<W> Raft<W> {
             writes: Vec::new(),
             work: Vec::new(),
             now: MemberTime::START,
-            leader: 0,
+            leader: None,
             leading_term: None,
             ticks_as_leader: 0,
-            restored_index: 0,
+            restored_index: LogIndex::default(),
             is_machine_full: false,
             is_stopped: false,
             config,
@@ -187,7 +187,7 @@ impl<W> Raft<W> {
         self.propose_kept(now, output);
         self.propose_changes(now, output);
         self.advance_transfers(now, output);
-        if self.consensus.leader() != 0 && self.reads.needs_round() {
+        if self.consensus.leader().is_some() && self.reads.needs_round() {
             self.reads.begin();
             self.request_read_index();
         }
@@ -232,7 +232,7 @@ impl<W> Raft<W> {
                     let removal = change
                         .as_ref()
                         .filter(|change| change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode);
-                    if removal.is_some_and(|removal| removal.node_id() == self.consensus.id()) {
+                    if removal.is_some_and(|removal| MemberId(removal.node_id()) == self.consensus.id()) {
                         self.close(output);
                     }
                     let known = self.consensus.apply_conf_change(change.as_ref())?;
@@ -253,12 +253,12 @@ impl<W> Raft<W> {
     pub fn handle_message(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
         let is_log_full = self.consensus.unpersisted_bytes() > UNSYNCED_BYTES_MAX;
         // To a full follower, entries are as good as lost. It does not say so either, or they would be sent again.
-        let needs_room = || !message.entries.is_empty() || message.index() > self.consensus.last_index();
+        let needs_room = || !message.entries.is_empty() || LogIndex(message.index()) > self.consensus.last_index();
         match message.r#type() {
             raftpb::MessageType::MsgProp if is_log_full => {}
             raftpb::MessageType::MsgProp => self.handle_proposal(message, output),
             raftpb::MessageType::MsgApp if (is_log_full || self.is_store_behind()) && needs_room() => {}
-            raftpb::MessageType::MsgTimeoutNow if message.term() < self.consensus.term() => {
+            raftpb::MessageType::MsgTimeoutNow if Term(message.term()) < self.consensus.term() => {
                 if let Some(leases) = &mut self.leases {
                     leases.inherit(message);
                 }
@@ -286,7 +286,7 @@ impl<W> Raft<W> {
     }
 
     fn pass_to_consensus(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
-        let from = message.from();
+        let from = message.sender();
         match self.consensus.handle_message(message) {
             Ok(()) => {}
             Err(Refusal::DataLoss(loss)) => output.data_loss = Some((from, loss)),
@@ -295,7 +295,7 @@ impl<W> Raft<W> {
     }
 
     /// Whether a linearizable read may be served right now: only by a single voter that has applied all it committed.
-    pub fn is_linearized(&self, applied: u64) -> bool {
+    pub fn is_linearized(&self, applied: LogIndex) -> bool {
         self.consensus.read_index_alone().is_some_and(|index| applied >= index)
     }
 
@@ -338,7 +338,7 @@ impl<W> Raft<W> {
             output.leader_changed = true;
             self.request_read_index();
         }
-        if let Some((times, until)) = self.remaining_times.take_if(|_| self.leader != 0)
+        if let Some((times, until)) = self.remaining_times.take_if(|_| self.leader.is_some())
             && now < until
         {
             let message = times.to_message(now, &self.consensus);

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 
 struct Waiting<W> {
@@ -22,7 +23,7 @@ pub(crate) struct Reads<W> {
     next: Vec<Waiting<W>>,
     round: Option<Round<W>>,
     /// Confirmed reads that wait for their index to be applied, by rising index.
-    confirmed: VecDeque<(u64, Vec<Waiting<W>>)>,
+    confirmed: VecDeque<(LogIndex, Vec<Waiting<W>>)>,
     next_context: u64,
 }
 
@@ -55,7 +56,7 @@ impl<W> Reads<W> {
     }
 
     /// A quorum confirmed the leader. Answers to requests of other rounds are ignored.
-    pub(crate) fn confirm(&mut self, context: u64, index: u64) {
+    pub(crate) fn confirm(&mut self, context: u64, index: LogIndex) {
         let is_answered = |round: &mut Round<W>| {
             context.wrapping_sub(round.first_context) < self.next_context.wrapping_sub(round.first_context)
         };
@@ -68,12 +69,12 @@ impl<W> Reads<W> {
     }
 
     /// The lowest index that confirmed reads wait for.
-    pub(crate) fn first_confirmed(&self) -> Option<u64> {
+    pub(crate) fn first_confirmed(&self) -> Option<LogIndex> {
         self.confirmed.front().map(|(index, _)| *index)
     }
 
     /// Serves the reads whose index is applied.
-    pub(crate) fn take_applied(&mut self, applied: u64, mut serve: impl FnMut(W)) {
+    pub(crate) fn take_applied(&mut self, applied: LogIndex, mut serve: impl FnMut(W)) {
         while self.confirmed.front().is_some_and(|(index, _)| *index <= applied) {
             let (_, reads) = self.confirmed.pop_front().expect("front() returned it");
             reads.into_iter().for_each(|read| serve(read.waiter));
@@ -104,7 +105,7 @@ mod tests {
 
     fn served(reads: &mut Reads<u32>, applied: u64) -> Vec<u32> {
         let mut served = Vec::new();
-        reads.take_applied(applied, |waiter| served.push(waiter));
+        reads.take_applied(LogIndex(applied), |waiter| served.push(waiter));
         served
     }
 
@@ -117,17 +118,17 @@ mod tests {
         assert_eq!(reads.take_context(), Some(70));
         reads.push(at(100), 2);
         assert!(!reads.needs_round(), "one round at a time");
-        reads.confirm(69, 9);
+        reads.confirm(69, LogIndex(9));
         assert_eq!(reads.take_context(), Some(71), "an old answer changes nothing");
-        reads.confirm(70, 9);
+        reads.confirm(70, LogIndex(9));
         assert!(served(&mut reads, 8).is_empty());
         assert_eq!(served(&mut reads, 9), [1]);
         assert!(reads.needs_round(), "the second read came after the first round began");
         reads.begin();
         assert_eq!(reads.take_context(), Some(72));
-        reads.confirm(71, 9);
+        reads.confirm(71, LogIndex(9));
         assert!(served(&mut reads, 9).is_empty(), "that request was sent before the read began");
-        reads.confirm(72, 9);
+        reads.confirm(72, LogIndex(9));
         assert_eq!(served(&mut reads, 9), [2]);
     }
 
@@ -137,7 +138,7 @@ mod tests {
         reads.push(at(10), 1);
         reads.begin();
         assert_eq!(reads.take_context(), Some(70));
-        reads.confirm(70, 5);
+        reads.confirm(70, LogIndex(5));
         reads.push(at(20), 2);
         reads.begin();
         assert_eq!(reads.take_context(), Some(71));

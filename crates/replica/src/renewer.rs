@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 
 use crate::ReplicaConfig;
@@ -19,7 +19,7 @@ use crate::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MA
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
     pub number: u64,
-    pub leader: u64,
+    pub leader: MemberId,
     pub ids: Vec<i64>,
     /// If not, it has one id, and takes etcd's form.
     pub is_list: bool,
@@ -62,7 +62,7 @@ pub struct Renewer<W> {
     open: BTreeMap<u64, OpenQuestion>,
     next_number: u64,
     /// The last leader that was known.
-    leader: u64,
+    leader: Option<MemberId>,
     /// When it refused a list.
     refused_list_at: Option<MemberTime>,
     /// When a leader last decided a lease.
@@ -109,7 +109,7 @@ impl<W> Renewer<W> {
             repeated: VecDeque::new(),
             open: BTreeMap::new(),
             next_number: 0,
-            leader: 0,
+            leader: None,
             refused_list_at: None,
             decided_at: MemberTime::START,
             response_time: Duration::ZERO,
@@ -168,10 +168,15 @@ impl<W> Renewer<W> {
         }
     }
 
-    /// Must follow the other calls, and every change of the leader, which is 0 while none is known. Returns when it must be
+    /// Must follow the other calls, and every change of the leader. Returns when it must be
     /// called again at the latest.
-    pub fn advance(&mut self, now: MemberTime, leader: u64, output: &mut RenewerOutput<W>) -> Option<MemberTime> {
-        if ![0, self.leader].contains(&leader) {
+    pub fn advance(
+        &mut self,
+        now: MemberTime,
+        leader: Option<MemberId>,
+        output: &mut RenewerOutput<W>,
+    ) -> Option<MemberTime> {
+        if leader.is_some() && leader != self.leader {
             self.leader = leader;
             self.refused_list_at = None;
             output.cancelled.extend(std::mem::take(&mut self.open).into_keys());
@@ -180,15 +185,15 @@ impl<W> Renewer<W> {
             self.fresh = self.leases.keys().copied().collect();
         }
         if self.next_timeout <= now {
-            self.time_out(now, if leader == 0 { EtcdError::NoLeader } else { EtcdError::Timeout }, output);
+            self.time_out(now, if leader.is_none() { EtcdError::NoLeader } else { EtcdError::Timeout }, output);
         }
         let overdue = self.open.iter().filter(|(_, question)| self.patience_ends(question) <= now);
         for number in overdue.map(|(number, _)| *number).collect::<Vec<_>>() {
             output.cancelled.push(number);
             self.handle_response(now, number, Response::Failed, output);
         }
-        if leader != 0 {
-            self.ask(now, output);
+        if let Some(leader) = leader {
+            self.ask(now, leader, output);
         }
         let pause = self.repeated.front().map(|(until, _)| *until).filter(|until| *until > now);
         let patience = self.open.values().map(|question| self.patience_ends(question));
@@ -222,7 +227,7 @@ impl<W> Renewer<W> {
         }
     }
 
-    fn ask(&mut self, now: MemberTime, output: &mut RenewerOutput<W>) {
+    fn ask(&mut self, now: MemberTime, leader: MemberId, output: &mut RenewerOutput<W>) {
         let (slots, ids_max) = self.capacity();
         let mut repetitions = self.open.values().filter(|question| question.is_repeated).count();
         while self.open.len() < slots {
@@ -234,7 +239,7 @@ impl<W> Renewer<W> {
             } else {
                 return;
             };
-            let Some(question) = self.question(place, ids) else { continue };
+            let Some(question) = self.question(leader, place, ids) else { continue };
             let is_repeated = place == Place::Repeated;
             repetitions += usize::from(is_repeated);
             self.open.insert(question.number, OpenQuestion { ids: question.ids.clone(), is_repeated, began: now });
@@ -243,7 +248,7 @@ impl<W> Renewer<W> {
     }
 
     /// The question about those of these leases that are still at this place.
-    fn question(&mut self, place: Place, mut ids: Vec<i64>) -> Option<Question> {
+    fn question(&mut self, leader: MemberId, place: Place, mut ids: Vec<i64>) -> Option<Question> {
         let number = self.next_number;
         let mut failures = 0;
         ids.retain(|id| {
@@ -254,7 +259,7 @@ impl<W> Renewer<W> {
         });
         self.next_number += 1;
         let is_list = self.refused_list_at.is_none();
-        (!ids.is_empty()).then_some(Question { number, leader: self.leader, ids, is_list, failures })
+        (!ids.is_empty()).then_some(Question { number, leader, ids, is_list, failures })
     }
 
     /// A leader that takes one lease per question may need longer than the request timeout for all. So until a lease has had

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use kvorum_api::raftpb::{ConfChange, ConfState};
+use kvorum_api::{LogIndex, Term};
 use kvorum_node::{LeaseTimers, LogEntry};
 use kvorum_store::GrantRules;
 use parking_lot::{Mutex, MutexGuard};
@@ -18,7 +19,7 @@ pub(crate) enum Work {
     /// A committed entry.
     Apply(LogEntry),
     /// This member became the leader of `term`. It takes effect with the term's first entry.
-    BecomeLeader { term: u64 },
+    BecomeLeader { term: Term },
     /// This member is no longer the leader.
     StepDown,
 }
@@ -27,17 +28,17 @@ pub(crate) enum Work {
 #[derive(Debug)]
 pub(crate) enum Decision {
     /// A configuration change was applied. `change` is `None` if the membership refused it; raft then ignores it.
-    Reconfigured { index: u64, change: Option<ConfChange>, state: ConfState },
+    Reconfigured { index: LogIndex, change: Option<ConfChange>, state: ConfState },
     /// The cluster was downgraded to a version that cannot apply the log's existing entries: no peer may get them.
     LogReleased,
 }
 
 #[derive(Debug, Default)]
 struct Feedback {
-    applied: u64,
+    applied: LogIndex,
     decisions: Vec<Decision>,
     /// Raft has reads or renewals that wait until this index is applied.
-    awaited_index: Option<u64>,
+    awaited_index: Option<LogIndex>,
 }
 
 /// The part of a member that both halves use.
@@ -57,7 +58,7 @@ pub struct Shared<W> {
 
 impl<W> Shared<W> {
     /// `applied` is the store's applied index at startup.
-    pub fn new(leases: LeaseTimers, applied: u64) -> Self {
+    pub fn new(leases: LeaseTimers, applied: LogIndex) -> Self {
         Self {
             work: Mutex::default(),
             feedback: Mutex::new(Feedback { applied, ..Feedback::default() }),
@@ -120,7 +121,7 @@ impl<W> Shared<W> {
     }
 
     /// The machine has applied entries up to `applied`. Returns true if raft is waiting and must take a step now.
-    pub(crate) fn report(&self, applied: u64, decisions: &mut Vec<Decision>) -> bool {
+    pub(crate) fn report(&self, applied: LogIndex, decisions: &mut Vec<Decision>) -> bool {
         let mut feedback = self.feedback.lock();
         feedback.applied = applied;
         feedback.decisions.append(decisions);
@@ -128,13 +129,13 @@ impl<W> Shared<W> {
             || feedback.awaited_index.take_if(|awaited_index| *awaited_index <= applied).is_some()
     }
 
-    pub(crate) fn take_report(&self) -> (u64, Vec<Decision>) {
+    pub(crate) fn take_report(&self) -> (LogIndex, Vec<Decision>) {
         let mut feedback = self.feedback.lock();
         (feedback.applied, std::mem::take(&mut feedback.decisions))
     }
 
     /// Raft waits until `index` is applied. Returns false if it is already.
-    pub(crate) fn report_when_applied(&self, index: Option<u64>) -> bool {
+    pub(crate) fn report_when_applied(&self, index: Option<LogIndex>) -> bool {
         let mut feedback = self.feedback.lock();
         feedback.awaited_index = index;
         index.is_none_or(|index| feedback.applied < index)

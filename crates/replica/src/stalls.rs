@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, Role};
 
@@ -31,14 +32,14 @@ impl std::fmt::Display for Stuck {
 
 /// How long a stage has had work and stayed at the same position.
 #[derive(Default)]
-struct Stall {
-    position: Option<u64>,
+struct Stall<Position> {
+    position: Option<Position>,
     lasted: Duration,
 }
 
-impl Stall {
+impl<Position: PartialEq> Stall<Position> {
     /// `position` is `None` while there is no work.
-    fn observe(&mut self, position: Option<u64>, passed: Duration) {
+    fn observe(&mut self, position: Option<Position>, passed: Duration) {
         let is_stalled = position.is_some() && position == self.position;
         *self = Self { position, lasted: if is_stalled { self.lasted + passed } else { Duration::ZERO } };
     }
@@ -49,19 +50,19 @@ pub(crate) struct Stalls {
     last_tick: MemberTime,
     /// This member leads and takes proposals.
     leads: bool,
-    log: Stall,
-    commit: Stall,
-    apply: Stall,
-    proposals: Stall,
+    log: Stall<u64>,
+    commit: Stall<LogIndex>,
+    apply: Stall<LogIndex>,
+    proposals: Stall<MemberId>,
     /// Like `apply`, while this member leads.
-    leader_apply: Stall,
+    leader_apply: Stall<LogIndex>,
     /// The number of the database's commit that is running.
     pub(crate) database_commit: Option<u64>,
     /// Too much waits for the next commit, so writes wait.
     pub(crate) is_database_full: bool,
-    backlog: Stall,
+    backlog: Stall<u64>,
     /// This member leads, and a peer needs its database, which is exported only after the running commit.
-    export: Stall,
+    export: Stall<u64>,
 }
 
 impl Stalls {
@@ -82,7 +83,7 @@ impl Stalls {
         self.log.observe(consensus.oldest_unpersisted(), passed);
         self.commit.observe((commit < consensus.last_index()).then_some(commit), passed);
         self.apply.observe(applying, passed);
-        self.proposals.observe(Some(consensus.leader()).filter(|leader| *leader != 0 && !can_propose), passed);
+        self.proposals.observe(consensus.leader().filter(|_| !can_propose), passed);
         self.leader_apply.observe(applying.filter(|_| self.leads), passed);
         self.backlog.observe(self.is_database_full.then(|| self.database_commit.unwrap_or(u64::MAX)), passed);
         let is_wanted = |_: &u64| self.leads && consensus.progress().iter().any(|peer| peer.in_snapshot);
@@ -92,12 +93,12 @@ impl Stalls {
     pub(crate) fn stuck(&self, config: &ReplicaConfig) -> Option<Stuck> {
         let timeout = config.request_timeout;
         let stages = [
-            (&self.log, timeout / 2, Stuck::Log),
-            (&self.backlog, timeout / 2, Stuck::Database),
-            (&self.commit, timeout / 2, Stuck::Commit),
+            (self.log.lasted, timeout / 2, Stuck::Log),
+            (self.backlog.lasted, timeout / 2, Stuck::Database),
+            (self.commit.lasted, timeout / 2, Stuck::Commit),
             // A single large entry takes seconds.
-            (&self.apply, timeout, Stuck::Apply),
-            (&self.proposals, timeout / 2, Stuck::Proposals),
+            (self.apply.lasted, timeout, Stuck::Apply),
+            (self.proposals.lasted, timeout / 2, Stuck::Proposals),
         ];
         first_stuck(&stages, Duration::ZERO)
     }
@@ -107,15 +108,15 @@ impl Stalls {
     pub(crate) fn of_leader(&self, patience: Duration, config: &ReplicaConfig) -> Option<Stuck> {
         let timeout = config.request_timeout;
         let stages = [
-            (&self.log, Duration::ZERO, Stuck::Log),
-            (&self.backlog, timeout / 2, Stuck::Database),
-            (&self.export, timeout, Stuck::Database),
-            (&self.leader_apply, 2 * timeout, Stuck::Apply),
+            (self.log.lasted, Duration::ZERO, Stuck::Log),
+            (self.backlog.lasted, timeout / 2, Stuck::Database),
+            (self.export.lasted, timeout, Stuck::Database),
+            (self.leader_apply.lasted, 2 * timeout, Stuck::Apply),
         ];
         first_stuck(&stages, patience).filter(|_| self.leads)
     }
 }
 
-fn first_stuck(stages: &[(&Stall, Duration, Stuck)], patience: Duration) -> Option<Stuck> {
-    stages.iter().find(|(stall, limit, _)| stall.lasted >= patience.max(*limit)).map(|(.., stuck)| *stuck)
+fn first_stuck(stages: &[(Duration, Duration, Stuck)], patience: Duration) -> Option<Stuck> {
+    stages.iter().find(|(lasted, limit, _)| *lasted >= patience.max(*limit)).map(|(.., stuck)| *stuck)
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     Backend, CompactionStep, Effects, Header, Position, Progress, Reader, ReplyTo, StoreConfig, Writer, open,
@@ -40,7 +41,7 @@ struct Store {
 
 fn start(backend: Arc<MemoryBackend>, value_budget_bytes: u64) -> Store {
     let config = StoreConfig {
-        member_id: 1,
+        member_id: MemberId(1),
         value_budget_bytes,
         quota_bytes: None,
         lease_ttl_seconds_min: 2,
@@ -48,7 +49,7 @@ fn start(backend: Arc<MemoryBackend>, value_budget_bytes: u64) -> Store {
         learners_max: kvorum_store::member::DEFAULT_LEARNERS_MAX,
     };
     let (writer, reader, restored) = open(config, backend.clone()).expect("own records");
-    Store { backend, writer, reader, effects: Effects::default(), index: restored.consistent_index }
+    Store { backend, writer, reader, effects: Effects::default(), index: restored.consistent_index.0 }
 }
 
 impl Store {
@@ -59,7 +60,7 @@ impl Store {
             let begin = Moment::now();
             for request in chunk {
                 self.index += 1;
-                let position = Position { index: self.index, term: 1 };
+                let position = Position { index: LogIndex(self.index), term: Term(1) };
                 let applied = self.writer.apply(position, request, ReplyTo::Requester, &mut self.effects);
                 applied.expect("applicable").expect("valid");
                 self.effects.events.clear();

@@ -8,13 +8,13 @@ pub(crate) mod changes;
 
 use std::sync::Arc;
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest,
     LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
 };
 use kvorum_api::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
+use kvorum_api::{EtcdError, LogIndex, MemberId, Position, Term};
 
 use self::changes::Change;
 use crate::auth::{Access, AuthState, Caller, TokenChange};
@@ -41,13 +41,6 @@ use crate::version::{CLUSTER_VERSION_MAX, FIRST_STORAGE_VERSION, Version};
 /// Keys that an entry changes while the index lock is held once, unless [`Writer::pause_every`] sets another number.
 /// Takes a fraction of a millisecond.
 const SLICE_KEYS: usize = 256;
-
-/// The position of an entry in the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Position {
-    pub index: u64,
-    pub term: u64,
-}
 
 /// Who gets the reply of an entry. State, errors and events are the same in both cases. If no client waits on this
 /// member, only the reads for the reply are skipped, so that the ranges of a request cost nothing on other members and
@@ -251,10 +244,10 @@ impl Writer {
         if self.has_failed || (self.uncommitted.operations.is_empty() && self.taken == self.applied) {
             return None;
         }
-        if self.applied.index > 0 {
-            self.set(Bucket::Meta, meta::CONSISTENT_INDEX.into(), Some(meta::number(self.applied.index)));
-            if self.applied.term > 0 {
-                self.set(Bucket::Meta, meta::TERM.into(), Some(meta::number(self.applied.term)));
+        if self.applied.index > LogIndex(0) {
+            self.set(Bucket::Meta, meta::CONSISTENT_INDEX.into(), Some(meta::number(self.applied.index.0)));
+            if self.applied.term > Term(0) {
+                self.set(Bucket::Meta, meta::TERM.into(), Some(meta::number(self.applied.term.0)));
             }
         }
         self.taken = self.applied;
@@ -594,8 +587,8 @@ impl Writer {
         effects: &mut Effects,
     ) -> Result<Reply, EntryError> {
         let mut membership = (**self.shared.membership.read()).clone();
-        let Some(member) = membership.members.get_mut(&request.member_id) else {
-            if membership.removed.contains(&request.member_id) {
+        let Some(member) = membership.members.get_mut(&MemberId(request.member_id)) else {
+            if membership.removed.contains(&MemberId(request.member_id)) {
                 return Ok(Reply::Empty);
             }
             return Err(EntryError::Unsupported(format!("member {:x} is unknown", request.member_id)));
@@ -605,7 +598,7 @@ impl Writer {
         member.client_urls = attributes.client_urls;
         let value = members::value(member);
         *self.shared.membership.write() = Arc::new(membership);
-        self.set(Bucket::Members, members::key(request.member_id), Some(value));
+        self.set(Bucket::Members, members::key(MemberId(request.member_id)), Some(value));
         effects.membership_changed = true;
         Ok(Reply::Empty)
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, LogIndex};
 
 use crate::backend::BackendError;
 
@@ -15,7 +15,7 @@ pub type ApplyError = EtcdError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyFailure {
     /// The log index of the entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// The field of `InternalRaftRequest` that cannot be applied.
     pub field: &'static str,
     pub reason: String,
@@ -105,8 +105,8 @@ pub enum OpenError {
     },
     /// The received state ends before the last entry that this member has applied. Both are log indexes.
     Behind {
-        received: u64,
-        applied: u64,
+        received: LogIndex,
+        applied: LogIndex,
     },
 }
 

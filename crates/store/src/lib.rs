@@ -36,7 +36,7 @@ mod tombstones;
 mod untrusted;
 
 pub use apply::changes::{Change, EntryChanges};
-pub use apply::{Applied, Effects, LeaseChange, Position, ReplyTo, Writer};
+pub use apply::{Applied, Effects, LeaseChange, ReplyTo, Writer};
 pub use auth::{AUTH_NAME_BYTES_MAX, Access, AuthState, Caller, Token, TokenChange};
 pub use backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
 pub use check::{
@@ -60,6 +60,7 @@ pub use kv::pending::{PendingReply, ReplyPieces};
 pub use kv::range::{Progress, RangeCursor};
 pub use kv::usage::{PrefixUse, SpaceUse};
 pub use kv::write::bulk::BulkLimits;
+pub use kvorum_api::Position;
 pub use lease::{GrantRules, LeaseInfo};
 pub use member::{Downgrade, Member, MemberChange, Membership, members_from_json, members_to_json};
 pub use open::{Received, Restored, RestoredLease, StoreConfig, membership_of, open};

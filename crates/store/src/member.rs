@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, MemberId, raftpb};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -15,7 +15,7 @@ pub const DEFAULT_LEARNERS_MAX: usize = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    pub id: u64,
+    pub id: MemberId,
     /// Empty until the member has published its attributes, except for members of a static bootstrap.
     pub name: String,
     pub peer_urls: Vec<String>,
@@ -67,9 +67,9 @@ pub struct Downgrade {
 /// The members as of some log entry. Readers can hold it while later entries change the current one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<MemberId, Member>,
     /// Ids of removed members, which can never be used again.
-    pub removed: BTreeSet<u64>,
+    pub removed: BTreeSet<MemberId>,
     pub cluster_version: Option<String>,
     pub downgrade: Downgrade,
 }
@@ -77,7 +77,7 @@ pub struct Membership {
 impl Membership {
     /// Names a member in a log line or an error (see [`Member`]'s `Display`); members that are not in the list by their
     /// id.
-    pub fn describe(&self, member_id: u64) -> String {
+    pub fn describe(&self, member_id: MemberId) -> String {
         self.members.get(&member_id).map_or_else(|| format!("{member_id:x}"), Member::to_string)
     }
 }
@@ -87,19 +87,19 @@ impl Membership {
 pub enum MemberChange {
     /// `name` is known (and stored) for the members of a static bootstrap only.
     Add {
-        id: u64,
+        id: MemberId,
         name: String,
         peer_urls: Vec<String>,
         learner: bool,
     },
     Promote {
-        id: u64,
+        id: MemberId,
     },
     Remove {
-        id: u64,
+        id: MemberId,
     },
     Update {
-        id: u64,
+        id: MemberId,
         peer_urls: Vec<String>,
     },
 }
@@ -108,7 +108,7 @@ pub enum MemberChange {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ChangeContext {
-    id: u64,
+    id: MemberId,
     #[serde(rename = "peerurls")]
     peer_urls: Vec<String>,
     #[serde(rename = "islearner")]
@@ -159,7 +159,7 @@ impl MemberChange {
     /// stops the member, as in etcd.
     pub fn from_conf_change(change: &raftpb::ConfChange) -> Result<Self, String> {
         use raftpb::ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeRemoveNode};
-        let id = change.node_id.unwrap_or(0);
+        let id = MemberId(change.node_id());
         let kind = raftpb::ConfChangeType::try_from(change.r#type.unwrap_or(0)).map_err(|error| error.to_string())?;
         if kind == ConfChangeRemoveNode {
             return Ok(Self::Remove { id });
@@ -180,7 +180,7 @@ impl MemberChange {
         })
     }
 
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> MemberId {
         match self {
             Self::Add { id, .. } | Self::Promote { id } | Self::Remove { id } | Self::Update { id, .. } => *id,
         }
@@ -257,7 +257,7 @@ impl Membership {
         self.members.get(&id)
     }
 
-    fn check_peer_urls(&self, peer_urls: &[String], except: Option<u64>) -> Result<(), EtcdError> {
+    fn check_peer_urls(&self, peer_urls: &[String], except: Option<MemberId>) -> Result<(), EtcdError> {
         let mut others = self.members.values().filter(|member| Some(member.id) != except);
         if others.any(|member| member.peer_urls.iter().any(|url| peer_urls.contains(url))) {
             return Err(EtcdError::PeerURLExist);
@@ -270,7 +270,7 @@ impl Membership {
 mod tests {
     use super::*;
 
-    fn add(id: u64, url: &str, learner: bool) -> MemberChange {
+    fn add(id: MemberId, url: &str, learner: bool) -> MemberChange {
         MemberChange::Add { id, name: String::new(), peer_urls: vec![url.to_owned()], learner }
     }
 
@@ -282,22 +282,22 @@ mod tests {
             membership.apply(change);
             Ok(())
         };
-        assert_eq!(change(add(1, "http://a", false)), Ok(()));
-        assert_eq!(change(add(1, "http://b", false)), Err(EtcdError::MemberExist));
-        assert_eq!(change(add(2, "http://a", false)), Err(EtcdError::PeerURLExist));
-        assert_eq!(change(add(2, "http://b", true)), Ok(()));
-        assert_eq!(change(add(3, "http://c", true)), Err(EtcdError::TooManyLearners));
-        assert_eq!(change(MemberChange::Remove { id: 1 }), Err(EtcdError::MemberNotEnoughStarted));
-        assert_eq!(change(MemberChange::Promote { id: 1 }), Err(EtcdError::MemberNotLearner));
-        assert_eq!(change(MemberChange::Promote { id: 4 }), Err(EtcdError::MemberNotFound));
-        assert_eq!(change(MemberChange::Promote { id: 2 }), Ok(()));
+        assert_eq!(change(add(MemberId(1), "http://a", false)), Ok(()));
+        assert_eq!(change(add(MemberId(1), "http://b", false)), Err(EtcdError::MemberExist));
+        assert_eq!(change(add(MemberId(2), "http://a", false)), Err(EtcdError::PeerURLExist));
+        assert_eq!(change(add(MemberId(2), "http://b", true)), Ok(()));
+        assert_eq!(change(add(MemberId(3), "http://c", true)), Err(EtcdError::TooManyLearners));
+        assert_eq!(change(MemberChange::Remove { id: MemberId(1) }), Err(EtcdError::MemberNotEnoughStarted));
+        assert_eq!(change(MemberChange::Promote { id: MemberId(1) }), Err(EtcdError::MemberNotLearner));
+        assert_eq!(change(MemberChange::Promote { id: MemberId(4) }), Err(EtcdError::MemberNotFound));
+        assert_eq!(change(MemberChange::Promote { id: MemberId(2) }), Ok(()));
         let update = |id, url: &str| MemberChange::Update { id, peer_urls: vec![url.to_owned()] };
-        assert_eq!(change(update(2, "http://a")), Err(EtcdError::PeerURLExist));
-        assert_eq!(change(update(2, "http://b")), Ok(()));
-        assert_eq!(change(update(9, "http://z")), Err(EtcdError::MemberNotFound));
-        assert_eq!(change(MemberChange::Remove { id: 2 }), Ok(()));
-        assert_eq!(change(MemberChange::Remove { id: 2 }), Err(EtcdError::MemberNotFound));
-        assert_eq!(change(add(2, "http://b", false)), Err(EtcdError::MemberNotFound));
+        assert_eq!(change(update(MemberId(2), "http://a")), Err(EtcdError::PeerURLExist));
+        assert_eq!(change(update(MemberId(2), "http://b")), Ok(()));
+        assert_eq!(change(update(MemberId(9), "http://z")), Err(EtcdError::MemberNotFound));
+        assert_eq!(change(MemberChange::Remove { id: MemberId(2) }), Ok(()));
+        assert_eq!(change(MemberChange::Remove { id: MemberId(2) }), Err(EtcdError::MemberNotFound));
+        assert_eq!(change(add(MemberId(2), "http://b", false)), Err(EtcdError::MemberNotFound));
         assert_eq!(membership.members.len(), 1);
     }
 
@@ -310,7 +310,7 @@ mod tests {
             (2, 1, Err(EtcdError::TooManyLearners)),
             (2, 2, Ok(())),
         ] {
-            let change = add(id, &format!("http://{id}"), true);
+            let change = add(MemberId(id), &format!("http://{id}"), true);
             assert_eq!(membership.check(&change, learners_max), expected, "{id} of {learners_max}");
             if expected.is_ok() {
                 membership.apply(change);
@@ -333,25 +333,29 @@ mod tests {
             (
                 Kind::ConfChangeAddNode,
                 r#"{"id":7,"peerURLs":["http://a:1"],"name":"x"}"#,
-                MemberChange::Add { id: 7, name: "x".to_owned(), peer_urls: urls(), learner: false },
+                MemberChange::Add { id: MemberId(7), name: "x".to_owned(), peer_urls: urls(), learner: false },
             ),
             (
                 Kind::ConfChangeAddLearnerNode,
                 r#"{"id":7,"peerURLs":["http://a:1"],"isLearner":true}"#,
-                MemberChange::Add { id: 7, name: String::new(), peer_urls: urls(), learner: true },
+                MemberChange::Add { id: MemberId(7), name: String::new(), peer_urls: urls(), learner: true },
             ),
-            (Kind::ConfChangeAddNode, r#"{"id":7,"peerURLs":null,"isPromote":true}"#, MemberChange::Promote { id: 7 }),
+            (
+                Kind::ConfChangeAddNode,
+                r#"{"id":7,"peerURLs":null,"isPromote":true}"#,
+                MemberChange::Promote { id: MemberId(7) },
+            ),
             (
                 Kind::ConfChangeUpdateNode,
                 r#"{"id":7,"peerURLs":["http://a:1"]}"#,
-                MemberChange::Update { id: 7, peer_urls: urls() },
+                MemberChange::Update { id: MemberId(7), peer_urls: urls() },
             ),
-            (Kind::ConfChangeRemoveNode, "", MemberChange::Remove { id: 7 }),
+            (Kind::ConfChangeRemoveNode, "", MemberChange::Remove { id: MemberId(7) }),
             // etcd does not write this but accepts it.
             (
                 Kind::ConfChangeUpdateNode,
                 r#"{"ID":8,"id":7,"PEERurls":["http://a:1"],"name":null,"new":{"id":9}}"#,
-                MemberChange::Update { id: 7, peer_urls: urls() },
+                MemberChange::Update { id: MemberId(7), peer_urls: urls() },
             ),
         ] {
             assert_eq!(read(kind, context), Ok(expected));

@@ -4,10 +4,12 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::ids::bytes_to_hex;
 
+use crate::Position;
 use crate::alarm::Alarms;
-use crate::apply::{Pauses, Position, Writer};
+use crate::apply::{Pauses, Writer};
 use crate::auth::AuthState;
 use crate::backend::{Backend, BackendError, Bucket, ReadTransaction};
 use crate::error::OpenError;
@@ -34,7 +36,7 @@ const FIRST_REVISION: i64 = 1;
 /// The part of a member's configuration that the store needs. All members must agree on the lease settings.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Memory for the encoded current values in the index. If 0, all values are read from overlay and backend.
     pub value_budget_bytes: u64,
     /// `None`: no quota.
@@ -60,8 +62,8 @@ pub struct RestoredLease {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     /// Entries up to this index are in the backend; 0 for a new one.
-    pub consistent_index: u64,
-    pub consistent_term: u64,
+    pub consistent_index: LogIndex,
+    pub consistent_term: Term,
     /// JSON as it was stored.
     pub conf_state: Option<Vec<u8>>,
     pub membership: Arc<Membership>,
@@ -272,8 +274,8 @@ impl Loaded {
 
 #[derive(Default)]
 struct Meta {
-    consistent_index: u64,
-    consistent_term: u64,
+    consistent_index: LogIndex,
+    consistent_term: Term,
     conf_state: Option<Vec<u8>>,
     scheduled_compaction: Option<i64>,
     finished_compaction: Option<i64>,
@@ -295,8 +297,8 @@ fn read_meta(backend: &dyn Backend) -> Result<Meta, OpenError> {
     let mut found = Meta::default();
     read_bucket(backend, Bucket::Meta, &mut |key, value| {
         match key {
-            meta::CONSISTENT_INDEX => found.consistent_index = meta::parse_number(value)?,
-            meta::TERM => found.consistent_term = meta::parse_number(value)?,
+            meta::CONSISTENT_INDEX => found.consistent_index = LogIndex(meta::parse_number(value)?),
+            meta::TERM => found.consistent_term = Term(meta::parse_number(value)?),
             meta::CONF_STATE => found.conf_state = Some(value.to_vec()),
             meta::SCHEDULED_COMPACTION => found.scheduled_compaction = Some(meta::parse_compaction(value)?),
             meta::FINISHED_COMPACTION => found.finished_compaction = Some(meta::parse_compaction(value)?),

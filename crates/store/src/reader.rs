@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, RangeRequest, TxnRequest};
+use kvorum_api::{EtcdError, LogIndex};
 
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
@@ -89,7 +89,7 @@ impl Reader {
     }
 
     /// The index of the last applied entry.
-    pub fn applied_index(&self) -> u64 {
+    pub fn applied_index(&self) -> LogIndex {
         self.shared.applied_index()
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvorum_api::LogIndex;
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
 use crate::alarm::Alarms;
@@ -194,12 +195,12 @@ impl Shared {
         self.purged_revision.store(revision, Ordering::Release);
     }
 
-    pub(crate) fn applied_index(&self) -> u64 {
-        self.applied_index.load(Ordering::Acquire)
+    pub(crate) fn applied_index(&self) -> LogIndex {
+        LogIndex(self.applied_index.load(Ordering::Acquire))
     }
 
-    pub(crate) fn publish_applied_index(&self, index: u64) {
-        self.applied_index.store(index, Ordering::Release);
+    pub(crate) fn publish_applied_index(&self, index: LogIndex) {
+        self.applied_index.store(index.0, Ordering::Release);
     }
 
     /// The value of a revision that is not a tombstone: from the overlay, otherwise from the backend.

@@ -2,6 +2,7 @@
 //! log: it would stop all of them, at every start.
 
 use bytes::Bytes;
+use kvorum_api::MemberId;
 
 use crate::decode::decode_request;
 use crate::member::Membership;
@@ -20,7 +21,7 @@ pub fn check_untrusted(data: &Bytes, membership: &Membership) -> Result<(), Stri
         return Err(format!("it sets the cluster version {:?}", version.ver));
     }
     if let Some(attributes) = &request.cluster_member_attr_set {
-        let id = attributes.member_id;
+        let id = MemberId(attributes.member_id);
         if !membership.members.contains_key(&id) && !membership.removed.contains(&id) {
             return Err(format!("it describes member {id:x}, which is unknown"));
         }

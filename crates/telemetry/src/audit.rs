@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use kvorum_api::{EtcdError, LogEntry, raftpb};
+use kvorum_api::{EtcdError, LogEntry, LogIndex, MemberId, Term, raftpb};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::repeats::{RepeatLimit, RepeatLimits};
 use kvorum_disk::file::sync_written;
@@ -48,8 +48,8 @@ pub struct AuditConfig {
 /// What a restarted member still has in its log.
 pub struct RecoveredLog<'a> {
     /// Entries up to this one are applied again, or later than their clients were answered.
-    pub last_index: u64,
-    pub term_of: &'a dyn Fn(u64) -> Option<u64>,
+    pub last_index: LogIndex,
+    pub term_of: &'a dyn Fn(LogIndex) -> Option<Term>,
 }
 
 pub struct Audit {
@@ -57,7 +57,7 @@ pub struct Audit {
     reader: Reader,
     metrics: Arc<Metrics>,
     /// The last entry that was in the log when the member started.
-    replayed_until: u64,
+    replayed_until: LogIndex,
     pub requesters: Requesters,
     /// Held during disk calls, and locked before `file`. Connection threads never take it.
     output: Mutex<AuditOutput>,
@@ -117,7 +117,7 @@ impl Audit {
     pub fn open(config: AuditConfig, reader: Reader, metrics: Arc<Metrics>, log: &RecoveredLog<'_>) -> Self {
         let path = config.path.display();
         let index = reader.applied_index();
-        let applied = Last { index, term: (log.term_of)(index).unwrap_or(0) };
+        let applied = Last { index, term: (log.term_of)(index).unwrap_or_default() };
         let found = continuation::find(&config.path, index).unwrap_or_else(|error| {
             tracing::error!(path = %path, error = %error, "cannot read the end of the audit file");
             None
@@ -151,12 +151,12 @@ impl Audit {
     }
 
     /// Writes the line that says whose file this is.
-    pub fn start(&self, member_id: u64, cluster_id: u64) {
+    pub fn start(&self, member_id: MemberId, cluster_id: u64) {
         self.file.lock().write_line(|file, line| {
-            line.number("after_index", file.recorded.index);
-            line.number("term", file.recorded.term);
+            line.number("after_index", file.recorded.index.0);
+            line.number("term", file.recorded.term.0);
             line.text("method", "Start");
-            line.id("member", member_id);
+            line.id("member", member_id.0);
             line.id("cluster", cluster_id);
         });
         self.save();
@@ -219,8 +219,8 @@ impl Audit {
                 return;
             }
             file.write_line(|file, line| {
-                line.number("after_index", file.recorded.index);
-                line.number("term", file.recorded.term);
+                line.number("after_index", file.recorded.index.0);
+                line.number("term", file.recorded.term.0);
                 line.text("method", method.rsplit('/').next().unwrap_or_default());
                 requester.write(line);
                 if !request.is_empty() {
@@ -247,8 +247,8 @@ impl Audit {
             requester.user = Some(content.user().into());
         }
         file.write_recent_line(|file, line| {
-            line.number("index", entry.index);
-            line.number("term", entry.term);
+            line.number("index", entry.index.0);
+            line.number("term", entry.term.0);
             if let Some(changes) = changes {
                 line.number("revision", changes.revision);
             }
@@ -344,9 +344,9 @@ impl AuditFile {
             return false;
         }
         self.write_line(|file, line| {
-            line.number("first_index", file.recorded.index + 1);
-            line.number("last_index", file.applied.index);
-            line.number("term", file.applied.term);
+            line.number("first_index", file.recorded.index.0 + 1);
+            line.number("last_index", file.applied.index.0);
+            line.number("term", file.applied.term.0);
             line.number("last_revision", file.revision);
             line.text("method", "Missing");
             line.text("reason", file.gap_reason);
@@ -363,7 +363,11 @@ impl Recent {
 
     /// The member that received a request: the id begins with the last two bytes of the member's.
     fn member_of(&self, request_id: u64) -> Option<u64> {
-        self.members.members.keys().copied().find(|member| request_id != 0 && member << 48 == request_id >> 48 << 48)
+        self.members
+            .members
+            .keys()
+            .map(|id| id.0)
+            .find(|member| request_id != 0 && member << 48 == request_id >> 48 << 48)
     }
 }
 

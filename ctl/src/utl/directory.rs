@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::raftpb::EntryType;
 use kvorum_disk::bolt::BoltFile;
@@ -259,13 +260,13 @@ fn check_migration(member: &StoppedMember, current: MinorVersion, target: MinorV
 /// The oldest version that can read the log entries after the newest snapshot; None if no entry requires one.
 fn version_required_by_log(paths: &MemberPaths) -> Result<Option<MinorVersion>, Failure> {
     let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &paths.wal).map_err(|error| to_failure(&error))?;
-    let mut next = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(0) + 1;
+    let mut next = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(LogIndex(0)) + 1;
     let mut required_version = None;
     loop {
-        let entries = wal::read_entries(&RealFileSystem, &paths.wal, next, u64::MAX, LOG_READ_BYTES)
+        let entries = wal::read_entries(&RealFileSystem, &paths.wal, next, LogIndex::MAX, LOG_READ_BYTES)
             .map_err(|error| to_failure(&error))?;
         let Some(last) = entries.last() else { return Ok(required_version) };
-        next = last.index() + 1;
+        next = LogIndex(last.index() + 1);
         for entry in &entries {
             required_version = required_version.max(version_required_by_entry(entry));
         }

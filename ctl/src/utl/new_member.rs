@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::raftpb::ConfState;
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_archive::Origin;
 use kvorum_base::{ids, urls};
 use kvorum_cluster::addresses::SystemResolver;
@@ -60,7 +61,7 @@ impl NewMember {
         };
         let wal = Some(parsed.value(&WAL_DIRECTORY)).filter(|path| !path.is_empty()).map(PathBuf::from);
         let initial_members = initial_members(parsed)?;
-        let ids: Vec<u64> = initial_members.iter().map(|member| member.id).collect();
+        let ids: Vec<u64> = initial_members.iter().map(|member| member.id.0).collect();
         let member = Self { name, initial_members, cluster_id: ids::cluster_id(&ids), data, wal };
         member.check_targets()?;
         Ok(member)
@@ -146,19 +147,19 @@ impl NewMember {
             put(Bucket::Members, &members::key(member.id), members::value(member));
         }
         put(Bucket::Meta, meta::CONSISTENT_INDEX, meta::number(self.initial_members.len() as u64));
-        put(Bucket::Meta, meta::TERM, meta::number(BOOTSTRAP_TERM));
+        put(Bucket::Meta, meta::TERM, meta::number(BOOTSTRAP_TERM.0));
         put(Bucket::Meta, meta::CONF_STATE, conf_state::to_json(&self.conf_state()).into());
         Ok(operations)
     }
 
     fn conf_state(&self) -> ConfState {
-        let voters = self.initial_members.iter().map(|member| member.id).collect();
+        let voters = self.initial_members.iter().map(|member| member.id.0).collect();
         ConfState { voters, auto_leave: Some(false), ..ConfState::default() }
     }
 
     /// Writes the log of a new cluster: the committed entries that add its members, and a snapshot after them.
     fn write_log(&self, paths: &MemberPaths) -> Result<(), Failure> {
-        let ids: Vec<u64> = self.initial_members.iter().map(|member| member.id).collect();
+        let ids: Vec<u64> = self.initial_members.iter().map(|member| member.id.0).collect();
         let own = self.initial_members.iter().find(|member| member.name == self.name);
         let own = own.expect("`configured_members` rejects a name that is not in the cluster").id;
         let members: Vec<BootstrapMember> = self
@@ -171,12 +172,13 @@ impl NewMember {
             })
             .collect();
         let entries = bootstrap_entries(&members);
-        let (index, term) = (ids.len() as u64, BOOTSTRAP_TERM);
+        let index = LogIndex(ids.len() as u64);
+        let term = BOOTSTRAP_TERM;
         let metadata = WalMetadata { node_id: own, cluster_id: self.cluster_id };
         let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
         let mut log = Wal::create(Arc::clone(&file_system), &paths.wal, metadata, WalOptions::default())
             .map_err(|error| to_failure(&error))?;
-        let hard_state = HardState { term, vote: ids[0], commit: index };
+        let hard_state = HardState { term, vote: Some(MemberId(ids[0])), commit: index };
         let written = log.append(&entries, Some(&hard_state)).and_then(|_| log.sync());
         written.map_err(|error| to_failure(&error))?;
         let members_by_id = self.initial_members.iter().map(|member| (member.id, member.clone())).collect();

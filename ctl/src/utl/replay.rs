@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_api::raftpb::{Entry, EntryType};
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_disk::database_file::{DatabaseFile, Format};
 use kvorum_disk::{Generation, RealFileSystem, wal};
 use kvorum_store::keyspace::meta;
@@ -33,7 +34,7 @@ pub(super) fn missing_entries(path: &Path, file: &DatabaseFile) -> Vec<Entry> {
 /// Opens the store on `backend` and applies the entries, without committing them. Changes of members are left out.
 pub(super) fn open_store(backend: Arc<dyn Backend>, entries: &[Entry]) -> Result<Writer, Failure> {
     let config = StoreConfig {
-        member_id: 0,
+        member_id: MemberId(0),
         value_budget_bytes: 0,
         quota_bytes: None,
         lease_ttl_seconds_min: 1,
@@ -81,7 +82,7 @@ fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {
     });
     read.map_err(|error| error.to_string())?;
     let (index, membership) = (index?, membership.map_err(|error| error.to_string())?);
-    let log = wal::read_after(&RealFileSystem, &folder, index).map_err(|error| error.to_string())?;
+    let log = wal::read_after(&RealFileSystem, &folder, LogIndex(index)).map_err(|error| error.to_string())?;
     let owner = log.metadata.node_id;
     let is_known = membership.members.contains_key(&owner) || membership.removed.contains(&owner);
     if !is_known && index > 0 && !log.entries.is_empty() {
@@ -91,13 +92,13 @@ fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {
     let mut is_alone = membership.voters().map(|voter| voter.id).eq([owner]);
     let is_committed = |entry: &Entry| {
         is_alone &= entry.r#type() == EntryType::EntryNormal;
-        is_alone || entry.index() <= log.hard_state.commit
+        is_alone || entry.index() <= log.hard_state.commit.0
     };
     Ok(log.entries.into_iter().take_while(is_committed).collect())
 }
 
 fn apply(writer: &mut Writer, entry: &Entry) -> Result<(), String> {
-    let position = Position { index: entry.index(), term: entry.term() };
+    let position = Position { index: LogIndex(entry.index()), term: Term(entry.term()) };
     let data = entry.data.as_ref().filter(|data| entry.r#type() == EntryType::EntryNormal && !data.is_empty());
     let request = data.map(decode_deep_request).transpose();
     let request = request.map_err(|error| format!("cannot apply entry {}: {error}", position.index))?;

@@ -284,7 +284,7 @@ fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
 /// see its state and to save its data.
 fn lacks_leader(core: &Core, call: &Call) -> bool {
     let is_for_operators = || tells_state(call.method) || matches!(call.method, M::HealthWatch | M::Snapshot);
-    core.leader() == 0 && (call.require_leader || (core.lifecycle.refuses_clients() && !is_for_operators()))
+    core.leader().is_none() && (call.require_leader || (core.lifecycle.refuses_clients() && !is_for_operators()))
 }
 
 /// The calls of `kvorumctl why`, which work before the member is ready, and with a password instead of a login.

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use kvorum_api::kvorumpb::incident;
+use kvorum_api::{LogIndex, Term};
 use kvorum_archive::location::Location;
 use kvorum_archive::{Archiver, Beginning, Cipher, Config, Event, Member, Objects, Origin};
 use kvorum_base::repeats::RepeatLimit;
@@ -116,11 +117,11 @@ struct ArchivedMember {
 }
 
 impl Member for ArchivedMember {
-    fn leading_term(&self) -> Option<u64> {
-        self.core.upgrade().filter(|core| core.leader() == core.config.member_id).map(|core| core.term())
+    fn leading_term(&self) -> Option<Term> {
+        self.core.upgrade().filter(|core| core.leader() == Some(core.config.member_id)).map(|core| core.term())
     }
 
-    fn read_index(&self) -> BoxFuture<'_, Option<u64>> {
+    fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>> {
         Box::pin(async {
             let (sender, confirmed) = oneshot::channel();
             self.core.upgrade()?.read(Waiter::Read(sender));
@@ -129,7 +130,7 @@ impl Member for ArchivedMember {
         })
     }
 
-    fn logged(&self, index: u64) -> Option<(u64, u32)> {
+    fn logged(&self, index: LogIndex) -> Option<(Term, u32)> {
         // The log may also hold an entry that a later leader has replaced.
         let known = self.core.upgrade()?.raft().consensus().term_of_entry(index);
         let logged = kvorum_archive::read_logged(&RealFileSystem, &self.log_folder, index);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kvorum_api::ETCD_VERSION;
+use kvorum_api::{ETCD_VERSION, LogIndex};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::{FileSystem, LmdbBackend};
@@ -41,7 +41,7 @@ pub struct SnapshotPolicy {
     pub log_bytes_max: u64,
     pub kept: FileRetention,
     /// Index of the newest snapshot.
-    pub newest: u64,
+    pub newest: LogIndex,
 }
 
 impl BackendThread {
@@ -77,7 +77,7 @@ impl BackendThread {
 
     fn plan_snapshot(&self) {
         let policy = &self.snapshots;
-        self.core.backend.plan_snapshot(policy.newest.saturating_add(policy.count), policy.log_bytes_max);
+        self.core.backend.plan_snapshot(LogIndex(policy.newest.0.saturating_add(policy.count)), policy.log_bytes_max);
     }
 
     /// Commits for the last time, and gives the data directory back to etcd if the cluster is being downgraded.
@@ -167,7 +167,7 @@ impl BackendThread {
             file.save(&policy.directory, membership_v2_json(members).into()).map_err(|error| error.to_string())?;
         self.core.metrics.snapshot_fsync_seconds.observe_duration(began.elapsed());
         let purge = record.record(&mut self.core.log()).map_err(|error| format!("write-ahead log: {error}"))?;
-        tracing::info!(snapshot_index = index, "saved snapshot");
+        tracing::info!(snapshot_index = index.0, "saved snapshot");
         let needed = self.core.raft().consensus().first_entry_needed();
         let lagging = needed.map(|first_entry| Lagging {
             first_entry,

@@ -135,7 +135,7 @@ pub fn run_auto_compaction(core: &Core, mode: AutoCompaction) {
     let began = Instant::now();
     let Some(mut compactor) = AutoCompactor::new(mode, core.reader.revision()) else { return };
     while sleep_unless_stopped(&core.lifecycle, compactor.interval()) {
-        if core.leader() != core.config.member_id {
+        if core.leader() != Some(core.config.member_id) {
             compactor.sample(core.reader.revision());
         } else if let Some(target) = compactor.due(began.elapsed(), core.reader.revision())
             && compact(core, target)

@@ -27,9 +27,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, ResponseHeader};
+use kvorum_api::{EtcdError, LogIndex, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::Wal;
@@ -74,7 +74,7 @@ pub enum Waiter {
         slot: usize,
     },
     /// Any other task that waits for a proposal. It also receives the index of the entry; 0 if there is none.
-    Channel(oneshot::Sender<(Outcome, u64)>),
+    Channel(oneshot::Sender<(Outcome, LogIndex)>),
     /// A linearizable read.
     Read(oneshot::Sender<Result<(), EtcdError>>),
     /// Linearizable reads of a connection thread.
@@ -91,7 +91,7 @@ pub enum Waiter {
 /// Settings and identifiers that are fixed when the member starts.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
-    pub member_id: u64,
+    pub member_id: MemberId,
     pub cluster_id: u64,
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
@@ -126,7 +126,7 @@ pub struct CoreConfig {
 
 /// This member's replica as recovered from disk.
 pub struct ReplicaParts {
-    pub member_id: u64,
+    pub member_id: MemberId,
     pub cluster_id: u64,
     pub raft: Raft<Waiter>,
     pub machine: Machine<Waiter>,
@@ -311,9 +311,9 @@ impl Core {
     pub fn header(&self, revision: i64) -> Header {
         Header {
             cluster_id: self.config.cluster_id,
-            member_id: self.config.member_id,
+            member_id: self.config.member_id.0,
             revision,
-            raft_term: self.term(),
+            raft_term: self.term().0,
         }
     }
 
@@ -321,9 +321,9 @@ impl Core {
     pub fn response_header(&self, revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.config.cluster_id,
-            member_id: self.config.member_id,
+            member_id: self.config.member_id.0,
             revision,
-            raft_term: self.term(),
+            raft_term: self.term().0,
         })
     }
 
@@ -332,11 +332,11 @@ impl Core {
         self.response_header(self.reader.revision())
     }
 
-    pub fn term(&self) -> u64 {
+    pub fn term(&self) -> Term {
         self.status.term()
     }
 
-    pub fn leader(&self) -> u64 {
+    pub fn leader(&self) -> Option<MemberId> {
         self.status.leader()
     }
 
@@ -419,7 +419,7 @@ impl Core {
         unreachable_members(&self.reader.members(), is_reachable)
     }
 
-    pub fn peer_up_milliseconds(&self, member_id: u64) -> Option<u64> {
+    pub fn peer_up_milliseconds(&self, member_id: MemberId) -> Option<u64> {
         self.outgoing.peers()?.up_milliseconds(member_id)
     }
 
@@ -438,14 +438,14 @@ impl Core {
         let Some(peers) = self.outgoing.peers() else { return EtcdError::Timeout };
         let up_since = |id| peers.up_milliseconds(id).is_some_and(|up| Duration::from_millis(up) >= self.now() - began);
         let connected = match self.leader() {
-            0 => true,
-            leader if leader == self.config.member_id => {
+            None => true,
+            Some(leader) if leader == self.config.member_id => {
                 let members = self.reader.members();
                 let voters = members.voters().count();
                 let up = members.voters().filter(|member| member.id == leader || up_since(member.id)).count();
                 up > voters / 2
             }
-            leader => up_since(leader),
+            Some(leader) => up_since(leader),
         };
         if connected { EtcdError::Timeout } else { EtcdError::TimeoutDueToConnectionLost }
     }
@@ -564,23 +564,23 @@ impl Core {
 
     /// Reports the new leader, or its loss, to the log and to tasks that wait for it.
     fn note_leader_change(&self) {
-        let (leader, term) = (self.leader(), self.raft().consensus().term());
+        let leader = self.leader();
+        let term = self.raft().consensus().term();
         let lost = self.status.note_leader_change(self.now());
-        if leader == 0 {
+        let Some(leader) = leader else {
             let unreachable = self.unreachable_members();
-            tracing::warn!(
-                term,
-                lost_leader = self.reader.members().describe(lost),
+            return tracing::warn!(
+                term = term.0,
+                lost_leader = self.reader.members().describe(lost.unwrap_or_default()),
                 unreachable_members = unreachable.as_deref(),
                 repeated = NEVER_OMITTED,
                 "no leader: writes wait until a majority of the members is connected and has elected one"
             );
-        } else {
-            self.metrics.leader_changes_seen_total.increment();
-            self.status.note_election(term);
-            let member = self.reader.members().describe(leader);
-            tracing::info!(leader = %to_hex(leader), member, term, "elected leader");
-        }
+        };
+        self.metrics.leader_changes_seen_total.increment();
+        self.status.note_election(term);
+        let member = self.reader.members().describe(leader);
+        tracing::info!(leader = %to_hex(leader), member, term = term.0, "elected leader");
     }
 
     /// Stops the member because it cannot continue safely. Only the first reason is kept.

@@ -13,6 +13,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_api::MemberId;
 use kvorum_store::{FinishedHash, HashKv, Member};
 use parking_lot::Mutex;
 
@@ -37,7 +38,7 @@ pub struct PeerHash {
 
 /// What a comparison needs from the member that runs it.
 pub trait View {
-    fn member_id(&self) -> u64;
+    fn member_id(&self) -> MemberId;
     fn is_leader(&self) -> bool;
     /// All other members, ordered by id.
     fn peers(&self) -> Vec<Member>;
@@ -49,18 +50,18 @@ pub trait View {
     /// Returns once this member has applied everything that was committed anywhere when it was called.
     fn linearize(&self) -> impl Future<Output = Result<(), String>>;
     /// Raises the CORRUPT alarm for a member; 0 means the whole cluster.
-    fn raise(&self, member_id: u64) -> impl Future<Output = ()>;
+    fn raise(&self, member_id: MemberId) -> impl Future<Output = ()>;
 }
 
 /// A member's hash, or the reason why there is none.
 struct Answer {
-    member_id: u64,
+    member_id: MemberId,
     result: Result<PeerHash, HashUnanswered>,
 }
 
 /// Asks all members at once, except those in `silent`, which did not answer an earlier question. Members without URLs
 /// are skipped, as in etcd.
-async fn ask_all<V: View>(view: &V, revision: i64, silent: &BTreeSet<u64>) -> Vec<Answer> {
+async fn ask_all<V: View>(view: &V, revision: i64, silent: &BTreeSet<MemberId>) -> Vec<Answer> {
     let peers = view.peers().into_iter().filter(|peer| !peer.peer_urls.is_empty());
     join_all(peers.map(async |peer| {
         if silent.contains(&peer.id) {
@@ -85,11 +86,11 @@ async fn ask_all<V: View>(view: &V, revision: i64, silent: &BTreeSet<u64>) -> Ve
 }
 
 /// Describes a member for log lines.
-fn describe<V: View>(view: &V, member_id: u64) -> String {
+fn describe<V: View>(view: &V, member_id: MemberId) -> String {
     match view.peers().iter().find(|peer| peer.id == member_id) {
         Some(peer) => peer.to_string(),
         None if member_id == view.member_id() => "this member".to_owned(),
-        None if member_id == 0 => "all members: no data has a majority".to_owned(),
+        None if member_id == MemberId(0) => "all members: no data has a majority".to_owned(),
         None => to_hex(member_id),
     }
 }
@@ -145,7 +146,7 @@ enum Compared {
     /// All members that could be compared hold the same.
     Partly,
     /// These members differ from the majority; only 0 if there is no majority.
-    Differing(BTreeSet<u64>),
+    Differing(BTreeSet<MemberId>),
 }
 
 impl<V: View> Checks<V> {
@@ -202,7 +203,7 @@ impl<V: View> Checks<V> {
     }
 
     /// Finds the first member with wrong data. The leader's own data is hashed before and after the other members'.
-    async fn suspect(&self) -> Result<Option<u64>, String> {
+    async fn suspect(&self) -> Result<Option<MemberId>, String> {
         let own_id = self.view.member_id();
         let before = self.view.own_hash(0).await?;
         let answers = ask_all(&self.view, before.hash_revision, &BTreeSet::new()).await;
@@ -288,7 +289,7 @@ impl<V: View> Checks<V> {
         }
     }
 
-    async fn blame(&self, hash: &FinishedHash, suspects: BTreeSet<u64>) {
+    async fn blame(&self, hash: &FinishedHash, suspects: BTreeSet<MemberId>) {
         for suspect in suspects {
             tracing::error!(
                 leader_id = %to_hex(self.view.member_id()),
@@ -304,7 +305,7 @@ impl<V: View> Checks<V> {
     }
 
     /// Returns `None` if there is no member to compare with.
-    async fn compare(&self, hash: &FinishedHash, silent: &mut BTreeSet<u64>) -> Option<Compared> {
+    async fn compare(&self, hash: &FinishedHash, silent: &mut BTreeSet<MemberId>) -> Option<Compared> {
         let answers = ask_all(&self.view, hash.revision, silent).await;
         let unanswered = answers.iter().filter(|answer| matches!(answer.result, Err(HashUnanswered::Unanswered(_))));
         silent.extend(unanswered.map(|answer| answer.member_id));
@@ -316,7 +317,7 @@ impl<V: View> Checks<V> {
 /// members has is the right one. Without such a majority the whole cluster is suspect.
 fn compare<V: View>(view: &V, own: &FinishedHash, answers: &[Answer]) -> Compared {
     let own_id = view.member_id();
-    let mut holders: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::from([(own.hash, BTreeSet::from([own_id]))]);
+    let mut holders: BTreeMap<u32, BTreeSet<MemberId>> = BTreeMap::from([(own.hash, BTreeSet::from([own_id]))]);
     let mut checked = 0;
     for Answer { member_id, result } in answers {
         let Ok(peer) = result else { continue };
@@ -340,7 +341,7 @@ fn compare<V: View>(view: &V, own: &FinishedHash, answers: &[Answer]) -> Compare
     let members = answers.len() + 1;
     let quorum = members / 2 + 1;
     let Some(right) = holders.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash) else {
-        return Compared::Differing(BTreeSet::from([0]));
+        return Compared::Differing(BTreeSet::from([MemberId(0)]));
     };
     holders.remove(&right);
     Compared::Differing(holders.into_values().flatten().collect())

@@ -6,6 +6,7 @@
 use std::io;
 use std::path::Path;
 
+use kvorum_api::MemberId;
 use kvorum_disk::file::{FileSystem, OpenMode, read_whole};
 use kvorum_node::DataLoss;
 use kvorum_store::{Member, Membership};
@@ -19,8 +20,8 @@ const NOTE: &str = "data-loss";
 /// Describes the loss and the remedy to an operator.
 pub fn describe(
     loss: DataLoss,
-    member_id: u64,
-    leader_id: u64,
+    member_id: MemberId,
+    leader_id: MemberId,
     members: &Membership,
     member_directory: &Path,
 ) -> String {

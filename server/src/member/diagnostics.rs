@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
+use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, Condition, Link, MemberActivity, SlowRequest, SlowRequestsRequest,
     SlowRequestsResponse,
@@ -44,14 +45,14 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
     let members = core.reader.members();
     let own = members.members.get(&core.config.member_id);
     let mut answer = MemberActivity {
-        member_id: core.config.member_id,
+        member_id: core.config.member_id.0,
         member_name: own.map(|member| member.name.clone()).unwrap_or_default(),
         version: format!("Kvorum {KVORUM_VERSION}"),
         is_learner: core.status.is_learner(),
-        leader: core.leader(),
+        leader: MemberId::to_wire(core.leader()),
         revision: core.reader.revision(),
-        commit_index: core.status.commit_index(),
-        applied_index: core.reader.applied_index(),
+        commit_index: core.status.commit_index().0,
+        applied_index: core.reader.applied_index().0,
         db_size: signed(core.backend.size_bytes()),
         db_size_in_use: signed(core.backend.in_use_bytes()),
         db_size_quota: core.config.reported_quota,
@@ -106,7 +107,7 @@ fn condition(core: &Core) -> Condition {
 
 fn links(core: &Core) -> Vec<Link> {
     let link = |peer: &Arc<PeerMetrics>| Link {
-        member_id: peer.member_id,
+        member_id: peer.member_id.0,
         is_connected: peer.active.value() != 0,
         round_trip_microseconds: peer.probes.round_trip().map_or(0, |time| time.as_micros() as u64),
         clock_behind_milliseconds: peer.probes.clock_behind_milliseconds.value(),
@@ -163,7 +164,7 @@ impl NoAnswer {
     /// What takes the place of the member's answer.
     pub fn activity_of(&self, member: &Member) -> MemberActivity {
         MemberActivity {
-            member_id: member.id,
+            member_id: member.id.0,
             member_name: member.name.clone(),
             is_learner: member.is_learner,
             unavailable: self.to_string(),

@@ -62,7 +62,7 @@ pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) 
         Ok(exported) => tracing::info!(
             etcd_version,
             database_bytes = exported.file_bytes,
-            consistent_index = exported.consistent_index,
+            consistent_index = exported.consistent_index.0,
             took = ?began.elapsed(),
             "converted the data directory: etcd of this version can be started on it"
         ),

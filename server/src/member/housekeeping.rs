@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_store::{Downgrade, Member, Version};
 
 use crate::member::core::Core;
@@ -83,11 +83,11 @@ impl Housekeeping {
         let (allowed, election_ticks) = self.initial_ticks;
         let members = self.core.reader.members().members.len();
         let until = tokio::time::Instant::now() + CONNECTED_WAIT_MAX;
-        while tokio::time::Instant::now() < until && self.core.leader() == 0 {
+        while tokio::time::Instant::now() < until && self.core.leader().is_none() {
             let active = self.bridge.transport().map_or(0, |transport| transport.active_peers());
             if let Some(ticks) = ticks_to_skip(members, active, election_ticks, allowed) {
                 return self.core.with_raft(|raft, _, _| {
-                    if raft.consensus().leader() == 0 {
+                    if raft.consensus().leader().is_none() {
                         raft.skip_ticks(ticks);
                     }
                 });
@@ -121,7 +121,7 @@ impl Housekeeping {
                 Err(error) => {
                     failures.report(|repeated| {
                         let error = match self.core.unreachable_members() {
-                            _ if self.core.leader() != 0 => error.to_string(),
+                            _ if self.core.leader().is_some() => error.to_string(),
                             Some(members) => format!("waiting for a leader: no connection to {members}"),
                             None => {
                                 "waiting for a leader: all members are connected, but none is elected yet".to_owned()
@@ -138,7 +138,8 @@ impl Housekeeping {
     fn is_published(&self) -> bool {
         let Some(set) = &self.attributes.cluster_member_attr_set else { return true };
         let members = self.core.reader.members();
-        let (Some(member), Some(published)) = (members.members.get(&set.member_id), &set.member_attributes) else {
+        let (Some(member), Some(published)) = (members.members.get(&MemberId(set.member_id)), &set.member_attributes)
+        else {
             return false;
         };
         // Other threads see the membership a moment before the status that follows from it.
@@ -199,12 +200,12 @@ struct CoreObserver(Arc<Core>);
 impl Observer for CoreObserver {
     type Error = String;
 
-    fn member_id(&self) -> u64 {
+    fn member_id(&self) -> MemberId {
         self.0.config.member_id
     }
 
     fn is_leader(&self) -> bool {
-        self.0.leader() == self.0.config.member_id
+        self.0.leader() == Some(self.0.config.member_id)
     }
 
     fn members(&self) -> Vec<Member> {

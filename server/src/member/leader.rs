@@ -1,6 +1,6 @@
 //! Takes a question to whichever member leads. [`LeaderCall`] decides whom to ask and for how long; this module waits.
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::urls::Url;
 use kvorum_replica::leader_call::{Attempt, LeaderCall};
@@ -41,14 +41,14 @@ pub async fn ask_leader<T>(
             biased;
             answer = answer => if let Some(answer) = answer { return Ok(answer) },
             _ = stop.wait_for(|stopping| *stopping) => return Err(EtcdError::Stopped),
-            _ = seen.wait_for(|_| ![0, leader].contains(&core.leader())) => {}
+            _ = seen.wait_for(|_| core.leader().is_some_and(|new| Some(new) != leader)) => {}
             () = tokio::time::sleep(until - now) => {}
         }
     }
 }
 
 /// Each attempt begins with another URL, because one that is silent uses up all its time.
-pub fn locate(core: &Core, leader: u64, attempts: usize) -> Leader {
+pub fn locate(core: &Core, leader: MemberId, attempts: usize) -> Leader {
     if leader == core.config.member_id {
         return Leader::Here;
     }

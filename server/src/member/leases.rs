@@ -88,8 +88,8 @@ fn answer(answers: &RenewalAnswers, number: u64, renewed: Result<i64, EtcdError>
 
 /// Takes renewals to the leader until the member stops.
 async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiver<Forwarded>) {
-    let mut renewer = renewer::Renewer::new(*core.raft().config());
-    let mut output = RenewerOutput::<(RenewalAnswers, u64)>::default();
+    let mut renewer = renewer::Renewer::<(RenewalAnswers, u64)>::new(*core.raft().config());
+    let mut output = RenewerOutput::default();
     let mut leader_seen = core.status.watch_leader();
     let mut stop = core.lifecycle.watch_stop();
     let mut requests = FuturesUnordered::new();
@@ -120,7 +120,7 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
                 handles.remove(&number);
                 renewer.handle_response(core.now(), number, response.unwrap_or(Response::Failed), &mut output);
             }
-            _ = leader_seen.wait_for(|_| ![0, leader].contains(&core.leader())) => {}
+            _ = leader_seen.wait_for(|_| core.leader().is_some_and(|new| Some(new) != leader)) => {}
             () = tokio::time::sleep(pause), if wake_at.is_some() => {}
         }
     }
@@ -219,7 +219,7 @@ pub async fn times_as_leader(
     core.linearize().await?;
     let term = {
         let raft = core.raft();
-        (raft.consensus().leader() == core.config.member_id).then(|| raft.consensus().term())
+        (raft.consensus().leader() == Some(core.config.member_id)).then(|| raft.consensus().term())
     };
     let found = {
         let timers = core.shared.leases();
@@ -237,7 +237,7 @@ pub async fn times_as_leader(
 }
 
 fn is_leader(core: &Core) -> bool {
-    core.leader() == core.config.member_id
+    core.leader() == Some(core.config.member_id)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, LogIndex};
 use kvorum_replica::Outcome;
 use parking_lot::Mutex;
 
@@ -14,7 +14,7 @@ pub struct Reply {
     pub slot: usize,
     pub outcome: Outcome,
     /// The log entry that was applied for it; 0 if there is none.
-    pub entry_index: u64,
+    pub entry_index: LogIndex,
 }
 
 /// What other threads deliver to a connection thread.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, MemberId, raftpb};
 use kvorum_store::{Member, Reader, Version};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
     Ok((member, members))
 }
 
-pub async fn remove(core: &Core, id: u64) -> Result<Vec<Member>, EtcdError> {
+pub async fn remove(core: &Core, id: MemberId) -> Result<Vec<Member>, EtcdError> {
     catch_up(core).await;
     if core.config.strict_reconfig_check {
         let members = core.reader.members();
@@ -44,14 +44,19 @@ pub async fn remove(core: &Core, id: u64) -> Result<Vec<Member>, EtcdError> {
     configure(core, reconfiguration::remove_change(id)).await
 }
 
-pub async fn update(core: &Core, id: u64, peer_urls: &[String]) -> Result<Vec<Member>, EtcdError> {
+pub async fn update(core: &Core, id: MemberId, peer_urls: &[String]) -> Result<Vec<Member>, EtcdError> {
     catch_up(core).await;
     configure(core, reconfiguration::update_change(id, peer_urls)).await
 }
 
 /// Makes a learner a voting member. Only the leader knows whether the learner is ready, so every other member asks the
 /// leader and forwards the caller's token.
-pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>) -> Result<Vec<Member>, EtcdError> {
+pub async fn promote(
+    core: &Core,
+    dialer: &Dialer,
+    id: MemberId,
+    token: Option<&str>,
+) -> Result<Vec<Member>, EtcdError> {
     catch_up(core).await;
     let is_learner = || core.reader.members().members.get(&id).map(|member| member.is_learner);
     let was_voter = is_learner() == Some(false);
@@ -84,8 +89,8 @@ pub async fn promote(core: &Core, dialer: &Dialer, id: u64, token: Option<&str>)
 }
 
 /// Like [`promote`], but never asks another member: fails with "not leader" on a follower.
-pub async fn promote_here(core: &Core, id: u64) -> Result<Vec<Member>, EtcdError> {
-    if core.leader() != core.config.member_id {
+pub async fn promote_here(core: &Core, id: MemberId) -> Result<Vec<Member>, EtcdError> {
+    if core.leader() != Some(core.config.member_id) {
         return Err(EtcdError::NotLeader);
     }
     catch_up(core).await;
@@ -101,7 +106,7 @@ async fn catch_up(core: &Core) {
     drop(tokio::time::timeout(CATCH_UP_TIME_MAX, core.linearize()).await);
 }
 
-fn connections(core: &Core) -> Connections<impl Fn(u64) -> Option<u64>> {
+fn connections(core: &Core) -> Connections<impl Fn(MemberId) -> Option<u64>> {
     Connections { own_id: core.config.member_id, up_milliseconds: |id| core.peer_up_milliseconds(id) }
 }
 
@@ -109,7 +114,7 @@ fn connections(core: &Core) -> Connections<impl Fn(u64) -> Option<u64>> {
 async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member>, EtcdError> {
     let (sender, receiver) = oneshot::channel();
     let kind = change.r#type().as_str_name();
-    let subject = change.node_id.unwrap_or(0);
+    let subject = MemberId(change.node_id());
     let id = core.ids.next_id();
     core.note_requester(id);
     core.with_raft(|raft, now, output| raft.propose_conf_change(now, id, change, Waiter::Channel(sender), output));
@@ -125,8 +130,8 @@ async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member
 }
 
 /// Transfers leadership to another voter, and returns once it leads.
-pub async fn move_leader(core: &Core, target: u64) -> Result<(), EtcdError> {
-    if core.leader() != core.config.member_id {
+pub async fn move_leader(core: &Core, target: MemberId) -> Result<(), EtcdError> {
+    if core.leader() != Some(core.config.member_id) {
         return Err(EtcdError::NotLeader);
     }
     let began = Instant::now();
@@ -140,7 +145,7 @@ pub async fn move_leader(core: &Core, target: u64) -> Result<(), EtcdError> {
     Ok(())
 }
 
-fn begin_transfer(core: &Core, target: Option<u64>) -> oneshot::Receiver<Result<(), EtcdError>> {
+fn begin_transfer(core: &Core, target: Option<MemberId>) -> oneshot::Receiver<Result<(), EtcdError>> {
     let (sender, receiver) = oneshot::channel();
     core.with_raft(|raft, now, output| raft.move_leader(now, target, Waiter::Transfer(sender), output));
     receiver
@@ -181,7 +186,7 @@ fn cluster_version(reader: &Reader) -> Result<Version, EtcdError> {
 /// During shutdown, transfers leadership to a voter that has caught up, so that the cluster waits for no election timeout.
 pub fn transfer_leadership_before_stop(core: &Arc<Core>) {
     let own = core.config.member_id;
-    if core.leader() != own || core.lifecycle.failure().is_some() {
+    if core.leader() != Some(own) || core.lifecycle.failure().is_some() {
         return;
     }
     let membership = core.reader.members();
@@ -206,7 +211,7 @@ pub fn wait_for_replies(core: &Arc<Core>) {
     let wait = || {
         while core.lifecycle.failure().is_none()
             && core.pending_proposals() > 0
-            && began.elapsed() < if core.leader() == 0 { REPLIES_TIME_WITHOUT_LEADER } else { REPLIES_TIME_MAX }
+            && began.elapsed() < if core.leader().is_none() { REPLIES_TIME_WITHOUT_LEADER } else { REPLIES_TIME_MAX }
         {
             std::thread::sleep(SHUTDOWN_CHECK);
         }

@@ -126,7 +126,7 @@ impl MisplacedDataCheck {
             configured_urls: self.configured_urls.clone(),
             voters: others.map(|member| (member.clone(), contact(member.id))).collect(),
             has_served: self.core.lifecycle.is_ready(),
-            has_leader: self.core.leader() != 0,
+            has_leader: self.core.leader().is_some(),
             is_reached: transport.as_ref().is_some_and(|transport| transport.is_reached()),
             callers: transport.map(|transport| transport.foreign_callers()).unwrap_or_default(),
         }

@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{self, Message};
 use kvorum_disk::Wal;
 use kvorum_node::WantedEntries;
@@ -33,7 +34,7 @@ pub trait Peers: Send + Sync {
     fn membership_changed(&self);
 
     /// How long the connection with a member has been working; `None` if it is not.
-    fn up_milliseconds(&self, member_id: u64) -> Option<u64>;
+    fn up_milliseconds(&self, member_id: MemberId) -> Option<u64>;
 
     /// Metrics of the connections to each peer.
     fn metrics(&self) -> Vec<Arc<PeerMetrics>>;

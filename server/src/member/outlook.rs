@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::{Reserve, incident, reserve::Kind};
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_auth::limits::SIMPLE_TOKENS_MAX;
 use kvorum_base::golang::quote;
 use kvorum_base::ids::to_hex;
@@ -112,7 +112,7 @@ pub struct Seen {
     /// The number of the running commit, and when it was first seen.
     commit: Option<(u64, Instant)>,
     /// The last leader that was known, and the tick at which this member was first seen not to lead any more.
-    leader: Option<u64>,
+    leader: Option<MemberId>,
     is_leading: bool,
     led_until: Option<i64>,
     /// What filled the database when the alarm NOSPACE was raised.
@@ -156,7 +156,7 @@ impl Observer {
     fn note_states(&mut self) {
         let Self { core, seen, .. } = self;
         let now = unix_now();
-        seen.leaderless_since = (core.leader() == 0).then(|| seen.leaderless_since.unwrap_or_else(Instant::now));
+        seen.leaderless_since = (core.leader().is_none()).then(|| seen.leaderless_since.unwrap_or_else(Instant::now));
         let is_joining =
             core.reader.members().members.values().any(|member| !member.is_learner && member.name.is_empty());
         let tolerated = match core.metrics.leader_changes_seen_total.value() {
@@ -203,7 +203,7 @@ impl Observer {
     fn note_leader(&mut self) {
         let Self { core, seen, files, .. } = self;
         let now = unix_now();
-        let leader = Some(core.leader()).filter(|leader| *leader != 0);
+        let leader = core.leader();
         let is_leading = leader == Some(core.config.member_id);
         if std::mem::replace(&mut seen.is_leading, is_leading) && !is_leading {
             seen.led_until = Some(now);
@@ -222,14 +222,14 @@ impl Observer {
         let commit_index = core.status.commit_index();
         let progress = core.raft().consensus().progress();
         let follower = |peer: &PeerProgress| Follower {
-            member_id: peer.member_id,
-            matched_index: peer.matched,
+            member_id: peer.member_id.0,
+            matched_index: peer.matched.0,
             needs_database: peer.in_snapshot,
             is_connected: core.peer_up_milliseconds(peer.member_id).is_some(),
         };
         let followers: Vec<Follower> =
             progress.iter().filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
-        self.files.records.others.lock().observe(core.now().as_millis(), commit_index, followers.into_iter());
+        self.files.records.others.lock().observe(core.now().as_millis(), commit_index.0, followers.into_iter());
     }
 
     fn note_counters(&mut self) {
@@ -321,7 +321,7 @@ impl Observer {
         ];
         let peers = self.bridge.transport().map(|transport| transport.connections());
         all.extend(peers.map(|(open, limit)| reserve(Kind::Connections, "peer port", open as u64, limit as u64)));
-        let tokens = core.authenticator.token_count(core.now().as_millis());
+        let tokens = core.authenticator.token_count(core.now());
         all.extend(tokens.map(|count| reserve(Kind::Tokens, "--auth-token", count as u64, SIMPLE_TOKENS_MAX as u64)));
         all
     }
@@ -335,13 +335,13 @@ fn increase(seen: &mut u64, total: u64) -> u64 {
 /// Remembers refusals with their caller, whom the counts of failed calls know for only a minute.
 fn note_refusals(core: &Core, kind: incident::Kind, count: u64, errors: &[&str]) {
     if count > 0 {
-        let failed = core.records.activity.failures.lock().of_last_minute(core.now());
+        let failed = core.records.activity.failures.lock().of_last_minute(core.now().as_millis());
         let detail = failed.iter().find(|failed| errors.contains(&&*failed.error)).map(words::failed_calls);
         core.records.outlook.incidents.lock().add_refusals(kind, unix_now(), count, &detail.unwrap_or_default());
     }
 }
 
-fn describe_former_leader(core: &Core, id: u64) -> String {
+fn describe_former_leader(core: &Core, id: MemberId) -> String {
     let name = core.reader.members().members.get(&id).map_or_else(|| to_hex(id), |member| words::plain(&member.name));
     let peers = core.peer_metrics();
     match peers.iter().find(|peer| peer.member_id == id).and_then(|peer| peer.streams.failure()) {

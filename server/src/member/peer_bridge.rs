@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, MemberId, raftpb};
 use kvorum_disk::wal::EntryReader;
 use kvorum_disk::{FileSystem, Wal};
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
@@ -48,7 +48,7 @@ pub struct PeerBridge {
     wal_directory: PathBuf,
     member_directory: PathBuf,
     /// Peers that the transport has been given, with their URLs.
-    known_peers: Mutex<BTreeMap<u64, Vec<String>>>,
+    known_peers: Mutex<BTreeMap<MemberId, Vec<String>>>,
     fetching: AtomicBool,
     log_reader: Mutex<EntryReader>,
     removed: AtomicBool,
@@ -89,8 +89,8 @@ impl PeerBridge {
     ) -> Result<(), E> {
         let mut slot = self.transport.write();
         let transport = slot.insert(start()?);
-        let own = self.core.upgrade().map_or(0, |core| core.config.member_id);
-        for member in initial_peers.iter().filter(|member| member.id != own) {
+        let own = self.core.upgrade().map(|core| core.config.member_id);
+        for member in initial_peers.iter().filter(|member| Some(member.id) != own) {
             if let Err(reason) = transport.add_peer(member.id, &member.peer_urls) {
                 tracing::warn!(member = %member, error = %reason, "cannot connect to a member: its peer URLs are invalid");
             }
@@ -125,7 +125,7 @@ impl PeerBridge {
         let membership = core.reader.members();
         let mut known_peers = self.known_peers.lock();
         // Keep the initial peers that the log has not added yet.
-        let gone: Vec<u64> = known_peers.keys().filter(|id| membership.removed.contains(id)).copied().collect();
+        let gone: Vec<MemberId> = known_peers.keys().filter(|id| membership.removed.contains(id)).copied().collect();
         for id in gone {
             known_peers.remove(&id);
             transport.remove_peer(id);
@@ -167,7 +167,7 @@ impl PeerBridge {
 
     /// Stops the member after a message from the leader has shown that data was lost. Anybody could send a message in a
     /// single POST request, so such a report is not trusted: if it is true, the leader's stream soon repeats it.
-    fn stop_after_loss(&self, core: &Core, leader: u64, loss: DataLoss, arrival: Arrival) {
+    fn stop_after_loss(&self, core: &Core, leader: MemberId, loss: DataLoss, arrival: Arrival) {
         let description =
             data_loss::describe(loss, core.config.member_id, leader, &core.reader.members(), &self.member_directory);
         if arrival == Arrival::Post {
@@ -198,7 +198,7 @@ impl PeerBridge {
         if let Err(reason) = &checked {
             static REFUSED: RepeatLimit = RepeatLimit::per_minute(10);
             REFUSED.report(|repeated| {
-                let member = members.describe(message.from());
+                let member = members.describe(message.sender());
                 tracing::warn!(member, reason, repeated, "refused a proposal that no member could apply");
             });
         }
@@ -219,11 +219,11 @@ impl PeerBridge {
         );
         let entries = read.unwrap_or_else(|error| {
             tracing::warn!(
-                error = %error,
-                low,
-                high,
-                "cannot read older entries of the write-ahead log for a member that lags behind"
-            );
+                            error = %error,
+            low = low.0,
+            high = high.0,
+                            "cannot read older entries of the write-ahead log for a member that lags behind"
+                        );
             Vec::new()
         });
         core.with_raft(|raft, _, _| {
@@ -243,7 +243,7 @@ impl Peers for PeerBridge {
 
     fn send_snapshot(&self, mut message: raftpb::Message) {
         let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) else { return };
-        let to = message.to.unwrap_or(0);
+        let to = message.recipient();
         let report = Arc::clone(&core);
         let body = move || match (bridge.snapshots.export(&core, &mut message), bridge.transport()) {
             (Ok(source), Some(transport)) => transport.send_snapshot(message, source),
@@ -286,7 +286,7 @@ impl Peers for PeerBridge {
         self.reconcile();
     }
 
-    fn up_milliseconds(&self, member_id: u64) -> Option<u64> {
+    fn up_milliseconds(&self, member_id: MemberId) -> Option<u64> {
         let since = self.transport()?.active_since(member_id)?;
         Some(u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
@@ -329,10 +329,10 @@ impl PeerEvents for PeerBridge {
         self.snapshots.receiving.load(Ordering::Acquire)
     }
 
-    fn is_removed(&self, member_id: u64) -> bool {
+    fn is_removed(&self, member_id: MemberId) -> bool {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
         // The transport asks this only about callers.
-        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now().as_millis(), member_id))
+        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now().as_millis(), member_id.0))
             .is_some()
     }
 
@@ -343,15 +343,15 @@ impl PeerEvents for PeerBridge {
         }
     }
 
-    fn unreachable(&self, member_id: u64) {
+    fn unreachable(&self, member_id: MemberId) {
         if let Some(core) = self.core.upgrade() {
             core.with_raft(|raft, _, _| raft.consensus_mut().report_unreachable(member_id));
         }
     }
 
-    fn gone(&self, member_id: u64) {
+    fn gone(&self, member_id: MemberId) {
         if let Some(core) = self.core.upgrade()
-            && core.leader() == member_id
+            && core.leader() == Some(member_id)
         {
             core.with_raft(|raft, _, _| raft.consensus_mut().report_gone(member_id));
         }
@@ -364,13 +364,13 @@ impl PeerEvents for PeerBridge {
         }
     }
 
-    fn snapshot_sent(&self, member_id: u64, ok: bool) {
+    fn snapshot_sent(&self, member_id: MemberId, ok: bool) {
         if let Some(core) = self.core.upgrade() {
             core.with_raft(|raft, _, _| raft.consensus_mut().report_snapshot(member_id, ok));
         }
     }
 
-    fn removed_by_peer(&self, sender: u64) {
+    fn removed_by_peer(&self, sender: MemberId) {
         if let Some(core) = self.core.upgrade().filter(|core| core.raft().handle_removal_notice(sender)) {
             self.stop_removed(&core);
         }
@@ -417,16 +417,14 @@ impl PeerAnswers for PeerBridge {
 
     /// Checks permissions as for a client. As in etcd, another member forwards its client's token and has no
     /// permissions of its own.
-    fn promote(&self, member_id: u64, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>> {
+    fn promote(&self, member_id: MemberId, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>> {
         let core = self.core.upgrade();
         Box::pin(async move {
             let core = core.ok_or(EtcdError::Stopped)?;
             if core.reader.auth_generation() != 0 {
                 let credentials = Credentials::of_token(token.as_deref());
-                let identity = core
-                    .authenticator
-                    .identify(&core.reader, core.now().as_millis(), &credentials, core.linearize())
-                    .await?;
+                let identity =
+                    core.authenticator.identify(&core.reader, core.now(), &credentials, core.linearize()).await?;
                 let caller = identity.as_ref().map(Identity::caller);
                 matrix::authorize_method(&core.reader.auth(), GrpcMethod::MemberPromote, caller, &[])?;
             }

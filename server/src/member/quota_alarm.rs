@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
 use kvorum_base::clock::MemberTime;
@@ -34,7 +35,7 @@ pub struct QuotaAlarm {
 
 impl QuotaAlarm {
     /// The state of a member that found these alarms in its database.
-    pub fn from_opened(opened: &[AlarmMember], member_id: u64) -> Self {
+    pub fn from_opened(opened: &[AlarmMember], member_id: MemberId) -> Self {
         let space = Self { inherited: Mutex::new(opened.to_vec()), ..Self::default() };
         if opened.contains(&own_alarm(member_id)) {
             space.note_requested(MemberTime::START);
@@ -48,7 +49,7 @@ impl QuotaAlarm {
     }
 
     /// Called for each raised alarm.
-    pub fn note_raised(&self, alarm: &AlarmMember, member_id: u64, now: MemberTime) {
+    pub fn note_raised(&self, alarm: &AlarmMember, member_id: MemberId, now: MemberTime) {
         if self.is_serving.load(Ordering::Acquire) {
             return;
         }
@@ -61,8 +62,8 @@ impl QuotaAlarm {
     /// Whether this is the NOSPACE alarm of a member that was removed, or belonged to the cluster whose snapshot was
     /// restored. A restore forgets those members, so only the alarm's age and id tell it from an operator's.
     pub fn is_orphaned(&self, alarm: &AlarmMember, membership: &Membership) -> bool {
-        let id = alarm.member_id;
-        let is_restored = || id >= HASHED_ID_MIN && self.inherited.lock().contains(alarm);
+        let id = MemberId(alarm.member_id);
+        let is_restored = || id.0 >= HASHED_ID_MIN && self.inherited.lock().contains(alarm);
         *alarm == own_alarm(id)
             && !membership.members.contains_key(&id)
             && (membership.removed.contains(&id) || is_restored())
@@ -111,14 +112,14 @@ impl QuotaAlarm {
 }
 
 /// A request that changes a member's NOSPACE alarm.
-pub fn alarm_request(member_id: u64, action: AlarmAction) -> InternalRaftRequest {
+pub fn alarm_request(member_id: MemberId, action: AlarmAction) -> InternalRaftRequest {
     let AlarmMember { member_id, alarm } = own_alarm(member_id);
     let alarm = AlarmRequest { action: action as i32, member_id, alarm };
     InternalRaftRequest { alarm: Some(alarm), ..InternalRaftRequest::default() }
 }
 
-pub fn own_alarm(member_id: u64) -> AlarmMember {
-    AlarmMember { member_id, alarm: AlarmType::Nospace as i32 }
+pub fn own_alarm(member_id: MemberId) -> AlarmMember {
+    AlarmMember { member_id: member_id.0, alarm: AlarmType::Nospace as i32 }
 }
 
 #[cfg(test)]

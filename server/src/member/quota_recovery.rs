@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::kvorumpb::{PrefixShare, reserve};
 use kvorum_store::{PrefixUse, SpaceUse};
@@ -77,14 +78,14 @@ async fn disarm_orphaned(core: &Core) {
     for alarm in core.reader.alarms() {
         let membership = core.reader.members();
         // A proposal to a leader that was just removed would be lost, and delay the next attempt until it times out.
-        if !membership.members.contains_key(&core.leader())
+        if !core.leader().is_some_and(|leader| membership.members.contains_key(&leader))
             || !core.quota_alarm.is_orphaned(&alarm, &membership)
             || !has_room(core.backend.in_use_bytes(), 0, core.config.quota_bytes)
         {
             continue;
         }
         let from = kvorum_base::ids::to_hex(alarm.member_id);
-        match core.propose(alarm_request(alarm.member_id, AlarmAction::Deactivate)).await {
+        match core.propose(alarm_request(MemberId(alarm.member_id), AlarmAction::Deactivate)).await {
             Ok(_) => tracing::info!(from, "disarmed the NOSPACE alarm of a member that is no longer in the cluster"),
             Err(error) => return tracing::warn!(from, error = %error, "failed to disarm the NOSPACE alarm"),
         }

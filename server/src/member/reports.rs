@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, select_ok};
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, Contact, ContactFailure, FailureKind, LastError, MemberReport, Position,
@@ -48,9 +49,9 @@ pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
     let position = position(core).await;
     let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
-    activity.leader = leader;
+    activity.leader = MemberId::to_wire(leader);
     let listed = |member: &Member| etcdserverpb::Member {
-        id: member.id,
+        id: member.id.0,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
@@ -62,7 +63,7 @@ pub async fn own(core: &Core) -> MemberReport {
         cluster_id: core.config.cluster_id,
         activity: Some(activity),
         slow_requests: diagnostics::slow_requests(core, &SLOW_REQUESTS),
-        term: core.term(),
+        term: core.term().0,
         members: core.reader.members().members.values().map(listed).collect(),
         leaderless_milliseconds,
         leader_transfers: core.status.transfers.count_within(period).into(),
@@ -103,7 +104,7 @@ pub async fn own(core: &Core) -> MemberReport {
 async fn position(core: &Core) -> Option<Position> {
     for _ in 0..POSITION_ATTEMPTS_MAX {
         if let Some(_machine) = core.idle_machine() {
-            return Some(Position { index: core.reader.applied_index(), revision: core.reader.revision() });
+            return Some(Position { index: core.reader.applied_index().0, revision: core.reader.revision() });
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -118,7 +119,7 @@ pub fn auth_revision(core: &Core) -> u64 {
 
 fn add_contact(report: &mut MemberReport, peer: &PeerMetrics) {
     let mut contact = Contact {
-        member_id: peer.member_id,
+        member_id: peer.member_id.0,
         disconnections: peer.streams.ends.count_within(DISCONNECTIONS_AGE_MAX),
         probes: peer.probes.answered.count_within(PROBES_AGE_MAX),
         delayed_probes: peer.probes.delayed.count_within(PROBES_AGE_MAX),
@@ -127,7 +128,7 @@ fn add_contact(report: &mut MemberReport, peer: &PeerMetrics) {
     if let Some((failing_for, failure)) = peer.streams.failure() {
         contact.failure = failure.text;
         contact.failing_milliseconds = u64::try_from(failing_for.as_millis()).unwrap_or(u64::MAX);
-        report.contact_failures.push(ContactFailure { member_id: peer.member_id, kind: failure.kind.into() });
+        report.contact_failures.push(ContactFailure { member_id: peer.member_id.0, kind: failure.kind.into() });
     }
     report.contacts.push(contact);
 }
@@ -148,9 +149,9 @@ fn stall(core: &Core) -> Stall {
 
 /// Adds a report for each member that has none yet. That of a member which does not answer has only the reason.
 pub async fn complete(core: &Core, dialer: &Dialer, reports: &mut Vec<MemberReport>) {
-    let is_missing = |id: u64| {
+    let is_missing = |id: MemberId| {
         let ours = reports.iter().filter(|report| report.cluster_id == core.config.cluster_id);
-        ours.filter_map(|report| report.activity.as_ref()).all(|activity| activity.member_id != id)
+        ours.filter_map(|report| report.activity.as_ref()).all(|activity| activity.member_id != id.0)
     };
     let membership = core.reader.members();
     let others: Vec<&Member> = membership.members.values().filter(|other| other.id != core.config.member_id).collect();
@@ -164,7 +165,7 @@ pub async fn complete(core: &Core, dialer: &Dialer, reports: &mut Vec<MemberRepo
 }
 
 async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&Member]) -> MemberReport {
-    let request = RelayRequest { member_id: member.id };
+    let request = RelayRequest { member_id: member.id.0 };
     let through = async |other: &Member| {
         let answer: ReportResponse = diagnostics::ask(core, dialer, other, "Relay", &request).await.map_err(drop)?;
         answer.reports.into_iter().next().ok_or(())
@@ -201,7 +202,7 @@ async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberRepo
         Err(NoAnswer::NoDiagnostics) => ask_older(core, dialer, member).await?,
         Err(reason) => return Err(reason),
     };
-    let answered = report.activity.as_ref().map_or(0, |activity| activity.member_id);
+    let answered = MemberId(report.activity.as_ref().map_or(0, |activity| activity.member_id));
     if answered != member.id {
         let who = core.reader.members().members.get(&answered).map_or_else(|| to_hex(answered), |own| own.name.clone());
         let text = format!("another member answers at its peer URL: {who}");
@@ -247,12 +248,12 @@ pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request:
         "Report" => vec![own(core).await],
         "LastError" => {
             let error = LastError::decode(request).ok()?;
-            core.reader.members().members.get(&error.member_id)?;
+            core.reader.members().members.get(&MemberId(error.member_id))?;
             core.records.outlook.others.lock().note_last_error(core.now().as_millis(), &error);
             return Some(Vec::new());
         }
         "Relay" => {
-            let wanted = RelayRequest::decode(request).ok()?.member_id;
+            let wanted = MemberId(RelayRequest::decode(request).ok()?.member_id);
             let member = core.reader.members().members.get(&wanted).cloned()?;
             ask(core, dialer?, &member).await.into_iter().collect()
         }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, Term, raftpb};
 use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::lmdb::{Exported, PreparedGeneration};
 use kvorum_disk::{FileSystem, LmdbBackend, SnapDirectory, Wal};
@@ -48,7 +48,7 @@ pub struct Snapshots {
 
 /// A received database, on disk and in memory, that has not replaced the store yet.
 pub struct Prepared {
-    index: u64,
+    index: LogIndex,
     generation: PreparedGeneration,
     received: Received,
 }
@@ -70,7 +70,7 @@ impl Snapshots {
                 _ => return Err(INTERRUPTED.to_owned()),
             }
         };
-        if exported.consistent_index < wanted_index {
+        if exported.consistent_index < LogIndex(wanted_index) {
             return Err(format!(
                 "the database holds entries up to {}, not yet up to {wanted_index}",
                 exported.consistent_index
@@ -81,12 +81,12 @@ impl Snapshots {
             metadata: Some(metadata(&exported)?),
         });
         tracing::info!(
-            snapshot_index = exported.consistent_index,
+            snapshot_index = exported.consistent_index.0,
             bytes = exported.file_bytes,
-            member = core.reader.members().describe(message.to.unwrap_or(0)),
+            member = core.reader.members().describe(message.recipient()),
             "exported a database snapshot for a member that lags behind"
         );
-        let reader = CopyReader { core: Arc::downgrade(core), term: message.term(), events, piece: Bytes::new() };
+        let reader = CopyReader { core: Arc::downgrade(core), term: Term(message.term()), events, piece: Bytes::new() };
         Ok(SnapshotSource::new(reader, exported.file_bytes))
     }
 
@@ -118,14 +118,14 @@ impl Snapshots {
         let prepared = self.backend.prepare(&database).map_err(|error| error.to_string())?;
         let config = core.machine().writer().config().clone();
         let received = Received::read(&config, &*prepared.received()).map_err(|error| error.to_string())?;
-        if received.applied().index != index {
+        if received.applied().index != LogIndex(index) {
             return Err(format!(
                 "it was announced with entries up to {index}, but holds those up to {}",
                 received.applied().index
             ));
         }
         prepared.mark_received().map_err(|error| error.to_string())?;
-        *self.prepared.lock() = Some(Prepared { index, generation: prepared, received });
+        *self.prepared.lock() = Some(Prepared { index: LogIndex(index), generation: prepared, received });
         core.with_raft(|raft, _, output| raft.handle_message(message, output));
         // If raft accepts it, it is installed right here, or by the thread that is writing the log.
         core.write_round(ApplyAmount::All);
@@ -182,7 +182,7 @@ impl Snapshots {
         let append = record.record(log).map_err(|error| format!("write-ahead log: {error}"))?;
         core.backend.note_size(self.backend.size_bytes(), self.backend.size_in_use_bytes());
         drop(no_commit);
-        tracing::info!(snapshot_index = index, revision = core.reader.revision(), "applied snapshot");
+        tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");
         if let Some(retired) = retired {
             // Removing a large database takes a while, and needs nothing from the member.
             let remove = move || defragmentation::remove(retired, || false);
@@ -201,8 +201,8 @@ fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
     let json = exported.conf_state.as_deref().ok_or("the database does not hold the members yet")?;
     Ok(raftpb::SnapshotMetadata {
         conf_state: Some(conf_state::of_database(json, &exported.membership)?),
-        index: Some(exported.consistent_index),
-        term: Some(exported.term),
+        index: Some(exported.consistent_index.0),
+        term: Some(exported.term.0),
     })
 }
 
@@ -210,7 +210,7 @@ fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
 struct CopyReader {
     core: Weak<Core>,
     /// The receiver would ignore the database in a later term, in which the new leader sends its own.
-    term: u64,
+    term: Term,
     events: mpsc::Receiver<CopyEvent>,
     /// The rest of the last piece.
     piece: Bytes,

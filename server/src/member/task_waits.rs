@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use kvorum_api::LogIndex;
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::RecvError;
 
 #[derive(Clone, Copy, Default)]
 pub struct TaskWaits {
     /// The index of the last log entry that the task proposed; 0 until that entry is applied.
-    pub entry: Option<u64>,
+    pub entry: Option<LogIndex>,
     /// Until the leader was confirmed, for linearizable reads.
     pub confirmation: Duration,
 }
@@ -28,8 +29,8 @@ pub async fn observe<T>(work: impl Future<Output = T>) -> (T, TaskWaits) {
 }
 
 /// Waits for the outcome of an entry that the current task proposed, which comes with the entry's index.
-pub async fn outcome<T>(receiver: Receiver<(T, u64)>) -> Result<T, RecvError> {
-    note(|waits| TaskWaits { entry: Some(0), ..waits });
+pub async fn outcome<T>(receiver: Receiver<(T, LogIndex)>) -> Result<T, RecvError> {
+    note(|waits| TaskWaits { entry: Some(LogIndex(0)), ..waits });
     let (outcome, index) = receiver.await?;
     note(|waits| TaskWaits { entry: Some(index), ..waits });
     Ok(outcome)

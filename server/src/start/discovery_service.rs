@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_client::kv::SortBy;
 use kvorum_client::{Client, Config as ClientConfig, Tls};
@@ -32,7 +33,7 @@ macro_rules! report {
 
 /// Registers the member and returns all members of the new cluster, in the form of `--initial-cluster`, once there are
 /// enough. `own` is this member in the same form. Blocks.
-pub fn join(config: &Config, member_id: u64, own: &str) -> Result<String, StartError> {
+pub fn join(config: &Config, member_id: MemberId, own: &str) -> Result<String, StartError> {
     let service = &config.discovery.service;
     let joined = wait_for(async || {
         let registration = Registration::new(service, member_id).map_err(Stop::Unusable)?;
@@ -80,7 +81,7 @@ struct Registration<'a> {
 }
 
 impl<'a> Registration<'a> {
-    fn new(service: &'a DiscoveryService, member_id: u64) -> Result<Self, kvorum_client::Error> {
+    fn new(service: &'a DiscoveryService, member_id: MemberId) -> Result<Self, kvorum_client::Error> {
         let keys = Keys::new(&service.token);
         let own_key = keys.member(member_id);
         let client = Client::lazy(client_config(service)?)?;

@@ -39,7 +39,7 @@ pub fn tell(config: &Config, others: &[Url], error: &str) {
         let named = |name: &str| list.members.iter().find(|member| member.name == name);
         let own = by_url.or_else(|| named(&config.name)).or_else(|| named(""))?;
         let error = error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
-        let request = LastError { member_id: own.id, error, age_milliseconds: 0 };
+        let request = LastError { member_id: own.id.0, error, age_milliseconds: 0 };
         questions::diagnostics::<()>(&dialer, url, list.cluster_id, ("LastError", &request), REQUEST_TIME_MAX)
             .await
             .ok()

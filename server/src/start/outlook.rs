@@ -29,7 +29,7 @@ pub fn observer(
     is_restart: bool,
 ) -> Observer {
     let records = Arc::clone(&core.records.outlook);
-    let ids = (core.config.member_id, core.config.cluster_id);
+    let ids = (core.config.member_id.0, core.config.cluster_id);
     let journal = Mutex::new(Journal::open(&config.member_dir(), ids, unix_now(), &mut records.incidents.lock()));
     let measured = Mutex::new((Measured::default(), Instant::now()));
     let files = Arc::new(Files { system: system(config), ports, records, journal, measured });

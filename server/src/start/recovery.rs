@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvorum_api::{LogEntry, raftpb};
+use kvorum_api::{LogEntry, LogIndex, MemberId, Position, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::REPLACE;
 use kvorum_disk::file::sync_name;
@@ -97,7 +97,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let heartbeat = config.cluster.heartbeat_interval.as_millis();
     let lease_ttl_milliseconds_min = u128::from(config.election_ticks()) * 3 / 2 * heartbeat;
     let store_config = StoreConfig {
-        member_id: 0,
+        member_id: MemberId(0),
         value_budget_bytes: config.store.value_budget_bytes,
         quota_bytes: config.store.quota_backend_bytes,
         lease_ttl_seconds_min: i64::try_from(lease_ttl_milliseconds_min.div_ceil(1_000)).unwrap_or(i64::MAX),
@@ -126,13 +126,13 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     if config.cluster.force_new_cluster && reader.members().removed.contains(&log.metadata.node_id) {
         return Err(StartError::of(REMOVED_IS_FORCED));
     }
-    let newest_snapshot = log.snapshot.0;
+    let newest_snapshot = log.snapshot.index;
     let start = log.into_start(&restored, config, &backend)?;
     let consensus_config = ConsensusConfig {
         member_id: start.metadata.node_id,
         election_ticks: clamp(config.election_ticks()).max(2),
         pre_vote: config.cluster.pre_vote,
-        seed: start.metadata.node_id ^ unix_milliseconds(),
+        seed: start.metadata.node_id.0 ^ unix_milliseconds(),
     };
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
@@ -158,7 +158,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
         local_member_id = %to_hex(start.metadata.node_id),
         cluster_id = %to_hex(start.metadata.cluster_id),
         revision = reader.revision(),
-        applied_index = restored.consistent_index,
+        applied_index = restored.consistent_index.0,
         "starting local member"
     );
     Ok(Opened {
@@ -253,7 +253,7 @@ struct Log {
     metadata: WalMetadata,
     wal: Wal,
     /// Index and term of the snapshot that the log starts from.
-    snapshot: (u64, u64),
+    snapshot: Position,
     snapshot_conf_state: raftpb::ConfState,
     /// `None` if the log was just created.
     recovered: Option<Recovered>,
@@ -289,7 +289,7 @@ fn create_log(
     Ok(Log {
         metadata,
         wal,
-        snapshot: (0, 0),
+        snapshot: Default::default(),
         snapshot_conf_state: raftpb::ConfState::default(),
         recovered: None,
         bootstrap_members: identity.bootstrap_members,
@@ -299,7 +299,7 @@ fn create_log(
 
 /// The identity of a new member, and the members it starts with.
 struct BootstrapIdentity {
-    member_id: u64,
+    member_id: MemberId,
     cluster_id: u64,
     bootstrap_members: Vec<BootstrapMember>,
     initial_peers: Vec<kvorum_store::Member>,
@@ -389,7 +389,7 @@ fn reopen_log(
             the same data, so the file may be removed");
     }
     if is_file_missing {
-        let snapshot_index = snapshot.0;
+        let snapshot_index = snapshot.index.0;
         tracing::warn!(snapshot_index, "a snapshot file is missing; the log holds the same data");
     }
     if let Some(repair) = &recovered.repair {
@@ -419,7 +419,7 @@ impl Log {
         backend: &LmdbBackend,
     ) -> Result<StartedLog, StartError> {
         let Some(recovered) = self.recovered.take() else {
-            if restored.consistent_index > 0 {
+            if restored.consistent_index > LogIndex(0) {
                 return Err(StartError::of(format!(
                     "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
                      lost, remove this member from its cluster, add it again, and start it on an empty data directory; if it is \
@@ -441,7 +441,7 @@ impl Log {
         if backend.has_received_mark() {
             let received = durable::record_received(&mut self.wal, &mut log, restored).map_err(StartError::of)?;
             if let Some(position) = received {
-                tracing::info!(snapshot_index = position.index, "Recovering from snapshot backend");
+                tracing::info!(snapshot_index = position.index.0, "Recovering from snapshot backend");
             }
             backend.clear_received_mark().map_err(StartError::of)?;
         }
@@ -468,8 +468,8 @@ impl Log {
         written_out.map_err(|error| StartError::new("write-ahead log", error))?;
         tracing::warn!(
             local_member_id = %to_hex(own),
-            wal_commit_index = before.commit,
-            commit_index = hard_state.commit,
+            wal_commit_index = before.commit.0,
+            commit_index = hard_state.commit.0,
             "--force-new-cluster: this member continues alone as a new cluster; all entries of its log count as committed"
         );
         let entries = kept.into_iter().chain(written).collect();
@@ -484,9 +484,9 @@ impl Log {
             ClusterState::Existing => None,
         };
         let members = configured.map(|configured| configured.members).unwrap_or_default();
-        let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
+        let ids: Vec<u64> = members.iter().map(|member| member.id.0).collect();
         let is_new_cluster =
-            ids.contains(&self.metadata.node_id) && kvorum_base::ids::cluster_id(&ids) == self.metadata.cluster_id;
+            ids.contains(&self.metadata.node_id.0) && kvorum_base::ids::cluster_id(&ids) == self.metadata.cluster_id;
         if !is_new_cluster {
             return Ok(Vec::new());
         }

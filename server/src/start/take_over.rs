@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kvorum_api::raftpb;
 use kvorum_api::raftpb::EntryType;
+use kvorum_api::{MemberId, raftpb};
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths, Settled, TakeOver, TakeOverStep};
 use kvorum_disk::lmdb::LmdbOptions;
 use kvorum_disk::snap::is_snapshot_name;
@@ -131,7 +131,7 @@ fn make_private(folder: &Path) -> io::Result<()> {
 /// Reads the whole store in the same way as the start will.
 fn check_store(config: &Config, generation: &Generation) -> Result<(), String> {
     let store = StoreConfig {
-        member_id: 0,
+        member_id: MemberId(0),
         value_budget_bytes: 0,
         quota_bytes: None,
         lease_ttl_seconds_min: 1,

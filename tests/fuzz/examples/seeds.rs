@@ -140,7 +140,8 @@ fn log() -> Vec<u8> {
         .expect("the simulated disk writes");
     for index in 1..4 {
         let entry = LogEntry { kind: EntryType::EntryNormal, term: 1, index, data: "data".into() };
-        wal.append(&[entry], Some(&HardState { term: 1, vote: 1, commit: index })).expect("the simulated disk writes");
+        wal.append(&[entry], Some(&HardState { term: 1, vote: Some(MemberId(1)), commit: index }))
+            .expect("the simulated disk writes");
     }
     let conf_state = Some(ConfState { voters: vec![1], ..ConfState::default() });
     wal.save_snapshot(&WalSnapshot { index: 2, term: 1, conf_state }).expect("the simulated disk writes");

@@ -9,6 +9,7 @@
 //! so is the stream's position. Memory is allocated for bytes that arrived, not for announced lengths.
 
 use bytes::BytesMut;
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use kvorum_peer::framing::{Decoder, Encoder, EnvelopeDecoder, FramingError, StreamKind, encode_message};
 use prost::Message as _;
@@ -38,7 +39,7 @@ fn read(
     bytes: &[u8],
     mut piece_length: impl FnMut() -> usize,
 ) -> (Vec<Message>, Option<FramingError>) {
-    let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
+    let mut decoder = Decoder::new(kind, MemberId(LOCAL), MemberId(REMOTE));
     let (mut rest, mut messages) = (bytes, Vec::new());
     while !rest.is_empty() {
         let (piece, after) = rest.split_at(piece_length().clamp(1, rest.len()));

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use kvorum_api::raftpb::{ConfState, Entry, EntryType, Message, Snapshot, SnapshotMetadata};
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_node::consensus::decode_conf_change;
 use kvorum_node::{Consensus, ConsensusConfig, HardState, LogEntry, Persist, Start};
 use prost::Message as _;
@@ -44,21 +45,21 @@ impl World {
         let entries: u64 = u64::from(input.byte() % 8);
         let log = (1..=entries).map(|index| LogEntry {
             kind: EntryType::EntryNormal,
-            term: 1 + index / 4,
-            index,
+            term: Term(1 + index / 4),
+            index: LogIndex(index),
             data: Bytes::from_static(b"data"),
         });
         let term = 1 + entries / 4;
         let commit = u64::from(input.byte()).min(entries);
         let start = Start::Restart {
-            hard_state: HardState { term, vote: 0, commit },
+            hard_state: HardState { term: Term(term), vote: None, commit: LogIndex(commit) },
             conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
-            snapshot: (0, 0),
+            snapshot: Default::default(),
             entries: log.collect(),
-            applied: commit,
+            applied: LogIndex(commit),
         };
         let pre_vote = input.byte() & 1 == 0;
-        let config = ConsensusConfig { member_id: OWN_ID, election_ticks: 10, pre_vote, seed: 7 };
+        let config = ConsensusConfig { member_id: MemberId(OWN_ID), election_ticks: 10, pre_vote, seed: 7 };
         let consensus = Consensus::new(&config, start).expect("the start is valid");
         Self { consensus, persists: Vec::new(), term, committed: commit, applied: commit }
     }
@@ -85,12 +86,12 @@ impl World {
             13 => self.persist(usize::from(step >> 4)),
             14 => match step >> 4 {
                 0..4 => drop(self.consensus.read_index(u64::from(step))),
-                4..8 => self.consensus.transfer_leader(u64::from(step >> 4) - 4),
-                8..12 => self.consensus.report_unreachable(u64::from(step >> 4) - 8),
-                other => self.consensus.report_gone(u64::from(other) - 12),
+                4..8 => self.consensus.transfer_leader(MemberId(u64::from(step >> 4) - 4)),
+                8..12 => self.consensus.report_unreachable(MemberId(u64::from(step >> 4) - 8)),
+                other => self.consensus.report_gone(MemberId(u64::from(other) - 12)),
             },
             _ => match step >> 4 {
-                number @ 0..8 => self.consensus.report_snapshot(u64::from(number / 2), number % 2 == 0),
+                number @ 0..8 => self.consensus.report_snapshot(MemberId(u64::from(number / 2)), number % 2 == 0),
                 _ => self.settle(),
             },
         }
@@ -100,10 +101,10 @@ impl World {
     fn message(&self, input: &mut Input<'_>) -> Message {
         let kind = input.byte() % 26;
         let shape = input.byte();
-        let term = near(self.consensus.term(), input);
-        let index = near(self.consensus.last_index(), input);
-        let log_term = if shape & 1 == 0 { near(self.consensus.term(), input) } else { 0 };
-        let commit = if shape & 2 == 0 { near(self.consensus.commit_index(), input) } else { 0 };
+        let term = near(self.consensus.term().0, input);
+        let index = near(self.consensus.last_index().0, input);
+        let log_term = if shape & 1 == 0 { near(self.consensus.term().0, input) } else { 0 };
+        let commit = if shape & 2 == 0 { near(self.consensus.commit_index().0, input) } else { 0 };
         let count = if shape & 4 == 0 { 0 } else { input.byte() % ENTRIES_MAX };
         let entries = (1..=u64::from(count)).map(|number| entry(index.wrapping_add(number), term, input)).collect();
         let snapshot = (shape & 8 != 0).then(|| snapshot(index, log_term, input));
@@ -118,7 +119,7 @@ impl World {
             entries,
             snapshot,
             reject: Some(shape & 0x40 != 0),
-            reject_hint: (shape & 0x40 != 0).then(|| near(self.consensus.last_index(), input)),
+            reject_hint: (shape & 0x40 != 0).then(|| near(self.consensus.last_index().0, input)),
             context: (shape & 0x80 != 0).then(|| Bytes::copy_from_slice(input.take(8))),
             ..Message::default()
         }
@@ -133,7 +134,12 @@ impl World {
 
     fn position(&self) -> (u64, u64, u64, u64) {
         let consensus = &self.consensus;
-        (consensus.term(), consensus.last_index(), consensus.commit_index(), consensus.leader())
+        (
+            consensus.term().0,
+            consensus.last_index().0,
+            consensus.commit_index().0,
+            MemberId::to_wire(consensus.leader()),
+        )
     }
 
     /// Takes raft's new writes, and reports the first `done` of them as durable.
@@ -141,21 +147,21 @@ impl World {
         while let Some(persist) = self.consensus.poll_persist() {
             assert!(persist.entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index));
             assert!(
-                persist.entries.first().is_none_or(|entry| entry.index > self.applied),
+                persist.entries.first().is_none_or(|entry| entry.index > LogIndex(self.applied)),
                 "applied entries are never replaced"
             );
             self.persists.push(persist);
         }
         for persist in self.persists.drain(..done.min(self.persists.len())) {
             if let Some(position) = &persist.snapshot {
-                assert!(position.index > self.applied);
-                self.applied = position.index;
+                assert!(position.index > LogIndex(self.applied));
+                self.applied = position.index.0;
             }
             self.consensus.handle_persisted(persist.number);
         }
         while let Some(entry) = self.consensus.next_committed() {
-            assert_eq!(entry.index, self.applied + 1, "entries are applied in order, each once");
-            self.applied = entry.index;
+            assert_eq!(entry.index, LogIndex(self.applied + 1), "entries are applied in order, each once");
+            self.applied = entry.index.0;
             if entry.kind == EntryType::EntryConfChange {
                 // A change that etcd's validation refuses is applied as an empty entry.
                 let change = decode_conf_change(&entry.data).ok();
@@ -178,10 +184,10 @@ impl World {
     }
 
     fn check(&mut self) {
-        assert!(self.consensus.term() >= self.term, "the term never falls");
-        assert!(self.consensus.commit_index() >= self.committed, "the commit index never falls");
-        self.term = self.consensus.term();
-        self.committed = self.consensus.commit_index();
+        assert!(self.consensus.term() >= Term(self.term), "the term never falls");
+        assert!(self.consensus.commit_index() >= LogIndex(self.committed), "the commit index never falls");
+        self.term = self.consensus.term().0;
+        self.committed = self.consensus.commit_index().0;
     }
 }
 

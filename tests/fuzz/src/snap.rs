@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use kvorum_api::raftpb::ConfState;
 use kvorum_api::snappb;
+use kvorum_api::{LogIndex, Term};
 use kvorum_disk::{FileSystem, OpenMode, SnapDirectory, SnapshotFile, WalSnapshot};
 use prost::Message;
 
@@ -41,12 +42,12 @@ fn load(bytes: &[u8]) -> Option<SnapshotFile> {
     // The log's known positions are taken from the file itself. They are read first, because loading sets a broken file
     // aside.
     let position = position_of(bytes);
-    let known = WalSnapshot { index: position.0, term: position.1, conf_state: None };
+    let known = WalSnapshot { index: position, term: Term(position.1), conf_state: None };
     let loaded = folder.load_newest(&[known]).expect("the memory disk never fails");
     match (&loaded.snapshot, &loaded.broken[..]) {
         (Some(snapshot), []) => {
             assert!(disk.contents(&path) == bytes, "reading changes nothing");
-            assert_eq!((snapshot.index, snapshot.term), position);
+            assert_eq!((snapshot.index.0, snapshot.term.0), position);
             check_saved_again(snapshot);
         }
         (None, [(aside, _)]) => {
@@ -70,7 +71,7 @@ fn check_saved_again(snapshot: &SnapshotFile) {
     let disk = MemoryFile::default();
     let folder = SnapDirectory::open(Arc::new(disk.clone()), Path::new(FOLDER)).expect("the memory disk never fails");
     let Ok(path) = folder.save(snapshot) else {
-        assert_eq!(snapshot.index, 0, "only the empty snapshot has no file");
+        assert_eq!(snapshot.index, LogIndex(0), "only the empty snapshot has no file");
         return;
     };
     let known = WalSnapshot { index: snapshot.index, term: snapshot.term, conf_state: None };
@@ -91,7 +92,8 @@ fn saved(input: &mut Input<'_>) {
     let (index, term) = (input.long().max(1), input.long());
     let (position, mask) = (usize::from(input.short()), input.byte());
     let conf_state = ConfState { voters, auto_leave: Some(false), ..ConfState::default() };
-    let snapshot = SnapshotFile { index, term, conf_state, data: input.rest().to_vec().into() };
+    let snapshot =
+        SnapshotFile { index: LogIndex(index), term: Term(term), conf_state, data: input.rest().to_vec().into() };
     let disk = MemoryFile::default();
     let folder = SnapDirectory::open(Arc::new(disk.clone()), Path::new(FOLDER)).expect("the memory disk never fails");
     let path = folder.save(&snapshot).expect("the memory disk never fails");

@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum_api::LogEntry;
 use kvorum_api::raftpb::{ConfState, EntryType};
 use kvorum_api::walpb;
+use kvorum_api::{LogEntry, LogIndex, MemberId, Term};
 use kvorum_disk::wal::{Recovered, first_index, read_entries, segment_name, valid_snapshot_entries};
 use kvorum_disk::{FileSystem, HardState, OpenMode, Wal, WalMetadata, WalOptions, WalSnapshot};
 use kvorum_disk::{file::SimulatedFileSystem, file::read_whole};
@@ -27,7 +27,7 @@ use prost::Message;
 use crate::input::Input;
 
 const FOLDER: &str = "/wal";
-const METADATA: WalMetadata = WalMetadata { node_id: 1, cluster_id: 2 };
+const METADATA: WalMetadata = WalMetadata { node_id: MemberId(1), cluster_id: 2 };
 
 /// The size of the segments that a script writes: small, so that there are several.
 const SEGMENT_BYTES: u64 = 3000;
@@ -44,7 +44,7 @@ pub fn run(bytes: &[u8]) {
     match input.byte() % 4 {
         0 => {
             let disk = empty_disk();
-            write_file(&disk, &segment_name(0, 0), input.rest());
+            write_file(&disk, &segment_name(0, LogIndex(0)), input.rest());
             drop(check_any(&disk));
         }
         1 => drop(check_any(&composed(&mut input))),
@@ -99,14 +99,14 @@ fn composed(input: &mut Input<'_>) -> SimulatedFileSystem {
         if kind < NEXT_SEGMENT {
             push(&mut segment, &mut chain, kind, input.piece());
         } else if sequence < SEGMENTS_MAX {
-            write_file(&disk, &segment_name(sequence, first_index), &std::mem::take(&mut segment));
+            write_file(&disk, &segment_name(sequence, LogIndex(first_index)), &std::mem::take(&mut segment));
             sequence += 1;
             first_index = u64::from(input.byte());
             push(&mut segment, &mut chain, 4, &[]);
             push(&mut segment, &mut chain, 1, &[0x08, 1, 0x10, 2]);
         }
     }
-    write_file(&disk, &segment_name(sequence, first_index), &segment);
+    write_file(&disk, &segment_name(sequence, LogIndex(first_index)), &segment);
     disk
 }
 
@@ -132,14 +132,14 @@ fn check_any(disk: &SimulatedFileSystem) -> Option<Recovered> {
     let folder = Path::new(FOLDER);
     let snapshots = valid_snapshot_entries(disk, folder);
     drop(first_index(disk, folder));
-    let older = read_entries(disk, folder, 1, u64::MAX, usize::MAX).unwrap_or_default();
+    let older = read_entries(disk, folder, LogIndex(1), LogIndex::MAX, usize::MAX).unwrap_or_default();
     for (position, entry) in older.iter().enumerate() {
         assert_eq!(entry.index(), position as u64 + 1, "older entries are read without a gap");
     }
     assert!(files(disk) == before, "reading changes nothing");
 
     // Open the log from each snapshot that a start could use, on a separate disk.
-    for snapshot in snapshots.iter().flatten().filter(|snapshot| snapshot.index > 0).take(3) {
+    for snapshot in snapshots.iter().flatten().filter(|snapshot| snapshot.index > LogIndex(0)).take(3) {
         check_opened(&copy_of(&before), snapshot);
     }
     check_opened(disk, &WalSnapshot::default())
@@ -168,11 +168,11 @@ fn check_opened(disk: &SimulatedFileSystem, from: &WalSnapshot) -> Option<Recove
     assert!(again.repair.is_none() && files(disk) == settled, "a tail is repaired once");
     check_same(&recovered, &again);
 
-    let last = recovered.entries.last().map_or(from.index, |entry| entry.index());
-    let term = recovered.entries.last().map_or(from.term, |entry| entry.term()).max(1);
-    let Some(index) = last.checked_add(1).filter(|index| *index < u64::MAX / 2) else { return Some(recovered) };
+    let last = recovered.entries.last().map_or(from.index, |entry| LogIndex(entry.index()));
+    let term = recovered.entries.last().map_or(from.term, |entry| Term(entry.term())).max(Term(1));
+    let Some(index) = last.0.checked_add(1).filter(|index| *index < u64::MAX / 2) else { return Some(recovered) };
     let entry = LogEntry { kind: EntryType::EntryNormal, term, index, data: "appended".into() };
-    let state = HardState { term, vote: 7, commit: last };
+    let state = HardState { term, vote: Some(MemberId(7)), commit: last };
     wal.append(&[entry], Some(&state)).expect("no disk fault is injected");
     wal.sync().expect("no disk fault is injected");
     drop(wal);
@@ -214,7 +214,7 @@ fn file_name(path: &Path) -> String {
 fn check_sound(recovered: &Recovered, from: &WalSnapshot) {
     let mut term = 0;
     for (position, entry) in recovered.entries.iter().enumerate() {
-        assert_eq!(entry.index(), from.index + 1 + position as u64, "indexes rise by one");
+        assert_eq!(entry.index(), from.index.0 + 1 + position as u64, "indexes rise by one");
         assert!(entry.term() > 0 && entry.term() >= term, "terms do not fall");
         assert!(entry.r#type.is_some_and(|kind| EntryType::try_from(kind).is_ok()), "the type is valid");
         term = entry.term();
@@ -291,7 +291,7 @@ impl Script {
 
     fn append(&mut self, wal: &mut Wal, step: u8, input: &mut Input<'_>) {
         let replaced =
-            if step & 0x40 != 0 { u64::from(input.byte()).min(self.last_index - self.state.commit) } else { 0 };
+            if step & 0x40 != 0 { u64::from(input.byte()).min(self.last_index - self.state.commit.0) } else { 0 };
         let count = usize::from(step % 8 % 4);
         if count > 0 {
             self.term += u64::from(replaced > 0 || self.term == 0);
@@ -303,15 +303,19 @@ impl Script {
             self.last_index += 1;
             entries.push(LogEntry {
                 kind: EntryType::EntryNormal,
-                term: self.term,
-                index: self.last_index,
+                term: Term(self.term),
+                index: LogIndex(self.last_index),
                 data: data.clone().into(),
             });
             self.written.push(Written::Entry { term: self.term, index: self.last_index, data: data.clone() });
         }
         let with_state = step & 0x20 != 0 && self.term > 0;
-        let commit = if step & 0x10 != 0 { self.last_index } else { self.state.commit };
-        let state = HardState { term: self.term, vote: u64::from(step & 0x08), commit };
+        let commit = if step & 0x10 != 0 { self.last_index } else { self.state.commit.0 };
+        let state = HardState {
+            term: Term(self.term),
+            vote: MemberId::from_wire(u64::from(step & 0x08)),
+            commit: LogIndex(commit),
+        };
         if with_state {
             self.state = state;
             self.written.push(Written::State(state));
@@ -325,12 +329,13 @@ impl Script {
 
     fn save_snapshot(&mut self, wal: &mut Wal) {
         let index = self.state.commit;
-        if index == 0 {
+        if index == LogIndex(0) {
             return;
         }
         let conf_state = Some(ConfState { voters: vec![1], auto_leave: Some(false), ..ConfState::default() });
-        self.written.push(Written::Snapshot { index });
-        wal.save_snapshot(&WalSnapshot { index, term: self.term, conf_state }).expect("no disk fault is injected");
+        self.written.push(Written::Snapshot { index: index.0 });
+        wal.save_snapshot(&WalSnapshot { index, term: Term(self.term), conf_state })
+            .expect("no disk fault is injected");
         self.synced = self.written.len();
     }
 
@@ -381,7 +386,8 @@ fn damaged(input: &mut Input<'_>) {
         Some(script.written.len()),
         "all records are recovered"
     );
-    let older = read_entries(&disk, Path::new(FOLDER), 1, u64::MAX, usize::MAX).expect("a written log can be read");
+    let older = read_entries(&disk, Path::new(FOLDER), LogIndex(1), LogIndex::MAX, usize::MAX)
+        .expect("a written log can be read");
     assert_eq!(older, whole.entries);
     check_snapshots(&disk, &script);
 
@@ -443,10 +449,10 @@ fn damage(contents: &mut Vec<u8>, kind: u8, position: usize, burst: &[u8]) -> us
 
 fn check_snapshots(disk: &SimulatedFileSystem, script: &Script) {
     let valid = valid_snapshot_entries(disk, Path::new(FOLDER)).expect("a written log can be read");
-    let indexes: Vec<u64> = valid.iter().map(|snapshot| snapshot.index).filter(|index| *index > 0).collect();
+    let indexes: Vec<u64> = valid.iter().map(|snapshot| snapshot.index.0).filter(|index| *index > 0).collect();
     let commit = script.state.commit;
     let written = script.written.iter().filter_map(|written| match written {
-        Written::Snapshot { index } if *index <= commit => Some(*index),
+        Written::Snapshot { index } if *index <= commit.0 => Some(*index),
         _ => None,
     });
     assert_eq!(indexes, written.collect::<Vec<_>>());
@@ -465,9 +471,9 @@ fn lose_power(input: &mut Input<'_>) {
     script.written.truncate(count);
     script.synced = count;
     script.last_index = recovered.entries.last().map_or(0, |entry| entry.index());
-    script.term = recovered.entries.last().map_or(0, |entry| entry.term()).max(recovered.hard_state.term) + 1;
+    script.term = recovered.entries.last().map_or(0, |entry| entry.term()).max(recovered.hard_state.term.0) + 1;
     script.state = recovered.hard_state;
-    script.state.commit = script.state.commit.min(script.last_index);
+    script.state.commit = script.state.commit.min(LogIndex(script.last_index));
     script.play(&mut wal, input);
     drop(wal);
     let disk = disk.crash(input.long());

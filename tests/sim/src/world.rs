@@ -35,6 +35,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
 use kvorum_node::LogEntry;
@@ -105,7 +106,7 @@ struct World {
     /// The request id of each operation that was proposed, by its position in the history.
     proposed: BTreeMap<usize, u64>,
     /// The last entry with a request that any member has applied.
-    applied_index: u64,
+    applied_index: LogIndex,
     report: Report,
 }
 
@@ -129,7 +130,8 @@ fn panic_violation(panic: &(dyn std::any::Any + Send)) -> Violation {
 impl World {
     fn new(options: Options) -> Self {
         let mut random = Random::new(mix(options.seed));
-        let initial_members: Vec<BootstrapMember> = (1..=options.voters as u64).map(initial_member).collect();
+        let initial_members: Vec<BootstrapMember> =
+            (1..=options.voters as u64).map(MemberId).map(initial_member).collect();
         let report = Report { trace_hash: mix(options.seed), ..Report::default() };
         let machines = initial_members
             .iter()
@@ -157,7 +159,7 @@ impl World {
             is_calm: false,
             progress: Progress::default(),
             proposed: BTreeMap::new(),
-            applied_index: 0,
+            applied_index: LogIndex(0),
             report,
         }
     }
@@ -239,7 +241,7 @@ impl World {
         self.machines[machine].running.is_some() && self.machines[machine].faults.paused_until <= self.now
     }
 
-    fn machine_of(&self, id: u64) -> Option<usize> {
+    fn machine_of(&self, id: MemberId) -> Option<usize> {
         self.machines.iter().position(|machine| machine.id == id)
     }
 
@@ -336,12 +338,13 @@ impl World {
             self.note_leading(machine);
         }
         let running = self.running(machine);
-        if leads && running.voters_term != term {
-            (running.voters, running.voters_term) = (running.raft.consensus().conf_state().voters, term);
+        if leads && running.voters_term != Some(term) {
+            running.voters = running.raft.consensus().voters();
+            running.voters_term = Some(term);
             self.note_leading(machine);
         }
         if leads && !led {
-            self.trace("leads", machine, term);
+            self.trace("leads", machine, term.0);
             self.count("election");
             let voters = self.running(machine).voters.clone();
             self.invariants.durable_first.check_elected(id, &voters, term)?;
@@ -395,7 +398,7 @@ impl World {
             self.redirect_calls(machine);
         }
         if let Some((successor, _)) = output.handed_over.filter(|_| !self.has(Bug::StalledLeaderStays)) {
-            self.trace("hands over", machine, successor);
+            self.trace("hands over", machine, successor.0);
             self.count("hand-over");
             self.check_handover(machine, successor)?;
         }
@@ -440,11 +443,11 @@ impl World {
             }
             if !running.raft.has_writes() && self.invariants.one_leader.note(term, id, start)? {
                 let committed = &self.invariants.committed_kept;
-                committed.check_leader(id, term, running.log_begins.0, |index| running.term_of(index))?;
+                committed.check_leader(id, term, running.log_begins.index, |index| running.term_of(index))?;
             }
         }
         // While writes wait for a busy disk, the log's new entries are not known here; they are checked later.
-        let known = running.log.last_key_value().map_or(0, |(index, _)| *index);
+        let known = running.log.last_key_value().map_or(LogIndex(0), |(index, _)| *index);
         while !running.raft.has_writes() && running.checked_commit < commit.min(known) {
             running.checked_commit += 1;
             if let Some(entry) = running.log.get(&running.checked_commit) {
@@ -455,7 +458,7 @@ impl World {
             running.checked_applied = applied;
             let revision = running.reader.revision();
             self.invariants.revisions_rise.note(id, start, applied, revision)?;
-            self.trace("applied", machine, applied);
+            self.trace("applied", machine, applied.0);
         }
         Ok(())
     }
@@ -504,12 +507,12 @@ impl World {
     }
 }
 
-fn initial_member(id: u64) -> BootstrapMember {
-    BootstrapMember { id, name: format!("m{id}"), peer_urls: vec![peer_url(id)] }
+fn initial_member(id: MemberId) -> BootstrapMember {
+    BootstrapMember { id, name: format!("m{}", id.0), peer_urls: vec![peer_url(id)] }
 }
 
-fn peer_url(id: u64) -> String {
-    format!("http://m{id}:2380")
+fn peer_url(id: MemberId) -> String {
+    format!("http://m{}:2380", id.0)
 }
 
 fn milliseconds(time: Time) -> u64 {

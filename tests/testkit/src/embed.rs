@@ -123,7 +123,7 @@ impl Member {
     }
 
     pub fn id(&self) -> u64 {
-        self.core().config.member_id
+        self.core().config.member_id.0
     }
 }
 
@@ -216,7 +216,9 @@ impl Cluster {
     /// Waits until a member is the leader, and returns its index.
     pub async fn leader(&self) -> usize {
         loop {
-            if let Some((index, _)) = self.running().find(|(_, member)| member.core().leader() == member.id()) {
+            if let Some((index, _)) =
+                self.running().find(|(_, member)| member.core().leader() == Some(member.core().config.member_id))
+            {
                 return index;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -4,6 +4,8 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
+use kvorum_api::{LogIndex, Term};
+
 use super::context::{Context, Stop};
 use super::segments::SegmentWriter;
 use crate::catalog::read_segment;
@@ -24,7 +26,7 @@ enum Verdict {
 }
 
 /// For a new timeline, also returns the backend at its first point.
-pub(super) async fn attach(context: &Context, term: u64) -> Result<(SegmentWriter<'_>, Option<View>), Stop> {
+pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWriter<'_>, Option<View>), Stop> {
     let config = &context.config;
     if !context.is_probed.load(Ordering::Relaxed) {
         probe(context).await?;
@@ -92,7 +94,7 @@ fn announce(context: &Context, identity: &Identity, end: Point) {
 }
 
 /// The member has applied `index`, which the cluster reached after the head was written.
-async fn judge(context: &Context, head: &Segment, index: u64) -> Result<Verdict, Stop> {
+async fn judge(context: &Context, head: &Segment, index: LogIndex) -> Result<Verdict, Stop> {
     let (end, origin) = (&head.end, context.config.origin);
     let has_other_origin = origin.is_some() && origin != head.timeline.origin;
     // A forced new cluster keeps its log, so entries prove nothing against its mark.

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, poll_fn, select};
 use futures_util::task::AtomicWaker;
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::BackendError;
 use parking_lot::Mutex;
 
@@ -226,7 +227,7 @@ impl Context {
             self.tail.trim(|applied| archived.is_none_or(|end| applied.position.index >= end.index));
         } else if !is_missed {
             let now = self.member.now();
-            self.tail.mark_archived(u64::MAX);
+            self.tail.mark_archived(LogIndex::MAX);
             self.tail.trim(|applied| now.duration_since(applied.time).is_ok_and(|age| age < FOLLOWER_KEEPS));
         }
     }
@@ -257,7 +258,7 @@ impl Context {
     }
 
     /// Waits until the member has applied all that the cluster had committed at the call, and returns that index.
-    pub(super) async fn confirm(&self) -> Result<u64, Stop> {
+    pub(super) async fn confirm(&self) -> Result<LogIndex, Stop> {
         let index = self.member.read_index().await.ok_or(Stop::Outdated)?;
         while self.tail.summary().last_index < index {
             self.member.sleep(PAUSE * 10).await;
@@ -266,7 +267,7 @@ impl Context {
     }
 
     /// The backend at this index or a later one.
-    pub(super) async fn view(&self, index: u64) -> Result<View, BackendError> {
+    pub(super) async fn view(&self, index: LogIndex) -> Result<View, BackendError> {
         while Position::read(self.member.backend())?.index < index {
             self.member.request_commit();
             self.member.sleep(PAUSE * 10).await;
@@ -275,20 +276,20 @@ impl Context {
     }
 
     /// The term and fingerprint of an applied entry.
-    pub(super) fn entry(&self, index: u64) -> Option<(u64, u32)> {
+    pub(super) fn entry(&self, index: LogIndex) -> Option<(Term, u32)> {
         let applied = self.tail.slice(index).into_iter().next();
         applied.map(|applied| (applied.position.term, applied.fingerprint)).or_else(|| self.member.logged(index))
     }
 
     /// What identifies this member's history up to an applied entry.
-    pub(super) fn witness(&self, index: u64) -> Witness {
-        for index in (1..=index).rev() {
+    pub(super) fn witness(&self, index: LogIndex) -> Witness {
+        for index in (1..=index.0).rev().map(LogIndex) {
             match self.entry(index) {
                 Some((_, 0)) => {}
                 found => return Witness { entry: found.map(|(_, fingerprint)| (index, fingerprint)) },
             }
         }
-        Witness { entry: Some((0, 0)) }
+        Witness { entry: Some((LogIndex::default(), 0)) }
     }
 
     /// Repeats the request until the store answers. False if the name holds something else.

@@ -4,6 +4,7 @@
 //! descending order: if a tombstone is gone when its part is read, the values that it deleted are gone when theirs are.
 //! What else the compaction removes is not needed by the points after it.
 
+use kvorum_api::LogIndex;
 use kvorum_store::Revision;
 
 use super::context::{Context, PAUSE, Stop, Task};
@@ -77,7 +78,7 @@ pub(super) async fn write_copy(
 }
 
 /// Hashes the state at `index` or later, and waits until the chain includes it and holds the hashes.
-pub(super) async fn record_hashes(context: &Context, session: &Session, index: u64) -> Result<Link, Stop> {
+pub(super) async fn record_hashes(context: &Context, session: &Session, index: LogIndex) -> Result<Link, Stop> {
     let view = context.view(index.max(context.tail.summary().last_index)).await?;
     let hashes = hash(context, &view).await;
     {

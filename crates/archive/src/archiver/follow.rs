@@ -1,6 +1,8 @@
 //! A follower checks now and then that its changes reach the archive. So it notices a leader that does not archive, or
 //! writes to another place.
 
+use kvorum_api::LogIndex;
+
 use super::context::{Context, Task};
 use crate::catalog::read_segment;
 use crate::fault::Unreadable;
@@ -9,7 +11,7 @@ use crate::objects::StoreError;
 use crate::point::Point;
 
 pub(super) async fn run(context: &Context) {
-    let mut found_index = 0;
+    let mut found_index = LogIndex::default();
     loop {
         let (change, since) = (context.tail.summary().last_change, context.now());
         context.member.sleep(context.config.look_interval).await;

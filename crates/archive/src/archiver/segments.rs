@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::{Operation, Revision};
 
 use super::context::{Context, PAUSE, Stop, Task};
@@ -25,7 +26,7 @@ pub(super) struct SegmentWriter<'a> {
     /// Includes the entry that is being added.
     witness: Witness,
     /// From this index on, the chain has every entry.
-    exact_index: u64,
+    exact_index: LogIndex,
     written_at: SystemTime,
     /// When it was last seen that no other writer is ahead.
     looked_at: Option<SystemTime>,
@@ -37,7 +38,7 @@ impl<'a> SegmentWriter<'a> {
     /// Writes the first segment of a timeline, which is empty.
     pub(super) async fn begin(
         context: &'a Context,
-        term: u64,
+        term: Term,
         timeline: Identity,
         witness: Witness,
     ) -> Result<Self, Stop> {
@@ -50,11 +51,11 @@ impl<'a> SegmentWriter<'a> {
         Ok(writer)
     }
 
-    pub(super) fn after(context: &'a Context, term: u64, head: &Segment, previous: String) -> Self {
+    pub(super) fn after(context: &'a Context, term: Term, head: &Segment, previous: String) -> Self {
         Self::new(context, term, Segment { sequence: head.sequence + 1, previous, resumes: false, ..head.clone() })
     }
 
-    fn new(context: &'a Context, term: u64, next: Segment) -> Self {
+    fn new(context: &'a Context, term: Term, next: Segment) -> Self {
         let session = Arc::new(Session { identity: next.timeline.clone(), term, exchange: Default::default() });
         let (witness, exact_index, written_at) = (next.witness, next.end.index, context.now());
         let (body, looked_at, looked_sequence) = (Vec::new(), None, next.sequence);
@@ -115,7 +116,7 @@ impl<'a> SegmentWriter<'a> {
     }
 
     /// Adds each stored revision as an entry, and with the last one all small buckets.
-    async fn catch_up(&mut self, index: u64) -> Result<(), Stop> {
+    async fn catch_up(&mut self, index: LogIndex) -> Result<(), Stop> {
         let context = self.context;
         let view = context.view(index).await?;
         let before = self.next.end;

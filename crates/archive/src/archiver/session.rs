@@ -1,5 +1,6 @@
 //! What the writer of segments and the upkeep tell each other while both work on one timeline.
 
+use kvorum_api::{LogIndex, Term};
 use parking_lot::Mutex;
 
 use crate::hashes::Hashes;
@@ -7,7 +8,7 @@ use crate::headers::{Identity, Link};
 
 pub(super) struct Session {
     pub(super) identity: Identity,
-    pub(super) term: u64,
+    pub(super) term: Term,
     pub(super) exchange: Mutex<Exchange>,
 }
 
@@ -16,7 +17,7 @@ pub(super) struct Exchange {
     /// The last segment of this session that ends with a whole entry.
     pub(super) link: Option<Link>,
     /// The chain must reach this index, even if nothing has changed.
-    pub(super) wanted_index: u64,
+    pub(super) wanted_index: LogIndex,
     /// A recent segment is missing, so the upkeep must look at once.
     pub(super) has_hole: bool,
     /// To be written into the header of a segment.

@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::time::SystemTime;
 
+use kvorum_api::LogIndex;
+
 use super::context::{Context, Stop, Task};
 use super::copy::{recipients, record_hashes, write_copy};
 use super::session::Session;
@@ -16,7 +18,7 @@ use crate::source::View;
 
 /// `first` is the backend and the segment at the first point of a timeline that has just begun.
 pub(super) async fn run(context: &Context, session: &Session, first: Option<(View, Link)>) -> Infallible {
-    let mut upkeep = Upkeep { context, session, newest: None, tidied_at: None, hashed: (context.now(), 0) };
+    let mut upkeep = Upkeep { context, session, newest: None, tidied_at: None, hashed: (context.now(), LogIndex(0)) };
     let mut result = match first {
         Some((view, anchor)) => upkeep.copy(anchor, view).await,
         None => Ok(()),
@@ -43,7 +45,7 @@ struct Upkeep<'a> {
     newest: Option<Manifest>,
     tidied_at: Option<SystemTime>,
     /// When the state was last hashed, and an index from then.
-    hashed: (SystemTime, u64),
+    hashed: (SystemTime, LogIndex),
 }
 
 impl Upkeep<'_> {

@@ -216,7 +216,7 @@ impl<'a> Database<'a> {
     }
 
     fn finish(mut self, point: &Point) -> Result<(), Error> {
-        for (key, number) in [(meta::CONSISTENT_INDEX, point.index), (meta::TERM, point.term)] {
+        for (key, number) in [(meta::CONSISTENT_INDEX, point.index.0), (meta::TERM, point.term.0)] {
             self.records.insert((Bucket::Meta, key.into()), meta::number(number));
         }
         for ((bucket, key), value) in std::mem::take(&mut self.records) {

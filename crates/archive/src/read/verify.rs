@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kvorum_api::MemberId;
 use kvorum_store::{Backend, CommitBatch, Revision, StoreConfig};
 
 use super::Archive;
@@ -166,7 +167,7 @@ fn compare(backend: Arc<dyn Backend>, recorded: &Hashes) -> Result<(), Fault> {
     let unusable = |error: &dyn std::fmt::Display| Fault::Damaged(format!("the restored store fails: {error}"));
     let view = View::read(&*backend).map_err(|error| unusable(&error))?;
     let config = StoreConfig {
-        member_id: 0,
+        member_id: MemberId(0),
         value_budget_bytes: 0,
         quota_bytes: None,
         lease_ttl_seconds_min: 0,

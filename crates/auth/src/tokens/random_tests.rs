@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use kvorum_api::etcdserverpb::{self as pb, InternalRaftRequest};
+use kvorum_api::{MemberId, Term};
 use kvorum_base::random::{Random, mix};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Backend, Effects, Position, ReplyTo, StoreConfig, Writer};
@@ -28,7 +29,7 @@ struct Member {
 impl Member {
     fn start(backend: Arc<MemoryBackend>, now: u64, log: &[InternalRaftRequest]) -> Self {
         let config = StoreConfig {
-            member_id: 1,
+            member_id: MemberId(1),
             value_budget_bytes: 0,
             quota_bytes: None,
             lease_ttl_seconds_min: 1,
@@ -36,7 +37,7 @@ impl Member {
             learners_max: 1,
         };
         let (writer, _, _) = kvorum_store::open(config, Arc::clone(&backend) as _).expect("the backend is whole");
-        let tokens = Arc::new(SimpleTokens::new(TTL_MILLISECONDS));
+        let tokens = Arc::new(SimpleTokens::new(Duration::from_millis(TTL_MILLISECONDS)));
         let mut member = Self { backend, writer, tokens, is_running: true, complete_since: log.len() as u64 };
         member.apply(now, log);
         member.tokens.note_serving(member.position().index);
@@ -49,15 +50,20 @@ impl Member {
 
     /// Applies the entries that it lacks, as one batch.
     fn apply(&mut self, now: u64, log: &[InternalRaftRequest]) {
-        let applied = self.position().index as usize;
+        let applied = self.position().index.0 as usize;
         let mut effects = Effects::default();
         for (index, request) in (1..).zip(log).skip(applied) {
-            let outcome = self.writer.apply(Position { index, term: 1 }, request, ReplyTo::Nobody, &mut effects);
+            let outcome = self.writer.apply(
+                Position { index: LogIndex(index), term: Term(1) },
+                request,
+                ReplyTo::Nobody,
+                &mut effects,
+            );
             // A login while authentication is disabled is refused, for example.
             drop(outcome.expect("the entry can be applied"));
         }
         if applied < log.len() {
-            self.tokens.note_applied(now, self.position(), effects.tokens);
+            self.tokens.note_applied(MemberTime::from_millis(now), self.position(), effects.tokens);
         }
     }
 
@@ -74,7 +80,7 @@ impl Member {
         };
         self.writer.restore(database, switch).expect("the database is whole");
         self.tokens.note_installed(self.position());
-        self.complete_since = self.position().index;
+        self.complete_since = self.position().index.0;
     }
 
     /// The auth revision with which it accepts the token.
@@ -84,8 +90,10 @@ impl Member {
             self.apply(now, log);
             Some(self.position().index)
         };
-        match pin!(tokens.verify(now, token, catch_up)).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(session) => tokens.confirm(now, &*session.ok()?),
+        match pin!(tokens.verify(MemberTime::from_millis(now), token, catch_up))
+            .poll(&mut Context::from_waker(Waker::noop()))
+        {
+            Poll::Ready(session) => tokens.confirm(MemberTime::from_millis(now), &*session.ok()?),
             Poll::Pending => panic!("the member has all entries, and still waits for {token}"),
         }
     }
@@ -175,7 +183,8 @@ impl World {
         let must_be_known = index > self.member.complete_since && self.now < issued_at + TTL_MILLISECONDS;
         // A member that lags may accept an ended token, but with an auth revision that the store then refuses.
         let is_outdated = |revision| {
-            self.member.position().index < self.log.len() as u64 && revision != self.reference.position().auth_revision
+            self.member.position().index < LogIndex(self.log.len() as u64)
+                && revision != self.reference.position().auth_revision
         };
         match (answer, expected) {
             (Some(revision), None) if !is_outdated(revision) => Err(format!("{token} is accepted after its end")),

@@ -39,7 +39,7 @@ fn outcome(line: &str, peers: &Answers) -> Result<BootstrapPlan, String> {
     run(plan(&flags(line), None, peers, &names)).map_err(|error| error.to_string())
 }
 
-fn member(id: u64, name: &str, port: u16, started: bool) -> Member {
+fn member(id: MemberId, name: &str, port: u16, started: bool) -> Member {
     let client_urls = if started { vec![local(port - 10)] } else { Vec::new() };
     Member { id, name: name.to_owned(), peer_urls: vec![local(port)], client_urls, is_learner: false }
 }
@@ -78,8 +78,8 @@ fn ids_are_etcds() {
     ] {
         let peers = Answers::default();
         let Ok(BootstrapPlan::New { cluster_id, member_id, members }) = outcome(line, &peers) else { panic!("{line}") };
-        assert_eq!((cluster_id, member_id), (cluster, own));
-        assert_eq!(members.iter().map(|member| (member.id, member.name.as_str())).collect::<Vec<_>>(), all);
+        assert_eq!((cluster_id, member_id.0), (cluster, own));
+        assert_eq!(members.iter().map(|member| (member.id.0, member.name.as_str())).collect::<Vec<_>>(), all);
         assert_eq!(peers.asked.borrow().len(), all.len() - 1, "the others are asked whether this one is known");
     }
     let own = ConfiguredMembers { members: Vec::new() }.own("x").map(|_| ());
@@ -89,7 +89,7 @@ fn ids_are_etcds() {
 #[test]
 fn a_silent_peer_does_not_delay_the_question_to_the_next() {
     let peers = Answers { is_silent: true, ..Answers::default() };
-    assert_eq!(futures_util::FutureExt::now_or_never(has_run(1, &[local(1), local(2)], &peers)), None);
+    assert_eq!(futures_util::FutureExt::now_or_never(has_run(MemberId(1), &[local(1), local(2)], &peers)), None);
     assert_eq!(peers.asked.borrow().len(), 2);
 }
 
@@ -173,7 +173,7 @@ fn a_member_that_lost_its_data_does_not_bootstrap_again() {
         outcome(line, &peers).map(|_| ())
     };
     assert_eq!(known(vec![member(member_id, "", 101, false)]), Ok(()));
-    assert_eq!(known(vec![member(7, "other", 101, true)]), Ok(()));
+    assert_eq!(known(vec![member(MemberId(7), "other", 101, true)]), Ok(()));
     assert_eq!(known(Vec::new()), Ok(()));
     let refusal = known(vec![member(member_id, "a", 101, true)]).expect_err("it has run");
     assert!(refusal.starts_with(&format!("member {member_id:x} has already been bootstrapped: ")), "{refusal}");
@@ -185,8 +185,8 @@ const JOIN: &str = "--name m1 --initial-advertise-peer-urls http://127.0.0.1:245
 /// A cluster of one member that has added a learner with a URL of this port.
 fn cluster(port: u16) -> Answers {
     let members = vec![
-        member(0x7291_e3a0_5705_d00b, "m0", 24511, true),
-        Member { is_learner: true, ..member(0x3dc6_4535_08cd_bddd, "", port, false) },
+        member(MemberId(0x7291_e3a0_5705_d00b), "m0", 24511, true),
+        Member { is_learner: true, ..member(MemberId(0x3dc6_4535_08cd_bddd), "", port, false) },
     ];
     let mut peers = Answers::default();
     peers.members.insert(local(24511), PeerMembers { cluster_id: 0x6659_246c_29ed_93c4, members });
@@ -201,8 +201,8 @@ fn joining() {
     let peers = cluster(24512);
     let joined = outcome(JOIN, &peers).expect("all agrees");
     let BootstrapPlan::Join { cluster_id, member_id, members, remotes } = joined else { panic!("{joined:?}") };
-    assert_eq!((cluster_id, member_id), (0x6659_246c_29ed_93c4, 0x3dc6_4535_08cd_bddd));
-    let ids = |members: &[Member]| members.iter().map(|member| (member.id, member.name.clone())).collect::<Vec<_>>();
+    assert_eq!((cluster_id, member_id.0), (0x6659_246c_29ed_93c4, 0x3dc6_4535_08cd_bddd));
+    let ids = |members: &[Member]| members.iter().map(|member| (member.id.0, member.name.clone())).collect::<Vec<_>>();
     assert_eq!(ids(&members), [(0x3dc6_4535_08cd_bddd, "m1".to_owned()), (0x7291_e3a0_5705_d00b, "m0".to_owned())]);
     assert_eq!(ids(&remotes), [(0x3dc6_4535_08cd_bddd, String::new()), (0x7291_e3a0_5705_d00b, "m0".to_owned())]);
     let at = local(24511);
@@ -223,7 +223,7 @@ fn a_join_resolves_only_names_that_differ_from_those_in_the_cluster() {
     }
     let mut peers = cluster(24512);
     let others = [(1, "gone"), (2, "a"), (u64::MAX, "lost")].map(|(id, host)| Member {
-        id,
+        id: MemberId(id),
         peer_urls: vec![format!("http://{host}:1")],
         ..Member::default()
     });
@@ -243,11 +243,11 @@ fn a_member_that_lost_its_data_does_not_join_again() {
     // The first peer to answer lags behind; another one knows that the member has run.
     let three = JOIN.replace("m0=http://127.0.0.1:24511,", "m0=http://127.0.0.1:24511,m2=http://127.0.0.1:24513,");
     let mut known = peers.members[&local(24511)].clone();
-    known.members.push(member(0x77, "m2", 24513, true));
+    known.members.push(member(MemberId(0x77), "m2", 24513, true));
     peers.members.insert(local(24511), known.clone());
     peers.versions.insert(local(24513), peers.versions[&local(24511)].clone());
     assert!(outcome(&three, &peers).is_ok());
-    known.members[1] = member(0x3dc6_4535_08cd_bddd, "m1", 24512, true);
+    known.members[1] = member(MemberId(0x3dc6_4535_08cd_bddd), "m1", 24512, true);
     peers.members.insert(local(24513), known);
     let refused = outcome(&three, &peers).expect_err("it has run");
     assert!(refused.contains("member m1 (http://127.0.0.1:24512) has run in this cluster before"), "{refused}");
@@ -290,11 +290,11 @@ fn clusters_that_cannot_be_joined() {
 #[test]
 fn a_member_with_a_log_queries_no_peer() {
     let peers = Answers::default();
-    let logged = Logged { cluster_id: 2, member_id: 1 };
+    let logged = Logged { cluster_id: 2, member_id: MemberId(1) };
     // The flags are not even checked.
     let config = flags("--name a --initial-cluster b=http://b:1 --initial-cluster-state existing");
     let bootstrap = run(plan(&config, Some(logged), &peers, &Names(&[])));
-    assert_eq!(bootstrap, Ok(BootstrapPlan::Restart { cluster_id: 2, member_id: 1 }));
+    assert_eq!(bootstrap, Ok(BootstrapPlan::Restart { cluster_id: 2, member_id: MemberId(1) }));
     assert!(peers.asked.borrow().is_empty());
     assert_eq!((check_learners(2, 2), check_learners(2, 1).is_err()), (Ok(()), true));
 }

@@ -8,20 +8,20 @@ fn membership(members: &str) -> Membership {
     for (id, kind) in (1..).zip(members.chars()) {
         let name = if kind == 's' { format!("m{id}") } else { String::new() };
         let is_learner = kind == 'l';
-        membership.members.insert(id, Member { id, name, is_learner, ..Member::default() });
+        membership.members.insert(MemberId(id), Member { id: MemberId(id), name, is_learner, ..Member::default() });
     }
     membership
 }
 
 /// The connections of member 1 to the others: `+` long enough, `~` not yet, `-` down.
-fn connections(links: &str) -> Connections<impl Fn(u64) -> Option<u64>> {
+fn connections(links: &str) -> Connections<impl Fn(MemberId) -> Option<u64>> {
     let links: Vec<char> = links.chars().collect();
-    let up_milliseconds = move |id: u64| match links.get(id as usize - 2) {
+    let up_milliseconds = move |id: MemberId| match links.get(id.0 as usize - 2) {
         Some('+') => Some(HEALTHY_MILLISECONDS_MIN + 1),
         Some('~') => Some(HEALTHY_MILLISECONDS_MIN),
         _ => None,
     };
-    Connections { own_id: 1, up_milliseconds }
+    Connections { own_id: MemberId(1), up_milliseconds }
 }
 
 #[test]
@@ -76,7 +76,11 @@ fn removals() {
         // An unknown id: refused when the change is applied.
         ("sss", "++", 9, Ok(())),
     ] {
-        assert_eq!(check_remove(&membership(members), id, &connections(links)), expected, "{members} {links} {id}");
+        assert_eq!(
+            check_remove(&membership(members), MemberId(id), &connections(links)),
+            expected,
+            "{members} {links} {id}"
+        );
     }
 }
 
@@ -109,7 +113,7 @@ fn new_members() {
     let urls = texts(&["http://b:2", " http://a:1"]);
     let member = new_member(&urls, true, 1_700_000_000).expect("good URLs");
     // SHA-1 of "http://a:1http://b:21700000000".
-    assert_eq!(member.id, ids::member_id(&["http://a:1", "http://b:2"], "", Some(1_700_000_000)));
+    assert_eq!(member.id, MemberId(ids::member_id(&["http://a:1", "http://b:2"], "", Some(1_700_000_000))));
     assert_eq!(member.peer_urls, ["http://a:1", "http://b:2"]);
     assert!(member.is_learner && member.name.is_empty());
     assert_ne!(member.id, new_member(&urls, true, 1_700_000_001).expect("good URLs").id);
@@ -123,22 +127,22 @@ fn new_members() {
 fn changes() {
     let member = |learner| {
         let peer_urls = vec!["http://a:1?b&c".to_owned()];
-        Member { id: 7, peer_urls, is_learner: learner, ..Member::default() }
+        Member { id: MemberId(7), peer_urls, is_learner: learner, ..Member::default() }
     };
     let cases = [
         (add_change(&member(false)), r#"{"id":7,"peerURLs":["http://a:1?b\u0026c"]}"#, 0),
         (add_change(&member(true)), r#"{"id":7,"peerURLs":["http://a:1?b\u0026c"],"isLearner":true}"#, 3),
-        (promote_change(7), r#"{"id":7,"peerURLs":null,"isPromote":true}"#, 0),
-        (update_change(7, &["http://z:1".to_owned()]), r#"{"id":7,"peerURLs":["http://z:1"]}"#, 2),
-        (update_change(7, &[]), r#"{"id":7,"peerURLs":null}"#, 2),
-        (remove_change(7), "", 1),
+        (promote_change(MemberId(7)), r#"{"id":7,"peerURLs":null,"isPromote":true}"#, 0),
+        (update_change(MemberId(7), &["http://z:1".to_owned()]), r#"{"id":7,"peerURLs":["http://z:1"]}"#, 2),
+        (update_change(MemberId(7), &[]), r#"{"id":7,"peerURLs":null}"#, 2),
+        (remove_change(MemberId(7)), "", 1),
     ];
     for (change, context, kind) in &cases {
         assert_eq!(change.context.as_deref().unwrap_or_default(), context.as_bytes());
         assert_eq!((change.r#type, change.node_id), (Some(*kind), Some(7)));
-        assert_eq!(MemberChange::from_conf_change(change).map(|change| change.id()), Ok(7));
+        assert_eq!(MemberChange::from_conf_change(change).map(|change| change.id()), Ok(MemberId(7)));
     }
-    assert_eq!(MemberChange::from_conf_change(&cases[2].0), Ok(MemberChange::Promote { id: 7 }));
+    assert_eq!(MemberChange::from_conf_change(&cases[2].0), Ok(MemberChange::Promote { id: MemberId(7) }));
 }
 
 #[test]
@@ -149,7 +153,7 @@ fn the_leaders_answer_to_a_forwarded_promotion_can_be_read() {
     }
     let (status, body) = promotion_refused_page(EtcdError::Unhealthy);
     assert!(matches!(read_promotion_page(status, body.as_bytes()), Promotion::Unknown(_)));
-    let members = [Member { id: 7, ..Member::default() }];
+    let members = [Member { id: MemberId(7), ..Member::default() }];
     let page = kvorum_store::members_to_json(&members);
     assert_eq!(read_promotion_page(200, &page), Promotion::Done(members.to_vec()));
     assert!(matches!(read_promotion_page(200, b"<html>"), Promotion::Unknown(_)));

@@ -18,7 +18,7 @@ fn answers(list: &str, put: fn(&mut Versions, String)) -> Vec<Answer> {
                 put(&mut versions, text.to_owned());
                 versions
             });
-            Answer { member_id, member: String::new(), versions }
+            Answer { member_id: MemberId(member_id), member: String::new(), versions }
         })
         .collect()
 }

@@ -5,6 +5,8 @@
 //! backend; rename the file to `db`; remove the number of the format, and the backend. That rename is the switch. A crash before it leaves Kvorum's
 //! directory, a crash after it etcd's: the next start calls [`settle`], which removes what is left of the other form.
 
+use kvorum_api::LogIndex;
+
 use super::{DirectoryError, MemberPaths};
 use crate::bolt::BoltFile;
 use crate::lmdb::{Exported, LmdbBackend, Obsolete};
@@ -56,7 +58,7 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
     })?;
     let first = places.backend();
     let obsolete = Obsolete { file_system, first: &first };
-    obsolete.mark(exported.consistent_index)?;
+    obsolete.mark(exported.consistent_index.0)?;
     file_system.rename(&temporary, &database).map_err(DiskError::at("rename", &temporary))?;
     file_system.sync_directory(&folder).map_err(DiskError::at("sync", &folder))?;
     crate::format::remove(file_system, &places.member)?;
@@ -109,7 +111,7 @@ fn remove_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> 
     let is_there = file_system.exists(&database).map_err(DiskError::at("look for", &database))?;
     let index = || super::take_over::consistent_index(&BoltFile::open(file_system, &database)?);
     // A damaged file is left for an operator to see.
-    if !is_there || !matches!(index(), Ok(0)) {
+    if !is_there || !matches!(index(), Ok(LogIndex(0))) {
         return Ok(false);
     }
     file_system.remove_file(&database).map_err(DiskError::at("remove", &database))?;

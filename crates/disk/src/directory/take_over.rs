@@ -8,7 +8,7 @@
 use std::io;
 use std::sync::Arc;
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, raftpb};
 use kvorum_store::backend::{Bucket, CommitBatch, Operation};
 use kvorum_store::keyspace::meta;
 
@@ -144,7 +144,7 @@ pub fn examine(
 ) -> Result<Source, DirectoryError> {
     // The log first: the database of a running etcd has all entries of a snapshot before the log records it.
     let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
-    let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(0);
+    let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(LogIndex(0));
     let file = open_database(places, newest)?;
     let (release, index) = (release_of(&file)?, consistent_index(&file)?);
     let read = |from, until, bytes| wal::read_entries(&RealFileSystem, &places.wal, from, until, bytes);
@@ -157,9 +157,9 @@ pub fn examine(
     }
     let mut next = index + 1;
     for _ in 0..reads_max {
-        let entries = read(next, u64::MAX, TAIL_BYTES)?;
+        let entries = read(next, LogIndex::MAX, TAIL_BYTES)?;
         let Some(last) = entries.last() else { break };
-        next = last.index() + 1;
+        next = LogIndex(last.index() + 1);
         for entry in &entries {
             check_entry(entry)
                 .map_err(|reason| DirectoryError::refused(&places.wal, format!("entry {}: {reason}", entry.index())))?;
@@ -169,7 +169,7 @@ pub fn examine(
 }
 
 /// Opens the database that etcd would start from: `db`, or the one received with the `newest` snapshot.
-fn open_database(places: &MemberPaths, newest: u64) -> Result<BoltFile, DirectoryError> {
+fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, DirectoryError> {
     let path = places.database();
     let file = BoltFile::open(&RealFileSystem, &path)?;
     let index = consistent_index(&file)?;
@@ -198,7 +198,7 @@ fn open_database(places: &MemberPaths, newest: u64) -> Result<BoltFile, Director
 /// term that it stores with the index.
 fn release_of(file: &BoltFile) -> Result<&'static str, DirectoryError> {
     let Some(version) = meta_value(file, meta::STORAGE_VERSION)? else {
-        if consistent_index(file)? == 0 || meta_value(file, meta::TERM)?.is_some() {
+        if consistent_index(file)? == LogIndex(0) || meta_value(file, meta::TERM)?.is_some() {
             return Ok("3.5 or later");
         }
         let reason = "it was written by etcd 3.4 or older. Start etcd 3.5 on it once, stop it, and try again";
@@ -219,7 +219,7 @@ fn release_of(file: &BoltFile) -> Result<&'static str, DirectoryError> {
 /// change. Until then, the newest snapshot has the current one.
 fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option<raftpb::ConfState>, DirectoryError> {
     let index = consistent_index(file)?;
-    if index == 0 || meta_value(file, meta::CONF_STATE)?.is_some() {
+    if index == LogIndex(0) || meta_value(file, meta::CONF_STATE)?.is_some() {
         return Ok(None);
     }
     let known = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
@@ -234,7 +234,7 @@ fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option
     while next <= index {
         let entries = wal::read_entries(&RealFileSystem, &places.wal, next, index + 1, TAIL_BYTES)?;
         let Some(last) = entries.last() else { break };
-        next = last.index() + 1;
+        next = LogIndex(last.index() + 1);
         if let Some(entry) = entries.iter().find(|entry| entry.r#type() != raftpb::EntryType::EntryNormal) {
             let reason = format!(
                 "it does not hold the members of the cluster, which changed after the newest snapshot, in entry {}. Start etcd \
@@ -247,9 +247,10 @@ fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option
     Ok(Some(newest.conf_state))
 }
 
-pub(super) fn consistent_index(file: &BoltFile) -> Result<u64, DirectoryError> {
-    let Some(value) = meta_value(file, meta::CONSISTENT_INDEX)? else { return Ok(0) };
+pub(super) fn consistent_index(file: &BoltFile) -> Result<LogIndex, DirectoryError> {
+    let Some(value) = meta_value(file, meta::CONSISTENT_INDEX)? else { return Ok(LogIndex(0)) };
     meta::parse_number(&value)
+        .map(LogIndex)
         .map_err(|reason| DirectoryError::refused(file.path(), format!("consistent_index: {reason}")))
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvorum_api::raftpb::EntryType;
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_store::keyspace::meta;
 use kvorum_store::revision::Revision;
@@ -18,28 +19,34 @@ use crate::lmdb::{LmdbBackend, LmdbOptions};
 use crate::wal::{HardState, LogEntry, Wal, WalMetadata, WalOptions, WalSnapshot};
 use crate::{FileSystem, OpenMode, RealFileSystem, SnapDirectory, SnapshotFile};
 
-const METADATA: WalMetadata = WalMetadata { node_id: 7, cluster_id: 8 };
+const METADATA: WalMetadata = WalMetadata { node_id: MemberId(7), cluster_id: 8 };
 
 /// Creates the data of a stopped member of Kvorum: nine entries, of which the backend has `applied`, and a snapshot at
 /// the fourth.
-fn member(data: &Path, applied: u64) -> MemberPaths {
+fn member(data: &Path, applied: LogIndex) -> MemberPaths {
     let places = MemberPaths::new(data, None);
     let snap = SnapDirectory::open(Arc::new(RealFileSystem), &places.snapshots()).unwrap();
     let voters = kvorum_api::raftpb::ConfState { voters: vec![7], ..Default::default() };
     let mut log = Wal::create(Arc::new(RealFileSystem), &places.wal, METADATA, WalOptions::default()).unwrap();
     for index in 1..=9 {
-        let entry = LogEntry { kind: EntryType::EntryNormal, term: 2, index, data: "data".into() };
-        log.append(&[entry], Some(&HardState { term: 2, vote: 7, commit: index.min(5) })).unwrap();
+        let entry =
+            LogEntry { kind: EntryType::EntryNormal, term: Term(2), index: LogIndex(index), data: "data".into() };
+        log.append(
+            &[entry],
+            Some(&HardState { term: Term(2), vote: Some(MemberId(7)), commit: LogIndex(index.min(5)) }),
+        )
+        .unwrap();
         if index == 5 {
-            snap.save(&SnapshotFile { index: 4, term: 2, ..SnapshotFile::default() }).unwrap();
-            log.save_snapshot(&WalSnapshot { index: 4, term: 2, conf_state: Some(voters.clone()) }).unwrap();
+            snap.save(&SnapshotFile { index: LogIndex(4), term: Term(2), ..SnapshotFile::default() }).unwrap();
+            log.save_snapshot(&WalSnapshot { index: LogIndex(4), term: Term(2), conf_state: Some(voters.clone()) })
+                .unwrap();
         }
     }
     log.sync().unwrap();
     let backend = LmdbBackend::open(&places.backend(), LmdbOptions::default()).unwrap();
     let put = |key: &[u8], value: &[u8]| Operation::Put { bucket: Bucket::Meta, key: key.into(), value: value.into() };
     let mut operations = vec![
-        put(meta::CONSISTENT_INDEX, &applied.to_be_bytes()),
+        put(meta::CONSISTENT_INDEX, &applied.0.to_be_bytes()),
         put(meta::TERM, &2_u64.to_be_bytes()),
         put(meta::CONF_STATE, b"{\"voters\":[7]}"),
         put(meta::STORAGE_VERSION, b"3.7.0"),
@@ -53,12 +60,12 @@ fn member(data: &Path, applied: u64) -> MemberPaths {
 }
 
 /// The same member, exported to etcd's format.
-fn etcd_member(folder: &Path, applied: u64) -> (PathBuf, MemberPaths) {
+fn etcd_member(folder: &Path, applied: LogIndex) -> (PathBuf, MemberPaths) {
     let data = folder.join("ours");
     let places = member(&data, applied);
     let target = folder.join("etcd");
     let exported = export(&data, &places, &target).unwrap();
-    assert_eq!((exported.consistent_index, exported.term), (applied, 2));
+    assert_eq!((exported.consistent_index, exported.term), (applied, Term(2)));
     fs::remove_dir_all(data).unwrap();
     (target.clone(), MemberPaths::new(&target, None))
 }
@@ -111,13 +118,13 @@ fn start(places: &MemberPaths) -> Vec<u8> {
 #[test]
 fn a_take_over_survives_a_crash_at_every_step() {
     let folder = tempfile::tempdir().unwrap();
-    let (data, places) = etcd_member(folder.path(), 7);
+    let (data, places) = etcd_member(folder.path(), LogIndex(7));
     let known = crate::wal::valid_snapshot_entries(&RealFileSystem, &places.wal).unwrap();
-    assert_eq!(known.last().unwrap().index, 4);
+    assert_eq!(known.last().unwrap().index, LogIndex(4));
     let from = known.last().unwrap().clone();
     let opened = Wal::open(Arc::new(RealFileSystem), &places.wal, &from, WalOptions::default()).unwrap();
     // Everything in the database was committed, and the exported log says so.
-    assert_eq!(opened.1.hard_state, HardState { term: 2, vote: 7, commit: 7 });
+    assert_eq!(opened.1.hard_state, HardState { term: Term(2), vote: Some(MemberId(7)), commit: LogIndex(7) });
     assert_eq!((opened.1.metadata, opened.1.entries.len()), (METADATA, 5));
     drop(opened);
 
@@ -140,7 +147,7 @@ fn a_take_over_survives_a_crash_at_every_step() {
     assert!(start(&places) == expected);
     // An incomplete environment, and one with a marker file whose original database is already removed.
     let half = folder.path().join("half");
-    let (_, half_places) = etcd_member(&half, 7);
+    let (_, half_places) = etcd_member(&half, LogIndex(7));
     fs::create_dir(half_places.member.join("backend.1.kvorum.tmp")).unwrap();
     fs::write(half_places.member.join("backend.1.kvorum.tmp/data.mdb"), b"half").unwrap();
     start(&half_places);
@@ -151,11 +158,11 @@ fn a_take_over_survives_a_crash_at_every_step() {
 #[test]
 fn a_newer_database_received_with_a_snapshot_is_used() {
     let folder = tempfile::tempdir().unwrap();
-    let (_, places) = etcd_member(folder.path(), 4);
+    let (_, places) = etcd_member(folder.path(), LogIndex(4));
     let received = places.snapshots().join("0000000000000004.snap.db");
     fs::rename(places.database(), &received).unwrap();
     // etcd's own database is older than the snapshot.
-    let (_, older) = etcd_member(&folder.path().join("older"), 3);
+    let (_, older) = etcd_member(&folder.path().join("older"), LogIndex(3));
     fs::copy(older.database(), places.database()).unwrap();
     let expected = fs::read(&received).unwrap();
     assert!(start(&places) == expected);
@@ -167,7 +174,7 @@ fn a_newer_database_received_with_a_snapshot_is_used() {
 /// Changes a valid directory with `damage`, tries to take it over, and returns the error. Nothing else may change.
 fn refused(damage: impl FnOnce(&MemberPaths)) -> String {
     let folder = tempfile::tempdir().unwrap();
-    let (data, places) = etcd_member(folder.path(), 7);
+    let (data, places) = etcd_member(folder.path(), LogIndex(7));
     damage(&places);
     let before = folder.path().join("before");
     copy_tree(&data, &before);
@@ -197,16 +204,16 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Replaces a database by one with this storage version, if any, and this consistent index.
-fn with_version(path: &Path, version: Option<&str>, index: u64) {
+fn with_version(path: &Path, version: Option<&str>, index: LogIndex) {
     with_meta(path, version, index, false);
 }
 
 /// Like [`with_version`]. With `has_term`, the database looks like one of etcd 3.4 that etcd 3.5 continued, without a
 /// change of members.
-fn with_meta(path: &Path, version: Option<&str>, index: u64, has_term: bool) {
+fn with_meta(path: &Path, version: Option<&str>, index: LogIndex, has_term: bool) {
     let mut writer = crate::bolt::BoltWriter::create(&RealFileSystem, path).unwrap();
     writer.begin_bucket(b"meta", 0).unwrap();
-    writer.put(meta::CONSISTENT_INDEX, &index.to_be_bytes()).unwrap();
+    writer.put(meta::CONSISTENT_INDEX, &index.0.to_be_bytes()).unwrap();
     if let Some(version) = version {
         writer.put(meta::STORAGE_VERSION, version.as_bytes()).unwrap();
     }
@@ -231,11 +238,17 @@ fn unsuitable_files_are_named_and_left_unchanged() {
     let foreign = refused(|places| fs::write(places.database(), vec![b'x'; 70_000]).unwrap());
     contains(foreign, &["snap/db"]);
     contains(
-        refused(|places| with_version(&places.database(), Some("3.8.0"), 7)),
+        refused(|places| with_version(&places.database(), Some("3.8.0"), LogIndex(7))),
         &["snap/db", "\"3.8.0\"", "migrate"],
     );
-    contains(refused(|places| with_version(&places.database(), None, 7)), &["snap/db", "3.4 or older", "etcd 3.5"]);
-    contains(refused(|places| with_version(&places.database(), Some("3.6.0"), 70)), &["wal", "do not belong together"]);
+    contains(
+        refused(|places| with_version(&places.database(), None, LogIndex(7))),
+        &["snap/db", "3.4 or older", "etcd 3.5"],
+    );
+    contains(
+        refused(|places| with_version(&places.database(), Some("3.6.0"), LogIndex(70))),
+        &["wal", "do not belong together"],
+    );
     contains(
         refused(|places| fs::remove_dir_all(&places.wal).unwrap()),
         &["snap/db", "no write-ahead log", "--wal-dir"],
@@ -259,11 +272,12 @@ fn unsuitable_files_are_named_and_left_unchanged() {
 #[test]
 fn members_missing_from_the_database_come_from_the_snapshot() {
     let folder = tempfile::tempdir().unwrap();
-    let (_, places) = etcd_member(folder.path(), 7);
+    let (_, places) = etcd_member(folder.path(), LogIndex(7));
     let snap = SnapDirectory::open(Arc::new(RealFileSystem), &places.snapshots()).unwrap();
     let voters = kvorum_api::raftpb::ConfState { voters: vec![7, 9], ..Default::default() };
-    snap.save(&SnapshotFile { index: 4, term: 2, conf_state: voters, ..SnapshotFile::default() }).unwrap();
-    with_meta(&places.database(), None, 7, true);
+    snap.save(&SnapshotFile { index: LogIndex(4), term: Term(2), conf_state: voters, ..SnapshotFile::default() })
+        .unwrap();
+    with_meta(&places.database(), None, LogIndex(7), true);
     start(&places);
     let backend = LmdbBackend::open(&places.backend(), LmdbOptions::default()).unwrap();
     let mut stored = Vec::new();
@@ -275,7 +289,7 @@ fn members_missing_from_the_database_come_from_the_snapshot() {
     assert_eq!(String::from_utf8(stored).unwrap(), "{\"voters\":[7, 9]}");
 
     let unknown = refused(|places| {
-        with_meta(&places.database(), None, 7, true);
+        with_meta(&places.database(), None, LogIndex(7), true);
         for entry in fs::read_dir(places.snapshots()).unwrap().map(Result::unwrap) {
             if entry.file_name().to_string_lossy().ends_with(".snap") {
                 change(&entry.path(), |bytes| bytes[9] ^= 1);
@@ -288,7 +302,7 @@ fn members_missing_from_the_database_come_from_the_snapshot() {
 #[test]
 fn unusable_entries_and_stores_are_named() {
     let folder = tempfile::tempdir().unwrap();
-    let (_, places) = etcd_member(folder.path(), 7);
+    let (_, places) = etcd_member(folder.path(), LogIndex(7));
     let mut seen = Vec::new();
     let seen_entries = std::cell::RefCell::new(&mut seen);
     let check = |entry: &kvorum_api::raftpb::Entry| {
@@ -310,7 +324,7 @@ fn unusable_entries_and_stores_are_named() {
 #[test]
 fn a_directory_with_two_databases_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let (_, places) = etcd_member(folder.path(), 7);
+    let (_, places) = etcd_member(folder.path(), LogIndex(7));
     let database = fs::read(places.database()).unwrap();
     start(&places);
     fs::write(places.database(), database).unwrap();
@@ -322,7 +336,7 @@ fn a_directory_with_two_databases_is_refused() {
 fn export_requires_an_empty_target() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("ours");
-    let places = member(&data, 7);
+    let places = member(&data, LogIndex(7));
     let target = folder.path().join("there");
     fs::create_dir(&target).unwrap();
     fs::write(target.join("file"), b"mine").unwrap();
@@ -355,7 +369,7 @@ fn simulated_member(disk: &SimulatedFileSystem, backend: &LmdbBackend) -> Member
         crate::create_durable_directories(disk, &folder).unwrap();
     }
     let index = backend.generation().write_bolt(&tempfile::tempdir().unwrap().path().join("db"), false).unwrap();
-    assert_eq!(index.consistent_index, 7);
+    assert_eq!(index.consistent_index, LogIndex(7));
     let file = disk.open(&live.join("data.mdb"), OpenMode::CreateEmpty).unwrap();
     file.write_at(0, b"the store").unwrap();
     file.sync_all().unwrap();
@@ -367,7 +381,7 @@ fn simulated_member(disk: &SimulatedFileSystem, backend: &LmdbBackend) -> Member
 #[test]
 fn a_give_back_survives_a_power_failure_at_every_call() {
     let folder = tempfile::tempdir().unwrap();
-    let real = member(&folder.path().join("ours"), 7);
+    let real = member(&folder.path().join("ours"), LogIndex(7));
     let backend = LmdbBackend::open(&real.backend(), LmdbOptions::default()).unwrap();
     let expected = content(&backend);
     let (mut undone, mut completed) = (0, 0);
@@ -410,7 +424,7 @@ fn a_give_back_survives_a_power_failure_at_every_call() {
 #[test]
 fn a_give_back_that_fails_leaves_the_store() {
     let folder = tempfile::tempdir().unwrap();
-    let real = member(&folder.path().join("ours"), 7);
+    let real = member(&folder.path().join("ours"), LogIndex(7));
     let backend = LmdbBackend::open(&real.backend(), LmdbOptions::default()).unwrap();
     let disk = SimulatedFileSystem::new();
     let places = simulated_member(&disk, &backend);
@@ -427,7 +441,7 @@ fn a_give_back_that_fails_leaves_the_store() {
 fn a_directory_that_was_given_back_can_be_taken_over_again() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("ours");
-    let places = member(&data, 7);
+    let places = member(&data, LogIndex(7));
     let mut progress = Vec::new();
     let expected = {
         let backend = LmdbBackend::open(&places.backend(), LmdbOptions::default()).unwrap();
@@ -435,7 +449,7 @@ fn a_directory_that_was_given_back_can_be_taken_over_again() {
         let request =
             GiveBack { file_system: &RealFileSystem, places: &places, backend: &backend, progress: &mut note };
         let expected = content(&backend);
-        assert_eq!(give_back(request).unwrap().consistent_index, 7);
+        assert_eq!(give_back(request).unwrap().consistent_index, LogIndex(7));
         expected
     };
     assert!(fs::read(places.database()).unwrap() == expected);
@@ -446,7 +460,7 @@ fn a_directory_that_was_given_back_can_be_taken_over_again() {
 #[test]
 fn a_give_back_overwrites_no_file() {
     let folder = tempfile::tempdir().unwrap();
-    let places = member(&folder.path().join("ours"), 7);
+    let places = member(&folder.path().join("ours"), LogIndex(7));
     fs::write(places.database(), "mine").unwrap();
     let backend = LmdbBackend::open(&places.backend(), LmdbOptions::default()).unwrap();
     let request = GiveBack { file_system: &RealFileSystem, places: &places, backend: &backend, progress: &mut |_| {} };
@@ -459,16 +473,16 @@ fn a_give_back_overwrites_no_file() {
 #[test]
 fn a_database_without_the_members_data_does_not_replace_them() {
     let folder = tempfile::tempdir().unwrap();
-    let places = member(&folder.path().join("ours"), 7);
+    let places = member(&folder.path().join("ours"), LogIndex(7));
     fs::write(places.backend().join("given-back"), "7").unwrap();
-    with_meta(&places.database(), Some("3.6.0"), 3, true);
+    with_meta(&places.database(), Some("3.6.0"), LogIndex(3), true);
     let error = settle(&RealFileSystem, &places).unwrap_err().to_string();
     assert!(error.contains("snap/db") && error.contains("up to 3 only") && error.contains("up to 7"), "{error}");
-    with_meta(&places.database(), None, 0, false);
+    with_meta(&places.database(), None, LogIndex(0), false);
     assert_eq!(settle(&RealFileSystem, &places).unwrap(), Settled::Undone);
     assert_eq!(find(&places).unwrap(), DirectoryContents::Nothing);
     // The same without an interrupted give-back.
-    with_meta(&places.database(), None, 0, false);
+    with_meta(&places.database(), None, LogIndex(0), false);
     assert_eq!(settle(&RealFileSystem, &places).unwrap(), Settled::EmptyDatabaseRemoved);
     assert_eq!(find(&places).unwrap(), DirectoryContents::Nothing);
 }

@@ -9,6 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use heed::{Env, RoTxn, RwTxn, WithoutTls};
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::backend::{BackendError, Bucket};
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Membership, membership_of};
@@ -84,8 +85,8 @@ impl std::error::Error for ExchangeError {}
 pub struct Exported {
     pub file_bytes: u64,
     /// The file contains the effects of all entries up to this index.
-    pub consistent_index: u64,
-    pub term: u64,
+    pub consistent_index: LogIndex,
+    pub term: Term,
     /// JSON, as stored in the database.
     pub conf_state: Option<Vec<u8>>,
     /// Empty if none is stored.
@@ -184,8 +185,8 @@ impl Generation {
         let version = fetch(meta::STORAGE_VERSION)?.unwrap_or_default();
         Ok(Exported {
             file_bytes: 0,
-            consistent_index: number(meta::CONSISTENT_INDEX)?,
-            term: number(meta::TERM)?,
+            consistent_index: LogIndex(number(meta::CONSISTENT_INDEX)?),
+            term: Term(number(meta::TERM)?),
             conf_state: fetch(meta::CONF_STATE)?,
             storage_version: String::from_utf8_lossy(&version).into_owned(),
             membership: membership_of(reader).map_err(|error| BackendError(error.to_string()))?,

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kvorum_api::LogIndex;
 use kvorum_store::backend::BackendError;
 
 use super::exchange::{ExchangeError, import, import_with_progress};
@@ -283,7 +284,7 @@ impl Obsolete<'_> {
 
     /// The consistent index in the mark, if the live environment has one. A mark that was not written completely counts
     /// as the highest index, which no database has.
-    pub fn marked_index(&self) -> Result<Option<u64>, BackendError> {
+    pub fn marked_index(&self) -> Result<Option<LogIndex>, BackendError> {
         let Some(live) = newest_in(self.file_system, self.first)? else { return Ok(None) };
         let path = live.join(GIVEN_BACK_MARK);
         let file = match self.file_system.open(&path, OpenMode::Read) {
@@ -291,7 +292,7 @@ impl Obsolete<'_> {
             file => file.map_err(|cause| failed("open", &path, cause))?,
         };
         let text = read_whole(&*file).map_err(|cause| failed("read", &path, cause))?;
-        Ok(Some(String::from_utf8_lossy(&text).parse().unwrap_or(u64::MAX)))
+        Ok(Some(String::from_utf8_lossy(&text).parse().map_or(LogIndex::MAX, LogIndex)))
     }
 
     /// Removes the mark: the environment remains the member's store.
@@ -390,7 +391,7 @@ fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), Ba
     let index = |number| Generation::open_read_only(&file(number)).and_then(|generation| generation.consistent_index());
     for &older in numbers.iter().filter(|number| **number != newest && file(**number).exists()) {
         // An older one that cannot be read holds nothing to lose.
-        let (older_index, newest_index) = (index(older).unwrap_or(0), index(newest)?);
+        let (older_index, newest_index) = (index(older).unwrap_or(LogIndex(0)), index(newest)?);
         if older_index > newest_index || (older_index == newest_index && !numbers.contains(&(older + 1))) {
             return Err(BackendError(format!(
                 "{} is not the successor of {}, and only one can be current. Nothing was removed: move the copy out of that \

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use heed::{EnvFlags, EnvOpenOptions};
+use kvorum_api::LogIndex;
 use kvorum_store::backend::{BackendError, Bucket, ReadTransaction};
 use kvorum_store::keyspace::meta;
 
@@ -47,9 +48,11 @@ impl Generation {
     }
 
     /// The last entry of the log whose effects are stored.
-    pub(super) fn consistent_index(&self) -> Result<u64, BackendError> {
+    pub(super) fn consistent_index(&self) -> Result<LogIndex, BackendError> {
         let mut index = Ok(0);
         self.reader()?.fetch(Bucket::Meta, meta::CONSISTENT_INDEX, &mut |value| index = meta::parse_number(value))?;
-        index.map_err(|reason| BackendError(format!("{}: consistent_index: {reason}", self.path().display())))
+        index
+            .map(LogIndex)
+            .map_err(|reason| BackendError(format!("{}: consistent_index: {reason}", self.path().display())))
     }
 }

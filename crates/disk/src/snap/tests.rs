@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_api::raftpb::ConfState;
+use kvorum_api::{LogIndex, Term};
 
 use super::{SnapDirectory, SnapError, SnapshotFile, decode, encode};
 use crate::WalSnapshot;
@@ -18,7 +19,7 @@ fn directory(disk: &SimulatedFileSystem) -> SnapDirectory {
     SnapDirectory::open(Arc::new(disk.clone()), Path::new(DIRECTORY)).unwrap()
 }
 
-fn snapshot(term: u64, index: u64) -> SnapshotFile {
+fn snapshot(term: Term, index: LogIndex) -> SnapshotFile {
     let conf_state = ConfState { voters: vec![1, 2], auto_leave: Some(false), ..ConfState::default() };
     SnapshotFile { index, term, conf_state, data: "{}".into() }
 }
@@ -29,12 +30,12 @@ fn known(snapshots: &[&SnapshotFile]) -> Vec<WalSnapshot> {
 
 #[test]
 fn encoding_matches_etcd() {
-    let small = SnapshotFile { index: 10, term: 2, conf_state: ConfState::default(), data: "d".into() };
+    let small = SnapshotFile { index: LogIndex(10), term: Term(2), conf_state: ConfState::default(), data: "d".into() };
     // snappb.snapshot{crc, data}, and inside raftpb.Snapshot{data, metadata{conf_state{auto_leave}, index, term}}
     assert_eq!(encode(&small)[..1], [0x08]);
     let inner = b"\x0a\x01d\x12\x08\x0a\x02\x28\0\x10\x0a\x18\x02";
     assert!(encode(&small).ends_with(inner));
-    assert_eq!(decode(&encode(&snapshot(3, 4))).unwrap(), snapshot(3, 4));
+    assert_eq!(decode(&encode(&snapshot(Term(3), LogIndex(4)))).unwrap(), snapshot(Term(3), LogIndex(4)));
     assert_eq!(decode(b"").unwrap_err(), "empty snapshot");
 }
 
@@ -42,7 +43,8 @@ fn encoding_matches_etcd() {
 fn loads_the_newest_snapshot_that_the_log_records() {
     let disk = SimulatedFileSystem::new();
     let files = directory(&disk);
-    let (first, second, third) = (snapshot(1, 100), snapshot(2, 50), snapshot(2, 200));
+    let (first, second, third) =
+        (snapshot(Term(1), LogIndex(100)), snapshot(Term(2), LogIndex(50)), snapshot(Term(2), LogIndex(200)));
     for snapshot in [&first, &third, &second] {
         files.save(snapshot).unwrap();
     }
@@ -61,21 +63,22 @@ fn loads_the_newest_snapshot_that_the_log_records() {
 fn corrupt_files_are_renamed() {
     let disk = SimulatedFileSystem::new();
     let files = directory(&disk);
-    files.save(&snapshot(1, 100)).unwrap();
-    let path = files.save(&snapshot(1, 200)).unwrap();
-    let intact = encode(&snapshot(1, 200));
+    files.save(&snapshot(Term(1), LogIndex(100))).unwrap();
+    let path = files.save(&snapshot(Term(1), LogIndex(200))).unwrap();
+    let intact = encode(&snapshot(Term(1), LogIndex(200)));
     let mut harmless = 0;
     for position in 0..intact.len() * 8 {
         disk.tamper(&path, |bytes| bytes[position / 8] ^= 1 << (position % 8));
-        let loaded = files.load_newest(&known(&[&snapshot(1, 100), &snapshot(1, 200)])).unwrap();
-        if loaded.snapshot == Some(snapshot(1, 200)) {
+        let loaded =
+            files.load_newest(&known(&[&snapshot(Term(1), LogIndex(100)), &snapshot(Term(1), LogIndex(200))])).unwrap();
+        if loaded.snapshot == Some(snapshot(Term(1), LogIndex(200))) {
             // The last byte of a five-byte varint has three unused bits.
             harmless += 1;
         } else {
-            assert_eq!(loaded.snapshot, Some(snapshot(1, 100)), "bit {position}");
+            assert_eq!(loaded.snapshot, Some(snapshot(Term(1), LogIndex(100))), "bit {position}");
             assert_eq!(loaded.broken[0].0, path.with_extension("snap.broken"));
         }
-        files.save(&snapshot(1, 200)).unwrap();
+        files.save(&snapshot(Term(1), LogIndex(200))).unwrap();
     }
     assert!(harmless <= 3);
 }
@@ -85,14 +88,16 @@ fn a_crash_loses_no_saved_snapshot_and_leaves_no_partial_one() {
     for calls in 0..20 {
         for seed in 0..20 {
             let disk = SimulatedFileSystem::new();
-            directory(&disk).save(&snapshot(1, 100)).unwrap();
+            directory(&disk).save(&snapshot(Term(1), LogIndex(100))).unwrap();
             disk.power_off_at(calls);
-            let saved = directory(&disk).save(&snapshot(1, 200)).is_ok();
+            let saved = directory(&disk).save(&snapshot(Term(1), LogIndex(200))).is_ok();
             let disk = disk.crash(seed);
-            let loaded = directory(&disk).load_newest(&known(&[&snapshot(1, 100), &snapshot(1, 200)])).unwrap();
+            let loaded = directory(&disk)
+                .load_newest(&known(&[&snapshot(Term(1), LogIndex(100)), &snapshot(Term(1), LogIndex(200))]))
+                .unwrap();
             assert_eq!(loaded.broken, []);
             let index = loaded.snapshot.unwrap().index;
-            assert!(index == 200 || (index == 100 && !saved), "call {calls}, seed {seed}");
+            assert!(index == LogIndex(200) || (index == LogIndex(100) && !saved), "call {calls}, seed {seed}");
         }
     }
 }
@@ -102,12 +107,12 @@ fn errors_name_the_file() {
     let disk = SimulatedFileSystem::new();
     let files = directory(&disk);
     disk.fail_call(2, ErrorKind::StorageFull);
-    let error = files.save(&snapshot(1, 100)).unwrap_err().to_string();
+    let error = files.save(&snapshot(Term(1), LogIndex(100))).unwrap_err().to_string();
     let path = "/data/member/snap/0000000000000001-0000000000000064.snap.tmp";
     assert_eq!(error, format!("snap: cannot sync {path}: simulated failure"));
     let names = |disk: &SimulatedFileSystem| disk.list(Path::new(DIRECTORY)).unwrap();
     assert_eq!(names(&disk).len(), 1);
     directory(&disk);
     assert_eq!(names(&disk).len(), 0, "temporary files are removed at the next start");
-    files.save(&snapshot(1, 100)).unwrap();
+    files.save(&snapshot(Term(1), LogIndex(100))).unwrap();
 }

@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::path::Path;
 
+use kvorum_api::{LogIndex, Term};
+
 use super::open::{decode_entry, segment_files, to_message};
 use super::record::{TYPE_CRC, TYPE_ENTRY};
 use super::scan::{Scanner, Step};
@@ -19,7 +21,7 @@ const POSITIONS_MAX: usize = 8;
 #[derive(Default)]
 pub struct EntryReader {
     /// Where recent reads ended, each with the entry that comes next.
-    positions: VecDeque<(u64, Position)>,
+    positions: VecDeque<(LogIndex, Position)>,
 }
 
 /// The beginning of a record.
@@ -37,9 +39,9 @@ impl EntryReader {
         &mut self,
         file_system: &dyn FileSystem,
         directory: &Path,
-        range: std::ops::Range<u64>,
+        range: std::ops::Range<LogIndex>,
         bytes_max: usize,
-        term_of: impl Fn(u64) -> u64,
+        term_of: impl Fn(LogIndex) -> Term,
     ) -> Result<Vec<LogEntry>, WalOpenError> {
         let segments = segment_files(file_system, directory)?;
         let Some(first) = segments.iter().rposition(|segment| segment.first_index <= range.start) else {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use kvorum_api::{LogIndex, Term};
+
 use crate::DiskError;
 
 /// What is wrong at the position that [`WalOpenError::Corrupt`] names.
@@ -63,7 +65,7 @@ pub enum WalOpenError {
     /// All segments begin after this index.
     NoSegmentFor {
         directory: PathBuf,
-        index: u64,
+        index: LogIndex,
     },
     /// The sequence numbers of the segments have a gap; `path` is the segment after it.
     MissingSegment {
@@ -71,14 +73,14 @@ pub enum WalOpenError {
     },
     /// The log has no record of the snapshot that it should be read from.
     SnapshotNotFound {
-        index: u64,
-        term: u64,
+        index: LogIndex,
+        term: Term,
     },
     /// The log records a snapshot of this index, but with another term.
     SnapshotMismatch {
-        index: u64,
-        term: u64,
-        recorded_term: u64,
+        index: LogIndex,
+        term: Term,
+        recorded_term: Term,
     },
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_api::raftpb::EntryType;
-use kvorum_api::{etcdserverpb, raftpb, walpb};
+use kvorum_api::{LogIndex, MemberId, Term, etcdserverpb, raftpb, walpb};
 use prost::Message;
 use prost::encoding::decode_varint;
 
@@ -117,14 +117,14 @@ pub fn valid_snapshot_entries(
 ) -> Result<Vec<WalSnapshot>, WalOpenError> {
     let named = segment_files(file_system, directory)?;
     check_sequence(&named)?;
-    let mut reader = Reader::new(u64::MAX);
+    let mut reader = Reader::new(LogIndex::MAX);
     reader.read_segments(file_system, &named)?;
     let commit = reader.hard_state.commit;
     Ok(reader.snapshots.into_iter().filter(|snapshot| snapshot.index <= commit).collect())
 }
 
 /// Reads the entries after `index`, which is that of a database. Changes nothing and takes no lock.
-pub fn read_after(file_system: &dyn FileSystem, directory: &Path, index: u64) -> Result<Recovered, WalOpenError> {
+pub fn read_after(file_system: &dyn FileSystem, directory: &Path, index: LogIndex) -> Result<Recovered, WalOpenError> {
     let mut reader = Reader::new(index);
     reader.read_segments(file_system, &select_segments(segment_files(file_system, directory)?, directory, index)?)?;
     // A snapshot may have replaced the entries before it, and no database is older than a snapshot in its own log.
@@ -138,7 +138,7 @@ pub fn read_after(file_system: &dyn FileSystem, directory: &Path, index: u64) ->
 pub(super) struct NamedSegment {
     pub(super) path: PathBuf,
     pub(super) sequence: u64,
-    pub(super) first_index: u64,
+    pub(super) first_index: LogIndex,
 }
 
 pub(super) fn segment_files(file_system: &dyn FileSystem, directory: &Path) -> Result<Vec<NamedSegment>, WalOpenError> {
@@ -163,7 +163,7 @@ pub(super) fn segment_files(file_system: &dyn FileSystem, directory: &Path) -> R
 fn select_segments(
     mut segments: Vec<NamedSegment>,
     directory: &Path,
-    index: u64,
+    index: LogIndex,
 ) -> Result<Vec<NamedSegment>, WalOpenError> {
     let Some(first) = segments.iter().rposition(|segment| segment.first_index <= index) else {
         return Err(WalOpenError::NoSegmentFor { directory: directory.to_owned(), index });
@@ -227,18 +227,18 @@ fn copy_segment(file_system: &dyn FileSystem, source: &dyn File, target: &Path) 
 
 /// Collects the contents of the records of all segments.
 struct Reader {
-    from_index: u64,
+    from_index: LogIndex,
     chain: u32,
     segments_read: u64,
     metadata: Option<WalMetadata>,
     hard_state: HardState,
     entries: Vec<raftpb::Entry>,
-    last_index: u64,
+    last_index: LogIndex,
     snapshots: Vec<WalSnapshot>,
 }
 
 impl Reader {
-    fn new(from_index: u64) -> Self {
+    fn new(from_index: LogIndex) -> Self {
         Self {
             from_index,
             chain: 0,
@@ -246,7 +246,7 @@ impl Reader {
             metadata: None,
             hard_state: HardState::default(),
             entries: Vec::new(),
-            last_index: 0,
+            last_index: LogIndex::default(),
             snapshots: Vec::new(),
         }
     }
@@ -324,7 +324,7 @@ impl Reader {
             return Err(CorruptReason::Position);
         }
         let metadata = etcdserverpb::Metadata::decode(record.data).map_err(|_| CorruptReason::Content)?;
-        let metadata = WalMetadata { node_id: metadata.node_id(), cluster_id: metadata.cluster_id() };
+        let metadata = WalMetadata { node_id: MemberId(metadata.node_id()), cluster_id: metadata.cluster_id() };
         if self.metadata.is_some_and(|before| before != metadata) {
             return Err(CorruptReason::MetadataConflict);
         }
@@ -341,7 +341,8 @@ impl Reader {
             }
             TYPE_SNAPSHOT => {
                 let snapshot = walpb::Snapshot::decode(record.data).map_err(|_| CorruptReason::Content)?;
-                let (index, term) = (snapshot.index(), snapshot.term());
+                let index = LogIndex(snapshot.index());
+                let term = Term(snapshot.term());
                 self.last_index = self.last_index.max(index);
                 self.snapshots.push(WalSnapshot { index, term, conf_state: snapshot.conf_state });
                 Ok(())
@@ -354,15 +355,15 @@ impl Reader {
     fn accept_entry(&mut self, data: &[u8]) -> Result<(), CorruptReason> {
         let entry = decode_entry(data).ok_or(CorruptReason::Content)?;
         self.last_index = entry.index;
-        let Some(above) = entry.index.checked_sub(self.from_index).filter(|above| *above > 0) else {
+        if entry.index <= self.from_index {
             return Ok(());
-        };
-        let position = above - 1;
+        }
+        let position = entry.index - self.from_index - 1;
         if position > self.entries.len() as u64 {
             return Err(CorruptReason::EntryOrder);
         }
         self.entries.truncate(position as usize);
-        if self.entries.last().is_some_and(|before| before.term() > entry.term) {
+        if self.entries.last().is_some_and(|before| before.term() > entry.term.0) {
             return Err(CorruptReason::EntryOrder);
         }
         self.entries.push(to_message(&entry));
@@ -387,16 +388,16 @@ impl Reader {
 fn decode_state(mut data: &[u8]) -> Option<HardState> {
     let mut state = HardState::default();
     while let [tag, rest @ ..] = data {
-        let field = match tag {
-            0x08 => &mut state.term,
-            0x10 => &mut state.vote,
-            0x18 => &mut state.commit,
-            _ => return None,
-        };
         data = rest;
-        *field = decode_varint(&mut data).ok()?;
+        let value = decode_varint(&mut data).ok()?;
+        match tag {
+            0x08 => state.term = Term(value),
+            0x10 => state.vote = MemberId::from_wire(value),
+            0x18 => state.commit = LogIndex(value),
+            _ => return None,
+        }
     }
-    (state.term > 0).then_some(state)
+    (state.term > Term(0)).then_some(state)
 }
 
 /// Decodes an entry without copying its data, since most entries of a log are only skipped. etcd 3.7 omits a type of
@@ -417,14 +418,19 @@ pub(super) fn decode_entry(mut data: &[u8]) -> Option<StoredEntry<'_>> {
     }
     let entry_type = EntryType::try_from(i32::try_from(entry_type).ok()?).ok()?;
     let is_empty_change = entry_type != EntryType::EntryNormal && content.is_empty();
-    (term > 0 && index > 0 && !is_empty_change).then_some(StoredEntry { entry_type, term, index, data: content })
+    (term > 0 && index > 0 && !is_empty_change).then_some(StoredEntry {
+        entry_type,
+        term: Term(term),
+        index: LogIndex(index),
+        data: content,
+    })
 }
 
 pub(super) fn to_message(entry: &StoredEntry<'_>) -> raftpb::Entry {
     raftpb::Entry {
         r#type: Some(entry.entry_type as i32),
-        term: Some(entry.term),
-        index: Some(entry.index),
+        term: Some(entry.term.0),
+        index: Some(entry.index.0),
         data: (!entry.data.is_empty()).then(|| Bytes::copy_from_slice(entry.data)),
     }
 }

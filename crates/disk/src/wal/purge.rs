@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use kvorum_api::LogIndex;
+
 use super::parse_segment_name;
 use crate::{DiskError, FileSystem, OpenMode};
 
@@ -9,7 +11,7 @@ use crate::{DiskError, FileSystem, OpenMode};
 /// locks of the segments it needs, see [`Wal::release_to`](super::Wal::release_to). Zero keeps all, like etcd's
 /// `--max-wals`. Returns the removed files. Does not access the `Wal`, so it may run on any thread.
 pub fn purge(file_system: &dyn FileSystem, directory: &Path, segments_max: usize) -> Result<Vec<PathBuf>, DiskError> {
-    purge_before(file_system, directory, segments_max, u64::MAX)
+    purge_before(file_system, directory, segments_max, LogIndex::MAX)
 }
 
 /// Like [`purge`], but also keeps the segments with the entries from `index` on.
@@ -17,7 +19,7 @@ pub fn purge_before(
     file_system: &dyn FileSystem,
     directory: &Path,
     segments_max: usize,
-    index: u64,
+    index: LogIndex,
 ) -> Result<Vec<PathBuf>, DiskError> {
     let mut removed = Vec::new();
     if segments_max == 0 {
@@ -40,7 +42,7 @@ pub fn purge_before(
 }
 
 /// The size of the segments with the entries from `index` on.
-pub fn bytes_from(file_system: &dyn FileSystem, directory: &Path, index: u64) -> Result<u64, DiskError> {
+pub fn bytes_from(file_system: &dyn FileSystem, directory: &Path, index: LogIndex) -> Result<u64, DiskError> {
     let (segments, unneeded) = segments_before(file_system, directory, index)?;
     let length = |path: &PathBuf| file_system.open(path, OpenMode::Read)?.length();
     segments[unneeded..].iter().map(|path| length(path).map_err(DiskError::at("measure", path))).sum()
@@ -50,7 +52,7 @@ pub fn bytes_from(file_system: &dyn FileSystem, directory: &Path, index: u64) ->
 fn segments_before(
     file_system: &dyn FileSystem,
     directory: &Path,
-    index: u64,
+    index: LogIndex,
 ) -> Result<(Vec<PathBuf>, usize), DiskError> {
     let mut names = file_system.list(directory).map_err(DiskError::at("list", directory))?;
     names.retain(|name| parse_segment_name(name).is_some());

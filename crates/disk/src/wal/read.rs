@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, raftpb};
 
 use super::WalOpenError;
 use super::open::{decode_entry, segment_files, to_message};
@@ -18,8 +18,8 @@ use crate::{DiskError, FileSystem, OpenMode};
 pub fn read_entries(
     file_system: &dyn FileSystem,
     directory: &Path,
-    low: u64,
-    high: u64,
+    low: LogIndex,
+    high: LogIndex,
     bytes_max: usize,
 ) -> Result<Vec<raftpb::Entry>, WalOpenError> {
     let segments = segment_files(file_system, directory)?;
@@ -65,7 +65,7 @@ pub fn read_entries(
 }
 
 /// Index of the first entry that the log may still contain, according to the name of its oldest segment.
-pub fn first_index(file_system: &dyn FileSystem, directory: &Path) -> Result<u64, WalOpenError> {
+pub fn first_index(file_system: &dyn FileSystem, directory: &Path) -> Result<LogIndex, WalOpenError> {
     let segments = segment_files(file_system, directory)?;
-    Ok(segments.first().map_or(0, |segment| segment.first_index))
+    Ok(segments.first().map_or(LogIndex(0), |segment| segment.first_index))
 }

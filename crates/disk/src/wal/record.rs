@@ -8,7 +8,7 @@
 //! ```
 
 use kvorum_api::raftpb::{ConfState, EntryType};
-use kvorum_api::{HardState, LogEntry};
+use kvorum_api::{HardState, LogEntry, LogIndex, MemberId, Term};
 use prost::Message;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
@@ -26,7 +26,7 @@ const PADDING_MARK: u8 = 0x80;
 /// The member and cluster that a log belongs to. Stored at the head of every segment (etcd's `Metadata`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalMetadata {
-    pub node_id: u64,
+    pub node_id: MemberId,
     pub cluster_id: u64,
 }
 
@@ -40,16 +40,16 @@ pub(super) fn must_sync(state: &HardState, previous: &HardState, entries: usize)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StoredEntry<'a> {
     pub entry_type: EntryType,
-    pub term: u64,
-    pub index: u64,
+    pub term: Term,
+    pub index: LogIndex,
     pub data: &'a [u8],
 }
 
 /// A snapshot recorded in the log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WalSnapshot {
-    pub index: u64,
-    pub term: u64,
+    pub index: LogIndex,
+    pub term: Term,
     /// Required for every snapshot except the empty one at the beginning (etcd since 3.5).
     pub conf_state: Option<ConfState>,
 }
@@ -88,8 +88,8 @@ pub(super) fn push_crc(buffer: &mut Vec<u8>, chain: &mut u32) {
 pub(super) fn push_entry(buffer: &mut Vec<u8>, chain: &mut u32, entry: &LogEntry) {
     let mut head = FieldBuffer::new();
     head.field(0x08, entry.kind as u64);
-    head.field(0x10, entry.term);
-    head.field(0x18, entry.index);
+    head.field(0x10, entry.term.0);
+    head.field(0x18, entry.index.0);
     if !entry.data.is_empty() {
         head.field(0x22, entry.data.len() as u64);
     }
@@ -98,23 +98,23 @@ pub(super) fn push_entry(buffer: &mut Vec<u8>, chain: &mut u32, entry: &LogEntry
 
 pub(super) fn push_state(buffer: &mut Vec<u8>, chain: &mut u32, state: &HardState) {
     let mut data = FieldBuffer::new();
-    data.field(0x08, state.term);
-    data.field(0x10, state.vote);
-    data.field(0x18, state.commit);
+    data.field(0x08, state.term.0);
+    data.field(0x10, MemberId::to_wire(state.vote));
+    data.field(0x18, state.commit.0);
     push_record(buffer, chain, TYPE_STATE, data.bytes(), &[]);
 }
 
 pub(super) fn push_metadata(buffer: &mut Vec<u8>, chain: &mut u32, metadata: &WalMetadata) {
     let mut data = FieldBuffer::new();
-    data.field(0x08, metadata.node_id);
+    data.field(0x08, metadata.node_id.0);
     data.field(0x10, metadata.cluster_id);
     push_record(buffer, chain, TYPE_METADATA, data.bytes(), &[]);
 }
 
 pub(super) fn push_snapshot(buffer: &mut Vec<u8>, chain: &mut u32, snapshot: &WalSnapshot) {
     let mut head = FieldBuffer::new();
-    head.field(0x08, snapshot.index);
-    head.field(0x10, snapshot.term);
+    head.field(0x08, snapshot.index.0);
+    head.field(0x10, snapshot.term.0);
     let mut body = Vec::new();
     if let Some(conf_state) = &snapshot.conf_state {
         let mut conf_state = conf_state.clone();

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
+use kvorum_api::{MemberId, Term};
 use kvorum_base::ids::bytes_to_hex;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use super::*;
 use crate::file::SimulatedFileSystem;
 use crate::{DiskError, File, FileSystem, OpenMode, RealFileSystem};
 
-const METADATA: WalMetadata = WalMetadata { node_id: 0x1234_5678_9abc_def0, cluster_id: 77 };
+const METADATA: WalMetadata = WalMetadata { node_id: MemberId(0x1234_5678_9abc_def0), cluster_id: 77 };
 
 /// The log of a member of etcd 3.7.1 that started, was elected, and stored `foo` = `bar`.
 const ETCD_LOG: &str = include_str!("etcd_3_7_log.hex");
@@ -45,7 +46,7 @@ fn open(disk: &SimulatedFileSystem, options: WalOptions) -> Result<(Wal, Recover
     Wal::open(Arc::new(disk.clone()), &directory(), &WalSnapshot::default(), options)
 }
 
-fn entry(term: u64, index: u64, data: &[u8]) -> LogEntry {
+fn entry(term: Term, index: LogIndex, data: &[u8]) -> LogEntry {
     LogEntry { kind: EntryType::EntryNormal, term, index, data: Bytes::copy_from_slice(data) }
 }
 
@@ -65,7 +66,7 @@ fn conf_state() -> ConfState {
 fn records_match_etcds_bytes() {
     let golden = etcd_log();
     let disk = SimulatedFileSystem::new();
-    install(&disk, &segment_name(0, 0), &golden);
+    install(&disk, &segment_name(0, LogIndex(0)), &golden);
     let (wal, recovered) = open(&disk, WalOptions::default()).unwrap();
     drop(wal);
 
@@ -76,15 +77,15 @@ fn records_match_etcds_bytes() {
         Wal::create(Arc::new(other.clone()), &directory(), recovered.metadata, WalOptions::default()).unwrap();
     let first = &recovered.entries[0];
     let conf_change = LogEntry::from_message(first.clone()).unwrap();
-    wal.append(&[conf_change], Some(&HardState { term: 1, vote: 0, commit: 1 })).unwrap();
-    wal.append(&[], Some(&HardState { term: 2, vote, commit: 1 })).unwrap();
+    wal.append(&[conf_change], Some(&HardState { term: Term(1), vote: None, commit: LogIndex(1) })).unwrap();
+    wal.append(&[], Some(&HardState { term: Term(2), vote, commit: LogIndex(1) })).unwrap();
     wal.sync().unwrap();
-    let written = read(&other, &directory().join(segment_name(0, 0)));
+    let written = read(&other, &directory().join(segment_name(0, LogIndex(0))));
     assert_eq!(&written[..0x110], &golden[..0x110]);
 
     // A normal entry has an explicit type of zero, which etcd 3.7 omits and every older etcd writes.
-    wal.append(&[entry(2, 2, b""), entry(2, 3, b"data")], None).unwrap();
-    let written = read(&other, &directory().join(segment_name(0, 0)));
+    wal.append(&[entry(Term(2), LogIndex(2), b""), entry(Term(2), LogIndex(3), b"data")], None).unwrap();
+    let written = read(&other, &directory().join(segment_name(0, LogIndex(0))));
     let holds = |data: &[u8]| written.windows(data.len()).any(|window| window == data);
     assert!(holds(b"\x1a\x06\x08\0\x10\x02\x18\x02"), "without data the field is absent");
     assert!(holds(b"\x1a\x0c\x08\0\x10\x02\x18\x03\x22\x04data"));
@@ -94,11 +95,15 @@ fn records_match_etcds_bytes() {
 #[test]
 fn records_match_the_documented_bytes() {
     let disk = SimulatedFileSystem::new();
-    let metadata = WalMetadata { node_id: 1, cluster_id: 2 };
+    let metadata = WalMetadata { node_id: MemberId(1), cluster_id: 2 };
     let mut wal = Wal::create(Arc::new(disk.clone()), &directory(), metadata, WalOptions::default()).unwrap();
-    wal.append(&[entry(1, 1, b"data")], Some(&HardState { term: 1, vote: 1, commit: 0 })).unwrap();
+    wal.append(
+        &[entry(Term(1), LogIndex(1), b"data")],
+        Some(&HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(0) }),
+    )
+    .unwrap();
     // A snapshot is valid only with a commit index that covers it, so a hard state follows.
-    wal.save_snapshot(&WalSnapshot { index: 1, term: 1, conf_state: Some(conf_state()) }).unwrap();
+    wal.save_snapshot(&WalSnapshot { index: LogIndex(1), term: Term(1), conf_state: Some(conf_state()) }).unwrap();
     let written = read(&disk, wal.segment_path());
     let documented = [
         "0400000000000084 0804100000000000",
@@ -119,17 +124,17 @@ fn reads_a_log_written_by_etcd() {
     let disk = SimulatedFileSystem::new();
     let mut preallocated = etcd_log();
     preallocated.resize(200_000, 0);
-    install(&disk, &segment_name(0, 0), &preallocated);
+    install(&disk, &segment_name(0, LogIndex(0)), &preallocated);
     let (mut wal, recovered) = open(&disk, WalOptions::default()).unwrap();
     let terms: Vec<_> = recovered.entries.iter().map(|entry| (entry.term(), entry.index())).collect();
     assert_eq!(terms, [(1, 1), (2, 2), (2, 3), (2, 4), (2, 5)]);
     assert_eq!(recovered.entries[0].r#type, Some(EntryType::EntryConfChange as i32));
     assert_eq!(recovered.entries[1].r#type, Some(EntryType::EntryNormal as i32));
-    assert_eq!((recovered.hard_state.term, recovered.hard_state.commit), (2, 5));
+    assert_eq!((recovered.hard_state.term, recovered.hard_state.commit), (Term(2), LogIndex(5)));
     assert_eq!(recovered.repair, None);
-    assert_eq!(recovered.metadata.node_id, recovered.hard_state.vote);
+    assert_eq!(Some(recovered.metadata.node_id), recovered.hard_state.vote);
 
-    wal.append(&[entry(2, 6, b"six")], None).unwrap();
+    wal.append(&[entry(Term(2), LogIndex(6), b"six")], None).unwrap();
     wal.sync().unwrap();
     drop(wal);
     let (_, again) = open(&disk, WalOptions::default()).unwrap();
@@ -141,20 +146,29 @@ fn reads_a_log_written_by_etcd() {
 fn appended_entries_are_recovered() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
-    let state = HardState { term: 3, vote: 9, commit: 1 };
-    let appended = wal.append(&[entry(3, 1, b""), entry(3, 2, b"two"), entry(3, 3, &[7; 5000])], Some(&state)).unwrap();
+    let state = HardState { term: Term(3), vote: Some(MemberId(9)), commit: LogIndex(1) };
+    let appended = wal
+        .append(
+            &[
+                entry(Term(3), LogIndex(1), b""),
+                entry(Term(3), LogIndex(2), b"two"),
+                entry(Term(3), LogIndex(3), &[7; 5000]),
+            ],
+            Some(&state),
+        )
+        .unwrap();
     assert!(appended.must_sync);
     assert_eq!(wal.sync().unwrap().as_micros(), 100);
     assert_eq!(wal.sync().unwrap().as_micros(), 0, "nothing new to sync");
     // A replaced entry also removes the entries after it.
-    wal.append(&[entry(4, 2, b"other")], None).unwrap();
+    wal.append(&[entry(Term(4), LogIndex(2), b"other")], None).unwrap();
     drop(wal);
 
     let (wal, recovered) = open(&disk, WalOptions::default()).unwrap();
     assert_eq!(contents(&recovered), [(3, 1, vec![]), (4, 2, b"other".to_vec())]);
     assert_eq!(recovered.hard_state, state);
     assert_eq!(recovered.metadata, METADATA);
-    assert_eq!((wal.last_index(), wal.hard_state()), (2, state));
+    assert_eq!((wal.last_index(), wal.hard_state()), (LogIndex(2), state));
 }
 
 #[test]
@@ -162,13 +176,13 @@ fn only_what_raft_needs_must_be_synced() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
     let mut must_sync = |entries: &[LogEntry], state: HardState| wal.append(entries, Some(&state)).unwrap().must_sync;
-    let state = HardState { term: 1, vote: 0, commit: 0 };
+    let state = HardState { term: Term(1), vote: None, commit: LogIndex(0) };
     assert!(!must_sync(&[], HardState::default()), "an empty state is not written");
     assert!(must_sync(&[], state), "term");
     assert!(!must_sync(&[], state), "the same");
-    assert!(!must_sync(&[], HardState { commit: 1, ..state }), "commit");
-    assert!(must_sync(&[], HardState { vote: 1, ..state }), "vote");
-    assert!(must_sync(&[entry(1, 1, b"")], HardState { vote: 1, ..state }), "entries");
+    assert!(!must_sync(&[], HardState { commit: LogIndex(1), ..state }), "commit");
+    assert!(must_sync(&[], HardState { vote: Some(MemberId(1)), ..state }), "vote");
+    assert!(must_sync(&[entry(Term(1), LogIndex(1), b"")], HardState { vote: Some(MemberId(1)), ..state }), "entries");
 }
 
 /// Even a busy log has some small batches. Space is zeroed ahead again only when it is no longer busy.
@@ -180,7 +194,7 @@ fn no_space_is_zeroed_ahead_while_batches_are_large() {
     let mut index = 0;
     let mut append = |wal: &mut Wal, data: &[u8]| {
         index += 1;
-        wal.append(&[entry(1, index, data)], None).unwrap();
+        wal.append(&[entry(Term(1), LogIndex(index), data)], None).unwrap();
         wal.sync().unwrap();
         wal.statistics().zeroed_bytes
     };
@@ -203,9 +217,9 @@ fn no_space_is_zeroed_ahead_while_batches_are_large() {
 fn full_segments_are_closed_and_purged() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, small_segments());
-    let state = HardState { term: 1, vote: 1, commit: 40 };
+    let state = HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(40) };
     for index in 1..=40 {
-        let appended = wal.append(&[entry(1, index, &[index as u8; 500])], Some(&state)).unwrap();
+        let appended = wal.append(&[entry(Term(1), LogIndex(index), &[index as u8; 500])], Some(&state)).unwrap();
         assert_eq!(appended.must_sync, !names(&disk).last().unwrap().ends_with(&format!("{:016x}.wal", index + 1)));
         wal.sync().unwrap();
     }
@@ -214,28 +228,28 @@ fn full_segments_are_closed_and_purged() {
     let first_index = parse_segment_name(&names(&disk)[3]).unwrap().1;
 
     assert_eq!(purge(&disk, &directory(), 2).unwrap(), Vec::<PathBuf>::new(), "all are in use");
-    wal.save_snapshot(&WalSnapshot { index: first_index + 2, term: 1, conf_state: Some(conf_state()) }).unwrap();
+    wal.save_snapshot(&WalSnapshot { index: first_index + 2, term: Term(1), conf_state: Some(conf_state()) }).unwrap();
     wal.release_to(first_index + 2);
     assert_eq!(purge(&disk, &directory(), 4).unwrap().len(), 2);
     assert_eq!(purge(&disk, &directory(), 1).unwrap().len(), 1, "segments from the snapshot on are in use");
     drop(wal);
 
-    let from = WalSnapshot { index: first_index + 2, term: 1, conf_state: None };
+    let from = WalSnapshot { index: first_index + 2, term: Term(1), conf_state: None };
     let disk: Arc<dyn FileSystem> = Arc::new(disk);
     let (_, recovered) = Wal::open(disk.clone(), &directory(), &from, small_segments()).unwrap();
     let indexes: Vec<_> = recovered.entries.iter().map(Entry::index).collect();
-    assert_eq!(indexes, (first_index + 3..=40).collect::<Vec<_>>());
+    assert_eq!(indexes, (first_index.0 + 3..=40).collect::<Vec<_>>());
     assert_eq!(recovered.hard_state, state);
 
     let known = valid_snapshot_entries(&*disk, &directory()).unwrap();
     let with_leave = ConfState { auto_leave: Some(false), ..conf_state() };
     assert_eq!(known, [WalSnapshot { conf_state: Some(with_leave), ..from.clone() }]);
 
-    let wrong_term = WalSnapshot { term: 2, ..from };
+    let wrong_term = WalSnapshot { term: Term(2), ..from };
     let error = Wal::open(disk.clone(), &directory(), &wrong_term, small_segments()).err().unwrap();
-    assert!(matches!(error, WalOpenError::SnapshotMismatch { recorded_term: 1, .. }), "{error}");
+    assert!(matches!(error, WalOpenError::SnapshotMismatch { recorded_term: Term(1), .. }), "{error}");
     let error = Wal::open(disk, &directory(), &WalSnapshot::default(), small_segments()).err().unwrap();
-    assert!(matches!(error, WalOpenError::NoSegmentFor { index: 0, .. }), "{error}");
+    assert!(matches!(error, WalOpenError::NoSegmentFor { index: LogIndex(0), .. }), "{error}");
 }
 
 #[test]
@@ -243,25 +257,30 @@ fn older_entries_are_read_while_the_log_is_written() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, small_segments());
     for index in 1..=200 {
-        wal.append(&[entry(1, index, &[7; 100])], None).expect("room");
+        wal.append(&[entry(Term(1), LogIndex(index), &[7; 100])], None).expect("room");
     }
-    wal.append(&[entry(2, 150, &[8; 100])], None).expect("room");
+    wal.append(&[entry(Term(2), LogIndex(150), &[8; 100])], None).expect("room");
     wal.sync().expect("a working disk");
     let read = |low, high, bytes| {
         let entries = read_entries(&disk, &directory(), low, high, bytes).expect("readable");
         entries.iter().map(|entry| (entry.index(), entry.term())).collect::<Vec<_>>()
     };
-    assert_eq!(read(40, 43, usize::MAX), [(40, 1), (41, 1), (42, 1)]);
-    assert_eq!(read(40, 100, 250).len(), 3, "the entry that reaches the limit is still returned");
-    assert_eq!(read(148, 200, usize::MAX), [(148, 1), (149, 1), (150, 2)], "overwritten entries are not returned");
+    assert_eq!(read(LogIndex(40), LogIndex(43), usize::MAX), [(40, 1), (41, 1), (42, 1)]);
+    assert_eq!(read(LogIndex(40), LogIndex(100), 250).len(), 3, "the entry that reaches the limit is still returned");
+    assert_eq!(
+        read(LogIndex(148), LogIndex(200), usize::MAX),
+        [(148, 1), (149, 1), (150, 2)],
+        "overwritten entries are not returned"
+    );
     assert!(names(&disk).len() > 2, "there are several segments");
-    wal.save_snapshot(&WalSnapshot { index: 149, term: 1, conf_state: Some(conf_state()) }).expect("a working disk");
-    wal.release_to(149);
+    wal.save_snapshot(&WalSnapshot { index: LogIndex(149), term: Term(1), conf_state: Some(conf_state()) })
+        .expect("a working disk");
+    wal.release_to(LogIndex(149));
     purge(&disk, &directory(), 1).expect("a working disk");
     let first = first_index(&disk, &directory()).expect("segments");
-    assert!(first > 40);
-    assert!(read(40, 43, usize::MAX).is_empty());
-    assert_eq!(read(149, 300, usize::MAX), [(149, 1), (150, 2)]);
+    assert!(first > LogIndex(40));
+    assert!(read(LogIndex(40), LogIndex(43), usize::MAX).is_empty());
+    assert_eq!(read(LogIndex(149), LogIndex(300), usize::MAX), [(149, 1), (150, 2)]);
 }
 
 #[test]
@@ -269,7 +288,7 @@ fn a_snapshot_beyond_the_commit_index_is_not_valid() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
     // There is no hard state whose commit index could be updated.
-    wal.save_snapshot(&WalSnapshot { index: 5, term: 1, conf_state: Some(conf_state()) }).unwrap();
+    wal.save_snapshot(&WalSnapshot { index: LogIndex(5), term: Term(1), conf_state: Some(conf_state()) }).unwrap();
     let known = valid_snapshot_entries(&disk, &directory()).unwrap();
     assert_eq!(known, [WalSnapshot::default()]);
 }
@@ -282,20 +301,20 @@ fn saving_a_snapshot_also_records_a_commit_index_that_covers_it() {
     // The recorded commit index lags behind, as when it is only written with later entries.
     while names(&disk).len() < 4 {
         index += 1;
-        let state = HardState { term: 1, vote: 1, commit: 1 };
-        wal.append(&[entry(1, index, &[1; 500])], (index == 1).then_some(&state)).unwrap();
+        let state = HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(1) };
+        wal.append(&[entry(Term(1), LogIndex(index), &[1; 500])], (index == 1).then_some(&state)).unwrap();
         wal.sync().unwrap();
     }
-    let snapshot = WalSnapshot { index, term: 1, conf_state: Some(conf_state()) };
+    let snapshot = WalSnapshot { index: LogIndex(index), term: Term(1), conf_state: Some(conf_state()) };
     wal.save_snapshot(&snapshot).unwrap();
-    wal.release_to(index);
+    wal.release_to(LogIndex(index));
     purge(&disk, &directory(), 1).unwrap();
     drop(wal);
     let disk = disk.crash(1);
     let known = valid_snapshot_entries(&disk, &directory()).unwrap();
-    assert_eq!(known.last().map(|known| (known.index, known.term)), Some((index, 1)));
+    assert_eq!(known.last().map(|known| (known.index.0, known.term.0)), Some((index, 1)));
     let (_, recovered) = Wal::open(Arc::new(disk), &directory(), &snapshot, small_segments()).unwrap();
-    assert_eq!(recovered.hard_state, HardState { term: 1, vote: 1, commit: index });
+    assert_eq!(recovered.hard_state, HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(index) });
 }
 
 #[test]
@@ -303,7 +322,7 @@ fn a_gap_between_segments_is_refused() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, small_segments());
     for index in 1..=20 {
-        wal.append(&[entry(1, index, &[1; 1000])], None).unwrap();
+        wal.append(&[entry(Term(1), LogIndex(index), &[1; 1000])], None).unwrap();
     }
     drop(wal);
     let name = names(&disk)[1].clone();
@@ -340,27 +359,33 @@ fn the_log_works_on_the_real_file_system() {
     let disk: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let mut wal = Wal::create(disk.clone(), &path, METADATA, small_segments()).unwrap();
     for index in 1..=30 {
-        wal.append(&[entry(1, index, &[index as u8; 700])], Some(&HardState { term: 1, vote: 1, commit: index }))
-            .unwrap();
+        wal.append(
+            &[entry(Term(1), LogIndex(index), &[index as u8; 700])],
+            Some(&HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(index) }),
+        )
+        .unwrap();
         wal.sync().unwrap();
     }
     drop(wal);
     let (_, recovered) = Wal::open(disk, &path, &WalSnapshot::default(), small_segments()).unwrap();
     assert_eq!(recovered.entries.len(), 30);
-    assert_eq!(recovered.hard_state.commit, 30);
+    assert_eq!(recovered.hard_state.commit, LogIndex(30));
 }
 
 #[test]
 fn a_failed_sync_is_final_and_names_the_file() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
-    wal.append(&[entry(1, 1, b"one")], None).unwrap();
+    wal.append(&[entry(Term(1), LogIndex(1), b"one")], None).unwrap();
     disk.fail_call(0, ErrorKind::Other);
     let error = wal.sync().unwrap_err().to_string();
-    assert_eq!(error, format!("cannot sync {}: simulated failure", directory().join(segment_name(0, 0)).display()));
+    assert_eq!(
+        error,
+        format!("cannot sync {}: simulated failure", directory().join(segment_name(0, LogIndex(0))).display())
+    );
     assert_eq!(wal.sync().unwrap_err().to_string(), error);
-    assert_eq!(wal.append(&[entry(1, 2, b"two")], None).unwrap_err().to_string(), error);
-    let snapshot = WalSnapshot { index: 1, term: 1, conf_state: Some(conf_state()) };
+    assert_eq!(wal.append(&[entry(Term(1), LogIndex(2), b"two")], None).unwrap_err().to_string(), error);
+    let snapshot = WalSnapshot { index: LogIndex(1), term: Term(1), conf_state: Some(conf_state()) };
     assert_eq!(wal.save_snapshot(&snapshot).unwrap_err().to_string(), error);
 }
 
@@ -371,19 +396,23 @@ fn a_log_on_a_full_disk_works_again_after_reopening_with_free_space() {
     disk.limit_capacity(Some(150_000));
     let mut synced = 0;
     let error = loop {
-        match wal.append(&[entry(1, synced + 1, &[5; 3000])], None) {
+        match wal.append(&[entry(Term(1), LogIndex(synced + 1), &[5; 3000])], None) {
             Ok(_) => wal.sync().unwrap(),
             Err(error) => break error,
         };
         synced += 1;
     };
     assert!(error.is_full(), "{error}");
-    assert!(wal.append(&[], Some(&HardState { term: 1, vote: 1, commit: 1 })).unwrap_err().is_full());
+    assert!(
+        wal.append(&[], Some(&HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(1) }))
+            .unwrap_err()
+            .is_full()
+    );
     drop(wal);
     disk.limit_capacity(None);
     let (mut wal, recovered) = open(&disk, WalOptions::default()).unwrap();
     assert_eq!(recovered.entries.len() as u64, synced);
-    wal.append(&[entry(1, synced + 1, b"room again")], None).unwrap();
+    wal.append(&[entry(Term(1), LogIndex(synced + 1), b"room again")], None).unwrap();
     wal.sync().unwrap();
 }
 
@@ -398,7 +427,7 @@ fn records_read_at_open_survive_a_crash() {
         disk.fail_call(failing_call, ErrorKind::Other);
         let data = [7; 1000];
         for index in 1..=6 {
-            if wal.append(&[entry(1, index, &data)], None).is_err() {
+            if wal.append(&[entry(Term(1), LogIndex(index), &data)], None).is_err() {
                 break;
             }
         }
@@ -421,10 +450,10 @@ fn records_read_at_open_survive_a_crash() {
 fn a_torn_tail_is_truncated_and_a_copy_is_kept() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
-    wal.append(&[entry(1, 1, &[1; 300])], None).unwrap();
+    wal.append(&[entry(Term(1), LogIndex(1), &[1; 300])], None).unwrap();
     let torn_at = read(&disk, wal.segment_path()).iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let torn_at = torn_at.next_multiple_of(8) as u64;
-    wal.append(&[entry(1, 2, &[2; 3000])], None).unwrap();
+    wal.append(&[entry(Term(1), LogIndex(2), &[2; 3000])], None).unwrap();
     let path = wal.segment_path().to_owned();
     drop(wal);
     disk.tamper(&path, |bytes| bytes[1024..1536].fill(0));
@@ -435,7 +464,7 @@ fn a_torn_tail_is_truncated_and_a_copy_is_kept() {
     let repair = recovered.repair.unwrap();
     assert_eq!((repair.path, repair.offset), (path, torn_at));
     assert_eq!(read(&disk, &repair.broken_copy), found);
-    wal.append(&[entry(1, 2, b"again")], None).unwrap();
+    wal.append(&[entry(Term(1), LogIndex(2), b"again")], None).unwrap();
     drop(wal);
     let (_, recovered) = open(&disk, WalOptions::default()).unwrap();
     assert_eq!(recovered.entries[1].data(), b"again");
@@ -447,7 +476,7 @@ fn a_torn_tail_is_truncated_and_a_copy_is_kept() {
 fn leftovers_after_the_end_are_truncated() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
-    wal.append(&[entry(1, 1, b"one")], None).unwrap();
+    wal.append(&[entry(Term(1), LogIndex(1), b"one")], None).unwrap();
     let path = wal.segment_path().to_owned();
     let end = wal.tail;
     drop(wal);
@@ -466,7 +495,15 @@ fn a_damaged_length_word_does_not_hide_later_records() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
     let offset = wal.tail;
-    wal.append(&[entry(1, 1, b"one"), entry(1, 2, b"two"), entry(1, 3, b"three")], None).unwrap();
+    wal.append(
+        &[
+            entry(Term(1), LogIndex(1), b"one"),
+            entry(Term(1), LogIndex(2), b"two"),
+            entry(Term(1), LogIndex(3), b"three"),
+        ],
+        None,
+    )
+    .unwrap();
     let path = wal.segment_path().to_owned();
     drop(wal);
     // etcd treats a length beyond the end of the file as a torn tail, and would lose all three entries.
@@ -486,10 +523,11 @@ fn cve_2020_15106_cve_2020_15112_lengths_beyond_the_file() {
         for has_more in [true, false] {
             let disk = SimulatedFileSystem::new();
             let mut wal = create(&disk, WalOptions::default());
-            wal.append(&[entry(1, 1, b"one")], None).unwrap();
+            wal.append(&[entry(Term(1), LogIndex(1), b"one")], None).unwrap();
             let offset = wal.tail as usize;
             if has_more {
-                wal.append(&[entry(1, 2, b"two"), entry(1, 3, b"three")], None).unwrap();
+                wal.append(&[entry(Term(1), LogIndex(2), b"two"), entry(Term(1), LogIndex(3), b"three")], None)
+                    .unwrap();
             }
             let path = wal.segment_path().to_owned();
             drop(wal);
@@ -507,13 +545,19 @@ fn cve_2020_15106_cve_2020_15112_lengths_beyond_the_file() {
 fn no_flipped_bit_goes_unnoticed() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, small_segments());
-    let state = HardState { term: 1, vote: 0x1234_5678_9abc_def0, commit: 2 };
-    let change = LogEntry { kind: EntryType::EntryConfChange, term: 1, index: 1, data: "conf change".into() };
-    wal.append(&[change, entry(1, 2, b"")], Some(&state)).unwrap();
-    wal.append(&[entry(1, 3, &[3; 4200])], None).unwrap();
-    wal.append(&[entry(2, 4, b"four"), entry(2, 5, &[5; 700])], Some(&HardState { term: 2, ..state })).unwrap();
-    wal.save_snapshot(&WalSnapshot { index: 4, term: 2, conf_state: Some(conf_state()) }).unwrap();
-    wal.append(&[entry(2, 6, b"")], Some(&HardState { term: 2, commit: 5, ..state })).unwrap();
+    let state = HardState { term: Term(1), vote: Some(MemberId(0x1234_5678_9abc_def0)), commit: LogIndex(2) };
+    let change =
+        LogEntry { kind: EntryType::EntryConfChange, term: Term(1), index: LogIndex(1), data: "conf change".into() };
+    wal.append(&[change, entry(Term(1), LogIndex(2), b"")], Some(&state)).unwrap();
+    wal.append(&[entry(Term(1), LogIndex(3), &[3; 4200])], None).unwrap();
+    wal.append(
+        &[entry(Term(2), LogIndex(4), b"four"), entry(Term(2), LogIndex(5), &[5; 700])],
+        Some(&HardState { term: Term(2), ..state }),
+    )
+    .unwrap();
+    wal.save_snapshot(&WalSnapshot { index: LogIndex(4), term: Term(2), conf_state: Some(conf_state()) }).unwrap();
+    wal.append(&[entry(Term(2), LogIndex(6), b"")], Some(&HardState { term: Term(2), commit: LogIndex(5), ..state }))
+        .unwrap();
     wal.sync().unwrap();
     let end = wal.tail;
     drop(wal);
@@ -594,17 +638,17 @@ struct Model {
     written: Vec<Written>,
     /// Number of records in `written` that are durable.
     synced: usize,
-    last_index: u64,
-    term: u64,
+    last_index: LogIndex,
+    term: Term,
 }
 
 impl Model {
     /// Appends batches until the disk fails.
     fn drive(&mut self, wal: &mut Wal, batches: &[Batch]) -> Result<(), DiskError> {
         for batch in batches {
-            let step_back = batch.replaced.min(self.last_index);
-            self.term += u64::from(step_back > 0 || self.term == 0);
-            self.last_index -= step_back;
+            let step_back = batch.replaced.min(self.last_index.0);
+            self.term.0 += u64::from(step_back > 0 || self.term == Term(0));
+            self.last_index.0 -= step_back;
             let payloads: Vec<Vec<u8>> = batch
                 .sizes
                 .iter()
@@ -615,9 +659,9 @@ impl Model {
             for data in &payloads {
                 self.last_index += 1;
                 entries.push(entry(self.term, self.last_index, data));
-                self.written.push(Written::Entry(self.term, self.last_index, data.clone()));
+                self.written.push(Written::Entry(self.term.0, self.last_index.0, data.clone()));
             }
-            let state = HardState { term: self.term, vote: 1, commit: self.last_index };
+            let state = HardState { term: self.term, vote: Some(MemberId(1)), commit: self.last_index };
             if batch.with_state {
                 self.written.push(Written::State(state));
             }
@@ -678,8 +722,8 @@ fn crash_once(batches: &[Batch], later: &[Batch], dies_at: u64, seed: u64) -> Re
 
     // The recovered log is written further, and crashes again.
     let mut model = Model { written: model.written[..count].to_vec(), synced: count, ..Model::default() };
-    model.last_index = recovered.entries.last().map_or(0, Entry::index);
-    model.term = recovered.entries.last().map_or(0, Entry::term).max(recovered.hard_state.term) + 1;
+    model.last_index = recovered.entries.last().map_or(LogIndex(0), |entry| LogIndex(entry.index()));
+    model.term = Term(recovered.entries.last().map_or(0, Entry::term).max(recovered.hard_state.term.0) + 1);
     model.drive(&mut wal, later).unwrap();
     drop(wal);
     let disk = disk.crash(seed ^ 1);
@@ -710,7 +754,7 @@ fn any_failing_call_is_final_and_loses_nothing_synced() {
                 assert!(call > 20, "all calls were tried");
                 break;
             }
-            assert!(wal.append(&[entry(9, 9, b"later")], None).is_err());
+            assert!(wal.append(&[entry(Term(9), LogIndex(9), b"later")], None).is_err());
             drop(wal);
             let crashed = disk.crash(call);
             for disk in [disk, crashed] {
@@ -742,7 +786,7 @@ proptest! {
         let mut content = etcd_log();
         content.truncate(keep);
         content.extend(bytes);
-        install(&disk, &segment_name(0, 0), &content);
+        install(&disk, &segment_name(0, LogIndex(0)), &content);
         let _ = open(&disk, WalOptions::default());
     }
 }
@@ -774,21 +818,27 @@ fn a_new_log_removes_nothing_in_or_beside_its_folder() {
 fn a_member_that_catches_up_gets_the_entries_that_overwrote_others() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, small_segments());
-    let term_of = |index| if index < 20 { 1 } else { 2 };
+    let term_of = |index| Term(if index < LogIndex(20) { 1 } else { 2 });
     let content = |index| vec![index as u8; if index == 30 { 3 << 20 } else { 100 }];
     for index in 1..=200 {
-        wal.append(&[entry(1, index, &content(index))], None).expect("room");
+        wal.append(&[entry(Term(1), LogIndex(index), &content(index))], None).expect("room");
     }
     for index in 20..=210 {
-        wal.append(&[entry(2, index, &content(index))], None).expect("room");
+        wal.append(&[entry(Term(2), LogIndex(index), &content(index))], None).expect("room");
     }
     let mut reader = EntryReader::default();
     let mut read = Vec::new();
     while read.len() < 205 {
-        let entries = reader.read(&disk, &directory(), read.len() as u64 + 1..206, 500, term_of).expect("readable");
+        let entries = reader
+            .read(&disk, &directory(), LogIndex(read.len() as u64 + 1)..LogIndex(206), 500, term_of)
+            .expect("readable");
         assert!((1..=4).contains(&entries.len()), "{} after {}", entries.len(), read.len());
         read.extend(entries);
     }
-    assert!(read.into_iter().eq((1..206).map(|index| entry(term_of(index), index, &content(index)))));
-    assert_eq!(reader.read(&disk, &directory(), 211..300, 500, term_of).expect("readable"), []);
+    assert!(read.into_iter().eq((1..206).map(|index| entry(
+        term_of(LogIndex(index)),
+        LogIndex(index),
+        &content(index)
+    ))));
+    assert_eq!(reader.read(&disk, &directory(), LogIndex(211)..LogIndex(300), 500, term_of).expect("readable"), []);
 }

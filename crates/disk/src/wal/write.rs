@@ -9,7 +9,7 @@ use super::record::{self, WalMetadata, WalSnapshot};
 use super::{KEPT_BUFFER_BYTES_MAX, WalOpenError, ZERO_WINDOW_BYTES_MAX, ZERO_WINDOW_BYTES_MIN, segment_name};
 use crate::file::{create_durable_directories, sync_name};
 use crate::{DiskError, File, FileSystem, OpenMode};
-use kvorum_api::{HardState, LogEntry};
+use kvorum_api::{HardState, LogEntry, LogIndex};
 
 /// Temporary name of a new segment while its head is written.
 const TEMPORARY_NAME: &str = "0.tmp";
@@ -69,7 +69,7 @@ pub(super) struct Segment {
     pub file: Box<dyn File>,
     pub path: PathBuf,
     pub sequence: u64,
-    pub first_index: u64,
+    pub first_index: LogIndex,
 }
 
 /// The log, open for appending. Owned by one thread at a time.
@@ -92,7 +92,7 @@ pub struct Wal {
     /// Small batches since the last large one.
     pub(super) small_batches: u32,
     pub(super) hard_state: HardState,
-    pub(super) last_index: u64,
+    pub(super) last_index: LogIndex,
     pub(super) is_synced: bool,
     pub(super) buffer: Vec<u8>,
     pub(super) statistics: WalStatistics,
@@ -120,7 +120,7 @@ impl Wal {
             directory: directory.to_owned(),
             options,
             metadata,
-            segments: VecDeque::from([Segment { file, path, sequence: 0, first_index: 0 }]),
+            segments: VecDeque::from([Segment { file, path, sequence: 0, first_index: LogIndex(0) }]),
             chain: 0,
             tail: 0,
             synced_tail: 0,
@@ -128,7 +128,7 @@ impl Wal {
             zero_window_bytes: ZERO_WINDOW_BYTES_MIN,
             small_batches: options.small_batches_min,
             hard_state: HardState::default(),
-            last_index: 0,
+            last_index: LogIndex(0),
             is_synced: true,
             buffer: Vec::new(),
             statistics: WalStatistics::default(),
@@ -139,7 +139,7 @@ impl Wal {
         record::push_snapshot(&mut wal.buffer, &mut wal.chain, &WalSnapshot::default());
         wal.write_buffer()?;
         wal.sync()?;
-        wal.name_segment(0, 0)?;
+        wal.name_segment(0, LogIndex(0))?;
         // The folder may be from an attempt that was killed before it could do this.
         if !options.unsafe_no_fsync {
             sync_name(&*wal.file_system, directory)?;
@@ -207,7 +207,10 @@ impl Wal {
     /// # Panics
     /// If `conf_state` is missing, except for the empty snapshot.
     pub fn save_snapshot(&mut self, snapshot: &WalSnapshot) -> Result<Duration, DiskError> {
-        assert!(snapshot.index == 0 || snapshot.conf_state.is_some(), "a snapshot record needs the conf state");
+        assert!(
+            snapshot.index == LogIndex(0) || snapshot.conf_state.is_some(),
+            "a snapshot record needs the conf state"
+        );
         self.check_not_failed()?;
         self.buffer.clear();
         record::push_snapshot(&mut self.buffer, &mut self.chain, snapshot);
@@ -222,7 +225,7 @@ impl Wal {
 
     /// Unlocks segments that are not needed for entries from `index` on, like etcd's `ReleaseLockTo`: of the segments
     /// that begin before `index`, only the last stays locked. [`purge`](fn@super::purge) may then remove the others.
-    pub fn release_to(&mut self, index: u64) {
+    pub fn release_to(&mut self, index: LogIndex) {
         let below = self.segments.iter().take_while(|segment| segment.first_index < index).count();
         // If no segment begins after `index`, etcd keeps the last one, which gives the same count.
         self.segments.drain(..below.saturating_sub(1));
@@ -242,7 +245,7 @@ impl Wal {
     }
 
     /// The index of the last entry appended, recovered, or covered by a snapshot.
-    pub fn last_index(&self) -> u64 {
+    pub fn last_index(&self) -> LogIndex {
         self.last_index
     }
 
@@ -262,7 +265,7 @@ impl Wal {
     fn check_order(&self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         let (first, last) = (first.index, self.last_index);
-        assert!(first > 0 && first <= last + 1, "entry {first} does not continue a log that ends at {last}");
+        assert!(first > LogIndex(0) && first <= last + 1, "entry {first} does not continue a log that ends at {last}");
         let is_consecutive = entries.windows(2).all(|pair| pair[1].index == pair[0].index + 1);
         assert!(is_consecutive, "the indexes of the entries from {first} on are not consecutive");
     }
@@ -394,7 +397,7 @@ impl Wal {
     }
 
     /// Gives the new, durable segment its final name.
-    fn name_segment(&mut self, sequence: u64, first_index: u64) -> Result<(), DiskError> {
+    fn name_segment(&mut self, sequence: u64, first_index: LogIndex) -> Result<(), DiskError> {
         let temporary = self.directory.join(TEMPORARY_NAME);
         let path = self.directory.join(segment_name(sequence, first_index));
         self.file_system.rename(&temporary, &path).map_err(DiskError::at("rename", &temporary))?;

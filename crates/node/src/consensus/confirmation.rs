@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvorum_api::{LogIndex, MemberId};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::convert::from_raft_message;
@@ -23,20 +24,20 @@ pub(super) struct Rounds {
     /// The next round must not wait for a tick.
     is_wanted: bool,
     /// The last round that each member has answered.
-    answered: BTreeMap<u64, u64>,
+    answered: BTreeMap<MemberId, u64>,
     requests: Vec<ReadRequest>,
 }
 
 struct ReadRequest {
-    asker: u64,
+    asker: MemberId,
     context: Bytes,
     round: u64,
     /// The commit index at its arrival; `None` if the leader did not know it yet.
-    index: Option<u64>,
+    index: Option<LogIndex>,
 }
 
 impl Rounds {
-    pub(super) fn answered_by(&self, member_id: u64) -> u64 {
+    pub(super) fn answered_by(&self, member_id: MemberId) -> u64 {
         self.answered.get(&member_id).copied().unwrap_or(0)
     }
 
@@ -49,7 +50,7 @@ impl Rounds {
 impl Consensus {
     /// The index for linearizable reads, if this member needs no confirmation: it is the only voter, leads, and has
     /// committed an entry of its term.
-    pub fn read_index_alone(&self) -> Option<u64> {
+    pub fn read_index_alone(&self) -> Option<LogIndex> {
         let is_known = self.is_single_voter() && self.role() == Role::Leader && self.has_committed_in_term();
         is_known.then_some(self.commit_index())
     }
@@ -58,7 +59,7 @@ impl Consensus {
     /// arrives with `context` in a [`ReadState`]. No context may be used twice: some versions of etcd would confirm later
     /// reads with the responses to its first use.
     pub fn read_index(&mut self, context: u64) -> ReadIndex {
-        if self.leader() == 0 {
+        if self.leader().is_none() {
             return ReadIndex::Unavailable;
         }
         if let Some(index) = self.read_index_alone() {
@@ -111,15 +112,15 @@ impl Consensus {
         if self.raw.raft.prs().get(response.from).is_some()
             && let Some(round) = number_of(&response.context).filter(|round| *round <= self.rounds.current)
         {
-            self.note_answer(response.from, round);
+            self.note_answer(MemberId(response.from), round);
         }
     }
 
-    fn note_answer(&mut self, member_id: u64, round: u64) {
+    fn note_answer(&mut self, member_id: MemberId, round: u64) {
         let Rounds { answered, confirmed, .. } = &mut self.rounds;
         answered.entry(member_id).and_modify(|known| *known = round.max(*known)).or_insert(round);
         for &round in answered.values() {
-            let members = answered.iter().filter(|(_, last)| **last >= round).map(|(id, _)| *id);
+            let members = answered.iter().filter(|(_, last)| **last >= round).map(|(id, _)| id.0);
             if round > *confirmed && self.raw.raft.prs().has_quorum(&members.collect()) {
                 *confirmed = round;
             }
@@ -127,7 +128,7 @@ impl Consensus {
     }
 
     /// On the leader. Members of etcd repeat a request until it is answered; a repetition needs no round of its own.
-    pub(super) fn handle_read_request(&mut self, asker: u64, context: Bytes) {
+    pub(super) fn handle_read_request(&mut self, asker: MemberId, context: Bytes) {
         let waiting = &self.rounds.requests;
         let is_repeated = waiting.iter().any(|request| request.asker == asker && request.context == context);
         if is_repeated || waiting.len() >= READ_REQUESTS_WAITING_MAX {
@@ -143,15 +144,16 @@ impl Consensus {
     /// quorum. When it asked, the asker followed a leader of this term or an earlier one, so neither of the two had voted
     /// in a later term. Hence no later leader existed before the request, nor a write of such a leader that the reads
     /// would have to see. A round of heartbeats would prove no more.
-    fn is_confirmed_by_asking(&self, asker: u64) -> bool {
-        asker != self.id() && self.raw.raft.prs().has_quorum(&[self.id(), asker].into_iter().collect())
+    fn is_confirmed_by_asking(&self, asker: MemberId) -> bool {
+        asker != self.id() && self.raw.raft.prs().has_quorum(&[self.id().0, asker.0].into_iter().collect())
     }
 
     pub(super) fn answer_read_requests(&mut self) {
         if self.rounds.requests.is_empty() || !self.has_committed_in_term() {
             return;
         }
-        let (commit, announced) = (self.commit_index(), self.announced_commit_index());
+        let commit = self.commit_index();
+        let announced = self.announced_commit_index();
         let confirmed = self.rounds.confirmed;
         let is_due =
             |request: &mut ReadRequest| request.round <= confirmed && request.index.unwrap_or(commit) <= announced;
@@ -162,19 +164,24 @@ impl Consensus {
                 self.note_read_state(&context, index);
             } else {
                 let answer = self.read_message(MessageType::MsgReadIndexResp, context);
-                self.outbox.push(from_raft_message(Message { to: asker, term: self.term(), index, ..answer }));
+                self.outbox.push(from_raft_message(Message {
+                    to: asker.0,
+                    term: self.term().0,
+                    index: index.0,
+                    ..answer
+                }));
             }
         }
         self.rounds.requests = requests;
     }
 
-    pub(super) fn note_read_state(&mut self, context: &[u8], index: u64) {
+    pub(super) fn note_read_state(&mut self, context: &[u8], index: LogIndex) {
         self.read_states.extend(number_of(context).map(|context| ReadState { context, index }));
     }
 
     fn read_message(&self, msg_type: MessageType, context: Bytes) -> Message {
         let entries = vec![Entry { data: context, ..Entry::default() }].into();
-        Message { msg_type, from: self.id(), entries, ..Message::default() }
+        Message { msg_type, from: self.id().0, entries, ..Message::default() }
     }
 }
 

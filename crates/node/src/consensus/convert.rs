@@ -2,7 +2,7 @@
 //! differently, and its messages have fields that etcd does not know; neither leaves this file.
 
 use bytes::Bytes;
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use raft::eraftpb::{self, ConfChangeType, Entry, EntryType, Message, MessageType, Snapshot};
 
 use super::{HardState, LogEntry};
@@ -27,7 +27,8 @@ pub fn decode_conf_change(data: &Bytes) -> Result<raftpb::ConfChange, String> {
 }
 
 pub(super) fn to_raft_entry(entry: &LogEntry) -> Entry {
-    let mut converted = Entry { term: entry.term, index: entry.index, data: entry.data.clone(), ..Entry::default() };
+    let mut converted =
+        Entry { term: entry.term.0, index: entry.index.0, data: entry.data.clone(), ..Entry::default() };
     converted.set_entry_type(to_raft_kind(entry.kind));
     converted
 }
@@ -47,14 +48,19 @@ pub(super) fn from_raft_entry(entry: &Entry) -> LogEntry {
             EntryType::EntryConfChange => raftpb::EntryType::EntryConfChange,
             EntryType::EntryConfChangeV2 => raftpb::EntryType::EntryConfChangeV2,
         },
-        term: entry.term,
-        index: entry.index,
+        term: Term(entry.term),
+        index: LogIndex(entry.index),
         data: entry.data.clone(),
     }
 }
 
 pub(super) fn to_raft_hard_state(state: HardState) -> eraftpb::HardState {
-    eraftpb::HardState { term: state.term, vote: state.vote, commit: state.commit, ..Default::default() }
+    eraftpb::HardState {
+        term: state.term.0,
+        vote: MemberId::to_wire(state.vote),
+        commit: state.commit.0,
+        ..Default::default()
+    }
 }
 
 pub(super) fn to_raft_conf_state(state: &raftpb::ConfState) -> eraftpb::ConfState {

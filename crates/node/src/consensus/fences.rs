@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, raftpb};
 use raft::eraftpb::MessageType;
 
 use super::convert::{decode_conf_change, to_raft_message_type};
@@ -26,9 +26,9 @@ pub enum Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataLoss {
     /// This member confirmed entries up to `confirmed`, but its log ends at `last`.
-    Here { confirmed: u64, last: u64 },
+    Here { confirmed: LogIndex, last: LogIndex },
     /// The leader has a different entry at the committed index `index`.
-    AtTheLeader { index: u64 },
+    AtTheLeader { index: LogIndex },
 }
 
 impl From<String> for Refusal {
@@ -86,7 +86,7 @@ pub(super) fn check_incoming(message: &raftpb::Message, log: &impl LogView) -> R
         MessageType::MsgAppendResponse => check_acknowledged(message, log)?,
         // A heartbeat only names entries that this member has confirmed to the leader.
         MessageType::MsgHeartbeat if message.commit() > log.last_index() => {
-            let loss = DataLoss::Here { confirmed: message.commit(), last: log.last_index() };
+            let loss = DataLoss::Here { confirmed: LogIndex(message.commit()), last: LogIndex(log.last_index()) };
             return Err(Refusal::DataLoss(loss));
         }
         MessageType::MsgSnapshot => check_committed_snapshot(message, log)?,
@@ -218,7 +218,7 @@ fn check_append(message: &raftpb::Message) -> Result<(), String> {
 fn check_committed_entries(message: &raftpb::Message, log: &impl LogView) -> Result<(), Refusal> {
     let differs = |entry: &&raftpb::Entry| log.term(entry.index()).is_some_and(|known| known != entry.term());
     match message.entries.iter().take_while(|entry| entry.index() <= log.committed()).find(differs) {
-        Some(entry) => Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: entry.index() })),
+        Some(entry) => Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(entry.index()) })),
         None => Ok(()),
     }
 }

@@ -2,7 +2,7 @@
 //! ignores adds none, and an entry that is overwritten takes its change with it.
 
 use bytes::Bytes;
-use kvorum_api::{LogEntry, raftpb};
+use kvorum_api::{LogEntry, LogIndex, MemberId, raftpb};
 
 use super::decode_conf_change;
 
@@ -10,8 +10,8 @@ use super::decode_conf_change;
 pub(super) struct PendingChanges(Vec<PendingChange>);
 
 struct PendingChange {
-    index: u64,
-    removed_member: Option<u64>,
+    index: LogIndex,
+    removed_member: Option<MemberId>,
 }
 
 impl PendingChanges {
@@ -24,7 +24,7 @@ impl PendingChanges {
         }
     }
 
-    pub(super) fn note_applied(&mut self, index: u64) {
+    pub(super) fn note_applied(&mut self, index: LogIndex) {
         self.0.retain(|change| change.index > index);
     }
 
@@ -33,18 +33,18 @@ impl PendingChanges {
     }
 
     /// The index of the first change after `index`.
-    pub(super) fn first_after(&self, index: u64) -> Option<u64> {
+    pub(super) fn first_after(&self, index: LogIndex) -> Option<LogIndex> {
         self.0.iter().map(|change| change.index).find(|change| *change > index)
     }
 
     /// The index of the first change that removes the member.
-    pub(super) fn removal_of(&self, member_id: u64) -> Option<u64> {
+    pub(super) fn removal_of(&self, member_id: MemberId) -> Option<LogIndex> {
         self.0.iter().find(|change| change.removed_member == Some(member_id)).map(|change| change.index)
     }
 }
 
 /// The member that an encoded `ConfChange` removes, if any.
-pub fn removed_member(change: &Bytes) -> Option<u64> {
+pub fn removed_member(change: &Bytes) -> Option<MemberId> {
     let change = decode_conf_change(change).ok()?;
-    change.node_id.filter(|_| change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode)
+    change.node_id.map(MemberId).filter(|_| change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode)
 }

@@ -1,6 +1,6 @@
 //! Raft's output and the disk: what must be written, and which messages and entries wait until that is durable.
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, Term, raftpb};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
@@ -11,13 +11,13 @@ use super::{Consensus, HardState, LogEntry, Persist, SnapshotPosition, fences};
 /// One batch of raft's output. Its messages may be sent once everything up to `number` is durable.
 pub(super) struct Unpersisted {
     number: u64,
-    term: u64,
+    term: Term,
     /// Nothing to write: the batch is complete as soon as all earlier ones are.
     is_empty: bool,
     /// What becomes durable with this batch, if it has changed.
     hard_state: Option<HardState>,
     entry_bytes: usize,
-    snapshot: Option<u64>,
+    snapshot: Option<LogIndex>,
     messages: Vec<Message>,
 }
 
@@ -48,7 +48,7 @@ impl Consensus {
         let number = ready.number();
         self.committed.extend(ready.take_committed_entries());
         for state in ready.take_read_states() {
-            self.note_read_state(&state.request_ctx, state.index);
+            self.note_read_state(&state.request_ctx, LogIndex(state.index));
         }
         let entries: Vec<LogEntry> = ready.entries().iter().map(from_raft_entry).collect();
         let snapshot = (!ready.snapshot().is_empty()).then(|| {
@@ -57,7 +57,11 @@ impl Consensus {
             self.raw.mut_store().restore((metadata.index, metadata.term), state.clone());
             self.committed.clear();
             self.pending_changes = PendingChanges::default();
-            SnapshotPosition { index: metadata.index, term: metadata.term, conf_state: from_raft_conf_state(&state) }
+            SnapshotPosition {
+                index: LogIndex(metadata.index),
+                term: Term(metadata.term),
+                conf_state: from_raft_conf_state(&state),
+            }
         });
         self.raw.mut_store().append(ready.entries());
         self.pending_changes.note_appended(&entries);
@@ -107,7 +111,7 @@ impl Consensus {
     }
 
     fn complete_leader_message(&self, message: &mut Message) {
-        message.commit = message.commit.min(self.announced_commit_index());
+        message.commit = message.commit.min(self.announced_commit_index().0);
         if message.msg_type == MessageType::MsgHeartbeat {
             message.context = self.rounds.context();
         }
@@ -123,9 +127,9 @@ impl Consensus {
 
     /// The commit index that the store and other members may know: it stays before a configuration change until this
     /// member cannot forget that the change is committed.
-    pub(super) fn announced_commit_index(&self) -> u64 {
+    pub(super) fn announced_commit_index(&self) -> LogIndex {
         let change = self.pending_changes.first_after(self.durable.commit);
-        change.map_or(u64::MAX, |index| index - 1).min(self.commit_index())
+        change.map_or(LogIndex::MAX, |index| index - 1).min(self.commit_index())
     }
 
     /// Whether a follower may send the message before its writes are durable, so that a slow disk does not delay it.
@@ -146,7 +150,7 @@ impl Consensus {
     }
 
     /// The last term that no crash can take back.
-    pub fn durable_term(&self) -> u64 {
+    pub fn durable_term(&self) -> Term {
         self.durable.term
     }
 
@@ -234,13 +238,13 @@ impl Consensus {
         self.raw.on_persist_ready(last);
         if let Some(index) = snapshot_index {
             self.applied = index;
-            self.raw.advance_apply_to(index);
+            self.raw.advance_apply_to(index.0);
         }
     }
 
     /// The next committed entry to apply. Once it is applied, call [`Self::handle_applied`].
     pub fn next_committed(&mut self) -> Option<LogEntry> {
-        let index = self.committed.front()?.index;
+        let index = LogIndex(self.committed.front()?.index);
         if index > self.announced_commit_index() || self.is_too_early_to_leave(index) {
             return None;
         }
@@ -249,8 +253,9 @@ impl Consensus {
 
     /// A member stops once it applies its removal. One of two voters does so only if the other, as the leader, has announced
     /// the commit. Otherwise it stays until the other refuses it as removed.
-    fn is_too_early_to_leave(&self, index: u64) -> bool {
-        let is_announced_by_other = || ![0, self.id()].contains(&self.leader()) && self.has_committed_in_term();
+    fn is_too_early_to_leave(&self, index: LogIndex) -> bool {
+        let is_announced_by_other =
+            || self.leader().is_some_and(|leader| leader != self.id()) && self.has_committed_in_term();
         self.pending_changes.removal_of(self.id()) == Some(index)
             && self.is_leaving_one_voter()
             && !is_announced_by_other()

@@ -10,6 +10,7 @@
 
 use std::collections::VecDeque;
 
+use kvorum_api::{LogIndex, MemberId, Term};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState, SnapshotStatus};
 
@@ -26,18 +27,18 @@ const INFLIGHT_STEP_MESSAGES: usize = 16;
 /// Entries that a member needs and that are no longer in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedEntries {
-    pub low: u64,
+    pub low: LogIndex,
     /// The first entry that is not wanted.
-    pub high: u64,
+    pub high: LogIndex,
     /// The first index of each term, and the term.
     terms: Vec<(u64, u64)>,
 }
 
 impl WantedEntries {
     /// The log's files may also hold entries with this index that were overwritten.
-    pub fn term_of(&self, index: u64) -> u64 {
-        let later = self.terms.partition_point(|(first, _)| *first <= index);
-        later.checked_sub(1).map_or(0, |position| self.terms[position].1)
+    pub fn term_of(&self, index: LogIndex) -> Term {
+        let later = self.terms.partition_point(|(first, _)| *first <= index.0);
+        Term(later.checked_sub(1).map_or(0, |position| self.terms[position].1))
     }
 }
 
@@ -103,12 +104,12 @@ impl Consensus {
         let window = self.raw.store();
         let waiting = self.peers().filter(|(_, peer)| !peer.is_paused() && window.must_read(peer.next_idx));
         let low = waiting.map(|(_, peer)| peer.next_idx).max()?;
-        Some(WantedEntries { low, high: self.applied + 1, terms: window.terms().to_vec() })
+        Some(WantedEntries { low: LogIndex(low), high: self.applied + 1, terms: window.terms().to_vec() })
     }
 
     /// Supplies the entries that were read for [`Self::wanted_entries`], from `low` on. An empty slice says that the
     /// write-ahead log no longer holds them.
-    pub fn provide_entries(&mut self, low: u64, entries: &[LogEntry]) {
+    pub fn provide_entries(&mut self, LogIndex(low): LogIndex, entries: &[LogEntry]) {
         self.raw.mut_store().provide(low, entries.iter().map(to_raft_entry).collect());
         let served = low..=low + entries.len() as u64;
         let waiting = self.peers().filter(|(_, peer)| served.contains(&peer.next_idx));
@@ -118,7 +119,7 @@ impl Consensus {
     }
 
     /// The first entry that the log should keep for members that are catching up.
-    pub fn first_entry_needed(&self) -> Option<u64> {
+    pub fn first_entry_needed(&self) -> Option<LogIndex> {
         let first = self.raw.store().first_available();
         let needed = self.lagging_peers().map(|peer| match peer.state {
             // What is in flight may be purged already.
@@ -126,12 +127,12 @@ impl Consensus {
             ProgressState::Probe => peer.next_idx,
             ProgressState::Snapshot => peer.pending_snapshot + 1,
         });
-        needed.filter(|index| *index >= first).min()
+        needed.filter(|index| *index >= first).min().map(LogIndex)
     }
 
     /// A transfer of the database has ended. Each must be reported, once. One that failed may have arrived nevertheless.
-    pub fn report_snapshot(&mut self, member_id: u64, arrived: bool) {
-        let Some(transfers) = self.transfers.get_mut(&member_id).filter(|transfers| transfers.is_running) else {
+    pub fn report_snapshot(&mut self, member_id: MemberId, arrived: bool) {
+        let Some(transfers) = self.transfers.get_mut(&member_id.0).filter(|transfers| transfers.is_running) else {
             return;
         };
         let longest = TRANSFER_PAUSE_ELECTION_TIMEOUTS_MAX * self.election_ticks;
@@ -146,9 +147,9 @@ impl Consensus {
     pub fn needs_database(&self, message: &kvorum_api::raftpb::Message) -> bool {
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         metadata.is_some_and(|metadata| {
-            message.term() >= self.term()
-                && metadata.index() >= self.commit_index()
-                && self.term_of_entry(metadata.index()) != Some(metadata.term())
+            Term(message.term()) >= self.term()
+                && LogIndex(metadata.index()) >= self.commit_index()
+                && self.term_of_entry(LogIndex(metadata.index())) != Some(Term(metadata.term()))
         })
     }
 
@@ -187,7 +188,7 @@ impl Consensus {
 
     /// Sends what did not fit, or was not in memory, when raft last tried.
     pub(super) fn send_backlog(&mut self) {
-        let last = self.last_index();
+        let last = self.raw.raft.raft_log.last_index();
         let is_due =
             |peer: &Progress| peer.state == ProgressState::Replicate && peer.next_idx <= last && !peer.is_paused();
         let due: Vec<u64> = self.peers().filter(|(_, peer)| is_due(peer)).map(|(id, _)| id).collect();
@@ -212,7 +213,7 @@ impl Consensus {
         } else {
             flow.limit(progress, response.index);
             // It has caught up, so earlier failures say nothing about the next transfer.
-            if response.index >= self.applied {
+            if response.index >= self.applied.0 {
                 flow.lagging_ticks = 0;
                 self.transfers.retain(|member, transfers| *member != id || transfers.is_running);
             }
@@ -231,7 +232,7 @@ impl Consensus {
 
     /// A member has answered a heartbeat of this leader. If it lacks entries, it is asked whether they have arrived.
     pub(super) fn follow_heartbeat_response(&mut self, id: u64) {
-        let last = self.last_index();
+        let last = self.raw.raft.raft_log.last_index();
         let first_in_memory = self.raw.store().first_in_memory();
         let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else { return };
         progress.recent_active = true;
@@ -288,7 +289,7 @@ impl Consensus {
     fn peers(&self) -> impl Iterator<Item = (u64, &Progress)> {
         let leads = self.role() == Role::Leader;
         let members = self.raw.raft.prs().iter().map(|(id, progress)| (*id, progress));
-        members.filter(move |(id, _)| leads && *id != self.id())
+        members.filter(move |(id, _)| leads && *id != self.raw.raft.id)
     }
 
     fn lagging_peers(&self) -> impl Iterator<Item = &Progress> {

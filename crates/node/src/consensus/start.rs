@@ -1,6 +1,6 @@
 //! What a member's raft starts from: a new cluster, or the log and backend of an earlier run.
 
-use kvorum_api::{HardState, LogEntry, raftpb};
+use kvorum_api::{HardState, LogEntry, LogIndex, Position, raftpb};
 
 use crate::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
 
@@ -12,11 +12,11 @@ pub enum Start {
     Restart {
         hard_state: HardState,
         conf_state: raftpb::ConfState,
-        /// Index and term of the snapshot that the log was opened at.
-        snapshot: (u64, u64),
+        /// The snapshot that the log was opened at.
+        snapshot: Position,
         entries: Vec<LogEntry>,
         /// The last index that the backend holds. Later entries are applied again.
-        applied: u64,
+        applied: LogIndex,
     },
 }
 
@@ -24,9 +24,9 @@ pub(super) struct StartParts {
     pub(super) bootstrap: bool,
     pub(super) hard_state: HardState,
     pub(super) conf_state: raftpb::ConfState,
-    pub(super) snapshot: (u64, u64),
+    pub(super) snapshot: Position,
     pub(super) entries: Vec<LogEntry>,
-    pub(super) applied: u64,
+    pub(super) applied: LogIndex,
 }
 
 impl Start {
@@ -34,21 +34,21 @@ impl Start {
         match self {
             Self::Bootstrap { members } => {
                 let entries = bootstrap_entries(&members);
-                let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
+                let mut voters: Vec<u64> = members.iter().map(|member| member.id.0).collect();
                 voters.sort_unstable();
                 StartParts {
                     bootstrap: true,
                     // As in etcd, the entries count as committed, and members may vote before they have applied them.
                     // The entries stay in the log for members that join later.
-                    hard_state: HardState { term: BOOTSTRAP_TERM, vote: 0, commit: entries.len() as u64 },
+                    hard_state: HardState { term: BOOTSTRAP_TERM, vote: None, commit: LogIndex(entries.len() as u64) },
                     conf_state: raftpb::ConfState { voters, ..raftpb::ConfState::default() },
-                    snapshot: (0, 0),
+                    snapshot: Position::default(),
                     entries,
-                    applied: 0,
+                    applied: LogIndex::default(),
                 }
             }
             Self::Restart { hard_state, conf_state, snapshot, entries, applied } => {
-                let last = entries.last().map_or(snapshot.0, |entry| entry.index);
+                let last = entries.last().map_or(snapshot.index, |entry| entry.index);
                 // The commit index is written lazily; what the backend holds was committed.
                 let commit = hard_state.commit.max(applied).min(last);
                 StartParts {

@@ -5,14 +5,14 @@ use super::*;
 use crate::bootstrap::BootstrapMember;
 
 fn single_member(start: Start) -> Consensus {
-    let config = ConsensusConfig { member_id: 7, election_ticks: 10, pre_vote: true, seed: 1 };
+    let config = ConsensusConfig { member_id: MemberId(7), election_ticks: 10, pre_vote: true, seed: 1 };
     Consensus::new(&config, start).expect("a valid start")
 }
 
 fn bootstrap() -> Start {
     Start::Bootstrap {
         members: vec![BootstrapMember {
-            id: 7,
+            id: MemberId(7),
             name: "default".to_owned(),
             peer_urls: vec!["http://localhost:2380".to_owned()],
         }],
@@ -44,10 +44,10 @@ fn a_new_member_writes_etcds_first_entries_and_leads_at_term_2() {
     consensus.campaign();
     let (persisted, applied) = settle(&mut consensus);
     assert_eq!(consensus.role(), Role::Leader);
-    assert_eq!((consensus.term(), consensus.leader()), (2, 7));
+    assert_eq!((consensus.term(), consensus.leader()), (Term(2), Some(MemberId(7))));
     assert_eq!(applied.len(), 1);
     assert!(applied[0].data.is_empty());
-    assert_eq!(persisted[0].index, 2);
+    assert_eq!(persisted[0].index, LogIndex(2));
 }
 
 #[test]
@@ -60,11 +60,11 @@ fn proposals_commit_only_after_they_are_persisted() {
     let persist = consensus.poll_persist().expect("entries to persist");
     assert_eq!(persist.entries.len(), 2);
     assert!(consensus.next_committed().is_none());
-    assert_eq!(consensus.read_index(1), ReadIndex::At(2));
+    assert_eq!(consensus.read_index(1), ReadIndex::At(LogIndex(2)));
     consensus.handle_persisted(persist.number);
     let (_, applied) = settle(&mut consensus);
     assert_eq!(applied.iter().map(|entry| entry.data.as_ref()).collect::<Vec<_>>(), [b"one", b"two"]);
-    assert_eq!(consensus.read_index(2), ReadIndex::At(4));
+    assert_eq!(consensus.read_index(2), ReadIndex::At(LogIndex(4)));
 }
 
 #[test]
@@ -83,24 +83,24 @@ fn a_restart_applies_again_what_the_backend_does_not_hold() {
     assert!(first.propose([Bytes::from_static(b"one"), Bytes::from_static(b"two")].into_iter()));
     log.extend(settle(&mut first).0);
     let mut second = single_member(Start::Restart {
-        hard_state: HardState { term: 2, vote: 7, commit: 3 },
+        hard_state: HardState { term: Term(2), vote: Some(MemberId(7)), commit: LogIndex(3) },
         conf_state: first.conf_state(),
-        snapshot: (0, 0),
+        snapshot: Default::default(),
         entries: log,
-        applied: 2,
+        applied: LogIndex(2),
     });
     let (_, applied) = settle(&mut second);
-    assert_eq!(applied.iter().map(|entry| entry.index).collect::<Vec<_>>(), [3]);
+    assert_eq!(applied.iter().map(|entry| entry.index.0).collect::<Vec<_>>(), [3]);
     second.campaign();
     let (_, applied) = settle(&mut second);
-    assert_eq!(applied.iter().map(|entry| entry.index).collect::<Vec<_>>(), [4, 5]);
-    assert_eq!(second.term(), 3);
+    assert_eq!(applied.iter().map(|entry| entry.index.0).collect::<Vec<_>>(), [4, 5]);
+    assert_eq!(second.term(), Term(3));
 }
 
 #[test]
 fn election_timeouts_follow_the_seed() {
     let draw = |seed| {
-        let config = ConsensusConfig { member_id: 7, election_ticks: 10, pre_vote: true, seed };
+        let config = ConsensusConfig { member_id: MemberId(7), election_ticks: 10, pre_vote: true, seed };
         let mut consensus = Consensus::new(&config, bootstrap()).expect("a valid start");
         let mut drawn = Vec::new();
         for _ in 0..20 {
@@ -148,14 +148,18 @@ struct Cluster {
 impl Cluster {
     fn new() -> Self {
         let members: Vec<BootstrapMember> = (1..=3)
-            .map(|id| BootstrapMember { id, name: id.to_string(), peer_urls: vec![format!("http://m{id}:2380")] })
+            .map(|id| BootstrapMember {
+                id: MemberId(id),
+                name: id.to_string(),
+                peer_urls: vec![format!("http://m{id}:2380")],
+            })
             .collect();
         let start = |id| {
-            let config = ConsensusConfig { member_id: id, election_ticks: 10, pre_vote: true, seed: id };
+            let config = ConsensusConfig { member_id: id, election_ticks: 10, pre_vote: true, seed: id.0 };
             Consensus::new(&config, Start::Bootstrap { members: members.clone() }).expect("a valid start")
         };
         let mut cluster = Self {
-            members: (1..=3).map(start).collect(),
+            members: (1..=3).map(MemberId).map(start).collect(),
             logs: vec![Vec::new(); 3],
             applied: vec![Vec::new(); 3],
             snapshots: vec![None; 3],
@@ -245,8 +249,8 @@ fn a_stopped_leader_is_replaced_early() {
     let mut cluster = Cluster::new();
     cluster.isolated = vec![1];
     // A member that has no such report does not vote yet, so a false report disturbs no other member.
-    cluster.member(2).report_gone(1);
-    cluster.member(2).report_gone(3);
+    cluster.member(2).report_gone(MemberId(1));
+    cluster.member(2).report_gone(MemberId(3));
     for _ in 0..10 {
         cluster.member(2).tick();
     }
@@ -256,7 +260,7 @@ fn a_stopped_leader_is_replaced_early() {
     cluster.isolated = vec![1];
     for _ in 0..10 {
         for id in [2, 3] {
-            cluster.member(id).report_gone(1);
+            cluster.member(id).report_gone(MemberId(1));
             cluster.member(id).tick();
         }
         cluster.run();
@@ -277,7 +281,7 @@ fn of_three_members_a_follower_that_requests_a_read_index_confirms_the_leader() 
     let answers = cluster.member(1).take_messages();
     assert_eq!(answers.len(), 1);
     assert_eq!(answers[0].r#type(), raftpb::MessageType::MsgReadIndexResp);
-    assert_eq!((answers[0].to(), answers[0].index()), (2, commit));
+    assert_eq!((answers[0].to(), answers[0].index()), (2, commit.0));
     // A sender without a vote confirms nothing.
     cluster.member(1).handle_message(stranger).expect("a valid request");
     assert!(cluster.member(1).poll_persist().is_none());
@@ -328,8 +332,8 @@ fn the_commit_index_is_sent_separately_once_nothing_is_in_flight() {
     };
     let (a, b) = (first.entries[0].index, second.entries[0].index);
     let term = leader.term();
-    for (index, expected) in [(a, vec![]), (b, vec![(2, b), (3, b)]), (b, vec![])] {
-        let acknowledgement = raftpb::Message { term: Some(term), ..acknowledge(index) };
+    for (index, expected) in [(a, vec![]), (b, vec![(2, b.0), (3, b.0)]), (b, vec![])] {
+        let acknowledgement = raftpb::Message { term: Some(term.0), ..acknowledge(index.0) };
         leader.handle_message(acknowledgement).expect("an acknowledgement");
         assert!(leader.poll_persist().is_none());
         assert_eq!(leader.commit_index(), index.max(a));
@@ -347,7 +351,7 @@ fn a_new_commit_index_alone_is_answered_only_if_it_is_repeated() {
         let follower = cluster.member(2);
         follower.handle_message(message.clone()).expect("a valid append");
         settle(follower);
-        (follower.take_messages().iter().map(raftpb::Message::index).collect::<Vec<_>>(), follower.commit_index())
+        (follower.take_messages().iter().map(raftpb::Message::index).collect::<Vec<_>>(), follower.commit_index().0)
     };
     let (term, last) = (2, 4);
     let empty = |index, commit| raftpb::Message {
@@ -373,14 +377,14 @@ fn a_member_that_lost_confirmed_entries_does_not_get_them_again() {
     cluster.propose(1, 5);
     cluster.members[2] = Cluster::new().members.remove(2);
     // An append reaches it before a heartbeat does.
-    cluster.member(1).report_unreachable(3);
+    cluster.member(1).report_unreachable(MemberId(3));
     cluster.propose(1, 1);
-    assert_eq!(cluster.member(3).last_index(), 4);
+    assert_eq!(cluster.member(3).last_index(), LogIndex(4));
     cluster.member(1).tick();
     settle(cluster.member(1));
     let heartbeat = cluster.member(1).take_messages().into_iter().find(|message| message.to() == 3);
     let refusal = cluster.member(3).handle_message(heartbeat.expect("a heartbeat"));
-    assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::Here { confirmed: 9, last: 4 })));
+    assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::Here { confirmed: LogIndex(9), last: LogIndex(4) })));
 }
 
 #[test]
@@ -394,7 +398,7 @@ fn old_entries_stay_in_memory_only_while_a_peer_lacks_them() {
     };
     let kept = |cluster: &mut Cluster, id| {
         let member = cluster.member(id);
-        member.last_index() + 1 - member.raw.store().first_in_memory()
+        member.last_index().0 + 1 - member.raw.store().first_in_memory()
     };
     cluster.propose(1, 30);
     cluster.isolated = vec![3];
@@ -428,9 +432,9 @@ fn a_slow_disk_delays_acknowledgements_but_no_heartbeat() {
 #[test]
 fn leadership_is_transferred_on_request() {
     let mut cluster = Cluster::new();
-    cluster.member(1).transfer_leader(3);
+    cluster.member(1).transfer_leader(MemberId(3));
     cluster.run();
-    assert_eq!((cluster.member(3).role(), cluster.member(1).leader()), (Role::Leader, 3));
+    assert_eq!((cluster.member(3).role(), cluster.member(1).leader()), (Role::Leader, Some(MemberId(3))));
 }
 
 #[test]
@@ -464,7 +468,7 @@ fn a_slow_peer_gets_older_entries_from_the_log_or_else_a_snapshot() {
     let position = cluster.snapshots[1].clone().expect("a snapshot to persist");
     assert_eq!((position.index, position.conf_state.voters), (applied, vec![1, 2, 3]));
     assert_eq!(cluster.member(2).applied_index(), applied);
-    cluster.member(1).report_snapshot(2, true);
+    cluster.member(1).report_snapshot(MemberId(2), true);
     cluster.propose(2, 5);
     assert_eq!(cluster.member(2).applied_index(), cluster.member(1).applied_index());
 }
@@ -472,7 +476,7 @@ fn a_slow_peer_gets_older_entries_from_the_log_or_else_a_snapshot() {
 /// Member 3 has been sent ten entries, its link has broken, and the leader has purged them.
 fn purge_what_is_in_flight(cluster: &mut Cluster) {
     cluster.propose(1, 10);
-    cluster.member(1).report_unreachable(3);
+    cluster.member(1).report_unreachable(MemberId(3));
     cluster.member(1).release_applied_log();
     cluster.propose(1, 1);
 }
@@ -518,7 +522,7 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
         |index, entries| raftpb::Message { index: Some(index), log_term: Some(1), entries, ..message(Kind::MsgApp) };
     // Only a joint configuration can be left automatically.
     let state = raftpb::ConfState { voters: vec![1, 2], auto_leave: Some(true), ..raftpb::ConfState::default() };
-    let metadata = raftpb::SnapshotMetadata { conf_state: Some(state), index: Some(last + 5), term: Some(2) };
+    let metadata = raftpb::SnapshotMetadata { conf_state: Some(state), index: Some((last + 5).0), term: Some(2) };
     let leaving = raftpb::Snapshot { data: None, metadata: Some(metadata) };
     let refused = [
         message(Kind::MsgHup),
@@ -532,12 +536,12 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
         message(Kind::MsgSnap),
         raftpb::Message { snapshot: Some(leaving), ..message(Kind::MsgSnap) },
         raftpb::Message { r#type: Some(77), ..message(Kind::MsgApp) },
-        raftpb::Message { commit: Some(last + 1), ..message(Kind::MsgHeartbeat) },
+        raftpb::Message { commit: Some((last + 1).0), ..message(Kind::MsgHeartbeat) },
         raftpb::Message { from: None, ..message(Kind::MsgVote) },
         append(3, vec![entry(5, 2)]),
         append(3, vec![entry(4, 9)]),
         append(4, vec![entry(5, 1)]),
-        raftpb::Message { log_term: Some(0), commit: Some(last + 9), ..append(last + 9, vec![]) },
+        raftpb::Message { log_term: Some(0), commit: Some((last + 9).0), ..append((last + 9).0, vec![]) },
         append(u64::MAX, vec![entry(0, 2)]),
         raftpb::Message { log_term: Some(0), ..append(0, vec![entry(1, 0)]) },
     ];
@@ -545,7 +549,7 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
         let text = format!("{message:?}");
         assert!(cluster.member(2).handle_message(message).is_err(), "{text}");
     }
-    let beyond = raftpb::Message { index: Some(last + 1), ..message(Kind::MsgAppResp) };
+    let beyond = raftpb::Message { index: Some((last + 1).0), ..message(Kind::MsgAppResp) };
     let to_leader = raftpb::Message { from: Some(2), to: Some(1), ..beyond.clone() };
     assert!(cluster.member(1).handle_message(to_leader).is_err());
     // It may be a late message to this member as a former leader that lost the end of its log; it is ignored.
@@ -559,7 +563,7 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
 /// The raft crate panics if a new leader's log is not on disk, and the only voter wins as soon as it campaigns.
 #[test]
 fn the_only_voter_campaigns_once_its_log_is_on_disk() {
-    let config = ConsensusConfig { member_id: 2, election_ticks: 10, pre_vote: true, seed: 1 };
+    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
     let joining = crate::restart(Default::default(), &Default::default(), || Ok(Vec::new())).expect("an empty log");
     let mut consensus = Consensus::new(&config, joining).expect("a valid start");
     let state = raftpb::ConfState { voters: vec![2], ..raftpb::ConfState::default() };
@@ -588,11 +592,11 @@ fn the_only_voter_campaigns_once_its_log_is_on_disk() {
 #[test]
 fn the_only_voter_sends_nothing_before_its_term_is_durable() {
     let mut consensus = single_member(Start::Restart {
-        hard_state: HardState { term: 3, vote: 0, commit: 9 },
+        hard_state: HardState { term: Term(3), vote: None, commit: LogIndex(9) },
         conf_state: raftpb::ConfState { voters: vec![7], learners: vec![8], ..raftpb::ConfState::default() },
-        snapshot: (9, 3),
+        snapshot: kvorum_api::Position { index: LogIndex(9), term: Term(3) },
         entries: Vec::new(),
-        applied: 9,
+        applied: LogIndex(9),
     });
     consensus.campaign();
     let persist = consensus.poll_persist().expect("the new term");
@@ -610,11 +614,11 @@ fn no_member_campaigns_while_it_writes_a_snapshot() {
     cluster.propose(1, 3);
     let (last, term) = (cluster.member(2).last_index(), cluster.member(2).term());
     let state = raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() };
-    let metadata = raftpb::SnapshotMetadata { conf_state: Some(state), index: Some(last + 20), term: Some(term) };
+    let metadata = raftpb::SnapshotMetadata { conf_state: Some(state), index: Some((last + 20).0), term: Some(term.0) };
     let snapshot = raftpb::Message {
         r#type: Some(raftpb::MessageType::MsgSnap as i32),
         from: Some(1),
-        term: Some(term),
+        term: Some(term.0),
         snapshot: Some(raftpb::Snapshot { data: None, metadata: Some(metadata) }),
         ..raftpb::Message::default()
     };
@@ -633,13 +637,13 @@ fn no_member_campaigns_while_it_writes_a_snapshot() {
 
 #[test]
 fn an_append_from_before_the_snapshot_is_answered() {
-    let config = ConsensusConfig { member_id: 2, election_ticks: 10, pre_vote: true, seed: 1 };
+    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
     let start = Start::Restart {
-        hard_state: HardState { term: 3, vote: 0, commit: 9 },
+        hard_state: HardState { term: Term(3), vote: None, commit: LogIndex(9) },
         conf_state: raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() },
-        snapshot: (9, 3),
+        snapshot: kvorum_api::Position { index: LogIndex(9), term: Term(3) },
         entries: Vec::new(),
-        applied: 9,
+        applied: LogIndex(9),
     };
     let mut member = Consensus::new(&config, start).expect("a valid start");
     let entry = |index| raftpb::Entry { index: Some(index), term: Some(3), ..raftpb::Entry::default() };
@@ -668,28 +672,28 @@ fn a_former_leader_learns_of_the_new_term() {
     let mut cluster = Cluster::new();
     cluster.propose(1, 2);
     let last = cluster.member(2).last_index();
-    cluster.member(1).transfer_leader(2);
+    cluster.member(1).transfer_leader(MemberId(2));
     cluster.run();
     // A late message that the old leader sent before it knew: another entry at the index of the new leader's first one.
-    let entry = raftpb::Entry { index: Some(last + 1), term: Some(2), ..raftpb::Entry::default() };
+    let entry = raftpb::Entry { index: Some((last + 1).0), term: Some(2), ..raftpb::Entry::default() };
     let late = raftpb::Message {
         r#type: Some(raftpb::MessageType::MsgApp as i32),
         from: Some(1),
         to: Some(3),
         term: Some(2),
         log_term: Some(2),
-        index: Some(last),
+        index: Some(last.0),
         entries: vec![entry],
         ..raftpb::Message::default()
     };
     let term = cluster.member(3).term();
-    assert!(term > 2 && cluster.member(3).commit_index() > last);
+    assert!(term > Term(2) && cluster.member(3).commit_index() > last);
     cluster.member(3).handle_message(late).expect("an outdated but valid message");
     while let Some(persist) = cluster.member(3).poll_persist() {
         cluster.member(3).handle_persisted(persist.number);
     }
     let answer = cluster.member(3).take_messages().pop().expect("the old leader learns of the new term");
-    assert_eq!(answer.term, Some(term));
+    assert_eq!(answer.term, Some(term.0));
 }
 
 #[test]
@@ -739,7 +743,7 @@ fn a_removed_leader_steps_down() {
         for member in &mut cluster.members {
             member.apply_conf_change(Some(&change)).expect("a known member");
         }
-        assert_eq!((cluster.member(1).role(), cluster.member(1).leader()), (Role::Follower, 0));
+        assert_eq!((cluster.member(1).role(), cluster.member(1).leader()), (Role::Follower, None));
         cluster.run();
         if let Some(persist) = written {
             cluster.member(1).handle_persisted(persist.number);

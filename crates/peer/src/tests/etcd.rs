@@ -184,8 +184,8 @@ fn send_outdated_snapshot(node: &Node, follower: &Follower, folder: &std::path::
 struct Follower {
     id: u64,
     leader: u64,
-    term: u64,
-    last_term: u64,
+    term: Term,
+    last_term: Term,
     last: u64,
     commit: u64,
     voted: bool,

@@ -9,7 +9,7 @@ use crate::SnapshotSource;
 use crate::framing::encode_message;
 use kvorum_base::ids::to_hex;
 
-pub fn snapshot(from: u64, to: u64, index: u64) -> Message {
+pub fn snapshot(from: u64, to: u64, index: LogIndex) -> Message {
     let metadata = SnapshotMetadata { conf_state: None, index: Some(index), term: Some(2) };
     Message {
         r#type: Some(MessageType::MsgSnap.into()),

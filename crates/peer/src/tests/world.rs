@@ -96,25 +96,25 @@ impl PeerEvents for Recorder {
         Box::pin(async { Ok(()) })
     }
 
-    fn is_removed(&self, member_id: u64) -> bool {
+    fn is_removed(&self, member_id: MemberId) -> bool {
         self.notes.lock().removed.contains(&member_id)
     }
 
-    fn unreachable(&self, member_id: u64) {
+    fn unreachable(&self, member_id: MemberId) {
         self.change(|notes| notes.unreachable.push(member_id));
     }
 
-    fn gone(&self, member_id: u64) {
+    fn gone(&self, member_id: MemberId) {
         self.change(|notes| notes.gone.push(member_id));
     }
 
     fn database_saved(&self, _took: Duration, _synced_in: Duration) {}
 
-    fn snapshot_sent(&self, member_id: u64, ok: bool) {
+    fn snapshot_sent(&self, member_id: MemberId, ok: bool) {
         self.change(|notes| notes.snapshots_sent.push((member_id, ok)));
     }
 
-    fn removed_by_peer(&self, sender: u64) {
+    fn removed_by_peer(&self, sender: MemberId) {
         self.change(|notes| notes.removed_by_peer = Some(sender));
     }
 }
@@ -179,7 +179,7 @@ impl PeerAnswers for Answers {
         Box::pin(std::future::ready((method == "Diagnose").then(|| request.to_vec())))
     }
 
-    fn promote(&self, member_id: u64, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>> {
+    fn promote(&self, member_id: MemberId, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>> {
         Box::pin(async move {
             match member_id {
                 3 if token.as_deref() == Some("token") => Ok(members()),
@@ -305,7 +305,7 @@ pub fn heartbeat(from: u64, to: u64, commit: u64) -> Message {
     }
 }
 
-pub fn entry(term: u64, index: u64, data: &'static [u8]) -> Entry {
+pub fn entry(term: Term, index: LogIndex, data: &'static [u8]) -> Entry {
     Entry { r#type: Some(0), term: Some(term), index: Some(index), data: Some(bytes::Bytes::from_static(data)) }
 }
 
@@ -324,7 +324,7 @@ pub fn joined(messages: Vec<Message>) -> Vec<Message> {
     joined
 }
 
-pub fn append(from: u64, to: u64, term: u64, previous: (u64, u64), commit: u64, entries: Vec<Entry>) -> Message {
+pub fn append(from: u64, to: u64, term: Term, previous: (u64, u64), commit: u64, entries: Vec<Entry>) -> Message {
     Message {
         r#type: Some(MessageType::MsgApp.into()),
         from: Some(from),

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 
 /// The wait of renewals for the entries that were committed when it began.
 #[derive(Default)]
 pub(super) struct Hold {
-    index: u64,
+    index: LogIndex,
     since: MemberTime,
     /// Until then, the renewals that were held up may still arrive.
     until: MemberTime,

@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::{MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 use prost::Message as _;
 
 /// The deadlines of leases at the end of a term, by this member's clock.
 pub(crate) struct RemainingTimes {
-    pub(super) term: u64,
+    pub(super) term: Term,
     pub(super) deadlines: Vec<(i64, MemberTime)>,
 }
 
@@ -37,9 +38,9 @@ impl RemainingTimes {
         let (ids, remaining_milliseconds) = self.deadlines.iter().map(remaining).unzip();
         Message {
             r#type: Some(MessageType::MsgTimeoutNow.into()),
-            from: Some(consensus.id()),
-            to: Some(consensus.leader()),
-            term: Some(self.term),
+            from: Some(consensus.id().0),
+            to: Some(MemberId::to_wire(consensus.leader())),
+            term: Some(self.term.0),
             context: Some(Context { ids, remaining_milliseconds }.encode_to_vec().into()),
             ..Message::default()
         }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest};
 use kvorum_api::raftpb::EntryType;
@@ -21,13 +22,13 @@ pub(super) enum Change {
 #[derive(Default)]
 pub(super) struct Unapplied {
     /// The last entry that was read.
-    read_index: u64,
+    read_index: LogIndex,
     /// By lease and index.
-    changes: BTreeMap<(i64, u64), Change>,
+    changes: BTreeMap<(i64, LogIndex), Change>,
     /// The keys of `changes`, in the order of the log.
-    order: VecDeque<(i64, u64)>,
+    order: VecDeque<(i64, LogIndex)>,
     /// The last entry that raises or disarms an alarm, while it is not applied.
-    alarm_index: Option<u64>,
+    alarm_index: Option<LogIndex>,
 }
 
 /// The fields of an `InternalRaftRequest` that concern leases.
@@ -60,7 +61,7 @@ impl Unapplied {
         Some(self)
     }
 
-    fn read(&mut self, index: u64, fields: LeaseFields) {
+    fn read(&mut self, index: LogIndex, fields: LeaseFields) {
         if fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
             self.alarm_index = Some(index);
         }
@@ -76,8 +77,10 @@ impl Unapplied {
     }
 
     /// The changes of a lease with their indexes, in order.
-    pub(super) fn changes(&self, id: i64) -> impl DoubleEndedIterator<Item = (u64, Change)> {
-        self.changes.range((id, 0)..=(id, u64::MAX)).map(|((_, index), change)| (*index, *change))
+    pub(super) fn changes(&self, id: i64) -> impl DoubleEndedIterator<Item = (LogIndex, Change)> {
+        self.changes
+            .range((id, LogIndex::default())..=(id, LogIndex::MAX))
+            .map(|((_, index), change)| (*index, *change))
     }
 
     /// If so, the timer of this id may be that of a lease which has ended.

@@ -2,7 +2,7 @@
 //! for a leader, and on the leader until the change before it is applied.
 
 use bytes::Bytes;
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, LogIndex, MemberId, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::consensus::decode_conf_change;
 use kvorum_node::{Role, conf_state};
@@ -53,7 +53,7 @@ impl<W> Raft<W> {
         };
         let message = raftpb::Message {
             r#type: Some(raftpb::MessageType::MsgProp.into()),
-            from: Some(self.consensus.id()),
+            from: Some(self.consensus.id().0),
             entries: vec![entry],
             ..raftpb::Message::default()
         };
@@ -103,20 +103,20 @@ impl<W> Raft<W> {
         self.changes.extract_if(.., is_meant).for_each(|change| change.discard(reason, output));
     }
 
-    pub(super) fn drop_changes_from(&mut self, member_id: u64) {
-        self.changes.retain(|change| change.caller.is_some() || change.message.from() != member_id);
+    pub(super) fn drop_changes_from(&mut self, member_id: MemberId) {
+        self.changes.retain(|change| change.caller.is_some() || change.message.sender() != member_id);
     }
 
     fn too_late(&self, change: &Change<W>) -> EtcdError {
         match change.round {
-            _ if self.consensus.leader() == 0 => EtcdError::NoLeader,
+            _ if self.consensus.leader().is_none() => EtcdError::NoLeader,
             Some(_) => EtcdError::Unhealthy,
             None => EtcdError::DeadlineExceeded,
         }
     }
 
     fn turn(&mut self, now: MemberTime, change: &mut Change<W>) -> Turn {
-        let subject = change.change.node_id();
+        let subject = MemberId(change.change.node_id());
         let is_promotion = change.caller.is_some()
             && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
         let leads = self.consensus.role() == Role::Leader;
@@ -145,7 +145,7 @@ impl<W> Raft<W> {
         }
         // If the leader of two voters committed its own removal and left before the other had stored that, the other
         // would wait for its vote for ever. So the other takes over first.
-        if before.voters.len() == 2 && !voters.contains(&self.consensus.id()) {
+        if before.voters.len() == 2 && !voters.contains(&self.consensus.id().0) {
             if self.transfers.is_empty() {
                 self.begin_transfer(None, now + self.config.election_timeout, None);
             }
@@ -157,17 +157,17 @@ impl<W> Raft<W> {
     /// Whether a majority of `voters` has answered the round of heartbeats.
     fn has_answers(&self, voters: &[u64], round: u64) -> bool {
         let mut answering = self.consensus.progress();
-        answering.retain(|peer| voters.contains(&peer.member_id) && peer.answered_round >= round);
+        answering.retain(|peer| voters.contains(&peer.member_id.0) && peer.answered_round >= round);
         answering.len() > voters.len() / 2
     }
 
-    fn turn_of_promotion(&self, learner: u64) -> Turn {
+    fn turn_of_promotion(&self, learner: MemberId) -> Turn {
         let progress = self.consensus.progress();
         let matched = |id| progress.iter().find(|peer| peer.member_id == id).map(|peer| peer.matched);
         let Some(stored) = matched(learner) else { return Turn::Refuse(EtcdError::MemberNotFound) };
-        if is_ready(stored, matched(self.consensus.id()).unwrap_or(0)) {
+        if is_ready(stored, matched(self.consensus.id()).unwrap_or_default()) {
             Turn::Propose
-        } else if stored == 0 && self.ticks_as_leader < self.consensus.election_ticks() {
+        } else if stored == LogIndex::default() && self.ticks_as_leader < self.consensus.election_ticks() {
             // A new leader does not know yet what the learner has.
             Turn::Wait
         } else {
@@ -189,20 +189,20 @@ pub(super) fn change_in(proposal: &raftpb::Message) -> Option<raftpb::ConfChange
 }
 
 /// As in etcd, a learner needs nine tenths of the leader's log.
-fn is_ready(learner_index: u64, leader_index: u64) -> bool {
-    u128::from(learner_index) * 10 >= u128::from(leader_index) * 9
+fn is_ready(learner_index: LogIndex, leader_index: LogIndex) -> bool {
+    u128::from(learner_index.0) * 10 >= u128::from(leader_index.0) * 9
 }
 
 #[cfg(test)]
 mod tests {
-    use super::is_ready;
+    use super::*;
 
     #[test]
     fn a_learner_needs_nine_tenths_of_the_log() {
         for (learner, leader, expected) in
             [(90, 100, true), (89, 100, false), (0, 1, false), (0, 0, true), (7, 0, true)]
         {
-            assert_eq!(is_ready(learner, leader), expected, "{learner} of {leader}");
+            assert_eq!(is_ready(LogIndex(learner), LogIndex(leader)), expected, "{learner} of {leader}");
         }
     }
 }

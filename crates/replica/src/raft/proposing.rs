@@ -1,7 +1,7 @@
 //! Admits proposals, keeps them while there is no leader, and gives each to consensus at most once. Only this module and
 //! `changes` answer [`NotExecuted`].
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, MemberId, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Role;
 
@@ -57,7 +57,7 @@ impl<W> Raft<W> {
     /// Whether too much waits for this member's disk or, on the leader, for a majority, counting `more_bytes`.
     fn is_log_behind(&self, more_bytes: usize) -> bool {
         let consensus = &self.consensus;
-        let committed = if consensus.role() == Role::Leader { consensus.commit_index() } else { u64::MAX };
+        let committed = if consensus.role() == Role::Leader { consensus.commit_index() } else { LogIndex::MAX };
         let entries = consensus.last_index() - consensus.persisted_index().min(committed);
         let bytes = consensus.unpersisted_bytes().max(consensus.uncommitted_bytes());
         entries > self.config.unsynced_entries_max as u64 || bytes + more_bytes > self.config.unsynced_bytes_max
@@ -81,7 +81,7 @@ impl<W> Raft<W> {
 
     /// A peer refused a message because its sender was removed from the cluster. Returns whether this member must stop:
     /// it also passes on messages in the names of others.
-    pub fn handle_removal_notice(&mut self, sender: u64) -> bool {
+    pub fn handle_removal_notice(&mut self, sender: MemberId) -> bool {
         self.admission.forwarded.drop_from(sender);
         self.drop_changes_from(sender);
         sender == self.consensus.id()
@@ -91,8 +91,8 @@ impl<W> Raft<W> {
     /// leaves one voter behind must not get a longer log than that voter, or it could not vote for it.
     pub(super) fn can_propose(&self) -> bool {
         match self.consensus.role() {
-            Role::Leader => self.consensus.transferee() == 0 && !self.consensus.is_leaving_one_voter(),
-            _ => self.consensus.leader() != 0 && !self.consensus.is_removal_pending(),
+            Role::Leader => self.consensus.transferee().is_none() && !self.consensus.is_leaving_one_voter(),
+            _ => self.consensus.leader().is_some() && !self.consensus.is_removal_pending(),
         }
     }
 

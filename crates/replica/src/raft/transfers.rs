@@ -1,7 +1,7 @@
 //! Transfers of leadership that somebody asks for: an operator, a stop, or the leader's own removal. Writes wait during an
 //! attempt, so one begins only when the successor answers and has caught up. Attempts are repeated until the deadline.
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Role;
 
@@ -10,7 +10,7 @@ use crate::handover::{Proof, successor};
 
 pub(super) struct Transfer<W> {
     /// `None` if any voter will do.
-    target: Option<u64>,
+    target: Option<MemberId>,
     proof: Proof,
     deadline: MemberTime,
     waiter: Option<W>,
@@ -19,7 +19,7 @@ pub(super) struct Transfer<W> {
 impl<W> Raft<W> {
     /// Transfers leadership to `target`, or to any voter. `waiter` is returned in [`RaftOutput::transfers`] once that
     /// member leads.
-    pub fn move_leader(&mut self, now: MemberTime, target: Option<u64>, waiter: W, output: &mut RaftOutput<W>) {
+    pub fn move_leader(&mut self, now: MemberTime, target: Option<MemberId>, waiter: W, output: &mut RaftOutput<W>) {
         if self.consensus.role() == Role::Leader {
             self.begin_transfer(target, now + self.config.request_timeout, Some(waiter));
         } else {
@@ -27,7 +27,7 @@ impl<W> Raft<W> {
         }
     }
 
-    pub(super) fn begin_transfer(&mut self, target: Option<u64>, deadline: MemberTime, waiter: Option<W>) {
+    pub(super) fn begin_transfer(&mut self, target: Option<MemberId>, deadline: MemberTime, waiter: Option<W>) {
         let next_round = self.consensus.request_round();
         // A member that was named need only have answered one of the last rounds.
         let round = if target.is_some() { next_round.saturating_sub(3) } else { next_round };
@@ -43,7 +43,7 @@ impl<W> Raft<W> {
                 continue;
             }
             let consensus = &mut self.consensus;
-            if consensus.role() != Role::Leader || consensus.transferee() != 0 {
+            if consensus.role() != Role::Leader || consensus.transferee().is_some() {
                 transfer.proof = Proof { index: consensus.last_index(), round: consensus.current_round() + 1 };
             } else if let Some(successor) = successor(consensus, transfer.target, transfer.proof) {
                 consensus.transfer_leader(successor);
@@ -55,12 +55,12 @@ impl<W> Raft<W> {
     fn result_of(&self, now: MemberTime, transfer: &Transfer<W>) -> Option<Result<(), EtcdError>> {
         let consensus = &self.consensus;
         let leader = consensus.leader();
-        let has_moved = ![0, consensus.id()].contains(&leader);
+        let has_moved = leader.is_some_and(|leader| leader != consensus.id());
         // Another member may have acknowledged a promotion that this one has not applied.
-        let is_no_voter = |id| !consensus.has_pending_change() && !consensus.conf_state().voters.contains(&id);
+        let is_no_voter = |id| !consensus.has_pending_change() && !consensus.voters().contains(&id);
         match transfer.target {
             Some(target) if is_no_voter(target) => Some(Err(EtcdError::BadLeaderTransferee)),
-            Some(target) if target == leader => Some(Ok(())),
+            Some(target) if Some(target) == leader => Some(Ok(())),
             Some(_) if has_moved => Some(Err(EtcdError::NotLeader)),
             None if has_moved => Some(Ok(())),
             _ if self.is_stopped => Some(Err(EtcdError::Stopped)),

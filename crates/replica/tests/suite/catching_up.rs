@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_api::raftpb::MessageType;
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::NotExecuted;
 use kvorum_replica::stalls::Stuck;
@@ -27,7 +28,7 @@ fn revisions(cluster: &Cluster) -> [i64; 2] {
     [1, 3].map(|id| cluster.members[&id].reader.revision())
 }
 
-fn first_entry_needed(cluster: &Cluster) -> Option<u64> {
+fn first_entry_needed(cluster: &Cluster) -> Option<LogIndex> {
     cluster.members[&1].raft.consensus().first_entry_needed()
 }
 
@@ -55,7 +56,7 @@ fn the_log_is_kept_for_a_minute_for_a_member_that_falls_silent_while_it_catches_
     cluster.pass(200);
     cluster.holds = isolates::<3>;
     cluster.pass(59_900);
-    assert_eq!(first_entry_needed(&cluster), Some(5));
+    assert_eq!(first_entry_needed(&cluster), Some(LogIndex(5)));
     cluster.pass(100);
     assert_eq!(first_entry_needed(&cluster), None);
 }
@@ -86,7 +87,7 @@ fn transfers_that_fail_are_repeated_after_pauses_of_up_to_16_seconds() {
         cluster.pass(100);
         if cluster.databases.pop().is_some() {
             began.push(cluster.now);
-            cluster.act(1, |raft, _| raft.consensus_mut().report_snapshot(3, false));
+            cluster.act(1, |raft, _| raft.consensus_mut().report_snapshot(MemberId(3), false));
         }
     }
     let pauses: Vec<u64> = began.windows(2).map(|pair| pair[1].as_millis() - pair[0].as_millis()).collect();
@@ -172,7 +173,7 @@ fn the_log_is_kept_until_a_member_has_confirmed_its_backlog() {
         // A purge, as the backend thread makes it; the last 100 entries are in a segment that stays.
         cluster.act(1, |raft, _| {
             let consensus = raft.consensus_mut();
-            let newest = consensus.applied_index().saturating_sub(100);
+            let newest = LogIndex(consensus.applied_index().0.saturating_sub(100));
             consensus.release_log_before(consensus.first_entry_needed().map_or(newest, |first| first.min(newest)));
         });
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
+use kvorum_api::{EtcdError, LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start, WantedEntries};
@@ -49,7 +49,7 @@ pub struct Cluster {
     pub paused: Vec<u64>,
     pub durable: BTreeMap<u64, HardState>,
     /// What was written, by member and index.
-    logs: BTreeMap<(u64, u64), LogEntry>,
+    logs: BTreeMap<(u64, LogIndex), LogEntry>,
     answers: Vec<Option<Answer>>,
     ids: RequestIds,
 }
@@ -66,8 +66,11 @@ impl Cluster {
     }
 
     pub fn with_config(size: u64, config: ReplicaConfig) -> Self {
-        let initial =
-            |id| BootstrapMember { id, name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:2380")] };
+        let initial = |id| BootstrapMember {
+            id: MemberId(id),
+            name: format!("m{id}"),
+            peer_urls: vec![format!("http://m{id}:2380")],
+        };
         let start = || Start::Bootstrap { members: (1..=size).map(initial).collect() };
         let mut cluster = Self {
             members: (1..=size).map(|id| (id, Member::with_id(id, start(), config))).collect(),
@@ -83,7 +86,7 @@ impl Cluster {
             durable: BTreeMap::new(),
             logs: BTreeMap::new(),
             answers: Vec::new(),
-            ids: RequestIds::new(99, 1),
+            ids: RequestIds::new(MemberId(99), 1),
         };
         cluster.pass(100);
         cluster.act(1, |raft, _| raft.consensus_mut().campaign());
@@ -93,7 +96,7 @@ impl Cluster {
     }
 
     pub fn leader(&self, known_to: u64) -> u64 {
-        self.members[&known_to].raft.consensus().leader()
+        MemberId::to_wire(self.members[&known_to].raft.consensus().leader())
     }
 
     pub fn has_lease(&self, member: u64, lease: i64) -> bool {
@@ -149,7 +152,7 @@ impl Cluster {
     }
 
     pub fn ask_to_move(&mut self, member: u64, target: Option<u64>) -> usize {
-        self.call(member, |raft, now, waiter, output| raft.move_leader(now, target, waiter, output))
+        self.call(member, |raft, now, waiter, output| raft.move_leader(now, target.map(MemberId), waiter, output))
     }
 
     fn change(&mut self, member: u64, kind: ConfChangeType, subject: u64, context: Option<Bytes>) -> usize {
@@ -167,7 +170,7 @@ impl Cluster {
     }
 
     pub fn move_leader(&mut self, from: u64, to: u64) {
-        self.act(from, |raft, _| raft.consensus_mut().transfer_leader(to));
+        self.act(from, |raft, _| raft.consensus_mut().transfer_leader(MemberId(to)));
         assert_eq!(self.leader(to), to);
     }
 

@@ -2,6 +2,7 @@
 
 use crate::support::Member;
 use kvorum_api::raftpb::{self, MessageType};
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{HardState, LeaseTimers, Start};
 use kvorum_replica::durable::Write;
@@ -19,13 +20,13 @@ fn from_leader(kind: MessageType, index: u64) -> raftpb::Message {
 #[test]
 fn a_read_that_waits_for_a_database_does_not_block_raft() {
     let conf_state = raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() };
-    let hard_state = HardState { term: 2, vote: 2, commit: 0 };
+    let hard_state = HardState { term: Term(2), vote: Some(MemberId(2)), commit: LogIndex(0) };
     let start = Start::Restart {
         hard_state,
         conf_state: conf_state.clone(),
-        snapshot: (0, 0),
+        snapshot: Default::default(),
         entries: Vec::new(),
-        applied: 0,
+        applied: LogIndex(0),
     };
     let mut member = Member::new(start);
     assert_eq!(member.machine.conf_state().voters, conf_state.voters, "both halves start with the same members");
@@ -47,9 +48,9 @@ fn a_read_that_waits_for_a_database_does_not_block_raft() {
     let writes = member.raft.take_writes();
     let [Write::Install(install)] = &writes[..] else { panic!("expected a database to install: {writes:?}") };
     let number = writes[0].persist().number;
-    assert_eq!(install.position().index, INDEX);
+    assert_eq!(install.position().index, LogIndex(INDEX));
 
-    let shared = Shared::new(LeaseTimers::new(None), INDEX);
+    let shared = Shared::new(LeaseTimers::new(None), LogIndex(INDEX));
     member.raft.step(MemberTime::START, &shared, &mut output, |_, _| {}).expect("raft continues");
     assert!(output.reads.is_empty(), "a crash may still bring the old store back");
     let synced = member
@@ -68,16 +69,16 @@ fn a_database_that_the_member_has_or_that_a_former_leader_sent_is_not_installed(
             raftpb::SnapshotMetadata { conf_state: Some(conf_state.clone()), index: Some(index), term: Some(term) };
         let snapshot = Some(raftpb::Snapshot { metadata: Some(metadata), data: None });
         let message = raftpb::Message { snapshot, term: Some(term), ..from_leader(MessageType::MsgSnap, 0) };
-        let hard_state = HardState { term: 2, vote: 2, commit: INDEX };
+        let hard_state = HardState { term: Term(2), vote: Some(MemberId(2)), commit: LogIndex(INDEX) };
         let mut member = Member::new(Start::Restart {
             hard_state,
             conf_state,
-            snapshot: (INDEX, 2),
+            snapshot: kvorum_api::Position { index: LogIndex(INDEX), term: Term(2) },
             entries: Vec::new(),
-            applied: INDEX,
+            applied: LogIndex(INDEX),
         });
         let output = member.step(|raft, output| assert_eq!(raft.offer_database(message, output).is_some(), is_needed));
         assert_eq!(output.messages.first().map(raftpb::Message::index), (index == INDEX).then_some(INDEX));
-        assert_eq!(member.raft.consensus().commit_index(), INDEX);
+        assert_eq!(member.raft.consensus().commit_index(), LogIndex(INDEX));
     }
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::SnapDirectory;
 use kvorum_disk::file::SimulatedFileSystem;
@@ -31,10 +32,15 @@ impl Logged {
     fn new() -> Self {
         let disk = SimulatedFileSystem::new();
         let options = WalOptions { segment_size_bytes: 1_024, ..WalOptions::default() };
-        let log =
-            Wal::create(Arc::new(disk.clone()), Path::new(LOG), WalMetadata { node_id: 1, cluster_id: 1 }, options);
+        let log = Wal::create(
+            Arc::new(disk.clone()),
+            Path::new(LOG),
+            WalMetadata { node_id: MemberId(1), cluster_id: 1 },
+            options,
+        );
         let snap = SnapDirectory::open(Arc::new(disk.clone()), Path::new("/snap")).expect("a working disk");
-        let founder = BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
+        let founder =
+            BootstrapMember { id: MemberId(1), name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
         let member = Member::new(Start::Bootstrap { members: vec![founder] });
         let mut logged = Self { member, disk, log: log.expect("a working disk"), snap };
         logged.step(|_, _| {});
@@ -114,10 +120,11 @@ fn the_log_is_kept_for_a_member_that_catches_up_within_a_quarter_of_the_free_dis
             logged.write();
         }
         let purge = logged.snapshot();
-        let bytes = wal::bytes_from(&logged.disk, Path::new(LOG), 100).expect("a working disk");
-        let lagging = Lagging { first_entry: 100, database_bytes: 0, free_bytes: 3 * bytes - u64::from(!has_room) };
+        let bytes = wal::bytes_from(&logged.disk, Path::new(LOG), LogIndex(100)).expect("a working disk");
+        let lagging =
+            Lagging { first_entry: LogIndex(100), database_bytes: 0, free_bytes: 3 * bytes - u64::from(!has_room) };
         let kept = FileRetention { segments: 1, snapshots: 1 };
         let first = purge.purge(&logged.disk, Path::new(LOG), &logged.snap, kept, Some(lagging)).first_index;
-        assert_eq!(first.map(|first| (70..=100).contains(&first)), Some(keeps), "{first:?}");
+        assert_eq!(first.map(|first| (70..=100).contains(&first.0)), Some(keeps), "{first:?}");
     }
 }

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::raftpb::MessageType;
+use kvorum_api::{EtcdError, LogIndex, MemberId};
 use kvorum_replica::{ApplyAmount, MachineOutput};
 
 use crate::cluster::{Answer, Cluster, isolates};
@@ -383,15 +383,15 @@ fn a_renewal_does_not_lengthen_the_log_of_a_leader_of_two_that_inherits_its_own_
         let mut cluster = Cluster::new(2);
         cluster.grant(1, 7, 600);
         cluster.pass(CHECKPOINT_INTERVAL + 100);
-        assert_eq!(cluster.members[&1].raft.consensus().last_index(), 5, "the checkpoint");
+        assert_eq!(cluster.members[&1].raft.consensus().last_index(), LogIndex(5), "the checkpoint");
         cluster.stalls = |member, _| member == 1;
         cluster.remove(1, 2);
-        cluster.act(1, |raft, _| raft.consensus_mut().transfer_leader(2));
+        cluster.act(1, |raft, _| raft.consensus_mut().transfer_leader(MemberId(2)));
         // Member 2 wins and commits its removal, entry 6. Member 1 does not hear of that.
         cluster.holds = |from, message| from == 2 && message.commit() >= 6;
         cluster.stalls = |_, _| false;
         cluster.settle();
-        assert_eq!((cluster.leader(2), cluster.members[&2].raft.consensus().commit_index()), (2, 7));
+        assert_eq!((cluster.leader(2), cluster.members[&2].raft.consensus().commit_index().0), (2, 7));
         if renews {
             cluster.renew(2, &[7]);
         }

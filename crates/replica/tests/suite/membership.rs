@@ -1,8 +1,8 @@
 //! Terms and changes of the membership are durable before anybody learns of them, and an administrative call works right
 //! after any other.
 
-use kvorum_api::EtcdError;
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::{EtcdError, LogIndex, MemberId};
 use kvorum_replica::NotExecuted;
 
 use crate::cluster::{Answer, Cluster, isolates};
@@ -32,7 +32,9 @@ fn one_of_two_is_removed_only_once_the_other_cannot_forget_it() {
         cluster.stalls = match stays {
             1 => |member, write| member == 1 && write.entries.is_empty(),
             _ => |member, write| {
-                member == 2 && write.entries.is_empty() && write.hard_state.is_some_and(|state| state.commit > 3)
+                member == 2
+                    && write.entries.is_empty()
+                    && write.hard_state.is_some_and(|state| state.commit > LogIndex(3))
             },
         };
         let removal = cluster.remove(asked, leaves);
@@ -73,12 +75,12 @@ fn a_leader_of_two_that_inherits_its_own_removal_stays_until_the_other_knows() {
     let mut cluster = Cluster::new(2);
     cluster.stalls = |member, _| member == 1;
     cluster.remove(1, 2);
-    cluster.act(1, |raft, _| raft.consensus_mut().transfer_leader(2));
+    cluster.act(1, |raft, _| raft.consensus_mut().transfer_leader(MemberId(2)));
     // Member 2 wins and commits its removal, entry 4. Member 1 does not hear of that.
     cluster.holds = |from, message| from == 2 && message.commit() >= 4;
     cluster.stalls = |_, _| false;
     cluster.settle();
-    assert_eq!((cluster.leader(2), cluster.members[&2].raft.consensus().commit_index()), (2, 5));
+    assert_eq!((cluster.leader(2), cluster.members[&2].raft.consensus().commit_index().0), (2, 5));
     assert_eq!(cluster.members[&2].reader.members().members.len(), 2, "member 1 still needs its vote");
     // With a longer log it would refuse that vote.
     cluster.put(2);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::MessageType;
 use kvorum_replica::stalls::Stuck;
 use kvorum_replica::{InDoubt, NotExecuted};
@@ -101,7 +102,7 @@ fn a_leader_whose_disk_stalls_hands_over_although_a_follower_lags() {
         cluster.holds = |_, _| false;
         for _ in 0..20 {
             cluster.pass(100);
-            cluster.act(1, |raft, _| raft.consensus_mut().report_snapshot(3, false));
+            cluster.act(1, |raft, _| raft.consensus_mut().report_snapshot(MemberId(3), false));
         }
         assert_eq!((cluster.leader(2), cluster.answer(put)), (2, Some(Answer::Applied)));
     }

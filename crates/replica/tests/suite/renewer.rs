@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::ReplicaConfig;
 use kvorum_replica::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
@@ -41,7 +41,7 @@ impl Follower {
     /// Returns the new questions.
     fn pass(&mut self, milliseconds: u64) -> Vec<Question> {
         self.now += Duration::from_millis(milliseconds);
-        self.renewer.advance(self.now, self.leader, &mut self.output);
+        self.renewer.advance(self.now, MemberId::from_wire(self.leader), &mut self.output);
         std::mem::take(&mut self.output.questions)
     }
 }
@@ -120,7 +120,7 @@ fn a_new_leader_is_asked_at_once_and_with_a_list() {
     assert_eq!(follower.renew([2]), []);
     follower.leader = 3;
     let list = follower.pass(0).remove(0);
-    assert_eq!((list.leader, list.ids, list.is_list), (3, vec![1, 2], true));
+    assert_eq!((list.leader.0, list.ids, list.is_list), (3, vec![1, 2], true));
     assert_eq!(follower.output.cancelled, [single.number]);
     follower.leader = 0;
     follower.pass(7_000);

@@ -3,7 +3,7 @@
 use crate::support::Member;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, PutRequest};
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, Start};
@@ -33,7 +33,7 @@ fn large_put() -> Bytes {
 #[test]
 fn a_leader_refuses_proposals_while_its_backlog_is_full() {
     let initial_member =
-        BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
+        BootstrapMember { id: MemberId(1), name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
     let mut member = Member::new(Start::Bootstrap { members: vec![initial_member] });
     member.step(|_, _| {});
     apply(&mut member);
@@ -57,7 +57,7 @@ fn a_leader_refuses_proposals_while_its_backlog_is_full() {
 #[test]
 fn revocations_are_accepted_longer_than_other_requests() {
     let initial_member =
-        BootstrapMember { id: 1, name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
+        BootstrapMember { id: MemberId(1), name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
     let mut member = Member::new(Start::Bootstrap { members: vec![initial_member] });
     member.step(|_, _| {});
     apply(&mut member);
@@ -90,8 +90,14 @@ fn revocations_are_accepted_longer_than_other_requests() {
 #[test]
 fn a_follower_drops_appends_while_its_backlog_is_full() {
     let conf_state = raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() };
-    let hard_state = HardState { term: 2, vote: 2, commit: 0 };
-    let start = Start::Restart { hard_state, conf_state, snapshot: (0, 0), entries: Vec::new(), applied: 0 };
+    let hard_state = HardState { term: Term(2), vote: Some(MemberId(2)), commit: LogIndex(0) };
+    let start = Start::Restart {
+        hard_state,
+        conf_state,
+        snapshot: Default::default(),
+        entries: Vec::new(),
+        applied: LogIndex(0),
+    };
     let mut member = Member::new(start);
     let data = large_put();
     // Each append commits its own entry too. Returns the acknowledged index, if there is a response.
@@ -128,9 +134,14 @@ fn proposals_that_wait_for_a_leader_or_for_the_disk_are_limited() {
     let (small, large) = (Bytes::from_static(b"x"), Bytes::from(vec![0; 1 << 20]));
     for (voters, data, accepted) in [(3, &small, 5_000), (3, &large, 257), (1, &small, 100_001), (1, &large, 257)] {
         let conf_state = raftpb::ConfState { voters: (1..=voters).collect(), ..raftpb::ConfState::default() };
-        let hard_state = HardState { term: 2, vote: 0, commit: 0 };
-        let mut member =
-            Member::new(Start::Restart { hard_state, conf_state, snapshot: (0, 0), entries: Vec::new(), applied: 0 });
+        let hard_state = HardState { term: Term(2), vote: None, commit: LogIndex(0) };
+        let mut member = Member::new(Start::Restart {
+            hard_state,
+            conf_state,
+            snapshot: Default::default(),
+            entries: Vec::new(),
+            applied: LogIndex(0),
+        });
         member.step(|raft, _| raft.campaign_if_alone());
         // Nothing is written from here on.
         let refused = [accepted - 1, 1, 1].map(|count| {

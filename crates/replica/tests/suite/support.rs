@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RequestIds, Start};
 use kvorum_replica::durable::Write;
@@ -33,7 +34,7 @@ impl Member {
 
     pub fn with_id(member_id: u64, start: Start, config: ReplicaConfig) -> Self {
         let store = StoreConfig {
-            member_id,
+            member_id: MemberId(member_id),
             value_budget_bytes: 0,
             quota_bytes: None,
             lease_ttl_seconds_min: 1,
@@ -41,12 +42,13 @@ impl Member {
             learners_max: 1,
         };
         let (writer, reader, _) = kvorum_store::open(store, Arc::new(MemoryBackend::new())).expect("an empty backend");
-        let consensus = ConsensusConfig { member_id, election_ticks: 10, pre_vote: true, seed: member_id };
+        let consensus =
+            ConsensusConfig { member_id: MemberId(member_id), election_ticks: 10, pre_vote: true, seed: member_id };
         let consensus = Consensus::new(&consensus, start).expect("a valid start");
         Self {
             machine: Machine::new(writer, consensus.conf_state(), config),
-            raft: Raft::new(consensus, Arc::new(RequestIds::new(member_id, 1)), config),
-            shared: Shared::new(LeaseTimers::new(Some(Duration::from_millis(CHECKPOINT_INTERVAL))), 0),
+            raft: Raft::new(consensus, Arc::new(RequestIds::new(MemberId(member_id), 1)), config),
+            shared: Shared::new(LeaseTimers::new(Some(Duration::from_millis(CHECKPOINT_INTERVAL))), LogIndex(0)),
             reader,
             writes: Vec::new(),
         }

@@ -16,7 +16,8 @@ use kvorum_api::etcdserverpb::{
 
 use super::permissions::is_valid;
 use super::{AUTH_NAME_BYTES_MAX, AuthState, Caller, ROOT, Token, TokenChange, User, has_no_password};
-use crate::apply::{Effects, EntryError, Position, Writer};
+use crate::Position;
+use crate::apply::{Effects, EntryError, Writer};
 use crate::backend::Bucket;
 use crate::keyspace::{auth, meta};
 use crate::kv::go_sort::go_sort;
@@ -146,7 +147,7 @@ impl Writer {
         if has_no_password(&user.record) {
             return Err(EtcdError::AuthFailed.into());
         }
-        let token = Token(format!("{}.{}", login.simple_token, position.index.saturating_sub(1)).into());
+        let token = Token(format!("{}.{}", login.simple_token, position.index.0.saturating_sub(1)).into());
         effects.tokens.push(TokenChange::Assigned { user: name.clone(), token: token.clone() });
         Ok(Reply::Authenticated { token, auth_revision: state.revision })
     }
@@ -393,8 +394,8 @@ fn check_name(name: &str) -> Result<(), EtcdError> {
 fn stored_password(position: Position, password: &str, hashed: &str) -> Result<Vec<u8>, EtcdError> {
     if hashed.is_empty() && !password.is_empty() {
         let mut salt = [0; 16];
-        salt[..8].copy_from_slice(&position.index.to_be_bytes());
-        salt[8..].copy_from_slice(&position.term.to_be_bytes());
+        salt[..8].copy_from_slice(&position.index.0.to_be_bytes());
+        salt[8..].copy_from_slice(&position.term.0.to_be_bytes());
         let parts = bcrypt::hash_with_salt(password, OLD_ENTRY_BCRYPT_COST, salt).map_err(|_| EtcdError::AuthFailed)?;
         return Ok(parts.format_for_version(bcrypt::Version::TwoA).into_bytes());
     }

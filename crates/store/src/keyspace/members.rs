@@ -1,5 +1,6 @@
 //! Buckets `members` (member id in hexadecimal → JSON) and `members_removed` (member id in hexadecimal → `removed`).
 
+use kvorum_api::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::member::Member;
@@ -10,7 +11,7 @@ pub const REMOVED: &[u8] = b"removed";
 /// Field order and omitted fields match etcd's `membership.Member`.
 #[derive(Serialize, Deserialize)]
 struct MemberJson {
-    id: u64,
+    id: MemberId,
     #[serde(rename = "peerURLs", default)]
     peer_urls: Option<Vec<String>>,
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
@@ -22,13 +23,13 @@ struct MemberJson {
 }
 
 /// The id as etcd prints it: hexadecimal, without leading zeros.
-pub fn key(id: u64) -> Box<[u8]> {
+pub fn key(id: MemberId) -> Box<[u8]> {
     format!("{id:x}").into_bytes().into()
 }
 
-pub fn parse_key(key: &[u8]) -> Result<u64, String> {
+pub fn parse_key(key: &[u8]) -> Result<MemberId, String> {
     let text = std::str::from_utf8(key).map_err(|error| error.to_string())?;
-    u64::from_str_radix(text, 16).map_err(|error| error.to_string())
+    u64::from_str_radix(text, 16).map(MemberId).map_err(|error| error.to_string())
 }
 
 pub fn value(member: &Member) -> Box<[u8]> {
@@ -86,7 +87,7 @@ mod tests {
     #[test]
     fn round_trip_in_etcds_form() {
         let mut member = Member {
-            id: 13668033151171901709,
+            id: MemberId(13668033151171901709),
             name: "default".to_owned(),
             peer_urls: vec!["http://127.0.0.1:23801".to_owned()],
             client_urls: Vec::new(),

@@ -6,6 +6,7 @@
 //! ring buffer with the last 1000 writes, and counters. etcd writes members in no particular order; here they are
 //! sorted by id.
 
+use kvorum_api::MemberId;
 use serde::Serialize;
 
 use super::go_json;
@@ -20,11 +21,11 @@ const FORMAT_VERSION: u32 = 2;
 /// The membership as JSON, for the `data` of a snapshot.
 pub fn membership_v2_json(membership: &Membership) -> Vec<u8> {
     let members: Vec<&Member> = membership.members.values().collect();
-    let removed: Vec<u64> = membership.removed.iter().copied().collect();
+    let removed: Vec<MemberId> = membership.removed.iter().copied().collect();
     write(&members, &removed, membership.cluster_version.as_deref())
 }
 
-fn write(members: &[&Member], removed: &[u64], cluster_version: Option<&str>) -> Vec<u8> {
+fn write(members: &[&Member], removed: &[MemberId], cluster_version: Option<&str>) -> Vec<u8> {
     let mut store = Store::default();
     let mut member_nodes = Node::directory("/0/members", 1);
     for member in members {

@@ -1,9 +1,9 @@
 //! Entries that cannot be applied stop the member, and the error says where.
 
 use crate::support::{Commits, Harness, config};
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::*;
 use kvorum_api::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
+use kvorum_api::{EtcdError, LogIndex, MemberId, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     AUTH_NAME_BYTES_MAX, Backend, Bucket, Effects, OpenError, Operation, Position, ReplyTo, Writer, open,
@@ -15,11 +15,11 @@ fn writer() -> Writer {
 }
 
 fn failure(request: InternalRaftRequest) -> (u64, &'static str) {
-    let position = Position { index: 5, term: 1 };
+    let position = Position { index: LogIndex(5), term: Term(1) };
     let failure = writer()
         .apply(position, &request, ReplyTo::Requester, &mut Effects::default())
         .expect_err("it cannot be applied");
-    (failure.index, failure.field)
+    (failure.index.0, failure.field)
 }
 
 #[test]
@@ -56,47 +56,52 @@ fn the_test_request_of_etcds_own_tests_does_nothing() {
     let test = Some(DowngradeVersionTestRequest { ver: "1".to_owned() });
     let request = InternalRaftRequest { downgrade_version_test: test, ..Default::default() };
     let mut writer = writer();
-    let applied = writer.apply(Position { index: 1, term: 1 }, &request, ReplyTo::Requester, &mut Effects::default());
+    let applied = writer.apply(
+        Position { index: LogIndex(1), term: Term(1) },
+        &request,
+        ReplyTo::Requester,
+        &mut Effects::default(),
+    );
     assert!(applied.expect("applied").is_ok());
-    assert_eq!(writer.reader().applied_index(), 1);
+    assert_eq!(writer.reader().applied_index(), LogIndex(1));
 }
 
 #[test]
 #[should_panic(expected = "entry 3 was applied after entry 3")]
 fn an_entry_is_applied_once() {
     let mut writer = writer();
-    writer.apply_empty(Position { index: 3, term: 1 });
-    writer.apply_empty(Position { index: 3, term: 1 });
+    writer.apply_empty(Position { index: LogIndex(3), term: Term(1) });
+    writer.apply_empty(Position { index: LogIndex(3), term: Term(1) });
 }
 
 #[test]
 fn a_commit_contains_the_position_of_its_last_entry() {
     let backend = Arc::new(MemoryBackend::new());
     let (mut writer, _, restored) = open(config(0), backend.clone()).expect("an empty backend");
-    assert_eq!((restored.consistent_index, restored.conf_state), (0, None));
+    assert_eq!((restored.consistent_index, restored.conf_state), (LogIndex(0), None));
     // As in etcd, a new store starts with an auth revision.
     let batch = writer.take_commit().expect("the auth revision");
     assert_eq!(batch.operations.len(), 1);
     backend.commit(&batch).expect("memory");
     assert!(writer.take_commit().is_none());
-    writer.apply_empty(Position { index: 7, term: 2 });
+    writer.apply_empty(Position { index: LogIndex(7), term: Term(2) });
     let batch = writer.take_commit().expect("the position moved");
     assert_eq!(batch.operations.len(), 2);
     backend.commit(&batch).expect("memory");
     let change = kvorum_store::MemberChange::Add {
-        id: 1,
+        id: MemberId(1),
         name: "m".to_owned(),
         peer_urls: vec!["http://a".to_owned()],
         learner: false,
     };
-    let position = Position { index: 8, term: 2 };
+    let position = Position { index: LogIndex(8), term: Term(2) };
     writer.apply_member_change(position, change, b"{}".to_vec()).expect("a new member");
     backend.commit(&writer.take_commit().expect("a member")).expect("memory");
     let (mut writer, reader, restored) = open(config(0), backend).expect("own records");
-    assert_eq!((restored.consistent_index, restored.consistent_term), (8, 2));
+    assert_eq!((restored.consistent_index, restored.consistent_term), (LogIndex(8), Term(2)));
     assert_eq!(restored.conf_state.as_deref(), Some(&b"{}"[..]));
-    assert_eq!(reader.members().members[&1].name, "m");
-    assert_eq!(reader.applied_index(), 8);
+    assert_eq!(reader.members().members[&MemberId(1)].name, "m");
+    assert_eq!(reader.applied_index(), LogIndex(8));
     assert!(writer.take_commit().is_none());
 }
 
@@ -150,7 +155,12 @@ fn plain_text_passwords_of_old_entries_are_hashed_the_same_on_all_members() {
     let add = AuthUserAddRequest { name: "old".to_owned(), password: "secret".to_owned(), ..Default::default() };
     let entry = InternalRaftRequest { auth_user_add: Some(add), ..Default::default() };
     let mut writer = writer();
-    let applied = writer.apply(Position { index: 3, term: 1 }, &entry, ReplyTo::Requester, &mut Effects::default());
+    let applied = writer.apply(
+        Position { index: LogIndex(3), term: Term(1) },
+        &entry,
+        ReplyTo::Requester,
+        &mut Effects::default(),
+    );
     assert!(applied.expect("applied").is_ok());
     let batch = writer.take_commit().expect("a user");
     let user = batch.operations.iter().find_map(|operation| match operation {

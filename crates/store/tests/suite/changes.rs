@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Backend, Bucket, BulkLimits, Change, CommitBatch, Operation, Position, open};
 
@@ -41,7 +42,7 @@ fn recorded_operations_rebuild_the_store() {
         let Change::Entry(entry) = change else { panic!("{change:?}") };
         let operations: Vec<Operation> = entry.operations().collect();
         assert_eq!((operations.len(), operations.iter().map(Operation::bytes).sum()), (entry.len(), entry.bytes()));
-        seen.push((entry.position.index, entry.revision, entry.len()));
+        seen.push((entry.position.index.0, entry.revision, entry.len()));
         copy.commit(&CommitBatch { sequence: 0, operations }).expect("memory");
     }
     let puts = (2..=6).map(|index| (index, index as i64, 1));
@@ -59,7 +60,10 @@ fn a_received_database_is_recorded() {
     writer.restore(&*sender.backend, || Ok(())).expect("own records");
     let changes = writer.take_changes();
     assert!(
-        matches!(changes[..], [Change::Replaced { position: Position { index: 1, term: 1 }, revision: 2 }]),
+        matches!(
+            changes[..],
+            [Change::Replaced { position: Position { index: LogIndex(1), term: Term(1) }, revision: 2 }]
+        ),
         "{changes:?}"
     );
 }

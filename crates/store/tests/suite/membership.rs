@@ -3,12 +3,12 @@
 //! downgrade starts.
 
 use crate::support::{Commits, Harness, config};
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
 };
 use kvorum_api::raftpb::{ConfChange, ConfChangeType as Kind};
+use kvorum_api::{EtcdError, LogIndex, Term};
 use kvorum_store::{Bucket, MemberChange, Position, ReplyTo};
 
 const A: u64 = 0xef7d_31c5_6216_4e8e;
@@ -193,10 +193,10 @@ fn unsupported_entries_stop_the_member() {
     ] {
         let mut session = bootstrapped_cluster();
         let before = session.stored();
-        let position = Position { index: 100, term: 2 };
+        let position = Position { index: LogIndex(100), term: Term(2) };
         let failure =
             session.0.writer.apply(position, &request, ReplyTo::Nobody, &mut session.0.effects).expect_err(reason);
-        assert_eq!((failure.index, failure.reason.as_str()), (100, reason));
+        assert_eq!((failure.index, failure.reason.as_str()), (LogIndex(100), reason));
         session.0.commit();
         assert_eq!(session.stored(), before);
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::{Commits, Harness, config, encode_in_pieces};
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
+use kvorum_api::{EtcdError, LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     Applied, ApplyFailure, Backend, BackendError, CommitBatch, Effects, Header, PendingReply, Position, Progress,
@@ -83,7 +83,7 @@ impl Member {
             }
             Request::RequestTxn(txn) => InternalRaftRequest { txn: Some(txn), ..Default::default() },
         };
-        let position = Position { index: self.index, term: 1 };
+        let position = Position { index: LogIndex(self.index), term: Term(1) };
         self.writer.apply(position, &entry, reply_to, &mut Effects::default())
     }
 

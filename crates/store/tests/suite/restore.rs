@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::support::config;
 use kvorum_api::etcdserverpb::*;
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     BackendError, CompactionStep, Effects, HistoryError, OpenError, Position, Progress, ReadError, Reader, ReplyTo,
@@ -26,7 +27,7 @@ impl Member {
     }
 
     fn apply(&mut self, index: u64, request: &InternalRaftRequest) {
-        let position = Position { index, term: 1 };
+        let position = Position { index: LogIndex(index), term: Term(1) };
         let mut effects = Effects::default();
         self.writer
             .apply(position, request, ReplyTo::Requester, &mut effects)
@@ -120,7 +121,7 @@ fn a_restored_follower_equals_the_leader() {
         // A batch that is taken but never committed: the received state includes its changes.
         drop(follower.writer.take_commit());
         let restored = follower.restore(&leader.backend.snapshot());
-        assert_eq!((restored.consistent_index, restored.consistent_term), (last, 1));
+        assert_eq!((restored.consistent_index, restored.consistent_term), (LogIndex(last), Term(1)));
         assert_eq!(restored.leases.len(), 1);
         assert!(!restored.compaction_pending);
         for index in last + 1..last + 40 {
@@ -209,10 +210,10 @@ fn an_older_state_or_a_failed_switch_changes_nothing() {
     let mut older = follower;
     older.commit();
     let error = leader.writer.restore(&*older.backend, || panic!("not called")).expect_err("older");
-    assert!(matches!(error, OpenError::Behind { received: 301, applied: 451 }), "{error}");
+    assert!(matches!(error, OpenError::Behind { received: LogIndex(301), applied: LogIndex(451) }), "{error}");
     let failed = || Err(BackendError("full".to_owned()));
     assert!(older.writer.restore(&*leader.backend, failed).is_err());
-    assert_eq!(older.reader.applied_index(), 301);
+    assert_eq!(older.reader.applied_index(), LogIndex(301));
     assert_eq!(older.values(0).expect("now").len(), 300);
     leader.apply(last + 1, &entry(last + 1));
 }

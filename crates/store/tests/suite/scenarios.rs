@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use crate::support::{Commits, Harness, config};
 use crate::text;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::*;
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::ids::bytes_to_hex;
 use kvorum_store::{
     Access, Bucket, Caller, CompactionStep, EventKind, HistoryError, MemberChange, Previous, ReadError, TokenChange,
@@ -188,7 +188,7 @@ impl Scenario {
     }
 
     fn member(&mut self, words: &[&str]) -> String {
-        let id = words[2].parse().expect("an id");
+        let id = MemberId(words[2].parse().expect("an id"));
         let urls = || vec![words[3].to_owned()];
         let change = match words[1] {
             "add" => MemberChange::Add { id, name: "m".to_owned(), peer_urls: urls(), learner: false },

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_api::Term;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
@@ -38,7 +39,7 @@ impl Member {
     }
 
     fn apply(&mut self, request: &InternalRaftRequest) -> Applied {
-        let position = Position { index: self.reader.applied_index() + 1, term: 1 };
+        let position = Position { index: self.reader.applied_index() + 1, term: Term(1) };
         let applied = self.writer.apply(position, request, ReplyTo::Requester, &mut Effects::default());
         self.commit();
         applied.expect("it can be applied").expect("it succeeds")

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{Compare, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest};
+use kvorum_api::{EtcdError, LogIndex, MemberId, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     Applied, Backend, Bucket, BulkLimits, CommitBatch, CompactionStep, Effects, EventBatch, EventKind, Header, KvBytes,
@@ -170,7 +170,7 @@ fn check_events(batches: &[EventBatch], expected: &[EventBatch]) {
 
 pub fn config(value_budget_bytes: u64) -> StoreConfig {
     StoreConfig {
-        member_id: 1,
+        member_id: MemberId(1),
         value_budget_bytes,
         quota_bytes: None,
         lease_ttl_seconds_min: 2,
@@ -247,7 +247,7 @@ impl Harness {
     }
 
     fn position(&self) -> Position {
-        Position { index: self.log.len() as u64, term: 1 }
+        Position { index: LogIndex(self.log.len() as u64), term: Term(1) }
     }
 
     fn commit_as_configured(&mut self) {
@@ -307,7 +307,7 @@ impl Harness {
         let log = std::mem::take(&mut self.log);
         for (position, entry) in log.into_iter().enumerate() {
             self.log.push(entry.clone());
-            if position < restored.consistent_index as usize {
+            if position < restored.consistent_index.0 as usize {
                 continue;
             }
             match entry {

@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use kvorum_api::{LogIndex, Term};
 use serde_json::Value;
 
 use crate::rotating_file::backups;
@@ -20,20 +21,20 @@ const LINE_BYTES_MAX: u64 = 256 << 20;
 /// The last log entry that a file describes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Last {
-    pub index: u64,
-    pub term: u64,
+    pub index: LogIndex,
+    pub term: Term,
 }
 
 /// Finds the last entry in the audit file, or in the one before if this is empty. `committed` is the index that the
 /// store contains: lines up to there are durable.
-pub fn find(path: &Path, committed: u64) -> io::Result<Option<Last>> {
+pub fn find(path: &Path, committed: LogIndex) -> io::Result<Option<Last>> {
     match find_in(path, committed)? {
         Some(last) => Ok(Some(last)),
         None => backups(path).last().map_or(Ok(None), |backup| find_in(backup, committed)),
     }
 }
 
-fn find_in(path: &Path, committed: u64) -> io::Result<Option<Last>> {
+fn find_in(path: &Path, committed: LogIndex) -> io::Result<Option<Last>> {
     let file = match OpenOptions::new().read(true).write(true).open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,
@@ -46,7 +47,7 @@ fn find_in(path: &Path, committed: u64) -> io::Result<Option<Last>> {
     loop {
         let start = length.saturating_sub(tail_bytes);
         let tail = Tail::read(&file, start, committed)?;
-        if start > 0 && tail.first.is_none_or(|first| first > committed) {
+        if start > 0 && tail.first.is_none_or(|first| first > committed.0) {
             tail_bytes *= 8;
             continue;
         }
@@ -82,7 +83,7 @@ struct Tail {
 }
 
 impl Tail {
-    fn read(mut file: &File, start: u64, committed: u64) -> io::Result<Self> {
+    fn read(mut file: &File, start: u64, committed: LogIndex) -> io::Result<Self> {
         file.seek(SeekFrom::Start(start))?;
         let mut lines = BufReader::new(file);
         let mut tail = Self { end: start, ..Self::default() };
@@ -98,7 +99,7 @@ impl Tail {
             // A crash cannot have damaged anything before a durable line.
             let durable = || continued(None, line).filter(|last| last.index <= committed);
             if let Some(last) = continued(tail.last, line).filter(|_| is_intact).or_else(durable) {
-                tail = Self { first: tail.first.or(Some(last.index)), last: Some(last), end: position };
+                tail = Self { first: tail.first.or(Some(last.index.0)), last: Some(last), end: position };
             }
         }
     }
@@ -109,10 +110,10 @@ fn continued(before: Option<Last>, line: &[u8]) -> Option<Last> {
     let line: Value = serde_json::from_slice(line).ok()?;
     let number = |name: &str| line.get(name).and_then(Value::as_u64);
     let index = match number("index") {
-        Some(index) => before.is_none_or(|before| index == before.index + 1).then_some(index)?,
+        Some(index) => before.is_none_or(|before| LogIndex(index) == before.index + 1).then_some(index)?,
         None => number("after_index").or_else(|| number("last_index"))?,
     };
-    Some(Last { index, term: number("term")? })
+    Some(Last { index: LogIndex(index), term: Term(number("term")?) })
 }
 
 #[cfg(test)]

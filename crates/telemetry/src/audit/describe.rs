@@ -121,7 +121,7 @@ pub fn write_changes(changes: &EventBatch, line: &mut Object<'_>) {
 }
 
 fn write_member_change(change: &MemberChange, line: &mut Object<'_>) {
-    line.id("member_id", change.id());
+    line.id("member_id", change.id().0);
     match change {
         MemberChange::Add { peer_urls, learner, .. } => {
             line.bytes("peer_urls", peer_urls.join(",").as_bytes());

@@ -8,6 +8,7 @@ use kvorum_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     WatchCreateRequest,
 };
+use kvorum_api::{MemberId, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Backend, BulkLimits, CompactionStep, Effects, Position, ReplyTo, StoreConfig, Writer};
 
@@ -29,7 +30,7 @@ impl Member {
     /// Has `KEYS` keys, all attached to lease 1.
     pub(super) fn new(after_changes: usize, value_budget_bytes: u64, limits: WatchLimits) -> Self {
         let config = StoreConfig {
-            member_id: 1,
+            member_id: MemberId(1),
             value_budget_bytes,
             quota_bytes: None,
             lease_ttl_seconds_min: 2,
@@ -50,7 +51,7 @@ impl Member {
 
     pub(super) fn apply(&mut self, request: &InternalRaftRequest) {
         let (reader, mut effects) = (self.writer.reader(), Effects::default());
-        let position = Position { index: reader.applied_index() + 1, term: 1 };
+        let position = Position { index: reader.applied_index() + 1, term: Term(1) };
         self.writer.apply(position, request, ReplyTo::Nobody, &mut effects).unwrap().unwrap();
         self.world.publisher.publish_pinned(effects.events.into(), &reader);
         self.commit();

@@ -12,7 +12,7 @@ use kvorum_telemetry::unix_now;
 
 impl HealthSource for Core {
     fn has_leader(&self) -> bool {
-        self.leader() != 0
+        self.leader().is_some()
     }
 
     fn is_learner(&self) -> bool {
@@ -66,13 +66,13 @@ impl HealthSource for Core {
 
     fn refresh_metrics(&self, metrics: &Metrics) {
         let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        let leads = self.leader() == self.config.member_id;
-        metrics.has_leader.set(i64::from(self.leader() != 0));
+        let leads = self.leader() == Some(self.config.member_id);
+        metrics.has_leader.set(i64::from(self.leader().is_some()));
         metrics.is_leader.set(i64::from(leads));
         metrics.is_learner.set(i64::from(self.status.is_learner()));
         metrics.proposals_pending.set(gauge(self.pending_proposals() as u64));
-        metrics.proposals_committed_total.set(gauge(self.status.commit_index()));
-        metrics.proposals_applied_total.set(gauge(self.reader.applied_index()));
+        metrics.proposals_committed_total.set(gauge(self.status.commit_index().0));
+        metrics.proposals_applied_total.set(gauge(self.reader.applied_index().0));
         metrics.db_total_size_bytes.set(gauge(self.backend.size_bytes()));
         metrics.db_total_size_in_use_bytes.set(gauge(self.backend.in_use_bytes()));
         metrics.quota_backend_bytes.set(self.config.reported_quota);

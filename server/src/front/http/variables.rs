@@ -1,6 +1,7 @@
 //! The page `/debug/vars`, in the layout of Go's `expvar`. Anybody may read it, so it has no arguments of the command
 //! line, which may contain passwords.
 
+use kvorum_api::MemberId;
 use kvorum_base::ids::to_hex;
 use kvorum_node::{Consensus, Role};
 use rustix::process::{Resource, getrlimit};
@@ -28,9 +29,9 @@ fn raft_status(consensus: &Consensus) -> Value {
     json!({
         "id": to_hex(consensus.id()),
         "term": consensus.term(),
-        "vote": to_hex(consensus.vote()),
+        "vote": to_hex(MemberId::to_wire(consensus.vote())),
         "commit": consensus.commit_index(),
-        "lead": to_hex(consensus.leader()),
+        "lead": to_hex(MemberId::to_wire(consensus.leader())),
         "raftState": match consensus.role() {
             Role::Follower => "StateFollower",
             Role::Candidate => "StateCandidate",
@@ -38,6 +39,6 @@ fn raft_status(consensus: &Consensus) -> Value {
         },
         "applied": consensus.applied_index(),
         "progress": progress.collect::<Map<_, _>>(),
-        "leadtransferee": to_hex(consensus.transferee()),
+        "leadtransferee": to_hex(MemberId::to_wire(consensus.transferee())),
     })
 }

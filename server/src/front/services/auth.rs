@@ -141,7 +141,7 @@ async fn check_password(
     hash: Result<Option<&[u8]>, EtcdError>,
 ) -> Result<(), Status> {
     let Some(hash) = hash?.map(<[u8]>::to_vec) else { return Err(Status::new(Code::Unknown, NO_PASSWORD)) };
-    if !core.authenticator.has_room(core.now().as_millis()) {
+    if !core.authenticator.has_room(core.now()) {
         return Err(EtcdError::RequestTooManyRequests.into());
     }
     let password = login.password.clone();

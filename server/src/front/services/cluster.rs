@@ -1,6 +1,7 @@
 //! The Cluster service: lists members and changes the membership. Response headers carry no revision, as in etcd.
 
 use bytes::Bytes;
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
@@ -31,19 +32,20 @@ pub async fn member_add(core: &Core, message: Bytes) -> Result<Bytes, Status> {
 
 pub async fn member_remove(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let request: MemberRemoveRequest = decode(&message)?;
-    let members = membership_changes::remove(core, request.id).await?.iter().map(to_wire).collect();
+    let members = membership_changes::remove(core, MemberId(request.id)).await?.iter().map(to_wire).collect();
     Ok(frame_of(&MemberRemoveResponse { header: core.response_header(0), members }))
 }
 
 pub async fn member_update(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let request: MemberUpdateRequest = decode(&message)?;
-    let members = membership_changes::update(core, request.id, &request.peer_urls).await?.iter().map(to_wire).collect();
+    let members =
+        membership_changes::update(core, MemberId(request.id), &request.peer_urls).await?.iter().map(to_wire).collect();
     Ok(frame_of(&MemberUpdateResponse { header: core.response_header(0), members }))
 }
 
 pub async fn member_promote(core: &Core, dialer: &Dialer, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let request: MemberPromoteRequest = decode(&message)?;
-    let members = membership_changes::promote(core, dialer, request.id, call.credentials.token()).await?;
+    let members = membership_changes::promote(core, dialer, MemberId(request.id), call.credentials.token()).await?;
     let members = members.iter().map(to_wire).collect();
     core.metrics.learner_promote_successes.increment();
     Ok(frame_of(&MemberPromoteResponse { header: core.response_header(0), members }))
@@ -51,7 +53,7 @@ pub async fn member_promote(core: &Core, dialer: &Dialer, call: &Call, message: 
 
 fn to_wire(member: &kvorum_store::Member) -> Member {
     Member {
-        id: member.id,
+        id: member.id.0,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),

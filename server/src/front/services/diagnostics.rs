@@ -74,7 +74,7 @@ impl Diagnostics<'_> {
         let own = reports::auth_revision(self.core);
         Box::pin(reports::complete(self.core, self.dialer, &mut request.reports)).await;
         // Older versions do not tell their revision.
-        let is_current = self.core.lifecycle.is_ready() && self.core.leader() != 0;
+        let is_current = self.core.lifecycle.is_ready() && self.core.leader().is_some();
         let is_older = |report: &MemberReport| {
             report.is_partial && report.activity.as_ref().is_some_and(|activity| activity.unavailable.is_empty())
         };

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_api::{EtcdError, GrpcMethod, LogIndex};
 use kvorum_replica::Outcome;
 use kvorum_store::{
     Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn, is_read_only,
@@ -183,7 +183,7 @@ impl Kv {
     }
 
     /// Answers a write with what became of its proposal.
-    pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: u64) {
+    pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: LogIndex) {
         let PendingWrite { mut respond, deadline, method, is_physical } = write;
         respond.note(|record| record.entry_index = entry_index);
         let applied = match outcome {

@@ -10,7 +10,7 @@ use kvorum_api::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashResponse, InternalRaftRequest,
     MoveLeaderRequest, MoveLeaderResponse, StatusResponse,
 };
-use kvorum_api::{Code, ETCD_VERSION};
+use kvorum_api::{Code, ETCD_VERSION, MemberId};
 use kvorum_base::instruments::Histogram;
 use kvorum_store::Reply;
 
@@ -27,7 +27,7 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
     core.backend.hurry_commit();
     let membership = core.reader.members();
     let mut errors: Vec<String> = Vec::new();
-    if core.leader() == 0 {
+    if core.leader().is_none() {
         errors.push(kvorum_api::EtcdError::NoLeader.text().to_owned());
     }
     errors.extend(core.reader.alarms().iter().map(alarm_text));
@@ -41,10 +41,10 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
         header: core.current_header(),
         version: ETCD_VERSION.to_owned(),
         db_size: i64::try_from(core.backend.size_bytes()).unwrap_or(i64::MAX),
-        leader: core.leader(),
-        raft_index: core.status.commit_index(),
-        raft_term: core.term(),
-        raft_applied_index: core.reader.applied_index(),
+        leader: MemberId::to_wire(core.leader()),
+        raft_index: core.status.commit_index().0,
+        raft_term: core.term().0,
+        raft_applied_index: core.reader.applied_index().0,
         errors,
         db_size_in_use: i64::try_from(core.backend.in_use_bytes()).unwrap_or(i64::MAX),
         is_learner: core.status.is_learner(),
@@ -108,7 +108,7 @@ pub async fn defragment(defragmentation: &Defragmentation, message: Bytes) -> Re
 /// Transfers leadership to another member; only the leader can. The response has no header, as in etcd.
 pub async fn move_leader(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let request: MoveLeaderRequest = decode(&message)?;
-    membership_changes::move_leader(core, request.target_id).await?;
+    membership_changes::move_leader(core, MemberId(request.target_id)).await?;
     Ok(frame_of(&MoveLeaderResponse::default()))
 }
 

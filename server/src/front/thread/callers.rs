@@ -74,7 +74,7 @@ impl Callers {
             return Some(Ok(kvorum_auth::certified(credentials, revision)));
         };
         let mut verified_tokens = self.verified_tokens.borrow_mut();
-        let identity = self.core.authenticator.confirm(self.core.now().as_millis(), verified_tokens.get(token)?);
+        let identity = self.core.authenticator.confirm(self.core.now(), verified_tokens.get(token)?);
         if identity.is_none() {
             verified_tokens.remove(token);
         }
@@ -91,19 +91,15 @@ impl Callers {
         if credentials.has_password() {
             return Err(EtcdError::InvalidAuthToken);
         }
-        let proof = self.core.authenticator.verify_token(
-            self.core.now().as_millis(),
-            &self.core.reader,
-            token,
-            self.core.linearize(),
-        );
+        let proof =
+            self.core.authenticator.verify_token(self.core.now(), &self.core.reader, token, self.core.linearize());
         let verified_token = proof.await.inspect_err(|error| {
             self.core.authenticator.refusals.report(|repeated| {
                 let token_fingerprint = kvorum_auth::fingerprint(token);
                 tracing::warn!(token_fingerprint, error = error.text(), repeated, "invalid auth token");
             });
         })?;
-        let identity = self.core.authenticator.confirm(self.core.now().as_millis(), &verified_token);
+        let identity = self.core.authenticator.confirm(self.core.now(), &verified_token);
         let mut known = self.verified_tokens.borrow_mut();
         if known.len() >= PROVEN_TOKENS_MAX {
             known.clear();

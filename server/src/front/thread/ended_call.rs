@@ -177,7 +177,7 @@ impl<'a> EndedCall<'a> {
         }
         let sentence = self.reason().sentence.as_deref().unwrap_or("the cause is unknown");
         let request = SlowRequest {
-            member_id: self.core.config.member_id,
+            member_id: self.core.config.member_id.0,
             ended_milliseconds: unix_now(),
             microseconds: load.microseconds,
             method: self.method.path().to_owned(),
@@ -203,13 +203,13 @@ impl<'a> EndedCall<'a> {
         Slow {
             began,
             ended: began + took,
-            entry_index: record.entry_index,
+            entry_index: record.entry_index.0,
             is_read: !record.is_in_log && record.measured_as.is_none_or(RequestType::is_read),
             login: if is_login { took } else { waited.login.into() },
             confirmation: waited.confirmation.into(),
             database: waited.database.into(),
             client: waited.client.into(),
-            leads: self.core.leader() == self.core.config.member_id,
+            leads: self.core.leader() == Some(self.core.config.member_id),
         }
     }
 

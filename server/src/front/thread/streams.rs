@@ -87,16 +87,16 @@ async fn leader_lost(core: &Core, call: &Call) {
     if !call.require_leader {
         // The sender lives as long as the member.
         let mut refuses = core.lifecycle.watch_refuses_clients();
-        return drop(refuses.wait_for(|refuses| *refuses && core.leader() == 0).await);
+        return drop(refuses.wait_for(|refuses| *refuses && core.leader().is_none()).await);
     }
     let mut seen = core.status.watch_leader();
     let patience = 3 * core.config.election_timeout;
     loop {
         // The sender lives as long as the member.
-        if seen.wait_for(|leader| *leader == 0).await.is_err() {
+        if seen.wait_for(Option::is_none).await.is_err() {
             return;
         }
-        match tokio::time::timeout(patience, seen.wait_for(|leader| *leader != 0)).await {
+        match tokio::time::timeout(patience, seen.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) | Err(_) => return,
         }

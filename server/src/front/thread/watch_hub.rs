@@ -37,12 +37,12 @@ impl HeaderSource for CoreHeader {
     }
 
     fn member_id(&self) -> u64 {
-        self.0.config.member_id
+        self.0.config.member_id.0
     }
 
     fn raft_term(&self) -> u64 {
         #[cfg(test)]
         self.0.panic_points.strike(crate::member::panic_points::PanicPoint::WatchHeader);
-        self.0.term()
+        self.0.term().0
     }
 }

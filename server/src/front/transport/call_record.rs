@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::GrpcMethod;
 use kvorum_api::fields::bytes_field;
+use kvorum_api::{GrpcMethod, LogIndex};
 use kvorum_store::{Reply, RequestKind};
 use kvorum_telemetry::metrics::RequestType;
 use kvorum_telemetry::slow_requests;
@@ -25,7 +25,7 @@ pub struct CallRecord {
     /// How the duration is counted, once the request is known to be valid.
     pub measured_as: Option<RequestType>,
     /// The log entry that was applied for the request; 0 if there is none.
-    pub entry_index: u64,
+    pub entry_index: LogIndex,
     /// A task proposed an entry for the request, even if it was not applied in time.
     pub is_in_log: bool,
     pub waited: KnownWaits,
@@ -74,7 +74,7 @@ impl CallRecord {
         Self {
             began: Instant::now(),
             measured_as: None,
-            entry_index: 0,
+            entry_index: LogIndex(0),
             is_in_log: false,
             waited: KnownWaits::default(),
             user: None,

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, LogIndex};
 use kvorum_replica::limits::DATABASE_BACKLOG_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -112,21 +112,21 @@ impl BackendProgress {
     }
 
     /// Wakes the backend thread when writes pause: no further entries will carry the commit index into the log.
-    pub fn note_tick(&self, applied_index: u64) {
+    pub fn note_tick(&self, applied_index: LogIndex) {
         if self.is_unrecorded(applied_index) {
             self.work.set();
         }
-        self.index_at_tick.store(applied_index, Ordering::Relaxed);
+        self.index_at_tick.store(applied_index.0, Ordering::Relaxed);
     }
 
     /// Whether writes have paused at this index, and the log may not know that it is committed.
-    pub fn is_unrecorded(&self, applied_index: u64) -> bool {
-        self.index_at_tick.load(Ordering::Relaxed) == applied_index
-            && self.recorded_index.load(Ordering::Relaxed) < applied_index
+    pub fn is_unrecorded(&self, applied_index: LogIndex) -> bool {
+        self.index_at_tick.load(Ordering::Relaxed) == applied_index.0
+            && self.recorded_index.load(Ordering::Relaxed) < applied_index.0
     }
 
-    pub fn note_recorded(&self, index: u64) {
-        self.recorded_index.store(index, Ordering::Relaxed);
+    pub fn note_recorded(&self, index: LogIndex) {
+        self.recorded_index.store(index.0, Ordering::Relaxed);
     }
 
     /// Marks the start of a commit, which includes everything applied so far. Returns whether writes may have waited for it.
@@ -197,13 +197,13 @@ impl BackendProgress {
     }
 
     /// The next snapshot is due at this index, or after this many bytes of entries since [`Self::reset_log_bytes`].
-    pub fn plan_snapshot(&self, index: u64, log_bytes: u64) {
-        self.snapshot_index.store(index, Ordering::Relaxed);
+    pub fn plan_snapshot(&self, index: LogIndex, log_bytes: u64) {
+        self.snapshot_index.store(index.0, Ordering::Relaxed);
         self.snapshot_log_bytes.store(log_bytes, Ordering::Relaxed);
     }
 
-    pub fn is_snapshot_due(&self, index: u64) -> bool {
-        index >= self.snapshot_index.load(Ordering::Relaxed)
+    pub fn is_snapshot_due(&self, index: LogIndex) -> bool {
+        index >= LogIndex(self.snapshot_index.load(Ordering::Relaxed))
             || self.log_bytes.load(Ordering::Relaxed) >= self.snapshot_log_bytes.load(Ordering::Relaxed)
     }
 

@@ -1,7 +1,7 @@
 //! Passes the results of raft and the machine on: to waiters, peers, metrics and the log. It never waits for any of them.
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::AlarmType;
+use kvorum_api::{EtcdError, LogIndex, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::{NEVER_OMITTED, RepeatLimit};
 use kvorum_replica::{Answer, InDoubt, MachineOutput, NotExecuted, RaftOutput};
@@ -26,7 +26,7 @@ impl Core {
         }
         let mut mail: Vec<Mail> = Vec::new();
         let refused = self.take_failed_proposals(&mut raft).into_iter();
-        let refused = refused.map(|(waiter, error)| Answer { waiter, outcome: Err(error), entry_index: 0 });
+        let refused = refused.map(|(waiter, error)| Answer { waiter, outcome: Err(error), entry_index: LogIndex(0) });
         for Answer { waiter, outcome, entry_index } in machine.replies.into_iter().chain(refused) {
             match waiter {
                 Waiter::Slot { worker, slot } => {
@@ -98,7 +98,7 @@ impl Core {
         failed
     }
 
-    fn note_messages(&self, refused: &[(u64, String)], withheld: &[String]) {
+    fn note_messages(&self, refused: &[(MemberId, String)], withheld: &[String]) {
         static REFUSED: RepeatLimit = RepeatLimit::per_minute(10);
         for (from, reason) in refused {
             REFUSED.report(|repeated| {
@@ -147,7 +147,7 @@ impl Core {
                 tracing::warn!(
                     alarm = kind.map_or("UNKNOWN", |kind| kind.as_str_name()),
                     from = %to_hex(alarm.member_id),
-                    member = self.reader.members().describe(alarm.member_id),
+                    member = self.reader.members().describe(MemberId(alarm.member_id)),
                     effect,
                     repeated = NEVER_OMITTED,
                     "alarm {what}"

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kvorum_api::{EtcdError, raftpb};
+use kvorum_api::{EtcdError, MemberId, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::{DiskError, Wal};
 use kvorum_node::DataLoss;
@@ -47,7 +47,7 @@ impl Core {
 
     /// Passes messages from a peer to raft, in order. If a leader's message shows that data was lost, returns the leader
     /// and the loss.
-    pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(u64, DataLoss)> {
+    pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(MemberId, DataLoss)> {
         if self.is_stopping() {
             return None;
         }
@@ -109,9 +109,9 @@ impl Core {
         self.records.timeline.note(
             moment,
             &[
-                (Stage::Appended, consensus.last_index()),
-                (Stage::Synced, consensus.persisted_index()),
-                (Stage::Committed, consensus.commit_index()),
+                (Stage::Appended, consensus.last_index().0),
+                (Stage::Synced, consensus.persisted_index().0),
+                (Stage::Committed, consensus.commit_index().0),
             ],
         );
         let wanted_entries = consensus.wanted_entries();
@@ -186,8 +186,8 @@ impl Core {
             archive.note(machine.writer().take_changes(), &fingerprints);
         }
         let moment = self.now_microseconds();
-        self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
-        self.authenticator.note_applied(now.as_millis(), &self.reader, std::mem::take(&mut output.tokens));
+        self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index().0)]);
+        self.authenticator.note_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
             // Before anybody gets a reply: a learner that has published itself begins to serve clients.
             self.update_learner_status(&machine);
@@ -329,7 +329,7 @@ impl Core {
     fn note_late_heartbeats(&self, late: Duration) {
         static LIMIT: RepeatLimit = RepeatLimit::per_minute(10);
         let interval = self.config.heartbeat_interval;
-        if late <= interval || self.status.is_alone() || self.leader() != self.config.member_id {
+        if late <= interval || self.status.is_alone() || self.leader() != Some(self.config.member_id) {
             return;
         }
         let followers = self.reader.members().members.len() - 1;

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 use kvorum_peer::metrics::RecentEvents;
@@ -17,8 +18,8 @@ pub struct RaftStatus {
     /// final decision.
     is_alone: AtomicBool,
     is_learner: AtomicBool,
-    /// The leader's id, or 0 without a leader, for tasks that wait for a change.
-    leader_seen: watch::Sender<u64>,
+    /// For tasks that wait for a change.
+    leader_seen: watch::Sender<Option<MemberId>>,
     /// When the current leader was first seen.
     leader_elected_milliseconds: AtomicU64,
     /// When the last leader was lost; `u64::MAX` while there is one.
@@ -41,7 +42,7 @@ impl Default for RaftStatus {
             commit_index: AtomicU64::new(0),
             is_alone: AtomicBool::new(true),
             is_learner: AtomicBool::new(false),
-            leader_seen: watch::Sender::new(0),
+            leader_seen: watch::Sender::new(None),
             leader_elected_milliseconds: AtomicU64::new(0),
             leader_lost_milliseconds: AtomicU64::new(0),
             transfers: RecentEvents::default(),
@@ -56,22 +57,22 @@ impl Default for RaftStatus {
 impl RaftStatus {
     /// Updates the status. The caller holds raft's lock.
     pub fn update(&self, consensus: &Consensus) {
-        self.term.store(consensus.durable_term(), Ordering::Relaxed);
-        self.leader.store(consensus.leader(), Ordering::Relaxed);
-        self.commit_index.store(consensus.commit_index(), Ordering::Relaxed);
+        self.term.store(consensus.durable_term().0, Ordering::Relaxed);
+        self.leader.store(MemberId::to_wire(consensus.leader()), Ordering::Relaxed);
+        self.commit_index.store(consensus.commit_index().0, Ordering::Relaxed);
         self.is_alone.store(consensus.is_single_voter(), Ordering::Relaxed);
     }
 
-    pub fn term(&self) -> u64 {
-        self.term.load(Ordering::Relaxed)
+    pub fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Relaxed))
     }
 
-    pub fn leader(&self) -> u64 {
-        self.leader.load(Ordering::Relaxed)
+    pub fn leader(&self) -> Option<MemberId> {
+        MemberId::from_wire(self.leader.load(Ordering::Relaxed))
     }
 
-    pub fn commit_index(&self) -> u64 {
-        self.commit_index.load(Ordering::Relaxed)
+    pub fn commit_index(&self) -> LogIndex {
+        LogIndex(self.commit_index.load(Ordering::Relaxed))
     }
 
     pub fn is_alone(&self) -> bool {
@@ -87,20 +88,23 @@ impl RaftStatus {
         self.is_learner.store(is_learner, Ordering::Relaxed);
     }
 
-    /// Records when the leader changed, and notifies tasks that wait for a change. Returns the previous leader, or 0.
-    pub fn note_leader_change(&self, now: MemberTime) -> u64 {
+    /// Records when the leader changed, and notifies tasks that wait for a change. Returns the previous leader.
+    pub fn note_leader_change(&self, now: MemberTime) -> Option<MemberId> {
         let leader = self.leader();
-        if leader != 0 {
+        if leader.is_some() {
             self.leader_elected_milliseconds.store(now.as_millis(), Ordering::Relaxed);
         }
-        self.leader_lost_milliseconds.store(if leader == 0 { now.as_millis() } else { u64::MAX }, Ordering::Relaxed);
+        self.leader_lost_milliseconds
+            .store(if leader.is_none() { now.as_millis() } else { u64::MAX }, Ordering::Relaxed);
         self.leader_seen.send_replace(leader)
     }
 
-    /// The leader and 0, or else 0 and for how many milliseconds there has been none.
-    pub fn leader_or_time_without(&self, now: MemberTime) -> (u64, u64) {
+    /// The leader and 0, or else for how many milliseconds there has been none.
+    pub fn leader_or_time_without(&self, now: MemberTime) -> (Option<MemberId>, u64) {
         match self.leader() {
-            0 => (0, now.as_millis().saturating_sub(self.leader_lost_milliseconds.load(Ordering::Relaxed)).max(1)),
+            None => {
+                (None, now.as_millis().saturating_sub(self.leader_lost_milliseconds.load(Ordering::Relaxed)).max(1))
+            }
             leader => (leader, 0),
         }
     }
@@ -117,7 +121,7 @@ impl RaftStatus {
     }
 
     /// Notes that this member has learnt the leader of a term. To find the same one again is no election.
-    pub fn note_election(&self, term: u64) {
+    pub fn note_election(&self, Term(term): Term) {
         if self.led_term.swap(term, Ordering::Relaxed) == term {
             return;
         }
@@ -136,7 +140,7 @@ impl RaftStatus {
         self.unplanned_elections.load(Ordering::Relaxed)
     }
 
-    pub fn watch_leader(&self) -> watch::Receiver<u64> {
+    pub fn watch_leader(&self) -> watch::Receiver<Option<MemberId>> {
         self.leader_seen.subscribe()
     }
 
@@ -150,7 +154,7 @@ mod tests {
     #[test]
     fn a_leader_that_is_found_again_was_not_elected_again() {
         let status = super::RaftStatus::default();
-        [2, 2, 2, 3, 3].into_iter().for_each(|term| status.note_election(term));
+        [2, 2, 2, 3, 3].into_iter().for_each(|term| status.note_election(super::Term(term)));
         assert_eq!((status.elections(), status.unplanned_elections()), (2, 2));
     }
 }

@@ -21,7 +21,7 @@ fn next<T: Clone>(list: &RefCell<VecDeque<T>>) -> T {
 }
 
 impl View for &Fake {
-    fn member_id(&self) -> u64 {
+    fn member_id(&self) -> MemberId {
         OWN
     }
 
@@ -51,7 +51,7 @@ impl View for &Fake {
         Ok(())
     }
 
-    async fn raise(&self, member_id: u64) {
+    async fn raise(&self, member_id: MemberId) {
         self.raised.borrow_mut().push(member_id);
     }
 }

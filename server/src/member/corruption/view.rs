@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use kvorum_store::{FinishedHash, HashKv, Member};
@@ -27,12 +28,12 @@ impl CoreView {
 }
 
 impl View for CoreView {
-    fn member_id(&self) -> u64 {
+    fn member_id(&self) -> MemberId {
         self.core.config.member_id
     }
 
     fn is_leader(&self) -> bool {
-        self.core.leader() == self.core.config.member_id
+        self.core.leader() == Some(self.core.config.member_id)
     }
 
     fn peers(&self) -> Vec<Member> {
@@ -72,13 +73,13 @@ impl View for CoreView {
     }
 
     /// Does nothing if the alarm is already raised.
-    async fn raise(&self, member_id: u64) {
+    async fn raise(&self, member_id: MemberId) {
         let kind = AlarmType::Corrupt as i32;
         let raised = self.core.reader.alarms();
-        if raised.iter().any(|alarm| alarm.alarm == kind && alarm.member_id == member_id) {
+        if raised.iter().any(|alarm| alarm.alarm == kind && alarm.member_id == member_id.0) {
             return;
         }
-        let alarm = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm: kind };
+        let alarm = AlarmRequest { action: AlarmAction::Activate as i32, member_id: member_id.0, alarm: kind };
         let request = InternalRaftRequest { alarm: Some(alarm), ..InternalRaftRequest::default() };
         if let Err(error) = self.core.propose(request).await {
             tracing::warn!(error = %error, "failed to raise alarm");

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use kvorum_api::LogIndex;
 use kvorum_base::units;
 use kvorum_cluster::{bootstrap, versions};
 use kvorum_disk::bolt::{BoltError, BoltFile};
@@ -92,7 +93,8 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         Ok(_) if !is_first_start(config).unwrap_or(true) => {
             // Only a log without a snapshot still has all entries.
             let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal);
-            let is_whole = snapshots.is_ok_and(|snapshots| snapshots.iter().all(|snapshot| snapshot.index == 0));
+            let is_whole =
+                snapshots.is_ok_and(|snapshots| snapshots.iter().all(|snapshot| snapshot.index == LogIndex(0)));
             let log = places.wal.display();
             let data = data_dir.display();
             let text = format!("{log} holds a log, but {data} no database: check --data-dir");

@@ -2,21 +2,23 @@
 
 use std::collections::{HashMap, HashSet};
 
+use kvorum_api::LogIndex;
+
 use super::Checked;
 use crate::history::{Time, Violation};
 
 #[derive(Default)]
 pub struct AppliedOnce {
     /// The entry of each request id, and when the first member applied it.
-    entries: HashMap<u64, (u64, Time)>,
+    entries: HashMap<u64, (LogIndex, Time)>,
     /// The request id of each entry.
-    requests: HashMap<u64, u64>,
+    requests: HashMap<LogIndex, u64>,
     not_executed: HashSet<u64>,
 }
 
 impl AppliedOnce {
     /// Records that entry `index` holds request `id`.
-    pub fn note_applied(&mut self, id: u64, index: u64, now: Time) -> Checked {
+    pub fn note_applied(&mut self, id: u64, index: LogIndex, now: Time) -> Checked {
         self.requests.insert(index, id);
         if let Some((first, _)) = self.entries.insert(id, (index, now)) {
             let text = format!("request {id:x} is applied as entry {first} and as entry {index}");
@@ -35,7 +37,7 @@ impl AppliedOnce {
     }
 
     /// The id of the request in an applied entry.
-    pub fn request_of(&self, index: u64) -> Option<u64> {
+    pub fn request_of(&self, index: LogIndex) -> Option<u64> {
         self.requests.get(&index).copied()
     }
 

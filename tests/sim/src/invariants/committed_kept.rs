@@ -4,25 +4,27 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::{LogIndex, MemberId, Term};
+
 use super::Checked;
 use crate::history::Violation;
 
 #[derive(Default)]
 pub struct CommittedKept {
-    committed: BTreeMap<u64, Committed>,
+    committed: BTreeMap<LogIndex, Committed>,
 }
 
 #[derive(Clone, Copy)]
 struct Committed {
-    term: u64,
+    term: Term,
     hash: u64,
     /// The earliest term in which a member was seen to hold the entry as committed.
-    committed_by_term: u64,
+    committed_by_term: Term,
 }
 
 impl CommittedKept {
     /// Records that `member`, which is in `current_term`, holds the entry as committed.
-    pub fn note(&mut self, member: u64, current_term: u64, index: u64, term: u64, hash: u64) -> Checked {
+    pub fn note(&mut self, member: MemberId, current_term: Term, index: LogIndex, term: Term, hash: u64) -> Checked {
         let known = self.committed.entry(index).or_insert(Committed { term, hash, committed_by_term: current_term });
         if (known.term, known.hash) != (term, hash) {
             let text = format!(
@@ -37,7 +39,13 @@ impl CommittedKept {
 
     /// Checks the member that became leader in `term`. Its log begins after index `from`; `term_of` gives the terms of
     /// its entries.
-    pub fn check_leader(&self, member: u64, term: u64, from: u64, term_of: impl Fn(u64) -> Option<u64>) -> Checked {
+    pub fn check_leader(
+        &self,
+        member: MemberId,
+        term: Term,
+        from: LogIndex,
+        term_of: impl Fn(LogIndex) -> Option<Term>,
+    ) -> Checked {
         let mut before = self.committed.range(from + 1..).filter(|(_, entry)| entry.committed_by_term < term);
         match before.find(|(index, entry)| term_of(**index) != Some(entry.term)) {
             None => Ok(()),
@@ -52,8 +60,8 @@ impl CommittedKept {
     }
 
     /// The last committed index.
-    pub fn last(&self) -> u64 {
-        self.committed.last_key_value().map_or(0, |(index, _)| *index)
+    pub fn last(&self) -> LogIndex {
+        self.committed.last_key_value().map_or(LogIndex(0), |(index, _)| *index)
     }
 }
 

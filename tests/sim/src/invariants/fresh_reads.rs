@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::{MemberId, Term};
 
 use super::Checked;
 use crate::history::{Time, Violation};
@@ -21,23 +22,30 @@ pub struct FreshReads {
 struct ReadIndexRequest {
     sent: Time,
     /// The sender's term, which the message does not carry.
-    term: u64,
+    term: Term,
     /// Members that received the request and may pass it on.
-    holders: Vec<u64>,
+    holders: Vec<MemberId>,
 }
 
 /// What the messages that one process received prove.
 #[derive(Default)]
 pub struct Evidence {
     /// For each peer, the last time at which it is known not to have been in a later term than this process.
-    supported: BTreeMap<u64, Time>,
+    supported: BTreeMap<MemberId, Time>,
     /// Reads that began up to this time may be served.
     confirmed: Time,
 }
 
 impl FreshReads {
     /// Checks a message that `member` sends in `term`.
-    pub fn note_sent(&mut self, member: u64, term: u64, message: &Message, now: Time, evidence: &Evidence) -> Checked {
+    pub fn note_sent(
+        &mut self,
+        member: MemberId,
+        term: Term,
+        message: &Message,
+        now: Time,
+        evidence: &Evidence,
+    ) -> Checked {
         let Some(context) = context_of(message) else { return Ok(()) };
         match (message.r#type(), self.requests.get_mut(context)) {
             (MessageType::MsgReadIndex, Some(request)) => {
@@ -57,13 +65,15 @@ impl FreshReads {
     }
 
     /// Records a message that was sent at `sent` and reaches its receiver in `term`.
-    pub fn note_received(&mut self, term: u64, message: &Message, sent: Time, evidence: &mut Evidence) {
+    pub fn note_received(&mut self, term: Term, message: &Message, sent: Time, evidence: &mut Evidence) {
         match (message.r#type(), context_of(message).and_then(|context| self.requests.get_mut(context))) {
-            (MessageType::MsgHeartbeatResp, _) if message.term() == term => evidence.support(message.from(), sent),
+            (MessageType::MsgHeartbeatResp, _) if Term(message.term()) == term => {
+                evidence.support(message.sender(), sent)
+            }
             (MessageType::MsgReadIndex, Some(request)) => {
-                request.holders.push(message.to());
+                request.holders.push(message.recipient());
                 if request.term <= term {
-                    evidence.support(message.from(), request.sent);
+                    evidence.support(message.sender(), request.sent);
                 }
             }
             (MessageType::MsgReadIndexResp, Some(request)) => evidence.confirmed = evidence.confirmed.max(request.sent),
@@ -74,15 +84,16 @@ impl FreshReads {
 
 impl Evidence {
     /// Records that `member` leads `voters`: it is confirmed up to the time at which a majority last supported it.
-    pub fn note_leading(&mut self, member: u64, voters: &[u64], now: Time) {
-        let supported = |voter: &u64| if *voter == member { now } else { *self.supported.get(voter).unwrap_or(&0) };
+    pub fn note_leading(&mut self, member: MemberId, voters: &[MemberId], now: Time) {
+        let supported =
+            |voter: &MemberId| if *voter == member { now } else { *self.supported.get(voter).unwrap_or(&0) };
         let mut times: Vec<Time> = voters.iter().map(supported).collect();
         times.sort_unstable_by(|one, other| other.cmp(one));
         self.confirmed = self.confirmed.max(*times.get(voters.len() / 2).unwrap_or(&0));
     }
 
     /// Checks that `member` may confirm a read that began at `began`.
-    pub fn check(&self, member: u64, began: Time) -> Checked {
+    pub fn check(&self, member: MemberId, began: Time) -> Checked {
         if self.confirmed < began {
             let text = format!("member {member:x} confirms a read of {began} by messages sent at {}", self.confirmed);
             return Err(Violation::new(GUARANTEE, text));
@@ -90,7 +101,7 @@ impl Evidence {
         Ok(())
     }
 
-    fn support(&mut self, peer: u64, sent: Time) {
+    fn support(&mut self, peer: MemberId, sent: Time) {
         let known = self.supported.entry(peer).or_default();
         *known = sent.max(*known);
     }

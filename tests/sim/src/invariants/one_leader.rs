@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::{MemberId, Term};
+
 use crate::history::Violation;
 
 #[derive(Default)]
 pub struct OneLeader {
-    leaders: BTreeMap<u64, (u64, u64)>,
+    leaders: BTreeMap<Term, (MemberId, u64)>,
 }
 
 impl OneLeader {
     /// Records that `member` leads in `term`, in its process number `start`. Returns true if that is new.
-    pub fn note(&mut self, term: u64, member: u64, start: u64) -> Result<bool, Violation> {
+    pub fn note(&mut self, term: Term, member: MemberId, start: u64) -> Result<bool, Violation> {
         let text = match self.leaders.insert(term, (member, start)) {
             None => return Ok(true),
             Some(known) if known == (member, start) => return Ok(false),

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::{LogIndex, MemberId};
+
 use super::Checked;
 use crate::history::Violation;
 
 #[derive(Default)]
 pub struct RevisionsRise {
     /// Applied index and revision, by member and process start.
-    last: BTreeMap<(u64, u64), (u64, i64)>,
+    last: BTreeMap<(MemberId, u64), (LogIndex, i64)>,
 }
 
 impl RevisionsRise {
-    pub fn note(&mut self, member: u64, start: u64, applied: u64, revision: i64) -> Checked {
-        let before = self.last.insert((member, start), (applied, revision)).unwrap_or((0, 0));
+    pub fn note(&mut self, member: MemberId, start: u64, applied: LogIndex, revision: i64) -> Checked {
+        let before = self.last.insert((member, start), (applied, revision)).unwrap_or((LogIndex(0), 0));
         if applied < before.0 || revision < before.1 {
             let text = format!("member {member:x} went from {before:?} back to {:?}", (applied, revision));
             return Err(Violation::new("revisions rise", text));

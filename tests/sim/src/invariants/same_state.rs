@@ -9,6 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::{LogIndex, MemberId};
+
 use super::Checked;
 use crate::history::Violation;
 
@@ -18,7 +20,7 @@ pub const HISTORY_ENTRIES: u64 = 32;
 #[derive(Default)]
 pub struct SameState {
     /// By entry: the first member that reached it, with its state.
-    entries: BTreeMap<u64, (u64, State)>,
+    entries: BTreeMap<LogIndex, (MemberId, State)>,
 }
 
 /// A member's state after an entry.
@@ -51,7 +53,7 @@ impl State {
 
 impl SameState {
     /// Records a member's state after the entry; `text` describes what the entry changed and the current keys.
-    pub fn note(&mut self, member: u64, index: u64, state: State, text: impl Fn() -> String) -> Checked {
+    pub fn note(&mut self, member: MemberId, index: LogIndex, state: State, text: impl Fn() -> String) -> Checked {
         let Some((first, known)) = self.entries.get_mut(&index) else {
             self.entries.insert(index, (member, state));
             return Ok(());

@@ -1,6 +1,7 @@
 //! Applying takes time, as in the server, and raft does not wait for it: a member may lag far behind its commit index,
 //! be the leader meanwhile, or crash between two entries.
 
+use kvorum_api::LogIndex;
 use kvorum_api::raftpb::{ConfState, EntryType};
 use kvorum_node::LogEntry;
 use kvorum_node::consensus::decode_conf_change;
@@ -59,7 +60,7 @@ impl World {
                     compared = state::compare(same_state, id, entry.index, reader, members, initial_members, events);
                 }
                 // The initial members' entries count as committed before anybody has written them.
-                if entry.index > initial_members {
+                if entry.index > LogIndex(initial_members) {
                     entries.push((entry.clone(), (entry.kind == EntryType::EntryConfChange).then(|| members.clone())));
                 }
             },
@@ -97,7 +98,7 @@ impl World {
     fn note_applied(&mut self, machine: usize, entry: &LogEntry, members: Option<ConfState>) -> Result<(), Violation> {
         self.invariants.durable_first.note_applied(self.machines[machine].id, entry.index, members.is_some())?;
         if members.is_some() {
-            self.running(machine).voters_term = 0;
+            self.running(machine).voters_term = None;
             self.aim_at(Moment::ChangeApplied, machine);
         }
         if entry.index <= self.applied_index || entry.data.is_empty() {
@@ -130,7 +131,7 @@ impl World {
         replies.into_iter().try_for_each(|one| self.proposal_ended(machine, one.waiter, Fate::Applied(one.outcome)))
     }
 
-    fn check_replied(&self, machine: usize, index: u64) -> Result<(), Violation> {
+    fn check_replied(&self, machine: usize, index: LogIndex) -> Result<(), Violation> {
         let request = self.invariants.applied_once.request_of(index);
         let running = self.machines[machine].running.as_ref();
         match request.zip(running).and_then(|(id, running)| running.waiters.get(&Waiter(id))) {

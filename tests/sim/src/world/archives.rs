@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime};
 
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_archive::{Archive, Archiver, At, Beginning, Config, Error, Event, Member, Point, Tail};
 use kvorum_base::random::{Random, mix};
 use kvorum_disk::file::SimulatedFileSystem;
@@ -43,7 +44,7 @@ pub(super) struct Archives {
     /// For each revision, the keys and when a member first reached it.
     revisions: BTreeMap<i64, (Option<Vec<u8>>, u64)>,
     /// The last entry that any member has applied.
-    applied_index: u64,
+    applied_index: LogIndex,
 }
 
 struct Process {
@@ -92,7 +93,7 @@ impl Archives {
         }
         let store = Arc::new(Store::new(random.number(), fault_chance));
         let (processes, revisions) = Default::default();
-        Self { random, has_faults, store, config, tail_bytes, processes, revisions, applied_index: 0 }
+        Self { random, has_faults, store, config, tail_bytes, processes, revisions, applied_index: LogIndex(0) }
     }
 
     pub(super) fn has_faults(&self) -> bool {
@@ -143,18 +144,18 @@ impl World {
         self.step_after(POLL_MILLISECONDS, machine, Step::Archive);
         let is_current = self.leader() == Some(machine);
         let running = self.running(machine);
-        let term = if running.leads() { running.raft.consensus().term() } else { 0 };
+        let term = if running.leads() { running.raft.consensus().term() } else { Term(0) };
         let archives = self.archives.as_mut().expect("only a run with archives has this step");
         archives.store.advance_to(self.now);
         let Process { host, task, .. } = archives.processes.get_mut(&machine).expect("it was started");
-        host.leading_term.store(term, Relaxed);
-        host.read_index.store(if is_current { archives.applied_index } else { 0 }, Relaxed);
+        host.leading_term.store(term.0, Relaxed);
+        host.read_index.store(if is_current { archives.applied_index.0 } else { 0 }, Relaxed);
         assert_eq!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Pending);
         let events = std::mem::take(&mut *host.events.lock().expect("a panic ends the run"));
         if host.wants_commit.swap(false, Relaxed) {
             self.begin_commit(machine);
         }
-        if term != 0 && !is_current {
+        if term != Term(0) && !is_current {
             self.count("archiver of a deposed leader runs");
         }
         for event in events {
@@ -232,7 +233,7 @@ impl World {
     }
 
     fn check_point(&mut self, archive: &Archive, point: &Point) -> Result<(), Violation> {
-        let restored = Machine::new(u64::MAX, &[], &mut Random::new(0), &self.options);
+        let restored = Machine::new(MemberId(u64::MAX), &[], &mut Random::new(0), &self.options);
         let mut commit = |step| match step {
             kvorum_archive::Step::Operations(operations) => {
                 restored.backend.commit(&CommitBatch { sequence: 0, operations }).map_err(|error| error.to_string())
@@ -253,7 +254,8 @@ impl World {
             return Ok(());
         }
         let (members, voters) = (stored_conf_state(&restored.backend).unwrap_or_default(), self.options.voters as u64);
-        let compared = state::compare(&mut self.invariants.same_state, 0, point.index, &reader, &members, voters, None);
+        let compared =
+            state::compare(&mut self.invariants.same_state, MemberId(0), point.index, &reader, &members, voters, None);
         compared.map_err(|found| Violation::new(EXACT, found.text))
     }
 
@@ -272,18 +274,18 @@ impl World {
 }
 
 impl Member for Host {
-    fn leading_term(&self) -> Option<u64> {
-        Some(self.leading_term.load(Relaxed)).filter(|term| *term != 0)
+    fn leading_term(&self) -> Option<Term> {
+        Some(self.leading_term.load(Relaxed)).filter(|term| *term != 0).map(Term)
     }
 
-    fn read_index(&self) -> Boxed<'_, Option<u64>> {
+    fn read_index(&self) -> Boxed<'_, Option<LogIndex>> {
         Box::pin(async {
             self.store.sleep(POLL_MILLISECONDS).await;
-            Some(self.read_index.load(Relaxed)).filter(|index| *index != 0)
+            Some(self.read_index.load(Relaxed)).filter(|index| *index != 0).map(LogIndex)
         })
     }
 
-    fn logged(&self, index: u64) -> Option<(u64, u32)> {
+    fn logged(&self, index: LogIndex) -> Option<(Term, u32)> {
         kvorum_archive::read_logged(&self.disk, Path::new(LOG_FOLDER), index)
     }
 

@@ -1,7 +1,7 @@
 //! What may happen, and when: an event for a process is dropped if that has ended, and waits while it is paused or
 //! while the disk or link that it needs stalls.
 
-use kvorum_api::raftpb;
+use kvorum_api::{MemberId, raftpb};
 use kvorum_node::WantedEntries;
 use kvorum_replica::durable::{Commit, Purge, Record, SaveFile};
 
@@ -53,11 +53,11 @@ pub(super) enum Step {
     Archive,
     Renewal(super::renewals::RenewalStep),
     Export(Box<raftpb::Message>),
-    SnapshotReported { to: u64, arrived: bool },
+    SnapshotReported { to: MemberId, arrived: bool },
     Dial { peer: usize },
     Gone { peer: usize },
     Unreachable { peer: usize },
-    RemovalNotice { member_id: u64 },
+    RemovalNotice { member_id: MemberId },
     ConfChangeReachesRaft(Box<raftpb::ConfState>),
     Exit,
 }

@@ -4,6 +4,7 @@
 //! Go's members trust their peers: a message that ours would refuse makes them panic, or stays in their logs for good.
 
 use kvorum_api::raftpb::{EntryType, Message, MessageType};
+use kvorum_api::{LogIndex, Term};
 use kvorum_node::{Consensus, Role};
 
 use super::machine::Running;
@@ -13,23 +14,24 @@ use super::machine::Running;
 /// # Errors
 /// Go's raft would panic, or corrupt its log without noticing.
 pub fn check(message: &Message, consensus: &Consensus) -> Result<(), String> {
-    if message.term() < consensus.term() && message.term() != 0 {
+    if message.term() < consensus.term().0 && message.term() != 0 {
         return Ok(());
     }
     match message.r#type() {
         MessageType::MsgProp if message.entries.is_empty() => Err("an empty proposal".to_owned()),
         MessageType::MsgApp => check_append(message, consensus),
-        MessageType::MsgHeartbeat => check_commit(message.commit(), consensus.last_index()),
+        MessageType::MsgHeartbeat => check_commit(message.commit(), consensus.last_index().0),
         MessageType::MsgAppResp if consensus.role() == Role::Leader && !message.reject() => {
-            check_commit(message.index(), consensus.last_index())
+            check_commit(message.index(), consensus.last_index().0)
         }
         _ => Ok(()),
     }
 }
 
 fn check_append(message: &Message, consensus: &Consensus) -> Result<(), String> {
-    let (previous, committed) = (message.index(), consensus.commit_index());
-    let holds = |index, term| index == 0 || consensus.term_of_entry(index) == Some(term);
+    let previous = message.index();
+    let committed = consensus.commit_index().0;
+    let holds = |index, term| index == 0 || consensus.term_of_entry(LogIndex(index)) == Some(Term(term));
     // Go answers with the commit index, or refuses; neither looks at the entries.
     if previous < committed || !holds(previous, message.log_term()) {
         return Ok(());
@@ -38,13 +40,13 @@ fn check_append(message: &Message, consensus: &Consensus) -> Result<(), String> 
     let new_last = previous + message.entries.len() as u64;
     let conflict = message.entries.iter().find(|entry| !holds(entry.index(), entry.term()));
     let last = match conflict.map(|entry| entry.index()) {
-        None => consensus.last_index(),
+        None => consensus.last_index().0,
         Some(index) if index <= committed => return Err(format!("entry {index} conflicts with a committed one")),
         Some(index) => {
             let skipped = usize::try_from(index - previous - 1).unwrap_or(usize::MAX);
             let appended = message.entries.get(skipped..).unwrap_or_default();
             let follows = appended.iter().zip(index..).all(|(entry, expected)| entry.index() == expected);
-            if appended.is_empty() || !follows || index > consensus.last_index() + 1 {
+            if appended.is_empty() || !follows || index > consensus.last_index().0 + 1 {
                 let indexes: Vec<u64> = message.entries.iter().map(|entry| entry.index()).collect();
                 return Err(format!("entries {indexes:?} after {previous} are written to the wrong places"));
             }
@@ -67,25 +69,27 @@ fn check_commit(commit: u64, last: u64) -> Result<(), String> {
 /// Go's leader sends every new commit index to all members at once, in an append without entries.
 pub fn send_commit_index(running: &mut Running, messages: &mut Vec<Message>) {
     let consensus = running.raft.consensus();
-    let (own, term, commit) = (consensus.id(), consensus.term(), consensus.commit_index());
+    let own = consensus.id();
+    let term = consensus.term();
+    let commit = consensus.commit_index();
     if consensus.role() != Role::Leader || commit <= running.sent_commit_index {
         return;
     }
     // When a membership change may be announced is left to the code under test.
     let is_request = |index| running.log.get(&index).is_some_and(|entry| entry.kind == EntryType::EntryNormal);
-    if !(consensus.applied_index() + 1..=commit).all(is_request) {
+    if !(consensus.applied_index().0 + 1..=commit.0).map(LogIndex).all(is_request) {
         return;
     }
     for peer in consensus.progress().into_iter().filter(|peer| peer.member_id != own && !peer.in_snapshot) {
-        if let Some(log_term) = consensus.term_of_entry(peer.matched).filter(|_| peer.matched > 0) {
+        if let Some(log_term) = consensus.term_of_entry(peer.matched).filter(|_| peer.matched > LogIndex(0)) {
             messages.push(Message {
                 r#type: Some(MessageType::MsgApp.into()),
-                from: Some(own),
-                to: Some(peer.member_id),
-                term: Some(term),
-                index: Some(peer.matched),
-                log_term: Some(log_term),
-                commit: Some(commit),
+                from: Some(own.0),
+                to: Some(peer.member_id.0),
+                term: Some(term.0),
+                index: Some(peer.matched.0),
+                log_term: Some(log_term.0),
+                commit: Some(commit.0),
                 ..Message::default()
             });
         }
@@ -104,10 +108,10 @@ mod tests {
     fn follower(last: u64) -> Consensus {
         let entry = |index| LogEntry { kind: Default::default(), term: 3, index, data: Default::default() };
         let start = Start::Restart {
-            hard_state: HardState { term: 3, vote: 0, commit: 10 },
+            hard_state: HardState { term: 3, vote: None, commit: 10 },
             conf_state: kvorum_api::raftpb::ConfState { voters: vec![1, 2, 3], ..Default::default() },
-            snapshot: (0, 0),
-            entries: (1..=last).map(entry).collect(),
+            snapshot: Default::default(),
+            entries: (1..=last).map(LogIndex).map(entry).collect(),
             applied: 0,
         };
         let config = ConsensusConfig { member_id: 2, election_ticks: 10, pre_vote: true, seed: 1 };

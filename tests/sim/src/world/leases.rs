@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::Term;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_base::random::Random;
 
@@ -39,7 +40,7 @@ pub struct Leases {
     /// When leadership began to move.
     handovers_since: Option<u64>,
     /// The last term whose leader was seen with a commit of its own, and since when.
-    established: (u64, u64),
+    established: (Term, u64),
     /// The leases that exist after the last entry that any member applied.
     live: BTreeMap<i64, LiveLease>,
     /// The holders' leases, each with the time at which its last acknowledged grant or renewal was sent.

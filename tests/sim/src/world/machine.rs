@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::Random;
 use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
@@ -21,7 +21,7 @@ use kvorum_replica::durable::{Appended, FileRetention, record_received};
 use kvorum_replica::{Raft, ReplicaConfig, Shared};
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
-use kvorum_store::{Reader, Restored, StoreConfig, Writer};
+use kvorum_store::{Position, Reader, Restored, StoreConfig, Writer};
 
 use super::faults::MachineFaults;
 use super::planted::Planted;
@@ -56,13 +56,13 @@ pub const DATABASE_BACKLOG_BYTES_MAX: usize = 12 * 1024;
 pub const DATABASE_FOLDER: &str = "/member/database";
 
 pub struct Machine {
-    pub id: u64,
+    pub id: MemberId,
     /// Behaves like Go's etcd.
     pub is_go: bool,
     pub disk: SimulatedFileSystem,
     pub backend: Arc<MemoryBackend>,
     /// Snapshots received from peers, by index, until raft installs one of them.
-    pub staged: BTreeMap<u64, Arc<MemoryBackend>>,
+    pub staged: BTreeMap<LogIndex, Arc<MemoryBackend>>,
     /// The backend was received from a peer, and the log may not have recorded that yet.
     pub has_received_mark: bool,
     /// How much faster than simulated time its clock runs, in millionths.
@@ -86,7 +86,7 @@ pub struct Machine {
     /// While no process runs, its port refuses connections from this time on.
     pub refuses_from: u64,
     /// For [`Bug::CommitIndexWrittenLazily`]: the last commit index that was written together with entries.
-    pub lazy_commit_index: u64,
+    pub lazy_commit_index: LogIndex,
 }
 
 pub struct Running {
@@ -102,14 +102,14 @@ pub struct Running {
     /// Simulated time of the start.
     pub started: u64,
     /// The log's entries, as far as this process knows.
-    pub log: BTreeMap<u64, LogEntry>,
-    /// Index and term of the entry before the log's first.
-    pub log_begins: (u64, u64),
+    pub log: BTreeMap<LogIndex, LogEntry>,
+    /// The entry before the log's first.
+    pub log_begins: Position,
     /// The first entry that this process could read from the log for a peer.
-    pub first_in_log: u64,
+    pub first_in_log: LogIndex,
     pub sent: Sent,
     /// The term of the last leader that ordered this process to take over.
-    pub was_ordered_in: Option<u64>,
+    pub was_ordered_in: Option<Term>,
     pub log_reader: EntryReader,
     /// Appended to the log, but not synced yet.
     pub writing: Option<Appended>,
@@ -123,11 +123,11 @@ pub struct Running {
     pub is_snapshotting: bool,
     /// Incremented when the store is replaced.
     pub generation: u64,
-    pub snapshot_newest: u64,
-    pub checked_commit: u64,
+    pub snapshot_newest: LogIndex,
+    pub checked_commit: LogIndex,
     /// The last commit index sent to the other members, if this one behaves like Go's etcd.
-    pub sent_commit_index: u64,
-    pub checked_applied: u64,
+    pub sent_commit_index: LogIndex,
+    pub checked_applied: LogIndex,
     pub is_fetching: bool,
     pub waiters: BTreeMap<Waiter, Waiting>,
     pub renewals: Renewals,
@@ -135,14 +135,14 @@ pub struct Running {
     pub compaction_waits_until: u64,
     pub evidence: Evidence,
     /// Raft's voters while this member leads in `voters_term`; asking raft after every step would be slow.
-    pub voters: Vec<u64>,
-    pub voters_term: u64,
+    pub voters: Vec<MemberId>,
+    pub voters_term: Option<Term>,
     pub planted: Planted,
 }
 
 impl Machine {
     /// A machine with an empty disk. Without `initial_members` it joins a cluster.
-    pub fn new(id: u64, initial_members: &[BootstrapMember], random: &mut Random, options: &Options) -> Self {
+    pub fn new(id: MemberId, initial_members: &[BootstrapMember], random: &mut Random, options: &Options) -> Self {
         let files_kept = random.between(1, 4) as usize;
         Self {
             id,
@@ -164,7 +164,7 @@ impl Machine {
             sync_delay: options.hardware.sync_delay(random),
             files_kept: FileRetention { segments: files_kept, snapshots: files_kept },
             refuses_from: 0,
-            lazy_commit_index: 0,
+            lazy_commit_index: LogIndex(0),
         }
     }
 
@@ -177,7 +177,7 @@ impl Machine {
             self.id,
             raft.role(),
             raft.term(),
-            raft.conf_state().voters,
+            raft.voters(),
             raft.last_index(),
             raft.commit_index(),
             raft.applied_index()
@@ -209,7 +209,7 @@ impl Machine {
             }
             self.has_received_mark = false;
         }
-        let snapshot_newest = found.recovered.as_ref().map_or(0, |log| log.snapshot.0);
+        let snapshot_newest = found.recovered.as_ref().map_or(LogIndex(0), |log| log.snapshot.index);
         let written =
             found.recovered.as_ref().map(|log| LogExtent { term: log.hard_state.term, index: log.last_index() });
         let start = restart(found.recovered.unwrap_or_default(), &restored, || Ok(self.initial_members.clone()))?;
@@ -219,7 +219,7 @@ impl Machine {
             }
             Start::Bootstrap { .. } => Default::default(),
         };
-        let checked_commit = log_begins.0;
+        let checked_commit = log_begins.index;
         let consensus_config =
             ConsensusConfig { member_id: self.id, election_ticks: ELECTION_TICKS, pre_vote: true, seed };
         let mut consensus = Consensus::new(&consensus_config, start)?;
@@ -245,7 +245,7 @@ impl Machine {
             started: now,
             log,
             log_begins,
-            first_in_log: log_begins.0 + 1,
+            first_in_log: log_begins.index + 1,
             sent: Sent::new(),
             was_ordered_in: None,
             log_reader: EntryReader::default(),
@@ -258,8 +258,8 @@ impl Machine {
             generation: 0,
             snapshot_newest,
             checked_commit,
-            sent_commit_index: 0,
-            checked_applied: 0,
+            sent_commit_index: LogIndex(0),
+            checked_applied: LogIndex(0),
             is_fetching: false,
             waiters: BTreeMap::new(),
             renewals: Renewals::new(config),
@@ -267,7 +267,7 @@ impl Machine {
             compaction_waits_until: 0,
             evidence: Evidence::default(),
             voters: Vec::new(),
-            voters_term: 0,
+            voters_term: None,
             planted: Planted::default(),
         });
         Ok(())
@@ -315,7 +315,7 @@ impl Machine {
         let backend: Arc<dyn Backend> = Arc::<MemoryBackend>::clone(&self.backend);
         let (mut writer, reader, restored) = kvorum_store::open(config, backend).map_err(text)?;
         // Members start to delete in bulk at different points, and every third never does.
-        if let after_changes @ 0..2 = self.id as usize % 3 {
+        if let after_changes @ 0..2 = self.id.0 as usize % 3 {
             writer.set_bulk_limits(kvorum_store::BulkLimits { after_changes, step_keys: 2 });
         }
         Ok((writer, reader, restored))
@@ -335,15 +335,15 @@ impl Running {
     /// Records what is appended to the log's file.
     pub fn note_written(&mut self, persist: &Persist) {
         let last = persist.entries.last().map(|entry| entry.index).or(persist.snapshot.as_ref().map(|at| at.index));
-        self.written.index = self.written.index.max(last.unwrap_or(0));
-        self.written.term = self.written.term.max(persist.hard_state.map_or(0, |state| state.term));
+        self.written.index = self.written.index.max(last.unwrap_or(LogIndex(0)));
+        self.written.term = self.written.term.max(persist.hard_state.map_or(Term(0), |state| state.term));
     }
 
     /// Records the log's new contents, before they are durable.
     pub fn note_persist(&mut self, persist: &Persist) {
         if let Some(position) = &persist.snapshot {
             self.log.clear();
-            self.log_begins = (position.index, position.term);
+            self.log_begins = Position { index: position.index, term: position.term };
             self.first_in_log = position.index + 1;
             self.checked_commit = self.checked_commit.max(position.index);
         }
@@ -353,8 +353,12 @@ impl Running {
         self.log.extend(persist.entries.iter().map(|entry| (entry.index, entry.clone())));
     }
 
-    pub fn term_of(&self, index: u64) -> Option<u64> {
-        if index == self.log_begins.0 { Some(self.log_begins.1) } else { self.log.get(&index).map(|entry| entry.term) }
+    pub fn term_of(&self, index: LogIndex) -> Option<Term> {
+        if index == self.log_begins.index {
+            Some(self.log_begins.term)
+        } else {
+            self.log.get(&index).map(|entry| entry.term)
+        }
     }
 }
 
@@ -367,12 +371,12 @@ pub fn lease_timers(checkpoint_interval: Option<u64>, restored: &Restored) -> Le
 }
 
 /// The index of the last entry that the backend contains.
-pub fn consistent_index(backend: &MemoryBackend) -> u64 {
-    number(backend, b"consistent_index")
+pub fn consistent_index(backend: &MemoryBackend) -> LogIndex {
+    LogIndex(number(backend, b"consistent_index"))
 }
 
-pub fn consistent_term(backend: &MemoryBackend) -> u64 {
-    number(backend, b"term")
+pub fn consistent_term(backend: &MemoryBackend) -> Term {
+    Term(number(backend, b"term"))
 }
 
 pub fn stored_conf_state(backend: &MemoryBackend) -> Option<raftpb::ConfState> {

@@ -1,5 +1,6 @@
 //! Membership changes: what operators ask for, and how members join and leave.
 
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{ConfChange, ConfState};
 use kvorum_cluster::reconfiguration;
 use kvorum_store::Member;
@@ -20,16 +21,16 @@ const REMOVED_GRACE_MILLISECONDS: u64 = 1_000;
 /// The members after the last entry that any of them has applied.
 #[derive(Default)]
 pub struct Roster {
-    pub voters: Vec<u64>,
-    pub learners: Vec<u64>,
+    pub voters: Vec<MemberId>,
+    pub learners: Vec<MemberId>,
 }
 
 impl Roster {
-    pub fn new(voters: Vec<u64>) -> Self {
+    pub fn new(voters: Vec<MemberId>) -> Self {
         Self { voters, ..Self::default() }
     }
 
-    pub fn ids(&self) -> impl Iterator<Item = u64> {
+    pub fn ids(&self) -> impl Iterator<Item = MemberId> {
         self.voters.iter().chain(&self.learners).copied()
     }
 }
@@ -65,14 +66,14 @@ impl World {
     }
 
     fn add_member(&mut self, machine: usize, is_learner: bool, purpose: Purpose) -> Result<bool, Violation> {
-        let id = self.machines.len() as u64 + 1;
+        let id = id_of(self.machines.len());
         let member = Member { id, peer_urls: vec![super::peer_url(id)], is_learner, ..Member::default() };
         self.propose_change(machine, reconfiguration::add_change(&member), purpose)
     }
 
     /// Asks for the removal of any member, also of the last voter.
     pub(super) fn remove_member(&mut self, machine: usize, purpose: Purpose) -> Result<bool, Violation> {
-        let mut candidates: Vec<u64> = self.roster.ids().collect();
+        let mut candidates: Vec<MemberId> = self.roster.ids().collect();
         // A member may stop before it has answered the call that removes it.
         candidates.retain(|id| !matches!(purpose, Purpose::Script) || *id != self.machines[machine].id);
         let Some(&id) = self.random.pick(&candidates) else { return Ok(false) };
@@ -94,7 +95,7 @@ impl World {
 
     pub(super) fn move_leader(&mut self, leader: usize, to: usize, purpose: Purpose) -> Result<bool, Violation> {
         let target = self.machines[to].id;
-        self.trace("move leader", leader, target);
+        self.trace("move leader", leader, target.0);
         self.disturb(self.now);
         let id = self.running(leader).ids.next_id();
         let waiter = self.register(leader, id, purpose, REQUEST_TIMEOUT_MILLISECONDS);
@@ -110,10 +111,11 @@ impl World {
         if state.voters.len() == 1 && self.roster.voters.len() > 1 {
             self.count("shrunk to one voter");
         }
-        (self.roster.voters, self.roster.learners) = (state.voters, state.learners);
+        self.roster.voters = state.voters.into_iter().map(MemberId).collect();
+        self.roster.learners = state.learners.into_iter().map(MemberId).collect();
         let machine = self.machines.len();
-        if self.roster.ids().any(|id| id == machine as u64 + 1) {
-            self.machines.push(Machine::new(machine as u64 + 1, &[], &mut self.random, &self.options));
+        if self.roster.ids().any(|id| id == id_of(machine)) {
+            self.machines.push(Machine::new(id_of(machine), &[], &mut self.random, &self.options));
             let delay = self.random.between(20, 1_000);
             self.impair(machine, self.now + delay);
             self.after(delay, Event::Restart { machine });
@@ -123,12 +125,12 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn knows_as_removed(&self, machine: usize, id: u64) -> bool {
+    pub(super) fn knows_as_removed(&self, machine: usize, id: MemberId) -> bool {
         self.machines[machine].running.as_ref().is_some_and(|running| running.reader.members().removed.contains(&id))
     }
 
     /// A peer refused something that this member sent, because `member_id` was removed.
-    pub(super) fn removal_notice(&mut self, machine: usize, member_id: u64) -> Result<(), Violation> {
+    pub(super) fn removal_notice(&mut self, machine: usize, member_id: MemberId) -> Result<(), Violation> {
         let own = self.machines[machine].id;
         self.count(if member_id == own { "refusal of a removed member" } else { "refusal of a forwarded request" });
         let member_id = if self.has(Bug::AnyRemovalNoticeBelieved) { own } else { member_id };
@@ -152,9 +154,13 @@ impl World {
             return Err(Violation::new("only removed members stop", format!("member {id:x} stops as removed")));
         }
         if !std::mem::replace(&mut self.machines[machine].is_removed, true) {
-            self.trace("removed", machine, id);
+            self.trace("removed", machine, id.0);
             self.step_after(REMOVED_GRACE_MILLISECONDS, machine, Step::Exit);
         }
         Ok(())
     }
+}
+
+fn id_of(machine: usize) -> MemberId {
+    MemberId(machine as u64 + 1)
 }

@@ -1,6 +1,7 @@
 //! Messages between members, as `peer` carries them: over streams or posted, never repeated, and refused if they come
 //! from a removed member.
 
+use kvorum_api::Term;
 use kvorum_api::raftpb::{Message, MessageType};
 
 use super::faults::Moment;
@@ -27,7 +28,7 @@ impl World {
             if envelope.message.r#type() == MessageType::MsgVoteResp {
                 self.aim_at(Moment::Voted, machine);
             }
-            if let Some(to) = self.machine_of(envelope.message.to()) {
+            if let Some(to) = self.machine_of(envelope.message.recipient()) {
                 self.check_append(machine, to, &envelope.message)?;
                 self.transmit(machine, to, envelope);
             }
@@ -50,7 +51,7 @@ impl World {
         let is_cut = self.network.link(from, to).cut_until > self.now;
         if is_cut || self.machines[to].running.is_none() || self.random.chance(weather.loss) {
             if self.random.chance(200) {
-                self.running(from).raft.consensus_mut().report_unreachable(envelope.message.to());
+                self.running(from).raft.consensus_mut().report_unreachable(envelope.message.recipient());
             }
             return;
         }
@@ -93,13 +94,13 @@ impl World {
             // The receiver has closed the streams, and refuses new ones.
             return Ok(());
         }
-        envelopes.retain(|one| one.message.from() == sender || !self.knows_as_removed(to, one.message.from()));
+        envelopes.retain(|one| one.message.sender() == sender || !self.knows_as_removed(to, one.message.sender()));
         self.deliver(to, envelopes)
     }
 
     pub(super) fn posted(&mut self, from: usize, start: u64, to: usize, envelope: Envelope) -> Result<(), Violation> {
         // A forwarded request names the member that made it, not the one that posts it.
-        let member_id = envelope.message.from();
+        let member_id = envelope.message.sender();
         if self.knows_as_removed(to, member_id) {
             self.carry(to, from, Event::Process { machine: from, start, step: Step::RemovalNotice { member_id } });
             return Ok(());
@@ -134,7 +135,7 @@ impl World {
             let running = self.machines[machine].running.as_mut().expect("checked above");
             let term = running.raft.consensus().term();
             if message.r#type() == MessageType::MsgTimeoutNow {
-                running.was_ordered_in = Some(message.term());
+                running.was_ordered_in = Some(Term(message.term()));
             }
             self.invariants.fresh_reads.note_received(term, message, *sent, &mut running.evidence);
         }

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use kvorum_api::{LogIndex, Term};
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
 use kvorum_node::{LogEntry, WantedEntries};
 use kvorum_replica::durable::{
@@ -46,7 +47,7 @@ impl World {
             let running = self.running(machine);
             running.note_persist(persist);
             let term_before = persist.entries.first().and_then(|first| running.term_of(first.index - 1));
-            self.note_entries(machine, &persist.entries, term_before.unwrap_or(0))?;
+            self.note_entries(machine, &persist.entries, term_before.unwrap_or(Term(0)))?;
             if self.has(Bug::VoteNotPersisted) && persist.entries.is_empty() && persist.snapshot.is_none() {
                 continue;
             }
@@ -136,7 +137,7 @@ impl World {
         }
     }
 
-    fn note_entries(&mut self, machine: usize, entries: &[LogEntry], term_before: u64) -> Result<(), Violation> {
+    fn note_entries(&mut self, machine: usize, entries: &[LogEntry], term_before: Term) -> Result<(), Violation> {
         let id = self.machines[machine].id;
         let mut before = term_before;
         // Nobody else sees what a sole voter appends before its term is durable, and a crash may undo both.
@@ -155,7 +156,7 @@ impl World {
         let synced = appended.sync(&mut running.wal);
         let last_index = running.wal.last_index();
         let Some(synced) = self.unless_disk_failed(machine, synced) else { return Ok(()) };
-        self.trace("synced", machine, last_index);
+        self.trace("synced", machine, last_index.0);
         if synced.has_installed() {
             self.machines[machine].has_received_mark = false;
         }
@@ -194,7 +195,8 @@ impl World {
     pub(super) fn begin_commit(&mut self, machine: usize) {
         // The server starts its backend's thread once the bootstrap is durable.
         let founders = self.machines[machine].initial_members.len() as u64;
-        let is_bootstrapping = self.invariants.durable_first.synced(self.machines[machine].id).index < founders;
+        let is_bootstrapping =
+            self.invariants.durable_first.synced(self.machines[machine].id).index < LogIndex(founders);
         let running = self.running(machine);
         if is_bootstrapping || running.is_committing || running.is_snapshotting {
             return;
@@ -265,9 +267,9 @@ impl World {
         let purged = purge.purge(&disk, Path::new(LOG_FOLDER), &running.snap, kept, lagging);
         running.snapshot_newest = running.snapshot_newest.max(index);
         running.is_snapshotting = false;
-        let first = purged.first_index.unwrap_or(0);
+        let first = purged.first_index.unwrap_or(LogIndex(0));
         running.first_in_log = running.first_in_log.max(first);
-        self.trace("snapshot", machine, index);
+        self.trace("snapshot", machine, index.0);
         self.step_raft(machine, |raft, _, _| raft.consensus_mut().release_log_before(first))
     }
 
@@ -282,13 +284,13 @@ impl World {
         Ok(committed)
     }
 
-    fn corrupt_consistent_index(&self, backend: &MemoryBackend, index_before: u64) {
+    fn corrupt_consistent_index(&self, backend: &MemoryBackend, index_before: LogIndex) {
         let corrupted = match self.options.bug {
             Some(Bug::DuplicateApply) => index_before,
             Some(Bug::SkippedEntry) => consistent_index(backend) + 1,
             _ => return,
         };
-        backend.put(Bucket::Meta, b"consistent_index", &corrupted.to_be_bytes());
+        backend.put(Bucket::Meta, b"consistent_index", &corrupted.0.to_be_bytes());
     }
 
     pub(super) fn fetched(&mut self, machine: usize, wanted: &WantedEntries) -> Result<(), Violation> {

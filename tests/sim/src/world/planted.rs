@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState, EntryType, Message, MessageType};
+use kvorum_api::{MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::consensus::removed_member;
 use kvorum_replica::{Answer, requests};
@@ -26,13 +27,13 @@ pub struct Planted {
     /// Waiters that were answered although the replica still has them.
     pub swept: BTreeSet<Waiter>,
     /// Members that were reported gone and have sent nothing since.
-    pub gone: BTreeSet<u64>,
+    pub gone: BTreeSet<MemberId>,
     /// The context of the last heartbeat that had one.
     heartbeat_context: Option<Bytes>,
     /// The read-index request that has no answer yet.
     read_request: Option<Message>,
     /// The term in which an append with this member's removal arrived.
-    leaving_in_term: Option<u64>,
+    leaving_in_term: Option<Term>,
 }
 
 impl World {
@@ -69,14 +70,15 @@ impl World {
         let Some(bug) = self.options.bug else { return };
         let running = self.running(machine);
         let planted = &mut running.planted;
-        planted.gone.remove(&message.from());
+        planted.gone.remove(&message.sender());
         match (bug, message.r#type()) {
             (Bug::HeartbeatContextReused, MessageType::MsgHeartbeatResp) if !message.context().is_empty() => {
                 message.context.clone_from(&planted.heartbeat_context);
             }
             (Bug::ReadContextRepeated, MessageType::MsgReadIndexResp) => planted.read_request = None,
             (Bug::LeavesOnIgnoredRemoval, MessageType::MsgApp) if removes_receiver(message) => {
-                planted.leaving_in_term = Some(running.raft.consensus().term()).filter(|term| *term > message.term());
+                planted.leaving_in_term =
+                    Some(running.raft.consensus().term()).filter(|term| *term > Term(message.term()));
             }
             _ => {}
         }
@@ -129,7 +131,7 @@ impl World {
             MessageType::MsgPreVote => MessageType::MsgPreVoteResp,
             _ => return,
         };
-        if self.running(machine).planted.gone.contains(&request.to()) {
+        if self.running(machine).planted.gone.contains(&request.recipient()) {
             let (from, to, term) = (request.to, request.from, request.term);
             let message = Message { r#type: Some(kind as i32), from, to, term, ..Message::default() };
             self.post(machine, machine, Envelope { message, sent: 0 }, 1, 0);
@@ -170,7 +172,7 @@ impl World {
 
 fn removes_receiver(append: &Message) -> bool {
     let changes = append.entries.iter().filter(|entry| entry.r#type() == EntryType::EntryConfChange);
-    changes.filter_map(|entry| removed_member(entry.data.as_ref()?)).any(|id| id == append.to())
+    changes.filter_map(|entry| removed_member(entry.data.as_ref()?)).any(|id| id == append.recipient())
 }
 
 /// Merges appends as the raft crate's `batch_append` does: entries are added to a waiting append to the same member,

@@ -2,6 +2,7 @@
 //! all have caught up. It must become steady soon after a fault. From then until the next fault, every request must
 //! succeed within a few round trips, leases must expire, and automatic compaction must continue.
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_replica::limits::HANDOVER_CAUTION_ELECTION_TIMEOUTS;
 
 use super::recovery::Handover;
@@ -37,7 +38,7 @@ pub struct Progress {
     pub handover: Option<Handover>,
     steady: Option<Steady>,
     /// The leader's applied index that all members must reach to have caught up.
-    catch_up_index: Option<u64>,
+    catch_up_index: Option<LogIndex>,
     /// The run is ending: clients send no more requests.
     pub is_quiet: bool,
 }
@@ -46,7 +47,7 @@ pub struct Progress {
 struct Steady {
     since: u64,
     leader: usize,
-    term: u64,
+    term: Term,
     /// The leader's revision at the beginning.
     revision: i64,
     is_probed: bool,
@@ -176,13 +177,13 @@ impl World {
     }
 
     /// The leader and its term, if all members follow it and no operator waits for anything.
-    fn common_leadership(&self) -> Option<(usize, u64)> {
+    fn common_leadership(&self) -> Option<(usize, Term)> {
         let leader = self.leader()?;
         let leading = self.machines[leader].running.as_ref()?.raft.consensus();
         let follows = |machine: usize| {
             self.machines[machine].running.as_ref().is_some_and(|running| {
                 let own = running.raft.consensus();
-                (own.leader(), own.term(), own.transferee()) == (leading.id(), leading.term(), 0)
+                (own.leader(), own.term(), own.transferee()) == (Some(leading.id()), leading.term(), None)
                     && !running.waiters.values().any(|waiting| matches!(waiting.purpose, Purpose::Operator))
             })
         };

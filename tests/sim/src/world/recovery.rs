@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_api::{MemberId, Term};
 
 use super::World;
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS, TICK_MILLISECONDS};
@@ -16,7 +17,7 @@ const REPEATED_APPENDS_MAX: u64 = 5;
 const HANDOVER_PAUSE_MILLISECONDS: u64 = REQUEST_TIMEOUT_MILLISECONDS - 5 * TICK_MILLISECONDS;
 
 /// What one process has sent to each member, by its id.
-pub type Sent = BTreeMap<u64, SentTo>;
+pub type Sent = BTreeMap<MemberId, SentTo>;
 
 #[derive(Default)]
 pub struct SentTo {
@@ -35,7 +36,7 @@ pub struct Handover {
     successor: usize,
     /// Which of the successor's processes ran.
     start: u64,
-    term: u64,
+    term: Term,
 }
 
 impl World {
@@ -45,7 +46,7 @@ impl World {
         };
         let stalled_until = self.machines[to].faults.disk_stalled_until;
         let is_stalled = stalled_until > self.now;
-        let sent = self.running(machine).sent.entry(message.to()).or_default();
+        let sent = self.running(machine).sent.entry(message.recipient()).or_default();
         let is_repeated = (message.term(), message.index()) < sent.highest;
         sent.highest = sent.highest.max((message.term(), last.index()));
         if sent.repeated.0 != stalled_until {
@@ -62,7 +63,8 @@ impl World {
 
     /// Raft has asked for a copy of the database.
     pub(super) fn check_copy(&mut self, machine: usize, message: &Message) -> Result<(), Violation> {
-        let (to, term) = (message.to(), message.term());
+        let to = message.recipient();
+        let term = message.term();
         let now = self.now;
         let disturbed_until = self.progress.disturbed_until;
         let running = self.running(machine);
@@ -84,21 +86,21 @@ impl World {
         }
     }
 
-    pub(super) fn note_copy_ended(&mut self, machine: usize, to: u64, arrived: bool) {
+    pub(super) fn note_copy_ended(&mut self, machine: usize, to: MemberId, arrived: bool) {
         let sent = self.running(machine).sent.entry(to).or_default();
         sent.is_copying = false;
         sent.copy = sent.copy.filter(|_| arrived);
     }
 
     /// A stalled leader has chosen a successor.
-    pub(super) fn check_handover(&mut self, machine: usize, successor_id: u64) -> Result<(), Violation> {
+    pub(super) fn check_handover(&mut self, machine: usize, successor_id: MemberId) -> Result<(), Violation> {
         let Some(successor) = self.machine_of(successor_id) else { return Ok(()) };
         let running = self.running(machine);
         let term = running.raft.consensus().term();
         let voters = running.voters.clone();
         let handover = Handover { at: self.now, successor, start: self.machines[successor].start, term };
         if let Some(last) = self.progress.handover.replace(handover)
-            && (last.successor, last.start, last.term + 1) == (machine, self.machines[machine].start, term)
+            && (last.successor, last.start, last.term.next()) == (machine, self.machines[machine].start, term)
             && self.running(machine).was_ordered_in == Some(last.term)
             && self.now < last.at + HANDOVER_PAUSE_MILLISECONDS
         {

@@ -77,7 +77,7 @@ impl World {
     /// Tells a member that another member's process ended.
     pub(super) fn report_gone(&mut self, machine: usize, peer: usize) -> Result<(), Violation> {
         let id = self.machines[peer].id;
-        self.trace("told gone", machine, id);
+        self.trace("told gone", machine, id.0);
         self.count("report of a gone member");
         if self.machines[peer].running.is_some() {
             self.disturb(self.now);

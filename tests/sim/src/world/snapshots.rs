@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, raftpb};
 use kvorum_disk::bolt::{BoltError, BoltFile, BoltWriter, Walk};
 use kvorum_disk::file::{SimulatedFileSystem, read_whole};
 use kvorum_disk::{DiskError, FileSystem, IncomingDatabase, OpenMode};
@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 32 * 1024;
 impl World {
     /// Fills in the snapshot's contents and position, and sends it.
     pub(super) fn send_snapshot(&mut self, machine: usize, mut message: raftpb::Message) -> Result<(), Violation> {
-        let to = message.to();
+        let to = message.recipient();
         let receiver = self.machine_of(to).expect("a machine is made when the first member applies its addition");
         let start = self.machines[machine].start;
         let is_stale = self.has(Bug::SnapshotTooOld);
@@ -41,8 +41,8 @@ impl World {
         let contents = Arc::new(self.machines[machine].backend.snapshot());
         let metadata = message.snapshot.get_or_insert_default().metadata.get_or_insert_default();
         if !is_stale {
-            metadata.index = Some(machine::consistent_index(&contents));
-            metadata.term = Some(machine::consistent_term(&contents));
+            metadata.index = Some(machine::consistent_index(&contents).0);
+            metadata.term = Some(machine::consistent_term(&contents).0);
             metadata.conf_state = machine::stored_conf_state(&contents).or(metadata.conf_state.take());
         }
         if self.has(Bug::SnapshotWithoutConfState) {
@@ -54,7 +54,7 @@ impl World {
         let is_cut = self.network.link(machine, receiver).cut_until > self.now;
         let is_lost = is_cut || self.random.chance(self.network.weather(self.now).loss);
         let envelope = Box::new(self.check_sent(machine, message)?);
-        self.trace("send snapshot", machine, to);
+        self.trace("send snapshot", machine, to.0);
         match database {
             Ok(database) if !is_lost => {
                 self.after(delay, Event::DeliverSnapshot { from: machine, start, to: receiver, envelope, database })
@@ -75,20 +75,20 @@ impl World {
         let message = &envelope.message;
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let index = metadata.and_then(|metadata| metadata.index).unwrap_or(0);
-        let accepts = self.machines[receiver].running.is_some() && !self.knows_as_removed(receiver, message.from());
+        let accepts = self.machines[receiver].running.is_some() && !self.knows_as_removed(receiver, message.sender());
         let target = accepts.then_some(receiver);
         let received = match target {
-            Some(machine) => receive_database(&self.machines[machine].disk, index, database)?,
+            Some(machine) => receive_database(&self.machines[machine].disk, LogIndex(index), database)?,
             None => None,
         };
         let (step, delay) =
-            (Step::SnapshotReported { to: message.to(), arrived: received.is_some() }, self.random.below(20));
+            (Step::SnapshotReported { to: message.recipient(), arrived: received.is_some() }, self.random.below(20));
         self.after(delay, Event::Process { machine: sender, start, step });
         let (Some(machine), Some(contents)) = (target, received) else { return Ok(()) };
         let mut needed = None;
         self.step_raft(machine, |raft, _, output| needed = raft.offer_database(envelope.message, output))?;
         let Some(message) = needed else { return Ok(()) };
-        self.machines[machine].staged.insert(index, Arc::new(contents));
+        self.machines[machine].staged.insert(LogIndex(index), Arc::new(contents));
         self.deliver(machine, vec![Envelope { message, sent: envelope.sent }])
     }
 
@@ -123,7 +123,7 @@ impl World {
         self.compare_start_state(machine)?;
         self.follow_membership(machine)?;
         self.count("snapshot installed");
-        self.trace("installed", machine, index);
+        self.trace("installed", machine, index.0);
         self.step_after(10, machine, Step::Compact);
         Ok(file)
     }
@@ -148,7 +148,11 @@ fn write_database(disk: &SimulatedFileSystem, contents: &MemoryBackend) -> Resul
 }
 
 /// Saves the received file on the receiver's disk, and reads it. Returns `None` if the disk failed.
-fn receive_database(disk: &SimulatedFileSystem, index: u64, file: &[u8]) -> Result<Option<MemoryBackend>, Violation> {
+fn receive_database(
+    disk: &SimulatedFileSystem,
+    index: LogIndex,
+    file: &[u8],
+) -> Result<Option<MemoryBackend>, Violation> {
     let store = || {
         let mut incoming = IncomingDatabase::create(Arc::new(disk.clone()), Path::new(machine::DATABASE_FOLDER))?;
         for chunk in file.chunks(CHUNK_BYTES) {

@@ -4,6 +4,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 
 use kvorum_api::raftpb::ConfState;
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_store::{EventBatch, RangeReply, Reader};
 
 use super::World;
@@ -25,8 +26,8 @@ impl World {
 /// the member did not apply it.
 pub(super) fn compare(
     same_state: &mut SameState,
-    id: u64,
-    index: u64,
+    id: MemberId,
+    index: LogIndex,
     reader: &Reader,
     conf_state: &ConfState,
     initial_members: u64,
@@ -35,7 +36,7 @@ pub(super) fn compare(
     let failed =
         |reason: String| Violation::new("members keep running", format!("member {id:x} at entry {index}: {reason}"));
     let current = keys_at(reader, 0).map_err(failed)?;
-    let is_history_due = index.is_multiple_of(HISTORY_ENTRIES);
+    let is_history_due = index.0.is_multiple_of(HISTORY_ENTRIES);
     let history = is_history_due.then(|| reader.hash_kv(0)).transpose().map_err(|error| failed(error.to_string()))?;
     let rest = rest(reader, conf_state, initial_members);
     let state = State {
@@ -93,8 +94,8 @@ struct Rest<'a> {
     compact_revision: i64,
     leases: Vec<Lease>,
     /// Each id, and whether it is a learner.
-    members: Vec<(u64, bool)>,
-    removed: Vec<u64>,
+    members: Vec<(MemberId, bool)>,
+    removed: Vec<MemberId>,
     conf_state: Option<&'a ConfState>,
 }
 
@@ -120,6 +121,6 @@ fn rest<'a>(reader: &Reader, conf_state: &'a ConfState, initial_members: u64) ->
         removed: members.removed.iter().copied().collect(),
         // While the initial members' entries are applied, a bootstrap member already counts them all and a joining one
         // does not.
-        conf_state: (reader.applied_index() > initial_members).then_some(conf_state),
+        conf_state: (reader.applied_index() > LogIndex(initial_members)).then_some(conf_state),
     }
 }

@@ -104,7 +104,7 @@ impl World {
         if self.believes_it_leaves(machine) {
             return self.proposal_ended(machine, waiter, Fate::NotExecuted);
         }
-        let is_swept = self.has(Bug::HostAnswersDeferred) && self.running(machine).raft.consensus().leader() == 0;
+        let is_swept = self.has(Bug::HostAnswersDeferred) && self.running(machine).raft.consensus().leader().is_none();
         let timeout = if is_swept { REQUEST_TIMEOUT_MILLISECONDS } else { timeout };
         self.step_raft(machine, |raft, now, output| {
             raft.propose(
@@ -131,7 +131,7 @@ impl World {
     }
 
     pub(super) fn proposal_in_doubt(&mut self, machine: usize, waiter: Waiter) -> Result<(), Violation> {
-        let has_leader = self.running(machine).raft.consensus().leader() != 0;
+        let has_leader = self.running(machine).raft.consensus().leader().is_some();
         match self.options.bug {
             Some(Bug::WaitersNeverExpire) => Ok(()),
             Some(Bug::InDoubtCalledNotExecuted) if !has_leader => {

@@ -6,6 +6,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_store::revision::Revision;
 
@@ -157,8 +158,8 @@ fn an_exported_database_can_be_imported_again() {
     let exported = backend.generation().write_bolt(&path, true).unwrap();
     let expected = Exported {
         file_bytes: fs::metadata(&path).unwrap().len(),
-        consistent_index: 17,
-        term: 3,
+        consistent_index: LogIndex(17),
+        term: Term(3),
         conf_state: Some(b"{\"voters\":[1]}".to_vec()),
         storage_version: "3.7.0".to_owned(),
         membership: Membership { cluster_version: Some("one".to_owned()), ..Membership::default() },

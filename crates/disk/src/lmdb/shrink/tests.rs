@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::random::Random;
 use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_store::revision::Revision;
@@ -100,7 +101,7 @@ fn packed_tombstones_are_stored_like_single_ones_also_during_a_shrink() {
         let folder = tempfile::tempdir().unwrap();
         let backend = open(folder.path());
         let config = StoreConfig {
-            member_id: 1,
+            member_id: MemberId(1),
             value_budget_bytes: 0,
             quota_bytes: None,
             lease_ttl_seconds_min: 1,
@@ -115,7 +116,12 @@ fn packed_tombstones_are_stored_like_single_ones_also_during_a_shrink() {
         let delete = InternalRaftRequest { delete_range: Some(delete), ..Default::default() };
         for (index, request) in (1..).zip(puts.chain([delete])) {
             writer
-                .apply(Position { index, term: 1 }, &request, ReplyTo::Nobody, &mut Effects::default())
+                .apply(
+                    Position { index: LogIndex(index), term: Term(1) },
+                    &request,
+                    ReplyTo::Nobody,
+                    &mut Effects::default(),
+                )
                 .unwrap()
                 .unwrap();
         }

@@ -13,7 +13,7 @@ fn expanded(text: &str) -> String {
 
 fn member(id: u64, name: &str, peers: &[&str], client: &str) -> Member {
     Member {
-        id,
+        id: MemberId(id),
         name: name.to_owned(),
         peer_urls: peers.iter().map(|url| (*url).to_owned()).collect(),
         client_urls: if client.is_empty() { Vec::new() } else { vec![client.to_owned()] },
@@ -32,7 +32,7 @@ fn output_matches_etcd_3_6() {
     );
     let d = member(0x6001_e190_2694_ae46, "d", &["http://127.0.0.1:24104"], "http://127.0.0.1:24204");
     // In the order in which etcd happened to write them.
-    let written = write(&[&a, &d, &b], &[0xa7a4_b3be_e9a6_16ae], Some("3.6.0"));
+    let written = write(&[&a, &d, &b], &[MemberId(0xa7a4_b3be_e9a6_16ae)], Some("3.6.0"));
     assert_eq!(String::from_utf8(written).expect("JSON"), expanded(WRITTEN_BY_3_6_9));
 }
 
@@ -52,7 +52,7 @@ fn learners_unusual_urls_and_members_that_never_started() {
 #[test]
 fn event_history_is_a_ring_buffer() {
     let mut membership = Membership::default();
-    membership.removed.extend(1..=1003);
+    membership.removed.extend((1..=1003).map(MemberId));
     let text = String::from_utf8(membership_v2_json(&membership)).expect("JSON");
     assert!(text.contains(r#""Size":1000,"Front":3,"Back":3,"Capacity":1000},"StartIndex":4,"LastIndex":1003}"#));
     assert!(!text.contains("null,null"));
