@@ -1,4 +1,4 @@
-//! A renewal that waits for the leader's store may hold up others: members of etcd and of release 49e52aa5 read no further
+//! A renewal that waits for an entry of the leader's log may hold up others: members of etcd and of release 49e52aa5 read no further
 //! renewal of its stream meanwhile. So the time of that wait does not count against leases.
 
 use std::time::Duration;
@@ -7,7 +7,7 @@ use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 
-/// The wait of renewals for the entries that were committed when it began.
+/// The wait of renewals for the entries that were in the log when it began.
 #[derive(Default)]
 pub(super) struct Hold {
     index: LogIndex,
@@ -24,7 +24,7 @@ impl Hold {
                 self.until = now + election_timeout;
             }
         } else if now >= self.until {
-            *self = Self { index: consensus.commit_index(), since: now, until: MemberTime::START };
+            *self = Self { index: consensus.last_index(), since: now, until: MemberTime::START };
         }
     }
 

@@ -427,3 +427,19 @@ fn a_stalled_leader_that_cannot_decide_a_renewal_ends_no_lease_that_may_wait_beh
         assert_eq!(cluster.renew_now(successor, &[7]), renewed(&[2]));
     }
 }
+
+/// A member of etcd reads no further renewal of a stream while one waits.
+#[test]
+fn time_in_which_a_renewal_waits_for_an_uncommitted_revocation_counts_against_no_lease() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 3);
+    cluster.grant(1, 8, 3);
+    cluster.stalls = |_, _| true;
+    cluster.revoke(1, 7);
+    for _ in 0..50 {
+        assert_eq!(cluster.renew_now(1, &[7]), renewed(&[UNDECIDED]));
+        cluster.pass(100);
+    }
+    cluster.heal();
+    assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 3]));
+}
