@@ -42,8 +42,8 @@ pub const PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// The size of another member's response, as in etcd (the keys of a lease are the longest); a longer one is an error.
 pub const PEER_ANSWER_BYTES_MAX: usize = 100 * 1024 * 1024;
 
-/// Idle connections kept for one URL; further ones are closed.
-pub const PEER_IDLE_CONNECTIONS_MAX: usize = 32;
+/// Idle connections kept for one URL; further ones are closed. A leader of etcd gets this many renewals at a time.
+pub const PEER_IDLE_CONNECTIONS_MAX: usize = 256;
 
 /// How much longer than twice its last response an idle connection may take for a request about a lease. The request is
 /// then also sent over a new connection: the shortest lease has less than a second to spare.

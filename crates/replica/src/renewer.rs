@@ -5,15 +5,25 @@
 //! of the slots, and first ones that take long give up theirs when others need it. A response answers all renewals of its leases
 //! that arrived before its question, so those of one lease are answered in order.
 
-use std::collections::{BTreeMap, VecDeque};
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 
+use self::turns::Turns;
 use crate::ReplicaConfig;
 use crate::leader_call::PAUSE;
 use crate::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
+
+/// The shortest time between two readings of all leases.
+const SWEEP_PAUSE: Duration = PAUSE.saturating_mul(2);
+
+/// Tells the streams of a member's clients apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StreamId(pub u64);
 
 /// A request that the host must send to the leader, which may be this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +66,7 @@ pub struct Renewer<W> {
     /// Those with waiters.
     leases: BTreeMap<i64, Lease<W>>,
     /// In both queues, an id counts only if that is the `place` of its lease.
-    fresh: VecDeque<i64>,
+    fresh: Turns,
     /// Leases that were asked for in vain, each with the end of its pause.
     repeated: VecDeque<(MemberTime, i64)>,
     open: BTreeMap<u64, OpenQuestion>,
@@ -67,10 +77,11 @@ pub struct Renewer<W> {
     refused_list_at: Option<MemberTime>,
     /// When a leader last decided a lease.
     decided_at: MemberTime,
-    /// How long the last response took, of those that cannot have waited for long at the leader.
+    /// How long the slower of the last questions took, of those that cannot have waited for long at the leader.
     response_time: Duration,
     /// No renewal times out earlier.
     next_timeout: MemberTime,
+    withdrawn_at: MemberTime,
 }
 
 struct Lease<W> {
@@ -79,8 +90,16 @@ struct Lease<W> {
     failures: usize,
 }
 
+impl<W> Lease<W> {
+    fn queue_as_fresh(&mut self, id: i64, fresh: &mut Turns) {
+        self.place = Place::Fresh;
+        self.waiters.iter().for_each(|waiting| fresh.push(waiting.stream, id));
+    }
+}
+
 struct Waiting<W> {
     waiter: W,
+    stream: StreamId,
     arrived: MemberTime,
     /// The first question that may answer it.
     question: u64,
@@ -105,7 +124,7 @@ impl<W> Renewer<W> {
         Self {
             config,
             leases: BTreeMap::new(),
-            fresh: VecDeque::new(),
+            fresh: Turns::default(),
             repeated: VecDeque::new(),
             open: BTreeMap::new(),
             next_number: 0,
@@ -114,11 +133,12 @@ impl<W> Renewer<W> {
             decided_at: MemberTime::START,
             response_time: Duration::ZERO,
             next_timeout: MemberTime::START,
+            withdrawn_at: MemberTime::START,
         }
     }
 
     /// `waiter` is returned in [`RenewerOutput::answers`].
-    pub fn renew(&mut self, now: MemberTime, id: i64, waiter: W) {
+    pub fn renew(&mut self, now: MemberTime, stream: StreamId, id: i64, waiter: W) {
         if self.leases.is_empty() {
             // The leader may have been upgraded.
             self.refused_list_at.take_if(|refused| *refused + self.config.request_timeout <= now);
@@ -126,18 +146,43 @@ impl<W> Renewer<W> {
         }
         let new = || Lease { waiters: VecDeque::with_capacity(1), place: Place::Repeated, failures: 0 };
         let lease = self.leases.entry(id).or_insert_with(new);
-        lease.waiters.push_back(Waiting { waiter, arrived: now, question: self.next_number });
+        lease.waiters.push_back(Waiting { waiter, stream, arrived: now, question: self.next_number });
         // It does not wait for an open question, which may be lost.
-        if std::mem::replace(&mut lease.place, Place::Fresh) != Place::Fresh {
-            self.fresh.push_back(id);
+        lease.place = Place::Fresh;
+        self.fresh.push(stream, id);
+    }
+
+    /// Drops the renewals whose clients have left, since the limits of their streams no longer bound them. It may be called
+    /// often: it reads every lease, so it pauses.
+    pub fn withdraw(&mut self, now: MemberTime, has_left: impl Fn(&W) -> bool) {
+        if now < self.withdrawn_at + SWEEP_PAUSE {
+            return;
         }
+        self.withdrawn_at = now;
+        let mut left = BTreeSet::new();
+        for waiting in self.leases.values().flat_map(|lease| &lease.waiters) {
+            left.extend(has_left(&waiting.waiter).then_some(waiting.stream));
+        }
+        if left.is_empty() {
+            return;
+        }
+        self.fresh.retain(|stream, _| !left.contains(&stream));
+        self.leases.retain(|id, lease| {
+            lease.waiters.retain(|waiting| !left.contains(&waiting.stream));
+            // Its turn may have been that of a stream that has left.
+            if lease.place == Place::Fresh {
+                lease.queue_as_fresh(*id, &mut self.fresh);
+            }
+            !lease.waiters.is_empty()
+        });
+        self.repeated.retain(|(_, id)| self.leases.contains_key(id));
     }
 
     /// Responses to cancelled questions are ignored.
     pub fn handle_response(&mut self, now: MemberTime, number: u64, response: Response, output: &mut RenewerOutput<W>) {
         let Some(question) = self.open.remove(&number) else { return };
         if response != Response::Failed && (!question.is_repeated || self.refused_list_at.is_none()) {
-            self.response_time = now - question.began;
+            self.note_response_time(now - question.began);
         }
         let is_refused = response == Response::TakesNoLists;
         if is_refused {
@@ -156,8 +201,7 @@ impl<W> Renewer<W> {
                     self.leases.remove(&id);
                 }
             } else if lease.place == Place::Asked(number) && is_refused {
-                lease.place = Place::Fresh;
-                self.fresh.push_back(id);
+                lease.queue_as_fresh(id, &mut self.fresh);
             } else if !is_refused {
                 lease.failures += 1;
                 if lease.place == Place::Asked(number) {
@@ -181,14 +225,18 @@ impl<W> Renewer<W> {
             self.refused_list_at = None;
             output.cancelled.extend(std::mem::take(&mut self.open).into_keys());
             self.repeated.clear();
-            self.leases.values_mut().for_each(|lease| lease.place = Place::Fresh);
-            self.fresh = self.leases.keys().copied().collect();
+            self.fresh = Turns::default();
+            self.leases.iter_mut().for_each(|(id, lease)| lease.queue_as_fresh(*id, &mut self.fresh));
         }
         if self.next_timeout <= now {
             self.time_out(now, if leader.is_none() { EtcdError::NoLeader } else { EtcdError::Timeout }, output);
         }
         let overdue = self.open.iter().filter(|(_, question)| self.patience_ends(question) <= now);
         for number in overdue.map(|(number, _)| *number).collect::<Vec<_>>() {
+            // The leader may be slow for all. Then the next questions must wait longer, or none is ever answered.
+            if let Some(question) = self.open.get(&number).filter(|question| !question.is_repeated) {
+                self.note_response_time(now - question.began);
+            }
             output.cancelled.push(number);
             self.handle_response(now, number, Response::Failed, output);
         }
@@ -204,6 +252,10 @@ impl<W> Renewer<W> {
     /// All waiters, when the member stops.
     pub fn into_waiters(self) -> impl Iterator<Item = W> {
         self.leases.into_values().flat_map(|lease| lease.waiters).map(|waiting| waiting.waiter)
+    }
+
+    fn note_response_time(&mut self, took: Duration) {
+        self.response_time = took.max(self.response_time * 3 / 4);
     }
 
     /// Not long at first, since the connection may have stalled, and longer then, since the network may be slow. A question
@@ -235,7 +287,7 @@ impl<W> Renewer<W> {
             let (place, ids) = if due > 0 && repetitions < slots / 2 {
                 (Place::Repeated, self.repeated.drain(..due.min(ids_max)).map(|(_, id)| id).collect())
             } else if !self.fresh.is_empty() {
-                (Place::Fresh, self.fresh.drain(..self.fresh.len().min(ids_max)).collect())
+                (Place::Fresh, std::iter::from_fn(|| self.fresh.pop()).take(ids_max).collect())
             } else {
                 return;
             };
@@ -273,9 +325,8 @@ impl<W> Renewer<W> {
             output.answers.extend(lease.waiters.drain(..expired).map(|waiting| (waiting.waiter, Err(error))));
             lease.waiters.front().inspect(|waiting| oldest = oldest.min(waiting.arrived)).is_some()
         });
-        self.fresh.retain(|id| self.leases.contains_key(id));
+        self.fresh.retain(|_, id| self.leases.contains_key(&id));
         self.repeated.retain(|(_, id)| self.leases.contains_key(id));
-        // This reads every lease, so it pauses too.
-        self.next_timeout = (oldest + timeout).max(now + 2 * PAUSE);
+        self.next_timeout = (oldest + timeout).max(now + SWEEP_PAUSE);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use kvorum_peer::{Dialer, LeaseRefusal};
 use kvorum_replica::Renewed;
 use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
-use kvorum_replica::renewer::{self, Question, RenewerOutput, Response};
+use kvorum_replica::renewer::{self, Question, RenewerOutput, Response, StreamId};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
@@ -24,8 +25,15 @@ use tokio::sync::oneshot;
 use crate::member::core::{Core, Waiter};
 use crate::member::leader::{Leader, ask_leader, locate};
 
-/// Gets the number of each renewal with its TTL, which is 0 if the lease does not exist. Its owner limits their number.
-pub type RenewalAnswers = UnboundedSender<(u64, Result<i64, EtcdError>)>;
+/// Gets the number of each renewal of a stream with its TTL, which is 0 if the lease does not exist. The stream limits their
+/// number.
+#[derive(Clone)]
+pub struct RenewalAnswers {
+    stream: StreamId,
+    sender: UnboundedSender<RenewalAnswer>,
+}
+
+type RenewalAnswer = (u64, Result<i64, EtcdError>);
 
 /// Renews leases on any member. The renewals of all clients share a few requests to the leader, so neither the round trip
 /// nor the number of connections limits how many leases stay alive.
@@ -35,6 +43,7 @@ pub struct Renewer {
     forwarded: UnboundedSender<Forwarded>,
     /// The first connection thread that needs it runs [`forward`].
     unclaimed: Mutex<Option<UnboundedReceiver<Forwarded>>>,
+    streams: AtomicU64,
 }
 
 /// Renewals of one stream, by number and lease.
@@ -43,7 +52,14 @@ type Forwarded = (Vec<(u64, i64)>, RenewalAnswers);
 impl Renewer {
     pub fn new(core: Arc<Core>, dialer: Dialer) -> Self {
         let (forwarded, receiver) = mpsc::unbounded_channel();
-        Self { core, dialer, forwarded, unclaimed: Mutex::new(Some(receiver)) }
+        Self { core, dialer, forwarded, unclaimed: Mutex::new(Some(receiver)), streams: AtomicU64::new(0) }
+    }
+
+    /// When the receiver is dropped, the renewals of its stream are withdrawn.
+    pub fn open_stream(&self) -> (RenewalAnswers, UnboundedReceiver<RenewalAnswer>) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let stream = StreamId(self.streams.fetch_add(1, Ordering::Relaxed));
+        (RenewalAnswers { stream, sender }, receiver)
     }
 
     /// Begins renewals, which are numbered from `first` on. Their stream reads on meanwhile: a renewal counts when it reaches the
@@ -83,7 +99,7 @@ impl Renewer {
 
 fn answer(answers: &RenewalAnswers, number: u64, renewed: Result<i64, EtcdError>) {
     // Sending fails if the client has left.
-    answers.send((number, renewed)).ok();
+    answers.sender.send((number, renewed)).ok();
 }
 
 /// Takes renewals to the leader until the member stops.
@@ -97,6 +113,7 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
     loop {
         let now = core.now();
         let leader = core.leader();
+        renewer.withdraw(now, |(answers, _)| answers.sender.is_closed());
         let wake_at = renewer.advance(now, leader, &mut output);
         output.answers.drain(..).for_each(|((answers, number), renewed)| answer(&answers, number, renewed));
         for question in output.questions.drain(..) {
@@ -113,7 +130,7 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
                 let now = core.now();
                 let others = (0..forwarded.len()).map_while(|_| forwarded.try_recv().ok());
                 for (renewals, answers) in std::iter::once(first).chain(others) {
-                    renewals.into_iter().for_each(|(number, id)| renewer.renew(now, id, (answers.clone(), number)));
+                    renewals.into_iter().for_each(|(number, id)| renewer.renew(now, answers.stream, id, (answers.clone(), number)));
                 }
             }
             Some((number, response)) = requests.next() => {

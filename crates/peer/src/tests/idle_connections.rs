@@ -114,7 +114,7 @@ async fn requests_share_a_connection() {
 
 #[tokio::test]
 async fn idle_connections_are_bounded() {
-    const AT_ONCE: usize = 3 * PEER_IDLE_CONNECTIONS_MAX;
+    const AT_ONCE: usize = PEER_IDLE_CONNECTIONS_MAX + 64;
     let (url, counts) = member(Behavior::Patient).await;
     let dialer = dialer();
     let asked = join_all((0..AT_ONCE).map(|_| version_of(&dialer, &url, DEADLINE))).await;

@@ -1,12 +1,13 @@
 //! No renewal holds up another one on its way to the leader.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::ReplicaConfig;
 use kvorum_replica::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
-use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response};
+use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response, StreamId};
 
 const TIMELY: i64 = -7;
 
@@ -29,13 +30,23 @@ impl Follower {
     }
 
     fn renew(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
-        ids.into_iter().for_each(|id| self.renewer.renew(self.now, id, id));
+        self.renew_on(StreamId(0), ids)
+    }
+
+    fn renew_on(&mut self, stream: StreamId, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
+        ids.into_iter().for_each(|id| self.renewer.renew(self.now, stream, id, id));
         self.pass(0)
     }
 
     fn respond(&mut self, question: &Question, response: Response) -> Vec<Question> {
         self.renewer.handle_response(self.now, question.number, response, &mut self.output);
         self.pass(0)
+    }
+
+    /// The questions that a leader of etcd gets first for these renewals.
+    fn renew_at_etcd(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
+        let lists = self.renew(ids);
+        lists.iter().flat_map(|list| self.respond(list, Response::TakesNoLists)).collect()
     }
 
     /// Returns the new questions.
@@ -125,4 +136,62 @@ fn a_new_leader_is_asked_at_once_and_with_a_list() {
     follower.leader = 0;
     follower.pass(7_000);
     assert_eq!(follower.output.answers, [1, 2].map(|id| (id, Err(EtcdError::NoLeader))));
+}
+
+#[test]
+fn a_burst_on_one_stream_delays_no_other_stream() {
+    // The second lease is also at the end of the burst.
+    for id in [TIMELY, 29_999] {
+        let mut follower = Follower::new();
+        let singles = follower.renew_at_etcd(0..30_000);
+        assert_eq!(follower.renew_on(StreamId(1), [id]), []);
+        let next = singles[..2].iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)])));
+        assert!(next.collect::<Vec<_>>().iter().any(|single| single.ids == [id]), "single, lease {id}");
+
+        let mut follower = Follower::new();
+        let lists = follower.renew(0..30_000);
+        assert_eq!(follower.renew_on(StreamId(1), [id]), []);
+        let next = follower.respond(&lists[0], Response::Ttls(vec![Some(5); 1_000]));
+        assert!(next[0].ids.contains(&id), "list, lease {id}");
+    }
+}
+
+#[test]
+fn a_leader_that_is_slow_for_all_gets_time_to_answer() {
+    let mut follower = Follower::new();
+    let mut open = VecDeque::from_iter(follower.renew_at_etcd(0..2_000).into_iter().map(|single| (0, single)));
+    for time in (10..=6_000).step_by(10) {
+        let mut asked = follower.pass(10);
+        while open.front().is_some_and(|(began, _)| began + 600 <= time) {
+            let (_, single) = open.pop_front().expect("front() returned it");
+            asked.extend(follower.respond(&single, Response::Ttls(vec![Some(5)])));
+        }
+        open.extend(asked.into_iter().map(|single| (time, single)));
+    }
+    assert_eq!(follower.output.cancelled.len(), SINGLE_RENEWALS_MAX, "only before the leader was known to be slow");
+    assert_eq!(follower.output.answers.iter().filter(|(_, ttl)| *ttl == Ok(5)).count(), 2_000);
+}
+
+#[test]
+fn renewals_whose_clients_have_left_are_not_sent() {
+    let mut follower = Follower::new();
+    let singles = follower.renew_at_etcd(0..4_999);
+    follower.renew_on(StreamId(1), [4_999]);
+    follower.pass(100);
+    follower.renewer.withdraw(follower.now, |id| *id != 4_999);
+    let asked = singles.iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)])));
+    assert_eq!(Vec::from_iter(asked.flat_map(|single| single.ids)), [4_999]);
+    assert_eq!(follower.renewer.into_waiters().collect::<Vec<_>>(), [4_999]);
+}
+
+#[test]
+fn a_client_that_leaves_takes_no_turn_of_another_one_with_it() {
+    let mut follower = Follower::new();
+    follower.pass(100);
+    let first = follower.renew([1]).remove(0);
+    follower.renewer.renew(follower.now, StreamId(1), 1, -1);
+    follower.renewer.withdraw(follower.now, |waiter| *waiter == -1);
+    let again = follower.respond(&first, Response::Failed).remove(0);
+    follower.respond(&again, Response::Ttls(vec![Some(5)]));
+    assert_eq!(follower.output.answers, [(1, Ok(5))]);
 }

@@ -15,7 +15,7 @@ use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use kvorum_auth::Identity;
 use kvorum_store::Access;
 use kvorum_telemetry::activity::Load;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::front::thread::{CallContext, interruption};
@@ -37,7 +37,7 @@ impl KeepAlive {
         let Some(mut responder) = respond.stream() else { return };
         let mut interrupted = pin!(interruption(&self.context.core, call));
         let mut stream = Stream { service: self, call, identity: None, groups: Vec::new(), open: Order::default() };
-        let (answers, mut answered) = mpsc::unbounded_channel();
+        let (answers, mut answered) = self.renewer.open_stream();
         let mut end = None;
         loop {
             let reads = end.is_none() && stream.make_room();

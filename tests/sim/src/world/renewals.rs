@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::leader_call::PAUSE;
-use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response};
+use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response, StreamId};
 use kvorum_replica::{Renewed, ReplicaConfig};
 
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
@@ -19,6 +19,9 @@ const STEPS_MAX: u64 = 1_000;
 
 /// How often, in thousandths, a renewal is read together with the next one of the same millisecond.
 const READ_TOGETHER_CHANCE: u64 = 800;
+
+/// The renewals at a member arrive on this many streams.
+const STREAMS: u64 = 3;
 
 pub struct Renewals {
     /// Its waiters also have their position in the history.
@@ -54,7 +57,7 @@ impl World {
         let mut output = RenewerOutput::default();
         match running.reader.lease(lease).filter(|_| answers_itself) {
             Some(known) => output.answers.push((waiter, Ok(known.ttl_seconds))),
-            None => running.renewals.renewer.renew(now, lease, waiter),
+            None => running.renewals.renewer.renew(now, StreamId(operation as u64 % STREAMS), lease, waiter),
         }
         if output.answers.is_empty() && self.random.chance(READ_TOGETHER_CHANCE) {
             self.wake_renewer(machine, now);
