@@ -11,7 +11,7 @@
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
 //! - [`archive_tap`] collects what entries changed, and [`archive_thread`] writes it to the archive.
 //! - [`outlook`]: watches what may run out, and notes incidents.
-//! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`].
+//! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`]; [`fatal`] has the other reasons.
 
 pub mod archive_tap;
 pub mod archive_thread;
@@ -23,6 +23,7 @@ pub mod data_loss;
 pub mod database_copies;
 pub mod defragmentation;
 pub mod diagnostics;
+pub mod fatal;
 pub mod folder_lock;
 pub mod give_back;
 pub mod hashes;

@@ -24,7 +24,7 @@ pub use causes::Cause;
 pub use error::{Code, EtcdError};
 pub use methods::GrpcMethod;
 pub use numbers::{LogIndex, MemberId, Term};
-pub use raft_log::{HardState, LogEntry, Position};
+pub use raft_log::{HardState, LogEntry, Position, UnknownEntryType};
 
 /// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.
 pub const ETCD_VERSION: &str = "3.7.1";

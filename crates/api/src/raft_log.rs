@@ -28,19 +28,23 @@ pub struct LogEntry {
     pub data: Bytes,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} of the write-ahead log: {error}")]
+pub struct UnknownEntryType {
+    index: LogIndex,
+    error: prost::UnknownEnumValue,
+}
+
 impl LogEntry {
     pub fn position(&self) -> Position {
         Position { index: self.index, term: self.term }
     }
 
     /// Converts an entry from the write-ahead log. Absent fields count as zero, as in etcd.
-    ///
-    /// # Errors
-    /// The entry has a type that etcd does not know.
-    pub fn from_message(entry: raftpb::Entry) -> Result<Self, String> {
+    pub fn from_message(entry: raftpb::Entry) -> Result<Self, UnknownEntryType> {
         let index = LogIndex(entry.index());
         let kind = raftpb::EntryType::try_from(entry.r#type.unwrap_or(0))
-            .map_err(|error| format!("entry {index} of the write-ahead log: {error}"))?;
+            .map_err(|error| UnknownEntryType { index, error })?;
         Ok(Self { kind, term: Term(entry.term()), index, data: entry.data.unwrap_or_default() })
     }
 }

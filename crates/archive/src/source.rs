@@ -110,7 +110,7 @@ fn in_transaction<T>(
 fn fetch<T>(
     transaction: &dyn ReadTransaction,
     key: &[u8],
-    parse: fn(&[u8]) -> Result<T, String>,
+    parse: fn(&[u8]) -> Result<T, kvorum_store::RecordError>,
 ) -> Result<Option<T>, BackendError> {
     let mut parsed = None;
     transaction.fetch(Bucket::Meta, key, &mut |value| parsed = Some(parse(value)))?;

@@ -172,7 +172,7 @@ pub fn read_promotion_page(status: u16, body: &[u8]) -> Promotion {
     match status {
         200 => match kvorum_store::members_from_json(body) {
             Ok(members) => Promotion::Done(members),
-            Err(error) => Promotion::Unknown(error),
+            Err(error) => Promotion::Unknown(error.to_string()),
         },
         404 => Promotion::Refused(EtcdError::MemberNotFound),
         412 if text.contains(EtcdError::LearnerNotReady.text()) => Promotion::Refused(EtcdError::LearnerNotReady),

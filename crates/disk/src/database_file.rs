@@ -1,7 +1,6 @@
 //! A file that an operator gives to a tool: a backup, etcd's database, or the database of a stopped member of Kvorum. Its
 //! first bytes tell which, not its name. The file is never changed.
 
-use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -43,40 +42,19 @@ pub enum Format {
 }
 
 /// Why a file cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum DatabaseFileError {
+    #[error("{0}")]
     Disk(DiskError),
-    Packed {
-        path: PathBuf,
-        what: &'static str,
-        command: &'static str,
-    },
+    #[error("{path} is {what}: unpack it first, with `{command}`")]
+    Packed { path: PathBuf, what: &'static str, command: &'static str },
     /// A member runs on the file.
-    InUse {
-        path: PathBuf,
-    },
+    #[error("{path} is in use: stop its member first, or use `kvorumctl snapshot save`, which needs no quorum")]
+    InUse { path: PathBuf },
     /// The file is damaged, or no database.
+    #[error(transparent)]
     Invalid(ExchangeError),
 }
-
-impl fmt::Display for DatabaseFileError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Disk(error) => write!(formatter, "{error}"),
-            Self::Packed { path, what, command } => {
-                write!(formatter, "{} is {what}: unpack it first, with `{command}`", path.display())
-            }
-            Self::InUse { path } => write!(
-                formatter,
-                "{} is in use: stop its member first, or use `kvorumctl snapshot save`, which needs no quorum",
-                path.display()
-            ),
-            Self::Invalid(error) => write!(formatter, "{error}"),
-        }
-    }
-}
-
-impl std::error::Error for DatabaseFileError {}
 
 /// The file that a path stands for. Instructions written for etcd name `member/snap/db`; in a data directory of Kvorum, that
 /// means the live database.

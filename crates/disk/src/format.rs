@@ -5,7 +5,6 @@
 //!
 //! The checks change nothing and take no lock, so a member may be running.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -22,40 +21,26 @@ const INCOMPLETE_FILE: &str = "data-format.kvorum.tmp";
 pub(crate) const TEXT_BYTES_MAX: usize = 32;
 
 /// Why this release must not open some data.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum FormatError {
+    #[error(
+        "{path}: the data format is {format}, but this release of Kvorum reads formats up to {FORMAT}. Nothing was changed. \
+         Use the newer release that wrote these data. To go back, save a snapshot with that release, and restore it \
+         with this one"
+    )]
     Newer { path: PathBuf, format: u64 },
+    #[error(
+        "{path}: the data format is \"{}\", which is no format number: it is damaged, or a newer release of Kvorum wrote it. \
+         Nothing was changed. Use the release that wrote these data. If that refuses them too, replace the member, or \
+         restore a snapshot",
+        text.escape_ascii()
+    )]
     NoNumber { path: PathBuf, text: Vec<u8> },
+    #[error(
+        "the data format is unknown: {0}. Nothing was changed. This must be a file that the member's user can read"
+    )]
     Disk(DiskError),
 }
-
-impl fmt::Display for FormatError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Newer { path, format } => write!(
-                formatter,
-                "{}: the data format is {format}, but this release of Kvorum reads formats up to {FORMAT}. Nothing was changed. \
-                 Use the newer release that wrote these data. To go back, save a snapshot with that release, and restore it \
-                 with this one",
-                path.display()
-            ),
-            Self::NoNumber { path, text } => write!(
-                formatter,
-                "{}: the data format is \"{}\", which is no format number: it is damaged, or a newer release of Kvorum wrote it. \
-                 Nothing was changed. Use the release that wrote these data. If that refuses them too, replace the member, or \
-                 restore a snapshot",
-                path.display(),
-                text.escape_ascii()
-            ),
-            Self::Disk(error) => write!(
-                formatter,
-                "the data format is unknown: {error}. Nothing was changed. This must be a file that the member's user can read"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for FormatError {}
 
 /// Checks the file in the folder `member`, if there is one. [`crate::directory::check_format`] checks the database too.
 pub(crate) fn check_file(member: &Path) -> Result<(), FormatError> {

@@ -1,7 +1,6 @@
 //! Recovery of an existing member's log: chooses the snapshot to start from and reads the entries after it. The server
 //! and the simulator share this code. It never guesses: inconsistent data is an error.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,22 +25,13 @@ pub struct Reopened {
 }
 
 /// The log could not be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReopenError {
+    #[error("opening the write-ahead log: {0}")]
     Wal(WalOpenError),
+    #[error("snapshot files: {0}")]
     Snapshots(DiskError),
 }
-
-impl fmt::Display for ReopenError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Wal(error) => write!(formatter, "opening the write-ahead log: {error}"),
-            Self::Snapshots(error) => write!(formatter, "snapshot files: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for ReopenError {}
 
 /// Opens the log in `directory`, starting at the newest snapshot.
 pub fn reopen(

@@ -1,9 +1,9 @@
 //! Snapshot files in etcd's format, `<term>-<index>.snap`: index, term and membership of the log at a snapshot, plus
 //! opaque data of the caller. A corrupt file is renamed, never trusted and never deleted.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, io};
 
 use bytes::Bytes;
 use kvorum_api::raftpb::ConfState;
@@ -27,10 +27,12 @@ pub struct SnapshotFile {
 }
 
 /// Why a snapshot could not be saved.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum SnapError {
+    #[error("snap: {0}")]
     Disk(DiskError),
     /// Raft's empty snapshot, which has no file.
+    #[error("snap: empty snapshot")]
     Empty,
 }
 
@@ -39,17 +41,6 @@ impl From<DiskError> for SnapError {
         Self::Disk(error)
     }
 }
-
-impl fmt::Display for SnapError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Disk(error) => write!(formatter, "snap: {error}"),
-            Self::Empty => formatter.write_str("snap: empty snapshot"),
-        }
-    }
-}
-
-impl std::error::Error for SnapError {}
 
 /// The result of [`SnapDirectory::load_newest`].
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -4,6 +4,10 @@ use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState};
 use kvorum_store::Membership;
 use serde::Deserialize;
 
+#[derive(Debug, thiserror::Error)]
+#[error("confState: {0}")]
+pub struct UnreadableConfState(serde_json::Error);
+
 /// The configuration after a change. Lists are sorted.
 pub fn after(state: &ConfState, change: &ConfChange) -> ConfState {
     let id = change.node_id.unwrap_or(0);
@@ -43,7 +47,7 @@ pub fn to_json(state: &ConfState) -> Vec<u8> {
 
 /// The configuration of a database with this `meta/confState`. As in etcd, its members decide: `etcdutl snapshot restore`
 /// replaces them, but keeps the old cluster's key.
-pub fn of_database(json: &[u8], membership: &Membership) -> Result<ConfState, String> {
+pub fn of_database(json: &[u8], membership: &Membership) -> Result<ConfState, UnreadableConfState> {
     let stored = from_json(json)?;
     if membership.members.is_empty() {
         return Ok(stored);
@@ -56,7 +60,7 @@ pub fn of_database(json: &[u8], membership: &Membership) -> Result<ConfState, St
 }
 
 /// Reads `meta/confState`, which may be outdated: see [`of_database`].
-pub fn from_json(json: &[u8]) -> Result<ConfState, String> {
+pub fn from_json(json: &[u8]) -> Result<ConfState, UnreadableConfState> {
     #[derive(Deserialize, Default)]
     #[serde(default)]
     struct Stored {
@@ -66,7 +70,7 @@ pub fn from_json(json: &[u8]) -> Result<ConfState, String> {
         learners_next: Vec<u64>,
         auto_leave: Option<bool>,
     }
-    let stored: Stored = serde_json::from_slice(json).map_err(|error| format!("confState: {error}"))?;
+    let stored: Stored = serde_json::from_slice(json).map_err(UnreadableConfState)?;
     Ok(ConfState {
         voters: stored.voters,
         learners: stored.learners,

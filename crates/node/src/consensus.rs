@@ -18,11 +18,11 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, RawNode, StateRole};
 
 use self::confirmation::Rounds;
-pub use self::convert::decode_conf_change;
+pub use self::convert::{UnreadableChange, decode_conf_change};
 use self::convert::{
     from_raft_conf_state, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message, translate_conf_change,
 };
-pub use self::fences::{DataLoss, Refusal};
+pub use self::fences::{DataLoss, InvalidMessage, Refusal};
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
@@ -112,6 +112,11 @@ pub struct ConsensusConfig {
     pub seed: u64,
 }
 
+/// The raft crate refused its settings, or a change of the configuration.
+#[derive(Debug, thiserror::Error)]
+#[error("raft: {0}")]
+pub struct RaftError(Box<raft::Error>);
+
 pub struct Consensus {
     raw: RawNode<LogWindow>,
     committed: VecDeque<Entry>,
@@ -131,7 +136,7 @@ pub struct Consensus {
     /// The leader's order to take over, and for how many more ticks it holds.
     order: Option<(Message, usize)>,
     outbox: Vec<raftpb::Message>,
-    withheld: Vec<String>,
+    withheld: Vec<(MemberId, InvalidMessage)>,
     read_states: Vec<ReadState>,
     election_timeout_ticks: usize,
     last_reset: (u64, StateRole),
@@ -145,7 +150,7 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    pub fn new(config: &ConsensusConfig, start: Start) -> Result<Self, String> {
+    pub fn new(config: &ConsensusConfig, start: Start) -> Result<Self, RaftError> {
         let parts = start.into_parts();
         let bootstrap = parts.bootstrap.then(|| Persist {
             number: BOOTSTRAP_NUMBER,
@@ -176,7 +181,7 @@ impl Consensus {
             ..raft::Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&raft_config, window, &logger).map_err(|error| format!("raft: {error}"))?;
+        let raw = RawNode::new(&raft_config, window, &logger).map_err(|error| RaftError(Box::new(error)))?;
         let last_reset = (raw.raft.term, raw.raft.state);
         let mut consensus = Self {
             raw,
@@ -439,8 +444,8 @@ impl Consensus {
         self.raw.raft.prs().is_singleton() && self.raw.raft.promotable()
     }
 
-    /// Why messages were withheld. Empty unless this member has a bug.
-    pub fn take_withheld(&mut self) -> Vec<String> {
+    /// The recipient and the fault of each message that was withheld. Empty unless this member has a bug.
+    pub fn take_withheld(&mut self) -> Vec<(MemberId, InvalidMessage)> {
         std::mem::take(&mut self.withheld)
     }
 
@@ -473,12 +478,12 @@ impl Consensus {
 
     /// Applies a configuration change to raft and returns the resulting configuration. `None`, for a change that the
     /// membership refused, changes nothing; nor does UpdateNode, which raft does not know.
-    pub fn apply_conf_change(&mut self, change: Option<&raftpb::ConfChange>) -> Result<raftpb::ConfState, String> {
+    pub fn apply_conf_change(&mut self, change: Option<&raftpb::ConfChange>) -> Result<raftpb::ConfState, RaftError> {
         let translated = change.and_then(translate_conf_change).unwrap_or_default();
         if translated.node_id == 0 {
             return Ok(self.conf_state());
         }
-        let state = self.raw.apply_conf_change(&translated).map_err(|error| format!("raft: {error}"))?;
+        let state = self.raw.apply_conf_change(&translated).map_err(|error| RaftError(Box::new(error)))?;
         self.step_down_if_removed();
         if translated.node_id == self.raw.raft.leader_id && self.raw.raft.prs().get(translated.node_id).is_none() {
             // Proposals must wait for the successor of a removed leader, who need not wait for an election timeout.

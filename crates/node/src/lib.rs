@@ -17,9 +17,9 @@ pub mod request_ids;
 pub mod restart;
 
 pub use consensus::{
-    Consensus, ConsensusConfig, DataLoss, HardState, LogEntry, PeerProgress, Persist, ReadIndex, ReadState, Refusal,
-    Role, SnapshotPosition, Start, WantedEntries,
+    Consensus, ConsensusConfig, DataLoss, HardState, InvalidMessage, LogEntry, PeerProgress, Persist, RaftError,
+    ReadIndex, ReadState, Refusal, Role, SnapshotPosition, Start, WantedEntries,
 };
 pub use lease_timers::LeaseTimers;
 pub use request_ids::RequestIds;
-pub use restart::{RecoveredLog, restart};
+pub use restart::{RecoveredLog, RecoveryError, restart};

@@ -5,8 +5,24 @@ use kvorum_api::{LogIndex, Position, Term, raftpb};
 use kvorum_store::Restored;
 
 use crate::bootstrap::{BOOTSTRAP_TERM, BootstrapMember};
-use crate::conf_state;
+use crate::conf_state::{self, UnreadableConfState};
 use crate::consensus::{HardState, LogEntry, SnapshotPosition, Start};
+
+/// Why a member cannot start from its log and its database.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error("the received database does not hold the members")]
+    NoMembers,
+    #[error("database: {0}")]
+    Members(UnreadableConfState),
+    #[error(
+        "database and write-ahead log do not belong together: the database holds entries up to {applied}, the log those \
+         from {first} to {last}. Wrong --wal-dir, or was one of them replaced?"
+    )]
+    Mismatch { applied: LogIndex, first: LogIndex, last: LogIndex },
+    #[error(transparent)]
+    Entry(kvorum_api::UnknownEntryType),
+}
 
 /// What was read from the write-ahead log; the default is a log that was just created.
 #[derive(Default)]
@@ -24,7 +40,10 @@ impl RecoveredLog {
     /// To be called if the backend was received from the leader. If the log does not know of that yet, this resets the
     /// log to begin right after the backend's last entry. Returns the position and hard state that must then be written
     /// to the log before anything else.
-    pub fn reset_to_backend(&mut self, restored: &Restored) -> Result<Option<(SnapshotPosition, HardState)>, String> {
+    pub fn reset_to_backend(
+        &mut self,
+        restored: &Restored,
+    ) -> Result<Option<(SnapshotPosition, HardState)>, RecoveryError> {
         let index = restored.consistent_index;
         let term = restored.consistent_term;
         let entry = self.entries.iter().find(|entry| entry.index == Some(index.0));
@@ -36,9 +55,8 @@ impl RecoveredLog {
         if known == Some(term) || index < self.snapshot.index {
             return Ok(None);
         }
-        let json = restored.conf_state.as_deref().ok_or("the received database does not hold the members")?;
-        let conf_state =
-            conf_state::of_database(json, &restored.membership).map_err(|error| format!("database: {error}"))?;
+        let json = restored.conf_state.as_deref().ok_or(RecoveryError::NoMembers)?;
+        let conf_state = conf_state::of_database(json, &restored.membership).map_err(RecoveryError::Members)?;
         self.snapshot = Position { index, term };
         self.conf_state = conf_state.clone();
         self.entries.clear();
@@ -49,10 +67,7 @@ impl RecoveredLog {
 
     /// Makes the log continue the backend: drops entries that a snapshot replaced, and takes the configuration from the
     /// backend. Idempotent.
-    ///
-    /// # Errors
-    /// Log and backend do not belong together; the text says why.
-    pub fn match_backend(&mut self, restored: &Restored) -> Result<(), String> {
+    pub fn match_backend(&mut self, restored: &Restored) -> Result<(), RecoveryError> {
         // Entries with an older term than the snapshot were in the log before the snapshot replaced it.
         if let Some(stale) = self.entries.iter().position(|entry| Term(entry.term()) < self.snapshot.term) {
             self.entries.truncate(stale);
@@ -61,14 +76,10 @@ impl RecoveredLog {
         let last = self.last_index();
         let applied = restored.consistent_index;
         if applied > last || applied < first {
-            return Err(format!(
-                "database and write-ahead log do not belong together: the database holds entries up to {applied}, the log those \
-                 from {first} to {last}. Wrong --wal-dir, or was one of them replaced?"
-            ));
+            return Err(RecoveryError::Mismatch { applied, first, last });
         }
         if let Some(json) = &restored.conf_state {
-            self.conf_state =
-                conf_state::of_database(json, &restored.membership).map_err(|error| format!("database: {error}"))?;
+            self.conf_state = conf_state::of_database(json, &restored.membership).map_err(RecoveryError::Members)?;
         }
         Ok(())
     }
@@ -79,17 +90,17 @@ impl RecoveredLog {
     }
 }
 
-/// Decides how a member with this log and backend starts. The error text says what does not match.
+/// Decides how a member with this log and backend starts.
 ///
 /// `founders` returns the members of the new cluster that this one is configured to found, or none if it joins. It is
 /// asked only if the log holds no more than a part of the bootstrap. That is written as one batch before anything else, so
 /// nothing was acknowledged, and the part is overwritten. Every other start keeps the term and the vote, also that of a
 /// member that has joined and has no entry yet.
-pub fn restart(
+pub fn restart<E: From<RecoveryError>>(
     mut log: RecoveredLog,
     restored: &Restored,
-    founders: impl FnOnce() -> Result<Vec<BootstrapMember>, String>,
-) -> Result<Start, String> {
+    founders: impl FnOnce() -> Result<Vec<BootstrapMember>, E>,
+) -> Result<Start, E> {
     log.match_backend(restored)?;
     let RecoveredLog { hard_state, snapshot, conf_state, mut entries } = log;
     let applied = restored.consistent_index;
@@ -104,7 +115,8 @@ pub fn restart(
         }
         entries.clear();
     }
-    let entries = entries.into_iter().map(LogEntry::from_message).collect::<Result<_, _>>()?;
+    let entries =
+        entries.into_iter().map(LogEntry::from_message).collect::<Result<_, _>>().map_err(RecoveryError::Entry)?;
     Ok(Start::Restart { hard_state, conf_state, snapshot, entries, applied })
 }
 
@@ -136,7 +148,7 @@ mod tests {
         }
     }
 
-    fn founder() -> Result<Vec<BootstrapMember>, String> {
+    fn founder() -> Result<Vec<BootstrapMember>, RecoveryError> {
         Ok(vec![BootstrapMember { id: MemberId(1), name: "one".to_owned(), peer_urls: Vec::new() }])
     }
 

@@ -21,7 +21,7 @@ use kvorum_api::{LogIndex, Term};
 use kvorum_disk::snap::{SnapDirectory, SnapError, SnapshotFile};
 use kvorum_disk::wal::{self, Wal, WalSnapshot};
 use kvorum_disk::{DiskError, FileSystem};
-use kvorum_node::{HardState, Persist, RecoveredLog, SnapshotPosition};
+use kvorum_node::{HardState, Persist, RecoveredLog, RecoveryError, SnapshotPosition};
 use kvorum_store::{Backend, BackendError, CommitBatch, Position, Reader, Restored};
 
 use crate::limits::LAGGING_LOG_BYTES_MIN;
@@ -308,22 +308,27 @@ pub fn record_applied(log: &mut Wal, applied_index: LogIndex) -> Result<(), Disk
     Ok(())
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum RecordReceivedError {
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+    #[error("write-ahead log: {0}")]
+    Log(DiskError),
+}
+
 /// Recovery of a store that has the mark of [`Install`]: the last process may have stopped before its log knew of the
 /// database. If so, this makes the log begin after the store's position, and returns that position. The mark can be
 /// removed in either case.
-///
-/// # Errors
-/// Log and store do not belong together, or the disk failed.
 pub fn record_received(
     wal: &mut Wal,
     log: &mut RecoveredLog,
     restored: &Restored,
-) -> Result<Option<SnapshotPosition>, String> {
+) -> Result<Option<SnapshotPosition>, RecordReceivedError> {
     let Some((position, hard_state)) = log.reset_to_backend(restored)? else { return Ok(None) };
     let record =
         WalSnapshot { index: position.index, term: position.term, conf_state: Some(position.conf_state.clone()) };
     let written = wal.save_snapshot(&record).and_then(|_| wal.append(&[], Some(&hard_state))).and_then(|_| wal.sync());
-    written.map_err(|error| format!("write-ahead log: {error}"))?;
+    written.map_err(RecordReceivedError::Log)?;
     Ok(Some(position))
 }
 

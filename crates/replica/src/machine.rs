@@ -97,24 +97,15 @@ pub struct Progress {
 }
 
 /// Why a member must stop.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum MachineFailure {
     /// An entry this version cannot apply.
+    #[error(transparent)]
     Apply(ApplyFailure),
     /// An entry that does not decode: the log is damaged, or another program wrote it.
+    #[error("cannot apply entry {index}: {reason}")]
     Entry { index: LogIndex, reason: String },
 }
-
-impl std::fmt::Display for MachineFailure {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Apply(failure) => failure.fmt(formatter),
-            Self::Entry { index, reason } => write!(formatter, "cannot apply entry {index}: {reason}"),
-        }
-    }
-}
-
-impl std::error::Error for MachineFailure {}
 
 /// The content of an entry.
 #[derive(Clone, Copy)]

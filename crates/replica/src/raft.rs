@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kvorum_api::{EtcdError, LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
-use kvorum_node::{Consensus, DataLoss, Persist, ReadIndex, Refusal, RequestIds, Role};
+use kvorum_node::{Consensus, DataLoss, InvalidMessage, Persist, RaftError, ReadIndex, Refusal, RequestIds, Role};
 use kvorum_store::{Caller, auth};
 
 use self::changes::Change;
@@ -48,11 +48,11 @@ pub struct RaftOutput<W> {
     /// Expired leases whose revocation was proposed.
     pub expired_leases: usize,
     /// Messages from peers that were refused: sender and reason.
-    pub refused_messages: Vec<(MemberId, String)>,
+    pub refused_messages: Vec<(MemberId, InvalidMessage)>,
     /// Data loss on this member or its leader, proven by a message that was refused, and the message's sender.
     pub data_loss: Option<(MemberId, DataLoss)>,
-    /// Why messages of this member were withheld: each was invalid.
-    pub withheld_messages: Vec<String>,
+    /// Messages of this member that were withheld: recipient and reason.
+    pub withheld_messages: Vec<(MemberId, InvalidMessage)>,
 }
 
 impl<W> Default for RaftOutput<W> {
@@ -142,7 +142,7 @@ impl<W> Raft<W> {
         shared: &Shared<W>,
         output: &mut RaftOutput<W>,
         act: impl FnOnce(&mut Self, &mut RaftOutput<W>),
-    ) -> Result<(), String> {
+    ) -> Result<(), RaftError> {
         self.now = now;
         self.handle_apply_feedback(shared, output)?;
         act(self, output);
@@ -222,7 +222,7 @@ impl<W> Raft<W> {
         self.writes.extend(separate.map(Write::new));
     }
 
-    fn handle_apply_feedback(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) -> Result<(), String> {
+    fn handle_apply_feedback(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) -> Result<(), RaftError> {
         let (applied, decisions) = shared.take_report();
         for decision in decisions {
             match decision {

@@ -1,7 +1,6 @@
 //! The interface to durable storage. Buckets, keys and values are etcd's, so that hashes and exports match byte for
 //! byte; the layout on disk is up to the implementation.
 
-use std::fmt;
 use std::ops::ControlFlow;
 
 use crate::revision::{KvBytes, REVISION_KEY_LENGTH, Revision};
@@ -55,16 +54,9 @@ impl Bucket {
 }
 
 /// The backend could not read or write. The member stops on a failed write; a failed read fails its request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("database: {0}")]
 pub struct BackendError(pub String);
-
-impl fmt::Display for BackendError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "database: {}", self.0)
-    }
-}
-
-impl std::error::Error for BackendError {}
 
 /// One change to be made durable.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,6 @@
 
 mod known;
 
-use std::fmt;
-
 use bytes::Bytes;
 use kvorum_api::descriptors::Described;
 use kvorum_api::etcdserverpb::request_op::Request;
@@ -28,32 +26,15 @@ const OP_TXN: u64 = 4;
 const INTERNAL_TXN: u64 = 6;
 
 /// Why a message could not be decoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes are not a message of this type.
-    Malformed(prost::DecodeError),
+    #[error(transparent)]
+    Malformed(#[from] prost::DecodeError),
     /// The message is valid, but nests more than [`NESTED_TXNS_MAX`] transactions.
+    #[error("transactions are nested more than {NESTED_TXNS_MAX} levels deep")]
     NestedTooDeeply,
 }
-
-impl From<prost::DecodeError> for DecodeError {
-    fn from(error: prost::DecodeError) -> Self {
-        Self::Malformed(error)
-    }
-}
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed(error) => error.fmt(formatter),
-            Self::NestedTooDeeply => {
-                write!(formatter, "transactions are nested more than {NESTED_TXNS_MAX} levels deep")
-            }
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 /// Decodes a client request. For transactions use [`decode_txn`].
 ///

@@ -1,7 +1,5 @@
 //! The errors of the store's operations: one type per operation, so that a caller sees only what can happen.
 
-use std::fmt;
-
 use kvorum_api::{EtcdError, LogIndex};
 
 use crate::backend::BackendError;
@@ -12,7 +10,8 @@ pub type ApplyError = EtcdError;
 
 /// An entry that this version cannot apply. The member must stop: if it skipped the entry, its state would differ from
 /// that of other members.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot apply entry {index}: {field}: {reason}")]
 pub struct ApplyFailure {
     /// The log index of the entry.
     pub index: LogIndex,
@@ -21,22 +20,17 @@ pub struct ApplyFailure {
     pub reason: String,
 }
 
-impl fmt::Display for ApplyFailure {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "cannot apply entry {}: {}: {}", self.index, self.field, self.reason)
-    }
-}
-
-impl std::error::Error for ApplyFailure {}
-
 /// Why a read failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
     /// The revision is compacted.
+    #[error("{}", EtcdError::Compacted.text())]
     Compacted,
     /// The revision does not exist yet.
+    #[error("{}", EtcdError::FutureRev.text())]
     FutureRevision,
-    Backend(BackendError),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
 }
 
 impl ReadError {
@@ -50,87 +44,42 @@ impl ReadError {
     }
 }
 
-impl From<BackendError> for ReadError {
-    fn from(error: BackendError) -> Self {
-        Self::Backend(error)
-    }
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Compacted => formatter.write_str(EtcdError::Compacted.text()),
-            Self::FutureRevision => formatter.write_str(EtcdError::FutureRev.text()),
-            Self::Backend(error) => error.fmt(formatter),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}
-
 /// Why past events cannot be returned.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The requested start is before this compact revision.
+    #[error("history up to revision {0} has been compacted")]
     Compacted(i64),
-    Backend(BackendError),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
 }
-
-impl From<BackendError> for HistoryError {
-    fn from(error: BackendError) -> Self {
-        Self::Backend(error)
-    }
-}
-
-impl fmt::Display for HistoryError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Compacted(revision) => write!(formatter, "history up to revision {revision} has been compacted"),
-            Self::Backend(error) => error.fmt(formatter),
-        }
-    }
-}
-
-impl std::error::Error for HistoryError {}
 
 /// Why the content of a backend cannot be loaded.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum OpenError {
-    Backend(BackendError),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
     /// A record that etcd would not have written: bucket, key in hexadecimal, what is wrong.
-    Malformed {
-        bucket: &'static str,
-        key: String,
-        reason: String,
-    },
-    /// The received state ends before the last entry that this member has applied. Both are log indexes.
-    Behind {
-        received: LogIndex,
-        applied: LogIndex,
-    },
+    #[error("database: bucket {bucket}, key {key}: {reason}")]
+    Malformed { bucket: &'static str, key: String, reason: String },
+    /// The received state ends before the last entry that this member has applied.
+    #[error("the received database ends at entry {received}, but this member has applied entry {applied}")]
+    Behind { received: LogIndex, applied: LogIndex },
 }
 
-impl From<BackendError> for OpenError {
-    fn from(error: BackendError) -> Self {
-        Self::Backend(error)
-    }
+/// What is wrong with a stored record.
+#[derive(Debug, thiserror::Error)]
+pub enum RecordError {
+    #[error(transparent)]
+    Protobuf(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Text(#[from] std::str::Utf8Error),
+    #[error(transparent)]
+    MemberId(#[from] std::num::ParseIntError),
+    #[error("expected 8 bytes, found {0}")]
+    NumberLength(usize),
+    #[error("not a revision")]
+    Revision,
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Backend(error) => error.fmt(formatter),
-            Self::Malformed { bucket, key, reason } => {
-                write!(formatter, "database: bucket {bucket}, key {key}: {reason}")
-            }
-            Self::Behind { received, applied } => {
-                write!(
-                    formatter,
-                    "the received database ends at entry {received}, but this member has applied entry {applied}"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}

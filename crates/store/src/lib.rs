@@ -46,7 +46,7 @@ pub use check::{
 pub use decode::{
     DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_request_into, decode_txn,
 };
-pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError};
+pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError, RecordError};
 pub use event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
 pub use keyspace::membership_v2::membership_v2_json;
 pub use kv::compaction::{CompactionStep, HashJob};
@@ -62,7 +62,7 @@ pub use kv::usage::{PrefixUse, SpaceUse};
 pub use kv::write::bulk::BulkLimits;
 pub use kvorum_api::Position;
 pub use lease::{GrantRules, LeaseInfo};
-pub use member::{Downgrade, Member, MemberChange, Membership, members_from_json, members_to_json};
+pub use member::{Downgrade, Member, MemberChange, MemberChangeError, Membership, members_from_json, members_to_json};
 pub use open::{Received, Restored, RestoredLease, StoreConfig, membership_of, open};
 pub use operations::OperationCounts;
 pub use reader::{Reader, Statistics};
@@ -71,5 +71,5 @@ pub use request_kind::RequestKind;
 pub use request_v2::check_entry_data;
 pub use revision::{KvBytes, Revision};
 pub use tombstones::Tombstones;
-pub use untrusted::check_untrusted;
+pub use untrusted::{UntrustedEntry, check_untrusted};
 pub use version::Version;

@@ -10,6 +10,8 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use crate::RecordError;
+
 /// etcd's default for `--max-learners`.
 pub const DEFAULT_LEARNERS_MAX: usize = 1;
 
@@ -25,7 +27,7 @@ pub struct Member {
 
 impl Member {
     /// Parses the JSON that a configuration change carries as its context.
-    pub fn from_json(context: &[u8]) -> Result<Self, String> {
+    pub fn from_json(context: &[u8]) -> Result<Self, RecordError> {
         crate::keyspace::members::parse_value(context)
     }
 
@@ -53,7 +55,7 @@ pub fn members_to_json<'a>(members: impl IntoIterator<Item = &'a Member>) -> Vec
 }
 
 /// Parses a peer's answer to `/members`.
-pub fn members_from_json(json: &[u8]) -> Result<Vec<Member>, String> {
+pub fn members_from_json(json: &[u8]) -> Result<Vec<Member>, RecordError> {
     crate::keyspace::members::parse_list(json)
 }
 
@@ -102,6 +104,17 @@ pub enum MemberChange {
         id: MemberId,
         peer_urls: Vec<String>,
     },
+}
+
+/// Why a configuration change cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberChangeError {
+    #[error(transparent)]
+    Type(#[from] prost::UnknownEnumValue),
+    #[error("context of the change of member {id:x}: {error}")]
+    Context { id: MemberId, error: serde_json::Error },
+    #[error("got different member ID: {id:x} in the change, {in_context:x} in its context")]
+    OtherId { id: MemberId, in_context: MemberId },
 }
 
 /// The fields of etcd's `membership.ConfigChangeContext` that a change needs, from a [`GoObject`].
@@ -157,18 +170,17 @@ fn change_context(json: &[u8]) -> Result<ChangeContext, serde_json::Error> {
 impl MemberChange {
     /// Reads a committed configuration change, which is defined by its type and by the JSON of its context. An error
     /// stops the member, as in etcd.
-    pub fn from_conf_change(change: &raftpb::ConfChange) -> Result<Self, String> {
+    pub fn from_conf_change(change: &raftpb::ConfChange) -> Result<Self, MemberChangeError> {
         use raftpb::ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeRemoveNode};
         let id = MemberId(change.node_id());
-        let kind = raftpb::ConfChangeType::try_from(change.r#type.unwrap_or(0)).map_err(|error| error.to_string())?;
+        let kind = raftpb::ConfChangeType::try_from(change.r#type.unwrap_or(0))?;
         if kind == ConfChangeRemoveNode {
             return Ok(Self::Remove { id });
         }
         let json = change.context.as_deref().unwrap_or_default();
-        let context =
-            change_context(json).map_err(|error| format!("context of the change of member {id:x}: {error}"))?;
+        let context = change_context(json).map_err(|error| MemberChangeError::Context { id, error })?;
         if context.id != id {
-            return Err(format!("got different member ID: {id:x} in the change, {:x} in its context", context.id));
+            return Err(MemberChangeError::OtherId { id, in_context: context.id });
         }
         let peer_urls = context.peer_urls;
         Ok(match kind {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::ids::bytes_to_hex;
 
-use crate::Position;
 use crate::alarm::Alarms;
 use crate::apply::{Pauses, Writer};
 use crate::auth::AuthState;
@@ -26,6 +25,7 @@ use crate::member::Membership;
 use crate::reader::Reader;
 use crate::revision::Revision;
 use crate::shared::Shared;
+use crate::{Position, RecordError};
 
 /// Revisions read in one backend transaction.
 const STEP_RECORDS: usize = 10_000;
@@ -303,7 +303,7 @@ fn read_meta(backend: &dyn Backend) -> Result<Meta, OpenError> {
             meta::SCHEDULED_COMPACTION => found.scheduled_compaction = Some(meta::parse_compaction(value)?),
             meta::FINISHED_COMPACTION => found.finished_compaction = Some(meta::parse_compaction(value)?),
             meta::STORAGE_VERSION => {
-                found.storage_version = Some(String::from_utf8(value.to_vec()).map_err(|error| error.to_string())?);
+                found.storage_version = Some(str::from_utf8(value)?.to_owned());
             }
             // Written by a later version; left as it is.
             _ => {}
@@ -468,7 +468,7 @@ pub fn membership_of(transaction: &dyn ReadTransaction) -> Result<Membership, Op
     scan_bucket(transaction, Bucket::Cluster, &mut |key, value| {
         match key {
             cluster::CLUSTER_VERSION => {
-                let version = String::from_utf8(value.to_vec()).map_err(|error| error.to_string())?;
+                let version = str::from_utf8(value)?.to_owned();
                 membership.cluster_version = Some(version);
             }
             cluster::DOWNGRADE => membership.downgrade = cluster::parse_downgrade(value)?,
@@ -516,7 +516,7 @@ fn begin_auth(writer: &mut Writer) {
 fn read_bucket(
     backend: &dyn Backend,
     bucket: Bucket,
-    take: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), String>,
+    take: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RecordError>,
 ) -> Result<(), OpenError> {
     let mut scanned = Ok(());
     backend.read(&mut |transaction| {
@@ -529,13 +529,13 @@ fn read_bucket(
 fn scan_bucket(
     transaction: &dyn ReadTransaction,
     bucket: Bucket,
-    take: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), String>,
+    take: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RecordError>,
 ) -> Result<(), OpenError> {
     let mut problem = None;
     transaction.scan(bucket, &[], None, &mut |key, value| match take(key, value) {
         Ok(()) => ControlFlow::Continue(()),
         Err(reason) => {
-            problem = Some(malformed(bucket, key, &reason));
+            problem = Some(malformed(bucket, key, &reason.to_string()));
             ControlFlow::Break(())
         }
     })?;

@@ -9,25 +9,35 @@ use crate::member::Membership;
 use crate::request_kind::RequestKind;
 use crate::version::{CLUSTER_VERSION_MAX, Version};
 
+/// Why some member could not apply an entry.
+#[derive(Debug, thiserror::Error)]
+pub enum UntrustedEntry {
+    #[error("it cannot be read: {0}")]
+    Unreadable(crate::DecodeError),
+    #[error("it sets the cluster version {0:?}")]
+    ClusterVersion(String),
+    #[error("it describes member {0:x}, which is unknown")]
+    UnknownMember(MemberId),
+    #[error("it contains no known request")]
+    UnknownRequest,
+}
+
 /// Checks that every member can apply the entry.
-///
-/// # Errors
-/// The reason why not.
-pub fn check_untrusted(data: &Bytes, membership: &Membership) -> Result<(), String> {
-    let request = decode_request(data).map_err(|error| format!("it cannot be read: {error}"))?;
+pub fn check_untrusted(data: &Bytes, membership: &Membership) -> Result<(), UntrustedEntry> {
+    let request = decode_request(data).map_err(UntrustedEntry::Unreadable)?;
     if let Some(version) = &request.cluster_version_set
         && !version.ver.parse::<Version>().is_ok_and(|version| version <= CLUSTER_VERSION_MAX)
     {
-        return Err(format!("it sets the cluster version {:?}", version.ver));
+        return Err(UntrustedEntry::ClusterVersion(version.ver.clone()));
     }
     if let Some(attributes) = &request.cluster_member_attr_set {
         let id = MemberId(attributes.member_id);
         if !membership.members.contains_key(&id) && !membership.removed.contains(&id) {
-            return Err(format!("it describes member {id:x}, which is unknown"));
+            return Err(UntrustedEntry::UnknownMember(id));
         }
     }
     if RequestKind::of(&request).is_none() {
-        return Err("it contains no known request".to_owned());
+        return Err(UntrustedEntry::UnknownRequest);
     }
     Ok(())
 }
@@ -41,7 +51,7 @@ mod tests {
     use super::*;
 
     fn check(request: InternalRaftRequest) -> Result<(), String> {
-        check_untrusted(&request.encode_to_vec().into(), &Membership::default())
+        check_untrusted(&request.encode_to_vec().into(), &Membership::default()).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -25,16 +25,9 @@ pub struct Version {
 }
 
 /// The text is not a semantic version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not a semantic version")]
 pub struct NotAVersion;
-
-impl fmt::Display for NotAVersion {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("not a semantic version")
-    }
-}
-
-impl std::error::Error for NotAVersion {}
 
 impl Version {
     /// `major.minor.0`, the form of a cluster version.

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kvorum_api::kvorumpb::{
     FutureWatcher, Interval, LaggingWatcher, MemberActivity, MemberReport, Period, Stage, StageTime, WatchingClient,
 };
+use kvorum_base::clock::MemberTime;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -81,7 +81,8 @@ fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {
             .map(drop)
     });
     read.map_err(|error| error.to_string())?;
-    let (index, membership) = (index?, membership.map_err(|error| error.to_string())?);
+    let index = index.map_err(|error| error.to_string())?;
+    let membership = membership.map_err(|error| error.to_string())?;
     let log = wal::read_after(&RealFileSystem, &folder, LogIndex(index)).map_err(|error| error.to_string())?;
     let owner = log.metadata.node_id;
     let is_known = membership.members.contains_key(&owner) || membership.removed.contains(&owner);

@@ -17,6 +17,7 @@ use super::folder_lock::FolderLock;
 use super::give_back::{self, Downgrade};
 use crate::member::core::Core;
 use crate::member::core::commit_schedule::PROMPT_INTERVAL;
+use crate::member::fatal::Fatal;
 
 /// The thread that commits applied entries to the backend, and takes snapshots of the log's position.
 pub struct BackendThread {
@@ -51,16 +52,16 @@ impl BackendThread {
         while !self.last.load(Ordering::Acquire) {
             let is_due = self.core.backend.wait_for_work(longest);
             if let Err(reason) = if is_due { self.commit() } else { self.work_between_commits() } {
-                return self.core.fail(reason);
+                return self.core.fail(reason.to_string());
             }
         }
         if let Err(reason) = self.finish() {
-            self.core.fail(reason);
+            self.core.fail(reason.to_string());
         }
     }
 
     /// Does what must not wait for the next commit.
-    fn work_between_commits(&self) -> Result<(), String> {
+    fn work_between_commits(&self) -> Result<(), Fatal> {
         let core = &self.core;
         if let Some(audit) = &core.audit {
             audit.save();
@@ -69,7 +70,7 @@ impl BackendThread {
         if core.backend.is_unrecorded(applied)
             && let Some(mut log) = core.idle_log().filter(|_| !core.is_stopping())
         {
-            durable::record_applied(&mut log, applied).map_err(|error| format!("write-ahead log: {error}"))?;
+            durable::record_applied(&mut log, applied).map_err(Fatal::Log)?;
             core.backend.note_recorded(applied);
         }
         Ok(())
@@ -81,7 +82,7 @@ impl BackendThread {
     }
 
     /// Commits for the last time, and gives the data directory back to etcd if the cluster is being downgraded.
-    fn finish(&mut self) -> Result<(), String> {
+    fn finish(&mut self) -> Result<(), Fatal> {
         match self.downgrade_at_stop() {
             Downgrade::None => self.commit(),
             Downgrade::Pending { target } => {
@@ -105,7 +106,7 @@ impl BackendThread {
         if is_orderly { Downgrade::of(&self.core.reader.members()) } else { Downgrade::None }
     }
 
-    fn commit(&mut self) -> Result<(), String> {
+    fn commit(&mut self) -> Result<(), Fatal> {
         let core = Arc::clone(&self.core);
         let gate = core.locks.commits.lock();
         let is_forced = self.core.backend.take_snapshot_forced();
@@ -132,7 +133,7 @@ impl BackendThread {
                 .timeline
                 .begin_background(moment, format!("the backend committed {operations} operations"));
         }
-        let committed = commit.commit(&*self.backend, &self.core.reader).map_err(|error| error.to_string())?;
+        let committed = commit.commit(&*self.backend, &self.core.reader)?;
         if !is_empty {
             self.core.metrics.backend_commit_seconds.observe_duration(began.elapsed());
             self.core.records.timeline.end_background(moment, self.core.now_microseconds());
@@ -159,14 +160,13 @@ impl BackendThread {
     }
 
     /// Records a snapshot at the committed position, and purges the log before it: the backend holds that data.
-    fn snapshot(&mut self, committed: Committed, members: &Membership) -> Result<(), String> {
+    fn snapshot(&mut self, committed: Committed, members: &Membership) -> Result<(), Fatal> {
         self.core.backend.reset_log_bytes();
         let (index, policy) = (committed.index(), &self.snapshots);
         let (file, began) = (committed.snapshot(), Instant::now());
-        let record =
-            file.save(&policy.directory, membership_v2_json(members).into()).map_err(|error| error.to_string())?;
+        let record = file.save(&policy.directory, membership_v2_json(members).into())?;
         self.core.metrics.snapshot_fsync_seconds.observe_duration(began.elapsed());
-        let purge = record.record(&mut self.core.log()).map_err(|error| format!("write-ahead log: {error}"))?;
+        let purge = record.record(&mut self.core.log()).map_err(Fatal::Log)?;
         tracing::info!(snapshot_index = index.0, "saved snapshot");
         let needed = self.core.raft().consensus().first_entry_needed();
         let lagging = needed.map(|first_entry| Lagging {

@@ -356,7 +356,7 @@ impl Core {
 
     /// Counts failed requests for the diagnosis.
     pub fn count_failures(&self, error: &'static str, caller: failures::Caller, count: u64) {
-        self.records.activity.failures.lock().add(self.now().as_millis(), error, caller, count);
+        self.records.activity.failures.lock().add(self.now(), error, caller, count);
     }
 
     /// Locks the store's writer if nobody uses it.

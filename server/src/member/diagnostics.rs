@@ -64,13 +64,7 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
         alarms: core.reader.alarms(),
         ..MemberActivity::default()
     };
-    core.records.activity.fill(
-        core.now().as_millis(),
-        unix_now(),
-        request.period(),
-        list_limit(request.limit),
-        &mut answer,
-    );
+    core.records.activity.fill(core.now(), unix_now(), request.period(), list_limit(request.limit), &mut answer);
     answer
 }
 
@@ -121,7 +115,7 @@ pub fn slow_requests(core: &Core, request: &SlowRequestsRequest) -> Vec<SlowRequ
         0 => 0,
         age => unix_now() - i64::from(age) * 1_000,
     };
-    core.records.activity.slowest.lock().slowest(core.now().as_millis(), since, list_limit(request.limit))
+    core.records.activity.slowest.lock().slowest(core.now(), since, list_limit(request.limit))
 }
 
 /// Answers another member. `None` for a method or request that is not known.

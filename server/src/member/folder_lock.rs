@@ -1,6 +1,17 @@
 //! Ensures that only one member uses a data directory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, thiserror::Error)]
+pub enum LockError {
+    #[error("cannot lock {folder}: {error}")]
+    Failed { folder: PathBuf, error: std::io::Error },
+    #[error(
+        "data directory {folder} is in use by another member{}: stop it first, or use another --data-dir",
+        process.map(|id| format!(" (process {id})")).unwrap_or_default()
+    )]
+    InUse { folder: PathBuf, process: Option<u32> },
+}
 
 /// Locks a data directory while it exists, even if the members' logs are elsewhere. The lock is on the directory
 /// itself, so it needs no lock file.
@@ -9,21 +20,15 @@ pub struct FolderLock {
 }
 
 impl FolderLock {
-    /// # Errors
-    /// A text for the operator.
-    pub fn take(folder: &Path) -> Result<Self, String> {
+    pub fn take(folder: &Path) -> Result<Self, LockError> {
         use rustix::fs::{FlockOperation, flock};
-        let failed = |error: std::io::Error| format!("cannot lock {}: {error}", folder.display());
+        let failed = |error| LockError::Failed { folder: folder.to_owned(), error };
         let opened = std::fs::File::open(folder).map_err(failed)?;
         match flock(&opened, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self { _folder: opened }),
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let process = kvorum_disk::directory::lock_holder(&opened);
-                let process = process.map(|id| format!(" (process {id})")).unwrap_or_default();
-                Err(format!(
-                    "data directory {} is in use by another member{process}: stop it first, or use another --data-dir",
-                    folder.display()
-                ))
+                Err(LockError::InUse { folder: folder.to_owned(), process })
             }
             Err(error) => Err(failed(error.into())),
         }

@@ -11,6 +11,8 @@ use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::durable::{Append, Install};
 use parking_lot::Mutex;
 
+use crate::member::fatal::Fatal;
+
 /// Connects a member to its peers.
 pub trait Peers: Send + Sync {
     /// Sends messages without blocking. Messages that cannot be queued are dropped, and the peer is later reported as
@@ -25,10 +27,10 @@ pub trait Peers: Send + Sync {
     fn fetch_entries(&self, wanted: WantedEntries);
 
     /// Replaces store and log with a database from the leader. The caller holds the log's lock and no other.
-    fn install_snapshot(&self, log: &mut Wal, install: Install) -> Result<Append, String>;
+    fn install_snapshot(&self, log: &mut Wal, install: Install) -> Result<Append, Fatal>;
 
     /// Called when the log record of [`Self::install_snapshot`] is durable.
-    fn snapshot_installed(&self) -> Result<(), String>;
+    fn snapshot_installed(&self) -> Result<(), Fatal>;
 
     /// Called after members were added, removed or changed.
     fn membership_changed(&self);

@@ -229,7 +229,7 @@ impl Observer {
         };
         let followers: Vec<Follower> =
             progress.iter().filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
-        self.files.records.others.lock().observe(core.now().as_millis(), commit_index.0, followers.into_iter());
+        self.files.records.others.lock().observe(core.now(), commit_index.0, followers.into_iter());
     }
 
     fn note_counters(&mut self) {
@@ -335,7 +335,7 @@ fn increase(seen: &mut u64, total: u64) -> u64 {
 /// Remembers refusals with their caller, whom the counts of failed calls know for only a minute.
 fn note_refusals(core: &Core, kind: incident::Kind, count: u64, errors: &[&str]) {
     if count > 0 {
-        let failed = core.records.activity.failures.lock().of_last_minute(core.now().as_millis());
+        let failed = core.records.activity.failures.lock().of_last_minute(core.now());
         let detail = failed.iter().find(|failed| errors.contains(&&*failed.error)).map(words::failed_calls);
         core.records.outlook.incidents.lock().add_refusals(kind, unix_now(), count, &detail.unwrap_or_default());
     }

@@ -21,6 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
 use crate::member::core::Core;
+use crate::member::fatal::Fatal;
 use crate::member::hashes::HashTurns;
 use crate::member::outgoing::Peers;
 use crate::member::snapshot_transfer::Snapshots;
@@ -193,13 +194,13 @@ impl PeerBridge {
         };
         let members = core.reader.members();
         let normal = message.entries.iter().filter(|entry| entry.r#type() == raftpb::EntryType::EntryNormal);
-        let checked: Result<(), String> =
+        let checked =
             normal.filter_map(|entry| entry.data.as_ref()).try_for_each(|data| check_untrusted(data, &members));
         if let Err(reason) = &checked {
             static REFUSED: RepeatLimit = RepeatLimit::per_minute(10);
             REFUSED.report(|repeated| {
                 let member = members.describe(message.sender());
-                tracing::warn!(member, reason, repeated, "refused a proposal that no member could apply");
+                tracing::warn!(member, %reason, repeated, "refused a proposal that no member could apply");
             });
         }
         checked.is_ok()
@@ -271,12 +272,12 @@ impl Peers for PeerBridge {
         }
     }
 
-    fn install_snapshot(&self, log: &mut Wal, install: Install) -> Result<Append, String> {
-        let core = self.core.upgrade().ok_or("this member is stopping")?;
+    fn install_snapshot(&self, log: &mut Wal, install: Install) -> Result<Append, Fatal> {
+        let core = self.core.upgrade().ok_or(Fatal::Stopping)?;
         self.snapshots.install(&core, log, install)
     }
 
-    fn snapshot_installed(&self) -> Result<(), String> {
+    fn snapshot_installed(&self) -> Result<(), Fatal> {
         self.snapshots.forget_mark()?;
         self.reconcile();
         Ok(())
@@ -332,8 +333,7 @@ impl PeerEvents for PeerBridge {
     fn is_removed(&self, member_id: MemberId) -> bool {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
         // The transport asks this only about callers.
-        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now().as_millis(), member_id.0))
-            .is_some()
+        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id.0)).is_some()
     }
 
     fn misdirected_client(&self, address: Option<std::net::IpAddr>) {

@@ -68,7 +68,7 @@ pub async fn own(core: &Core) -> MemberReport {
         leaderless_milliseconds,
         leader_transfers: core.status.transfers.count_within(period).into(),
         stall: stall(core).into(),
-        failed_calls: core.records.activity.failures.lock().of_last_minute(core.now().as_millis()),
+        failed_calls: core.records.activity.failures.lock().of_last_minute(core.now()),
         settings: vec![
             format!("--heartbeat-interval={}", core.config.heartbeat_interval.as_millis()),
             format!("--election-timeout={}", core.config.election_timeout.as_millis()),
@@ -96,7 +96,7 @@ pub async fn own(core: &Core) -> MemberReport {
     };
     core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
     core.records.activity.fill_watchers(&mut report);
-    core.records.outlook.others.lock().fill(core.now().as_millis(), &mut report);
+    core.records.outlook.others.lock().fill(core.now(), &mut report);
     report
 }
 
@@ -249,7 +249,7 @@ pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request:
         "LastError" => {
             let error = LastError::decode(request).ok()?;
             core.reader.members().members.get(&MemberId(error.member_id))?;
-            core.records.outlook.others.lock().note_last_error(core.now().as_millis(), &error);
+            core.records.outlook.others.lock().note_last_error(core.now(), &error);
             return Some(Vec::new());
         }
         "Relay" => {

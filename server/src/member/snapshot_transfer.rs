@@ -27,6 +27,7 @@ use tokio::sync::mpsc::{self, error::TryRecvError};
 use crate::member::core::Core;
 use crate::member::database_copies::{self, CopyEvent};
 use crate::member::defragmentation;
+use crate::member::fatal::Fatal;
 use kvorum_peer::SnapshotSource;
 
 /// How often the sender checks for a stop while the size of a copy is computed.
@@ -137,24 +138,18 @@ impl Snapshots {
 
     /// Replaces the store with the database that raft has accepted. The caller holds the log's lock, and commits are
     /// blocked meanwhile.
-    pub fn install(&self, core: &Core, log: &mut Wal, install: Install) -> Result<Append, String> {
+    pub fn install(&self, core: &Core, log: &mut Wal, install: Install) -> Result<Append, Fatal> {
         let wanted = install.position().index;
-        let prepared = self
-            .prepared
-            .lock()
-            .take()
-            .ok_or("raft accepted a database snapshot that this member does not have; this is a bug")?;
+        let prepared = self.prepared.lock().take().ok_or(Fatal::SnapshotMissing)?;
         let Prepared { index, generation, received } = prepared;
         if index != wanted {
-            return Err(format!(
-                "raft accepted the database snapshot at entry {wanted}, but the one at {index} was received; this is a bug"
-            ));
+            return Err(Fatal::OtherSnapshot { accepted: wanted, prepared: index });
         }
         // A commit of the old store must not reach the new one.
         let no_commit = core.locks.commits.lock();
         assert!(core.reader.applied_index() <= index, "raft accepts no database that is older than the store");
         // Before the store is locked: its readers must not wait for the disk.
-        let activate = self.backend.switch_on_disk(generation).map_err(|error| error.to_string())?;
+        let activate = self.backend.switch_on_disk(generation)?;
         let mut retired = None;
         let file = {
             let mut machine = core.machine();
@@ -162,7 +157,7 @@ impl Snapshots {
                 retired = Some(activate());
                 Ok(())
             };
-            let restored = machine.writer().install(received, switch).map_err(|error| error.to_string())?;
+            let restored = machine.writer().install(received, switch)?;
             let mut leases = LeaseTimers::new(self.lease_checkpoint_interval);
             for lease in &restored.leases {
                 leases.insert(core.now(), lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
@@ -178,8 +173,8 @@ impl Snapshots {
             file
         };
         let members = membership_v2_json(&core.reader.members()).into();
-        let record = file.save(&self.directory, members).map_err(|error| error.to_string())?;
-        let append = record.record(log).map_err(|error| format!("write-ahead log: {error}"))?;
+        let record = file.save(&self.directory, members)?;
+        let append = record.record(log).map_err(Fatal::Log)?;
         core.backend.note_size(self.backend.size_bytes(), self.backend.size_in_use_bytes());
         drop(no_commit);
         tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");
@@ -192,15 +187,15 @@ impl Snapshots {
     }
 
     /// Removes the mark, because the log now contains the record and the next start need not check.
-    pub fn forget_mark(&self) -> Result<(), String> {
-        self.backend.clear_received_mark().map_err(|error| error.to_string())
+    pub fn forget_mark(&self) -> Result<(), Fatal> {
+        Ok(self.backend.clear_received_mark()?)
     }
 }
 
 fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
     let json = exported.conf_state.as_deref().ok_or("the database does not hold the members yet")?;
     Ok(raftpb::SnapshotMetadata {
-        conf_state: Some(conf_state::of_database(json, &exported.membership)?),
+        conf_state: Some(conf_state::of_database(json, &exported.membership).map_err(|error| error.to_string())?),
         index: Some(exported.consistent_index.0),
         term: Some(exported.term.0),
     })

@@ -219,6 +219,12 @@ fn directory_mode(mode: u32) -> String {
     std::iter::once('d').chain(special).chain(permissions).collect()
 }
 
+impl From<kvorum_node::RecoveryError> for StartError {
+    fn from(error: kvorum_node::RecoveryError) -> Self {
+        Self::of(error)
+    }
+}
+
 /// The time between checkpoints of a lease; `None` if the feature gate LeaseCheckpoint is off.
 pub fn checkpoint_interval(config: &Config) -> Option<Duration> {
     config.feature_gates.lease_checkpoint.then_some(config.store.lease_checkpoint_interval)
@@ -428,8 +434,8 @@ impl Log {
                     config.effective_wal_dir().display()
                 )));
             }
-            let founders = || Ok(self.bootstrap_members);
-            let start = kvorum_node::restart(RecoveredLog::default(), restored, founders).map_err(StartError::of)?;
+            let founders = || Ok::<_, StartError>(self.bootstrap_members);
+            let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
         };
         let mut log = RecoveredLog {
@@ -448,8 +454,8 @@ impl Log {
         if config.cluster.force_new_cluster {
             log = self.force(log, restored)?;
         }
-        let founders = || self.founders_again(config).map_err(|error| error.to_string());
-        let start = kvorum_node::restart(log, restored, founders).map_err(StartError::of)?;
+        let founders = || self.founders_again(config);
+        let start = kvorum_node::restart(log, restored, founders)?;
         Ok(StartedLog { metadata: self.metadata, wal: self.wal, start })
     }
 

@@ -376,7 +376,7 @@ impl World {
                 format!("data loss between {id:x} and {from:x}: {loss:?}"),
             ));
         }
-        if let Some(reason) = output.withheld_messages.first() {
+        if let Some((_, reason)) = output.withheld_messages.first() {
             let id = self.machines[machine].id;
             return Err(Violation::new(
                 "messages are well formed",

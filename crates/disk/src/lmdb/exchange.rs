@@ -4,7 +4,6 @@
 //! Buckets that etcd does not define are kept in the database `other` and exported unchanged. Pages that LMDB maps
 //! during a copy are soon released, so that the process does not appear to be as large as the store.
 
-use std::fmt;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -39,26 +38,18 @@ const ENTRY: u8 = 2;
 const END: u8 = 3;
 
 /// Why an import or export failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ExchangeError {
-    Backend(BackendError),
-    File(BoltError),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    #[error(transparent)]
+    File(#[from] BoltError),
     /// The file is intact, but contains something that this backend cannot store.
+    #[error("{0}")]
     Unstorable(String),
     /// The caller cancelled the operation.
+    #[error("cancelled")]
     Cancelled,
-}
-
-impl From<BackendError> for ExchangeError {
-    fn from(error: BackendError) -> Self {
-        Self::Backend(error)
-    }
-}
-
-impl From<BoltError> for ExchangeError {
-    fn from(error: BoltError) -> Self {
-        Self::File(error)
-    }
 }
 
 impl From<DiskError> for ExchangeError {
@@ -66,19 +57,6 @@ impl From<DiskError> for ExchangeError {
         Self::File(BoltError::Disk(error))
     }
 }
-
-impl fmt::Display for ExchangeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Backend(error) => write!(formatter, "{error}"),
-            Self::File(error) => write!(formatter, "{error}"),
-            Self::Unstorable(reason) => formatter.write_str(reason),
-            Self::Cancelled => formatter.write_str("cancelled"),
-        }
-    }
-}
-
-impl std::error::Error for ExchangeError {}
 
 /// Describes an exported database and its position in the log, all read in one transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -41,47 +41,34 @@ impl fmt::Display for CorruptReason {
 }
 
 /// Why a log could not be opened or created. None of these errors changes an existing log.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum WalOpenError {
+    #[error("wal: {0}")]
     Disk(DiskError),
     /// The folder contains no segment.
-    NotFound {
-        directory: PathBuf,
-    },
+    #[error("wal: file not found in {directory}")]
+    NotFound { directory: PathBuf },
     /// A log cannot be created because there already is one.
-    Exists {
-        directory: PathBuf,
-    },
+    #[error("wal: {directory} holds a log already")]
+    Exists { directory: PathBuf },
     /// The segment is locked by another process, or by another [`Wal`](super::Wal) of this one.
-    Locked {
-        path: PathBuf,
-    },
+    #[error("wal: {path} is locked by another process")]
+    Locked { path: PathBuf },
     /// Damage other than a torn tail. The damaged record begins at `offset`.
-    Corrupt {
-        path: PathBuf,
-        offset: u64,
-        reason: CorruptReason,
-    },
+    #[error("wal: {reason} in file '{path}' at position: {offset}")]
+    Corrupt { path: PathBuf, offset: u64, reason: CorruptReason },
     /// All segments begin after this index.
-    NoSegmentFor {
-        directory: PathBuf,
-        index: LogIndex,
-    },
+    #[error("wal: file not found which matches the snapshot index '{index}' in {directory}")]
+    NoSegmentFor { directory: PathBuf, index: LogIndex },
     /// The sequence numbers of the segments have a gap; `path` is the segment after it.
-    MissingSegment {
-        path: PathBuf,
-    },
+    #[error("wal: file sequence numbers do not increase continuously before {path}")]
+    MissingSegment { path: PathBuf },
     /// The log has no record of the snapshot that it should be read from.
-    SnapshotNotFound {
-        index: LogIndex,
-        term: Term,
-    },
+    #[error("wal: snapshot not found: index {index}, term {term}")]
+    SnapshotNotFound { index: LogIndex, term: Term },
     /// The log records a snapshot of this index, but with another term.
-    SnapshotMismatch {
-        index: LogIndex,
-        term: Term,
-        recorded_term: Term,
-    },
+    #[error("wal: snapshot mismatch: index {index} has term {recorded_term} in the log and {term} in the snapshot")]
+    SnapshotMismatch { index: LogIndex, term: Term, recorded_term: Term },
 }
 
 impl WalOpenError {
@@ -96,34 +83,3 @@ impl From<DiskError> for WalOpenError {
         Self::Disk(error)
     }
 }
-
-impl fmt::Display for WalOpenError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Disk(error) => write!(formatter, "wal: {error}"),
-            Self::NotFound { directory } => write!(formatter, "wal: file not found in {}", directory.display()),
-            Self::Exists { directory } => write!(formatter, "wal: {} holds a log already", directory.display()),
-            Self::Locked { path } => write!(formatter, "wal: {} is locked by another process", path.display()),
-            Self::Corrupt { path, offset, reason } => {
-                write!(formatter, "wal: {reason} in file '{}' at position: {offset}", path.display())
-            }
-            Self::NoSegmentFor { directory, index } => write!(
-                formatter,
-                "wal: file not found which matches the snapshot index '{index}' in {}",
-                directory.display()
-            ),
-            Self::MissingSegment { path } => {
-                write!(formatter, "wal: file sequence numbers do not increase continuously before {}", path.display())
-            }
-            Self::SnapshotNotFound { index, term } => {
-                write!(formatter, "wal: snapshot not found: index {index}, term {term}")
-            }
-            Self::SnapshotMismatch { index, term, recorded_term } => write!(
-                formatter,
-                "wal: snapshot mismatch: index {index} has term {recorded_term} in the log and {term} in the snapshot"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for WalOpenError {}

@@ -20,10 +20,14 @@ pub(super) fn translate_conf_change(change: &raftpb::ConfChange) -> Option<eraft
     Some(translated)
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("configuration change: {0}")]
+pub struct UnreadableChange(prost::DecodeError);
+
 /// Decodes the data of a configuration change entry as etcd does. The raft crate has its own parser, which never sees
 /// this data (see `step_proposal`).
-pub fn decode_conf_change(data: &Bytes) -> Result<raftpb::ConfChange, String> {
-    kvorum_store::decode(data).map_err(|error| format!("configuration change: {error}"))
+pub fn decode_conf_change(data: &Bytes) -> Result<raftpb::ConfChange, UnreadableChange> {
+    kvorum_store::decode(data).map_err(UnreadableChange)
 }
 
 pub(super) fn to_raft_entry(entry: &LogEntry) -> Entry {

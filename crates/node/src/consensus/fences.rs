@@ -2,61 +2,73 @@
 //! or foreign peer can send; here they are refused with a reason, and nothing else happens. Go's etcd trusts its peers,
 //! and an append with a gap corrupts its log permanently. So this member's own messages must pass the same checks.
 
-use std::fmt;
-
 use kvorum_api::{LogIndex, raftpb};
 use raft::eraftpb::MessageType;
 
-use super::convert::{decode_conf_change, to_raft_message_type};
+use super::convert::{UnreadableChange, decode_conf_change, to_raft_message_type};
 
 /// The highest valid term or index. They grow one by one and never get there, but raft would add to larger ones without
 /// checking for overflow.
 const POSITION_MAX: u64 = i64::MAX as u64;
 
 /// Why a message from a peer is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// No correct member sends such a message.
-    Invalid(String),
+    #[error(transparent)]
+    Invalid(#[from] InvalidMessage),
     /// A correct leader sends such a message if it or this member lost data.
+    #[error(transparent)]
     DataLoss(DataLoss),
 }
 
 /// Data loss that a message from the leader proves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataLoss {
-    /// This member confirmed entries up to `confirmed`, but its log ends at `last`.
+    #[error("this member confirmed entries up to {confirmed}, but its log ends at {last}")]
     Here { confirmed: LogIndex, last: LogIndex },
-    /// The leader has a different entry at the committed index `index`.
+    #[error("the leader has a different entry at index {index}, which is committed here")]
     AtTheLeader { index: LogIndex },
 }
 
-impl From<String> for Refusal {
-    fn from(reason: String) -> Self {
-        Self::Invalid(reason)
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid(reason) => formatter.write_str(reason),
-            Self::DataLoss(loss) => loss.fmt(formatter),
-        }
-    }
-}
-
-impl fmt::Display for DataLoss {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Here { confirmed, last } => {
-                write!(formatter, "this member confirmed entries up to {confirmed}, but its log ends at {last}")
-            }
-            Self::AtTheLeader { index } => {
-                write!(formatter, "the leader has a different entry at index {index}, which is committed here")
-            }
-        }
-    }
+/// No correct member sends such a message. The numbers are those of the wire.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidMessage {
+    #[error("message type {0} is never sent between members")]
+    Type(i32),
+    #[error("{} without a sender", .0.as_str_name())]
+    NoSender(raftpb::MessageType),
+    #[error("{} with a term or index that is too large", .0.as_str_name())]
+    TooLarge(raftpb::MessageType),
+    #[error("{} of term {term}", kind.as_str_name())]
+    Term { kind: raftpb::MessageType, term: u64 },
+    #[error("{} with {entries} entries instead of one", kind.as_str_name())]
+    ReadContexts { kind: raftpb::MessageType, entries: usize },
+    #[error("a proposal without entries")]
+    EmptyProposal,
+    #[error("a proposal of a kind that etcd 3.7 does not write")]
+    ProposalKind,
+    #[error(transparent)]
+    Change(#[from] UnreadableChange),
+    #[error("an append after entry {index} of term {term}")]
+    AppendStart { index: u64, term: u64 },
+    #[error("an append with entry {entry_index} of term {entry_term} after entry {index} of term {term}")]
+    AppendOrder { entry_index: u64, entry_term: u64, index: u64, term: u64 },
+    #[error("entry {0} is of an unknown kind")]
+    EntryKind(u64),
+    #[error("an append with entry {index} of term {term}, which is not in this log")]
+    NotInLog { index: u64, term: u64 },
+    #[error("entry {index} is called committed, but the commit index is {committed}")]
+    NotCommitted { index: u64, committed: u64 },
+    #[error("entry {index} is acknowledged, but the log ends at {last}")]
+    NotStored { index: u64, last: u64 },
+    #[error("a snapshot without {0}")]
+    SnapshotLacks(&'static str),
+    #[error("a snapshot in a joint configuration, which etcd does not use")]
+    JointConfiguration,
+    #[error("a snapshot with an invalid configuration")]
+    Configuration,
+    #[error("a snapshot at entry {index} of term {term}, but the committed entry has another term")]
+    SnapshotTerm { index: u64, term: u64 },
 }
 
 /// What the checks need to know about the log.
@@ -96,7 +108,7 @@ pub(super) fn check_incoming(message: &raftpb::Message, log: &impl LogView) -> R
 }
 
 /// Checks a message of this member before it is sent: by the rules for incoming messages, and against the log.
-pub(super) fn check_outgoing(message: &raftpb::Message, log: &impl LogView) -> Result<(), String> {
+pub(super) fn check_outgoing(message: &raftpb::Message, log: &impl LogView) -> Result<(), InvalidMessage> {
     let kind = check_header(message)?;
     check_body(message, kind)?;
     // A message from an earlier term is outdated, not wrong: the log may have changed since.
@@ -109,7 +121,7 @@ pub(super) fn check_outgoing(message: &raftpb::Message, log: &impl LogView) -> R
             let last = message.entries.last().map_or(previous, |entry| (entry.index(), entry.term()));
             for (index, term) in [previous, last] {
                 if index > log.last_index() || log.term(index).is_some_and(|known| known != term) {
-                    return Err(format!("an append with entry {index} of term {term}, which is not in this log"));
+                    return Err(InvalidMessage::NotInLog { index, term });
                 }
             }
             check_commit(message.commit.unwrap_or(0), log)
@@ -121,51 +133,50 @@ pub(super) fn check_outgoing(message: &raftpb::Message, log: &impl LogView) -> R
     }
 }
 
-fn check_commit(index: u64, log: &impl LogView) -> Result<(), String> {
+fn check_commit(index: u64, log: &impl LogView) -> Result<(), InvalidMessage> {
     if index > log.committed() {
-        return Err(format!("entry {index} is called committed, but the commit index is {}", log.committed()));
+        return Err(InvalidMessage::NotCommitted { index, committed: log.committed() });
     }
     Ok(())
 }
 
-fn check_acknowledged(message: &raftpb::Message, log: &impl LogView) -> Result<(), String> {
+fn check_acknowledged(message: &raftpb::Message, log: &impl LogView) -> Result<(), InvalidMessage> {
     let index = message.index.unwrap_or(0);
     if !message.reject.unwrap_or(false) && index > log.last_index() {
-        return Err(format!("entry {index} is acknowledged, but the log ends at {}", log.last_index()));
+        return Err(InvalidMessage::NotStored { index, last: log.last_index() });
     }
     Ok(())
 }
 
 /// Checks what all messages have in common.
-fn check_header(message: &raftpb::Message) -> Result<MessageType, String> {
+fn check_header(message: &raftpb::Message) -> Result<MessageType, InvalidMessage> {
     let number = message.r#type.unwrap_or(0);
-    let kind =
-        to_raft_message_type(number).ok_or_else(|| format!("message type {number} is never sent between members"))?;
+    let kind = to_raft_message_type(number).ok_or(InvalidMessage::Type(number))?;
     if message.from.unwrap_or(0) == 0 {
-        return Err(format!("{kind:?} without a sender"));
+        return Err(InvalidMessage::NoSender(message.r#type()));
     }
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let positions = [message.term, message.log_term, message.index, message.commit, message.reject_hint];
     let snapshot_positions = metadata.map_or([None; 2], |metadata| [metadata.index, metadata.term]);
     if positions.iter().chain(&snapshot_positions).flatten().any(|position| *position > POSITION_MAX) {
-        return Err(format!("{kind:?} with a term or index that is too large"));
+        return Err(InvalidMessage::TooLarge(message.r#type()));
     }
     let message_term = message.term.unwrap_or(0);
     // Only requests that are forwarded to the leader carry no term. Raft would panic when it replies to any other
     // message without one.
     let is_forwarded = matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex);
     if is_forwarded != (message_term == 0) {
-        return Err(format!("{kind:?} of term {message_term}"));
+        return Err(InvalidMessage::Term { kind: message.r#type(), term: message_term });
     }
     Ok(kind)
 }
 
 /// Checks what a message of this type must contain, regardless of the log.
-fn check_body(message: &raftpb::Message, kind: MessageType) -> Result<(), String> {
+fn check_body(message: &raftpb::Message, kind: MessageType) -> Result<(), InvalidMessage> {
     match kind {
         MessageType::MsgPropose => check_proposal(&message.entries),
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if message.entries.len() != 1 => {
-            Err(format!("{kind:?} with {} entries instead of one", message.entries.len()))
+            Err(InvalidMessage::ReadContexts { kind: message.r#type(), entries: message.entries.len() })
         }
         MessageType::MsgAppend => check_append(message),
         MessageType::MsgSnapshot => check_snapshot(message.snapshot.as_ref()),
@@ -173,9 +184,9 @@ fn check_body(message: &raftpb::Message, kind: MessageType) -> Result<(), String
     }
 }
 
-fn check_proposal(entries: &[raftpb::Entry]) -> Result<(), String> {
+fn check_proposal(entries: &[raftpb::Entry]) -> Result<(), InvalidMessage> {
     if entries.is_empty() {
-        return Err("a proposal without entries".to_owned());
+        return Err(InvalidMessage::EmptyProposal);
     }
     for entry in entries {
         match raftpb::EntryType::try_from(entry.r#type.unwrap_or(0)) {
@@ -183,19 +194,19 @@ fn check_proposal(entries: &[raftpb::Entry]) -> Result<(), String> {
             Ok(raftpb::EntryType::EntryConfChange) => {
                 decode_conf_change(entry.data.as_ref().unwrap_or(&bytes::Bytes::new()))?;
             }
-            _ => return Err("a proposal of a kind that etcd 3.7 does not write".to_owned()),
+            _ => return Err(InvalidMessage::ProposalKind),
         }
     }
     Ok(())
 }
 
 /// Entries must be consecutive and continue from the position before them.
-fn check_append(message: &raftpb::Message) -> Result<(), String> {
+fn check_append(message: &raftpb::Message) -> Result<(), InvalidMessage> {
     let mut term = message.log_term.unwrap_or(0);
     let mut index = message.index.unwrap_or(0);
     // Raft treats an index beyond its log as one of term 0, and would append after the gap.
     if (index == 0) != (term == 0) {
-        return Err(format!("an append after entry {index} of term {term}"));
+        return Err(InvalidMessage::AppendStart { index, term });
     }
     for entry in &message.entries {
         let (entry_index, entry_term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
@@ -203,12 +214,10 @@ fn check_append(message: &raftpb::Message) -> Result<(), String> {
             || entry_term < term.max(1)
             || entry_term > message.term.unwrap_or(0)
         {
-            return Err(format!(
-                "an append with entry {entry_index} of term {entry_term} after entry {index} of term {term}"
-            ));
+            return Err(InvalidMessage::AppendOrder { entry_index, entry_term, index, term });
         }
         if raftpb::EntryType::try_from(entry.r#type.unwrap_or(0)).is_err() {
-            return Err(format!("entry {entry_index} is of an unknown kind"));
+            return Err(InvalidMessage::EntryKind(entry_index));
         }
         (index, term) = (entry_index, entry_term);
     }
@@ -223,30 +232,31 @@ fn check_committed_entries(message: &raftpb::Message, log: &impl LogView) -> Res
     }
 }
 
-fn check_snapshot(snapshot: Option<&raftpb::Snapshot>) -> Result<(), String> {
-    let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref()).ok_or("a snapshot without metadata")?;
+fn check_snapshot(snapshot: Option<&raftpb::Snapshot>) -> Result<(), InvalidMessage> {
+    let metadata =
+        snapshot.and_then(|snapshot| snapshot.metadata.as_ref()).ok_or(InvalidMessage::SnapshotLacks("metadata"))?;
     if metadata.index.unwrap_or(0) == 0 || metadata.term.unwrap_or(0) == 0 {
-        return Err("a snapshot without a position".to_owned());
+        return Err(InvalidMessage::SnapshotLacks("a position"));
     }
-    let state = metadata.conf_state.as_ref().ok_or("a snapshot without a configuration")?;
+    let state = metadata.conf_state.as_ref().ok_or(InvalidMessage::SnapshotLacks("a configuration"))?;
     if !state.voters_outgoing.is_empty() || !state.learners_next.is_empty() || state.auto_leave() {
-        return Err("a snapshot in a joint configuration, which etcd does not use".to_owned());
+        return Err(InvalidMessage::JointConfiguration);
     }
     let mut ids: Vec<u64> = state.voters.iter().chain(&state.learners).copied().collect();
     ids.sort_unstable();
     let distinct = ids.windows(2).all(|pair| pair[0] != pair[1]);
     if state.voters.is_empty() || !distinct || ids[0] == 0 {
-        return Err("a snapshot with an invalid configuration".to_owned());
+        return Err(InvalidMessage::Configuration);
     }
     Ok(())
 }
 
 /// Raft accepts a snapshot at the last committed entry even if its term differs.
-fn check_committed_snapshot(message: &raftpb::Message, log: &impl LogView) -> Result<(), String> {
+fn check_committed_snapshot(message: &raftpb::Message, log: &impl LogView) -> Result<(), InvalidMessage> {
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let (index, term) = metadata.map_or((0, 0), |metadata| (metadata.index(), metadata.term()));
     if index <= log.committed() && log.term(index).is_some_and(|known| known != term) {
-        return Err(format!("a snapshot at entry {index} of term {term}, but the committed entry has another term"));
+        return Err(InvalidMessage::SnapshotTerm { index, term });
     }
     Ok(())
 }

@@ -185,7 +185,7 @@ impl Consensus {
         messages.retain(|message| match fences::check_outgoing(message, &self.raw) {
             Ok(()) => true,
             Err(reason) => {
-                self.withheld.push(format!("to member {:x}: {reason}", message.to()));
+                self.withheld.push((message.recipient(), reason));
                 false
             }
         });

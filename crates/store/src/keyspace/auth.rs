@@ -4,6 +4,8 @@
 use kvorum_api::authpb::{Role, User};
 use prost::Message;
 
+use crate::RecordError;
+
 /// One byte, 1 or 0; absent until authentication is first enabled.
 pub const ENABLED: &[u8] = b"authEnabled";
 /// 8 bytes big-endian.
@@ -22,21 +24,21 @@ pub fn user(user: &User) -> Box<[u8]> {
     user.encode_to_vec().into()
 }
 
-pub fn parse_user(value: &[u8]) -> Result<User, String> {
-    User::decode(value).map_err(|error| error.to_string())
+pub fn parse_user(value: &[u8]) -> Result<User, RecordError> {
+    Ok(User::decode(value)?)
 }
 
 pub fn role(role: &Role) -> Box<[u8]> {
     role.encode_to_vec().into()
 }
 
-pub fn parse_role(value: &[u8]) -> Result<Role, String> {
-    Role::decode(value).map_err(|error| error.to_string())
+pub fn parse_role(value: &[u8]) -> Result<Role, RecordError> {
+    Ok(Role::decode(value)?)
 }
 
 /// User and role names must be UTF-8.
-pub fn parse_name(key: &[u8]) -> Result<&str, String> {
-    str::from_utf8(key).map_err(|error| error.to_string())
+pub fn parse_name(key: &[u8]) -> Result<&str, RecordError> {
+    Ok(str::from_utf8(key)?)
 }
 
 #[cfg(test)]
@@ -57,11 +59,11 @@ mod tests {
         };
         // As in etcd, options are written even if none is set.
         assert_eq!(&*user(&stored), b"\x0a\x01u\x12\x01p\x1a\x01r\x22\0");
-        assert_eq!(parse_user(&user(&stored)), Ok(stored));
+        assert_eq!(parse_user(&user(&stored)).ok(), Some(stored));
         let permission = Permission { perm_type: Type::Readwrite as i32, key: "a".into(), range_end: b"\0"[..].into() };
         let stored = Role { name: "r".into(), key_permission: vec![permission] };
         assert_eq!(&*role(&stored), b"\x0a\x01r\x12\x08\x08\x02\x12\x01a\x1a\x01\0");
-        assert_eq!(parse_role(&role(&stored)), Ok(stored));
+        assert_eq!(parse_role(&role(&stored)).ok(), Some(stored));
         assert!(parse_user(b"\xff").is_err() && parse_role(b"\xff").is_err() && parse_name(b"\xff").is_err());
     }
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::RecordError;
 use crate::member::Downgrade;
 
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
@@ -20,8 +21,8 @@ pub fn downgrade(downgrade: &Downgrade) -> Box<[u8]> {
     super::go_json(&json).into_bytes().into()
 }
 
-pub fn parse_downgrade(value: &[u8]) -> Result<Downgrade, String> {
-    let json: DowngradeJson = serde_json::from_slice(value).map_err(|error| error.to_string())?;
+pub fn parse_downgrade(value: &[u8]) -> Result<Downgrade, RecordError> {
+    let json: DowngradeJson = serde_json::from_slice(value)?;
     Ok(Downgrade { enabled: json.enabled, target_version: json.target_version })
 }
 
@@ -33,7 +34,7 @@ mod tests {
     fn round_trip() {
         let running = Downgrade { enabled: true, target_version: "3.6.0".to_owned() };
         assert_eq!(&*downgrade(&running), br#"{"target-version":"3.6.0","enabled":true}"#);
-        assert_eq!(parse_downgrade(&downgrade(&running)), Ok(running));
+        assert_eq!(parse_downgrade(&downgrade(&running)).ok(), Some(running));
         assert!(parse_downgrade(b"{").is_err());
     }
 }

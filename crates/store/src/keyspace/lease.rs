@@ -3,6 +3,8 @@
 use kvorum_api::leasepb;
 use prost::Message;
 
+use crate::RecordError;
+
 pub fn key(id: i64) -> Box<[u8]> {
     Box::new(id.to_be_bytes())
 }
@@ -11,8 +13,8 @@ pub fn value(id: i64, ttl_seconds: i64, remaining_ttl_seconds: i64) -> Box<[u8]>
     leasepb::Lease { id, ttl: ttl_seconds, remaining_ttl: remaining_ttl_seconds }.encode_to_vec().into()
 }
 
-pub fn parse(value: &[u8]) -> Result<leasepb::Lease, String> {
-    leasepb::Lease::decode(value).map_err(|error| error.to_string())
+pub fn parse(value: &[u8]) -> Result<leasepb::Lease, RecordError> {
+    Ok(leasepb::Lease::decode(value)?)
 }
 
 #[cfg(test)]

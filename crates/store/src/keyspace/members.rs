@@ -3,6 +3,7 @@
 use kvorum_api::MemberId;
 use serde::{Deserialize, Serialize};
 
+use crate::RecordError;
 use crate::member::Member;
 
 /// The value of every entry in `members_removed`.
@@ -27,9 +28,9 @@ pub fn key(id: MemberId) -> Box<[u8]> {
     format!("{id:x}").into_bytes().into()
 }
 
-pub fn parse_key(key: &[u8]) -> Result<MemberId, String> {
-    let text = std::str::from_utf8(key).map_err(|error| error.to_string())?;
-    u64::from_str_radix(text, 16).map(MemberId).map_err(|error| error.to_string())
+pub fn parse_key(key: &[u8]) -> Result<MemberId, RecordError> {
+    let text = std::str::from_utf8(key)?;
+    Ok(u64::from_str_radix(text, 16).map(MemberId)?)
 }
 
 pub fn value(member: &Member) -> Box<[u8]> {
@@ -44,15 +45,15 @@ pub fn list<'a>(members: impl IntoIterator<Item = &'a Member>) -> Vec<u8> {
 }
 
 /// Parses a list written by [`list`] or by etcd.
-pub fn parse_list(json: &[u8]) -> Result<Vec<Member>, String> {
-    let members: Option<Vec<MemberJson>> = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+pub fn parse_list(json: &[u8]) -> Result<Vec<Member>, RecordError> {
+    let members: Option<Vec<MemberJson>> = serde_json::from_slice(json)?;
     Ok(members.unwrap_or_default().into_iter().map(Member::from).collect())
 }
 
 /// Parses etcd's JSON of a member. Also accepts the context of a configuration change and ignores its additional
 /// fields.
-pub fn parse_value(value: &[u8]) -> Result<Member, String> {
-    let json: MemberJson = serde_json::from_slice(value).map_err(|error| error.to_string())?;
+pub fn parse_value(value: &[u8]) -> Result<Member, RecordError> {
+    let json: MemberJson = serde_json::from_slice(value)?;
     Ok(Member::from(json))
 }
 
@@ -94,7 +95,7 @@ mod tests {
             is_learner: false,
         };
         assert_eq!(&*key(member.id), b"bdae9bbc11dd390d");
-        assert_eq!(parse_key(b"bdae9bbc11dd390d"), Ok(member.id));
+        assert_eq!(parse_key(b"bdae9bbc11dd390d").ok(), Some(member.id));
         assert!(parse_key(b"xyz").is_err());
         assert_eq!(
             &*value(&member),
@@ -107,10 +108,10 @@ mod tests {
             std::str::from_utf8(&stored).expect("JSON"),
             r#"{"id":13668033151171901709,"peerURLs":["http://127.0.0.1:23801"],"isLearner":true,"name":"default","clientURLs":["http://a?b\u0026c"]}"#
         );
-        assert_eq!(parse_value(&stored), Ok(member.clone()));
+        assert_eq!(parse_value(&stored).ok(), Some(member.clone()));
         let listed = list([&member, &member]);
         assert_eq!(listed, [b"[", &*stored, b",", &*stored, b"]"].concat());
-        assert_eq!(parse_list(&listed), Ok(vec![member.clone(), member]));
-        assert_eq!((list([]), parse_list(b"null\n")), (b"null".to_vec(), Ok(Vec::new())));
+        assert_eq!(parse_list(&listed).ok(), Some(vec![member.clone(), member]));
+        assert_eq!((list([]), parse_list(b"null\n").ok()), (b"null".to_vec(), Some(Vec::new())));
     }
 }

@@ -1,6 +1,7 @@
 //! Bucket `meta`: the log position that the other buckets include, raft's configuration, compactions, and the storage
 //! version.
 
+use crate::RecordError;
 use crate::revision::Revision;
 
 /// 8 bytes big-endian: the index of the last entry whose effects are stored.
@@ -20,16 +21,16 @@ pub fn number(value: u64) -> Box<[u8]> {
     Box::new(value.to_be_bytes())
 }
 
-pub fn parse_number(value: &[u8]) -> Result<u64, String> {
-    value.try_into().map(u64::from_be_bytes).map_err(|_| format!("expected 8 bytes, found {}", value.len()))
+pub fn parse_number(value: &[u8]) -> Result<u64, RecordError> {
+    value.try_into().map(u64::from_be_bytes).map_err(|_| RecordError::NumberLength(value.len()))
 }
 
 pub fn compaction(main: i64) -> Box<[u8]> {
     Box::new(Revision::new(main, 0).to_key())
 }
 
-pub fn parse_compaction(value: &[u8]) -> Result<i64, String> {
-    Revision::from_key(value).map(|(revision, _)| revision.main).ok_or_else(|| "not a revision".to_owned())
+pub fn parse_compaction(value: &[u8]) -> Result<i64, RecordError> {
+    Revision::from_key(value).map(|(revision, _)| revision.main).ok_or(RecordError::Revision)
 }
 
 #[cfg(test)]
@@ -37,10 +38,10 @@ mod tests {
     #[test]
     fn round_trip() {
         assert_eq!(&*super::number(258), &[0, 0, 0, 0, 0, 0, 1, 2]);
-        assert_eq!(super::parse_number(&super::number(258)), Ok(258));
+        assert_eq!(super::parse_number(&super::number(258)).ok(), Some(258));
         assert!(super::parse_number(b"short").is_err());
         assert_eq!(&*super::compaction(5), b"\0\0\0\0\0\0\0\x05_\0\0\0\0\0\0\0\0");
-        assert_eq!(super::parse_compaction(&super::compaction(5)), Ok(5));
+        assert_eq!(super::parse_compaction(&super::compaction(5)).ok(), Some(5));
         assert!(super::parse_compaction(b"short").is_err());
     }
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use kvorum_api::kvorumpb::FailedCalls;
 use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
+use kvorum_base::clock::MemberTime;
 
 use crate::limits::{COUNTED_FAILURES_MAX, COUNTED_NAME_BYTES_MAX};
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_api::kvorumpb::SlowRequest;
+use kvorum_base::clock::MemberTime;
 
 use crate::limits::SLOW_REQUESTS_REMEMBERED;
 use kvorum_api::GrpcMethod;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_api::kvorumpb::{LastError, LateFollower, MemberReport, RemovedCaller};
+use kvorum_base::clock::MemberTime;
 
 /// Longer errors of other members are cut.
 pub const LAST_ERROR_CHARACTERS_MAX: usize = 1_000;

@@ -8,6 +8,7 @@ use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{SlowRequest, Stage};
 use kvorum_api::status::Status;
 use kvorum_base::calendar::utc_text;
+use kvorum_base::clock::MemberTime;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
@@ -172,7 +173,7 @@ impl<'a> EndedCall<'a> {
     fn remember(&self, load: &Load) {
         let now = (self.core.microseconds_at(self.record.began) + load.microseconds) / 1_000;
         let slowest = &self.core.records.activity.slowest;
-        if !slowest.lock().would_keep(now, self.method, load.microseconds) {
+        if !slowest.lock().would_keep(MemberTime::from_millis(now), self.method, load.microseconds) {
             return;
         }
         let sentence = self.reason().sentence.as_deref().unwrap_or("the cause is unknown");
@@ -191,7 +192,7 @@ impl<'a> EndedCall<'a> {
             reason: shortened(sentence.to_owned()),
             keys: u64::try_from(self.record.counts.keys).unwrap_or(0),
         };
-        slowest.lock().add(now, self.method, request);
+        slowest.lock().add(MemberTime::from_millis(now), self.method, request);
     }
 
     fn times(&self) -> Slow {

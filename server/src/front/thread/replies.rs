@@ -163,7 +163,7 @@ impl Replies {
             behind: watcher.behind,
         });
         let counted = &mut self.activity.borrow_mut();
-        self.core.records.activity.collect(self.core.now().as_millis(), self.worker, counted, lagging.collect());
+        self.core.records.activity.collect(self.core.now(), self.worker, counted, lagging.collect());
     }
 }
 

@@ -4,6 +4,7 @@ use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::{EtcdError, LogIndex, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::{NEVER_OMITTED, RepeatLimit};
+use kvorum_node::InvalidMessage;
 use kvorum_replica::{Answer, InDoubt, MachineOutput, NotExecuted, RaftOutput};
 
 use super::{Core, Waiter};
@@ -98,7 +99,7 @@ impl Core {
         failed
     }
 
-    fn note_messages(&self, refused: &[(MemberId, String)], withheld: &[String]) {
+    fn note_messages(&self, refused: &[(MemberId, InvalidMessage)], withheld: &[(MemberId, InvalidMessage)]) {
         static REFUSED: RepeatLimit = RepeatLimit::per_minute(10);
         for (from, reason) in refused {
             REFUSED.report(|repeated| {
@@ -111,8 +112,8 @@ impl Core {
                 );
             });
         }
-        for reason in withheld {
-            tracing::error!(reason = %reason, "did not send an invalid raft message; this is a bug, please report it");
+        for (to, reason) in withheld {
+            tracing::error!(member_id = %to_hex(*to), reason = %reason, "did not send an invalid raft message; this is a bug, please report it");
         }
     }
 

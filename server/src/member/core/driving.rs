@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_api::{EtcdError, MemberId, raftpb};
 use kvorum_base::clock::MemberTime;
-use kvorum_disk::{DiskError, Wal};
+use kvorum_disk::Wal;
 use kvorum_node::DataLoss;
 use kvorum_replica::durable::{Appended, Synced, Write};
 use kvorum_replica::requests::Proposal;
@@ -20,6 +20,7 @@ use super::delivery::Outputs;
 use super::turns::CountedThread;
 use super::{Core, Waiter};
 use crate::limits::UNCOMMITTED_BYTES_MAX;
+use crate::member::fatal::Fatal;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_telemetry::outlook::pauses::BEAT;
@@ -82,7 +83,7 @@ impl Core {
         match applied {
             Ok(true) => self.clock.apply_wanted.set(),
             Ok(false) => {}
-            Err(failure) => self.fail(failure),
+            Err(failure) => self.fail(failure.to_string()),
         }
         self.deliver(outputs);
     }
@@ -93,7 +94,7 @@ impl Core {
         &self,
         output: &mut RaftOutput<Waiter>,
         act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Fatal> {
         // Needed here because some callers' panics would otherwise only end a connection.
         let _guard = self.guard();
         let mut raft = self.locks.raft.lock();
@@ -142,7 +143,7 @@ impl Core {
     }
 
     /// Applies committed entries. Returns whether work is left that no other thread sees to.
-    fn apply(&self, amount: ApplyAmount, outputs: &mut Outputs) -> Result<bool, String> {
+    fn apply(&self, amount: ApplyAmount, outputs: &mut Outputs) -> Result<bool, Fatal> {
         if !self.shared.has_work() {
             return Ok(false);
         }
@@ -156,7 +157,7 @@ impl Core {
 
     /// Applies entries; the caller holds the `applying` lock. Events are published under the machine's lock, so that
     /// every thread sees them in order of revision.
-    fn apply_now(&self, amount: ApplyAmount, outputs: &mut Outputs) -> Result<(), String> {
+    fn apply_now(&self, amount: ApplyAmount, outputs: &mut Outputs) -> Result<(), Fatal> {
         // A panic would leave the store half changed.
         let _guard = self.guard();
         let Some(mut machine) = self.locks.machine.lock_if(amount != ApplyAmount::Along) else { return Ok(()) };
@@ -181,7 +182,7 @@ impl Core {
                 }
             },
         );
-        let progress = applied.map_err(|failure| failure.to_string())?;
+        let progress = applied?;
         if let Some(archive) = &self.archive {
             archive.note(machine.writer().take_changes(), &fingerprints);
         }
@@ -236,13 +237,12 @@ impl Core {
                 drop(log);
                 self.drive(Some(amount), |raft, _, _| synced.iter().for_each(|synced| raft.handle_synced(synced)));
             }
-            Err(failure) => self.fail(failure),
+            Err(failure) => self.fail(failure.to_string()),
         }
     }
 
     /// Writes everything that raft wants persisted, with a single fsync.
-    fn write(&self, log: &mut Wal, writes: Vec<Write>) -> Result<Option<Synced>, String> {
-        let failed = |error: DiskError| format!("write-ahead log: {error}");
+    fn write(&self, log: &mut Wal, writes: Vec<Write>) -> Result<Option<Synced>, Fatal> {
         let mut appended: Option<Appended> = None;
         let (began, before) = (Instant::now(), log.statistics().record_bytes);
         for write in writes {
@@ -251,23 +251,20 @@ impl Core {
             let append = match write {
                 Write::Append(append) => append,
                 Write::Install(install) => {
-                    let peers = self
-                        .outgoing
-                        .peers()
-                        .ok_or("a database snapshot arrived before the peer port was opened; this is a bug")?;
+                    let peers = self.outgoing.peers().ok_or(Fatal::SnapshotTooEarly)?;
                     self.metrics.snapshot_apply_in_progress_total.set(1);
                     let installed = peers.install_snapshot(log, install);
                     self.metrics.snapshot_apply_in_progress_total.set(0);
                     installed?
                 }
             };
-            appended = Some(append.append(log).map_err(failed)?.after(appended));
+            appended = Some(append.append(log).map_err(Fatal::Log)?.after(appended));
         }
         let Some(appended) = appended else { return Ok(None) };
         self.metrics.wal_write_seconds.observe_duration(began.elapsed());
         let written = log.statistics().record_bytes - before;
         self.metrics.wal_write_bytes_total.add(i64::try_from(written).unwrap_or(i64::MAX));
-        let synced = appended.sync(log).map_err(failed)?;
+        let synced = appended.sync(log).map_err(Fatal::Log)?;
         if let Some(took) = synced.took() {
             self.metrics.wal_fsync_seconds.observe_duration(took);
             self.note_sync(took);
@@ -366,7 +363,7 @@ impl Core {
         if let (Some(append), None) = (last, self.lifecycle.failure()) {
             let written = append.append(&mut log).and_then(|appended| appended.sync(&mut log));
             if let Err(error) = written {
-                self.fail(format!("write-ahead log: {error}"));
+                self.fail(Fatal::Log(error).to_string());
             }
         }
         drop(log);

@@ -13,8 +13,8 @@ use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{FileSystem, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{
-    Consensus, ConsensusConfig, LeaseTimers, LogEntry, Persist, RecoveredLog, RequestIds, Role, Start, conf_state,
-    restart,
+    Consensus, ConsensusConfig, LeaseTimers, LogEntry, Persist, RecoveredLog, RecoveryError, RequestIds, Role, Start,
+    conf_state, restart,
 };
 use kvorum_replica::auto_compaction::AutoCompactor;
 use kvorum_replica::durable::{Appended, FileRetention, record_received};
@@ -205,14 +205,15 @@ impl Machine {
         let (writer, reader, restored) = self.open_store()?;
         if self.has_received_mark {
             if let Some(log) = &mut found.recovered {
-                record_received(&mut found.wal, log, &restored)?;
+                record_received(&mut found.wal, log, &restored).map_err(text)?;
             }
             self.has_received_mark = false;
         }
         let snapshot_newest = found.recovered.as_ref().map_or(LogIndex(0), |log| log.snapshot.index);
         let written =
             found.recovered.as_ref().map(|log| LogExtent { term: log.hard_state.term, index: log.last_index() });
-        let start = restart(found.recovered.unwrap_or_default(), &restored, || Ok(self.initial_members.clone()))?;
+        let founders = || Ok::<_, RecoveryError>(self.initial_members.clone());
+        let start = restart(found.recovered.unwrap_or_default(), &restored, founders).map_err(text)?;
         let (log, log_begins) = match &start {
             Start::Restart { entries, snapshot, .. } => {
                 (entries.iter().map(|entry| (entry.index, entry.clone())).collect(), *snapshot)
@@ -222,7 +223,7 @@ impl Machine {
         let checked_commit = log_begins.index;
         let consensus_config =
             ConsensusConfig { member_id: self.id, election_ticks: ELECTION_TICKS, pre_vote: true, seed };
-        let mut consensus = Consensus::new(&consensus_config, start)?;
+        let mut consensus = Consensus::new(&consensus_config, start).map_err(text)?;
         consensus.limit_log_window(self.window_entries);
         let ids = Arc::new(RequestIds::new(self.id, CALENDAR_START + now));
         let config = ReplicaConfig {
