@@ -12,7 +12,7 @@ use kvorum_store::{Member, members_to_json};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use super::Shared;
+use super::SharedTransport;
 use super::contract::LeaseRefusal;
 use super::http_client::{BodyError, collect};
 use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH};
@@ -83,7 +83,7 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
 
-pub(crate) async fn respond(shared: &Arc<Shared>, request: &mut Request<Incoming>, path: &str) -> Reply {
+pub(crate) async fn respond(shared: &Arc<SharedTransport>, request: &mut Request<Incoming>, path: &str) -> Reply {
     match path {
         MEMBERS_PATH => members_page(shared, request.method()),
         HASH_KV => hash_kv_page(shared, request).await,
@@ -107,7 +107,7 @@ fn not_found() -> Reply {
     failure(StatusCode::NOT_FOUND, "404 page not found")
 }
 
-fn members_page(shared: &Shared, method: &Method) -> Reply {
+fn members_page(shared: &SharedTransport, method: &Method) -> Reply {
     if method != Method::GET {
         return wrong_method(Some("GET"));
     }
@@ -121,7 +121,7 @@ fn members_json(members: &[Member]) -> Vec<u8> {
     text
 }
 
-async fn promote_page(shared: &Shared, request: &Request<Incoming>, member: &str) -> Reply {
+async fn promote_page(shared: &SharedTransport, request: &Request<Incoming>, member: &str) -> Reply {
     if request.method() != Method::POST {
         return wrong_method(Some("POST"));
     }
@@ -148,7 +148,7 @@ async fn promote_page(shared: &Shared, request: &Request<Incoming>, member: &str
     with_cluster_id(shared, reply)
 }
 
-async fn hash_kv_page(shared: &Shared, request: &mut Request<Incoming>) -> Reply {
+async fn hash_kv_page(shared: &SharedTransport, request: &mut Request<Incoming>) -> Reply {
     if request.method() != Method::GET {
         return wrong_method(Some("GET"));
     }
@@ -186,7 +186,7 @@ fn hash_kv_json(response: &HashKvResponse) -> HashKvJson {
     }
 }
 
-async fn lease_page(shared: &Shared, request: &mut Request<Incoming>, path: &str) -> Reply {
+async fn lease_page(shared: &SharedTransport, request: &mut Request<Incoming>, path: &str) -> Reply {
     if request.method() != Method::POST {
         return wrong_method(None);
     }
@@ -230,7 +230,7 @@ async fn lease_page(shared: &Shared, request: &mut Request<Incoming>, path: &str
     }
 }
 
-async fn diagnostics_page(shared: &Shared, request: &mut Request<Incoming>, method: &str) -> Reply {
+async fn diagnostics_page(shared: &SharedTransport, request: &mut Request<Incoming>, method: &str) -> Reply {
     if request.method() != Method::POST {
         return wrong_method(Some("POST"));
     }
@@ -244,7 +244,7 @@ async fn diagnostics_page(shared: &Shared, request: &mut Request<Incoming>, meth
     answered.map_or_else(not_found, |bytes| answer(StatusCode::OK, PROTOBUF, bytes))
 }
 
-async fn downgrade_page(shared: &Shared, method: &Method) -> Reply {
+async fn downgrade_page(shared: &SharedTransport, method: &Method) -> Reply {
     if method != Method::GET {
         return wrong_method(Some("GET"));
     }

@@ -104,11 +104,11 @@ pub struct PeerConfig {
 /// A handle to the running transport, which runs until [`Self::stop`]. Clones share the same transport.
 #[derive(Clone)]
 pub struct PeerTransport {
-    shared: Arc<Shared>,
+    shared: Arc<SharedTransport>,
 }
 
 /// State shared by the transport's tasks.
-pub(crate) struct Shared {
+pub(crate) struct SharedTransport {
     config: PeerConfig,
     identity: Identity,
     callers: Callers,
@@ -191,7 +191,7 @@ impl PeerTransport {
             .enable_all()
             .max_blocking_threads(PEER_BLOCKING_THREADS_MAX)
             .build()?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedTransport {
             identity: Identity::of(&config),
             callers: Callers::default(),
             config,
@@ -407,7 +407,7 @@ impl PeerTransport {
     }
 }
 
-impl Shared {
+impl SharedTransport {
     /// Whether the sender of a request may talk to this member; otherwise etcd's error text, for a 412.
     fn check_sender(&self, headers: &http::HeaderMap) -> Result<(), &'static str> {
         let checked = self.identity.check(headers);
@@ -475,7 +475,7 @@ fn parse_urls(urls: &[String]) -> Result<Vec<Url>, AddMemberError> {
     if parsed.is_empty() { Err(AddMemberError::NoUrl) } else { Ok(parsed) }
 }
 
-async fn wake_streams(shared: Arc<Shared>) {
+async fn wake_streams(shared: Arc<SharedTransport>) {
     loop {
         shared.stream_wakers.wake.notified().await;
         let waiting = std::mem::take(&mut *shared.stream_wakers.waiting.lock());
@@ -483,7 +483,7 @@ async fn wake_streams(shared: Arc<Shared>) {
     }
 }
 
-async fn deliver_reports(shared: Arc<Shared>) {
+async fn deliver_reports(shared: Arc<SharedTransport>) {
     loop {
         shared.reports.wake.notified().await;
         let unreachable = std::mem::take(&mut *shared.reports.unreachable.lock());

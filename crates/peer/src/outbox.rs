@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::Interval;
 
-use super::Shared;
+use super::SharedTransport;
 use super::framing::{Encoder, FRAME_HEAD_BYTES, StreamKind};
 use super::status::PeerStatus;
 use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX, PEER_WRITE_BYTES};
@@ -179,7 +179,7 @@ impl Outbox {
     /// Attaches a new connection as the reader. Messages that the previous one did not send are lost, as in etcd.
     pub fn attach(
         self: &Arc<Self>,
-        shared: &Arc<Shared>,
+        shared: &Arc<SharedTransport>,
         member_id: MemberId,
         status: &Arc<PeerStatus>,
     ) -> OutgoingStream {
@@ -218,7 +218,7 @@ impl Outbox {
 /// The response body of a stream: encodes queued messages for as long as the connection is open.
 pub struct OutgoingStream {
     outbox: Arc<Outbox>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedTransport>,
     status: Arc<PeerStatus>,
     member_id: MemberId,
     connection: u64,

@@ -24,7 +24,7 @@ use super::http_client::{self, Connection, arrived_piece, collect, next_piece, r
 use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION};
 use super::outbox::{Outbox, Queue, SendOutcome};
 use super::status::PeerStatus;
-use super::{Arrival, DIAL_INTERVAL, Shared, SnapshotSource, snapshot};
+use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
 use kvorum_api::{ETCD_VERSION, MemberId};
 use kvorum_base::ids::to_hex;
@@ -44,7 +44,7 @@ const REMOVED_TEXT: &str = "removed member";
 
 pub(crate) struct Remote {
     member_id: MemberId,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedTransport>,
     urls: Mutex<UrlRotation>,
     pub status: Arc<PeerStatus>,
     /// `None` for a member that is not in the member list yet.
@@ -77,7 +77,7 @@ struct UrlRotation {
 }
 
 impl Remote {
-    pub fn start_peer(shared: &Arc<Shared>, member_id: MemberId, urls: Vec<Url>) -> Arc<Remote> {
+    pub fn start_peer(shared: &Arc<SharedTransport>, member_id: MemberId, urls: Vec<Url>) -> Arc<Remote> {
         let remote = Remote::new(shared, member_id, urls, true);
         let mut tasks: Vec<AbortHandle> = Vec::new();
         for kind in StreamKind::ALL {
@@ -93,11 +93,11 @@ impl Remote {
         self.tasks.lock().push(task);
     }
 
-    pub fn start_remote(shared: &Arc<Shared>, member_id: MemberId, urls: Vec<Url>) -> Arc<Remote> {
+    pub fn start_remote(shared: &Arc<SharedTransport>, member_id: MemberId, urls: Vec<Url>) -> Arc<Remote> {
         Remote::new(shared, member_id, urls, false)
     }
 
-    fn new(shared: &Arc<Shared>, member_id: MemberId, urls: Vec<Url>, with_streams: bool) -> Arc<Remote> {
+    fn new(shared: &Arc<SharedTransport>, member_id: MemberId, urls: Vec<Url>, with_streams: bool) -> Arc<Remote> {
         let streams = with_streams.then(|| Streams {
             appends: Arc::new(Outbox::new(StreamKind::Append)),
             messages: Arc::new(Outbox::new(StreamKind::Message)),

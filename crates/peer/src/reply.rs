@@ -13,7 +13,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use kvorum_net::pages;
 pub(crate) use kvorum_net::pages::TEXT;
 
-use super::Shared;
+use super::SharedTransport;
 use super::identity::CLUSTER_ID;
 use super::outbox::OutgoingStream;
 
@@ -72,7 +72,7 @@ pub(crate) fn wrong_method(allowed: Option<&'static str>) -> Reply {
     response
 }
 
-pub(crate) fn with_cluster_id(shared: &Shared, mut reply: Reply) -> Reply {
+pub(crate) fn with_cluster_id(shared: &SharedTransport, mut reply: Reply) -> Reply {
     reply.headers_mut().insert(CLUSTER_ID, shared.identity.cluster_id());
     reply
 }

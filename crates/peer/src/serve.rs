@@ -20,7 +20,7 @@ use super::http_client::{collect, next_piece};
 use super::identity::{self, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use super::reply::{Reply, ResponseBody, TEXT, answer, failure, with_cluster_id, wrong_method};
 use super::snapshot::ReceiveError;
-use super::{Arrival, Shared, answers, snapshot, timed};
+use super::{Arrival, SharedTransport, answers, snapshot, timed};
 use crate::limits::{PEER_MESSAGE_BYTES_MAX, PEER_SNAPSHOT_MESSAGE_BYTES_MAX};
 use kvorum_api::{ETCD_VERSION, LogIndex, MemberId};
 use kvorum_base::calendar::utc_text;
@@ -51,7 +51,7 @@ impl Refusal {
     }
 }
 
-impl Shared {
+impl SharedTransport {
     /// Checks that the sender is not a removed member, and that the message is for this member.
     pub fn check(&self, message: &Message) -> Result<(), Refusal> {
         let local = || to_hex(self.config.member_id);
@@ -94,7 +94,7 @@ impl Shared {
 
 /// Accepts connections until the transport stops. All ports share the `permits`.
 pub(crate) async fn accept(
-    shared: Arc<Shared>,
+    shared: Arc<SharedTransport>,
     tls: Option<Arc<IncomingTls>>,
     listener: Acceptor,
     permits: Arc<Semaphore>,
@@ -135,7 +135,7 @@ pub(crate) async fn accept(
     }
 }
 
-async fn serve(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, stream: TcpStream) {
+async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stream: TcpStream) {
     let head_time = shared.config.head_time;
     let address = stream.peer_addr().ok().map(|address| address.ip());
     let Some(stream) = timed::accepted(stream, tls.as_deref(), shared.config.write_timeout).await else { return };
@@ -157,7 +157,7 @@ async fn serve(shared: Arc<Shared>, tls: Option<Arc<IncomingTls>>, stream: TcpSt
     }
 }
 
-async fn respond(shared: &Arc<Shared>, mut request: Request<Incoming>) -> Reply {
+async fn respond(shared: &Arc<SharedTransport>, mut request: Request<Incoming>) -> Reply {
     // This port has no pages of its own, so the stricter rule for connections with TLS fits all.
     if let Some(page) = ForeignPage::of(request.method(), request.uri(), request.headers(), true) {
         let refusal = page.forbid("the peer port serves no web page, whatever --cors lists; use a client port");
@@ -176,7 +176,7 @@ async fn respond(shared: &Arc<Shared>, mut request: Request<Incoming>) -> Reply 
     }
 }
 
-async fn receive_message(shared: &Arc<Shared>, request: &mut Request<Incoming>) -> Reply {
+async fn receive_message(shared: &Arc<SharedTransport>, request: &mut Request<Incoming>) -> Reply {
     if request.method() != Method::POST {
         return wrong_method(Some("POST"));
     }
@@ -190,7 +190,7 @@ async fn receive_message(shared: &Arc<Shared>, request: &mut Request<Incoming>) 
     with_cluster_id(shared, reply)
 }
 
-async fn receive_body(shared: &Arc<Shared>, body: &mut Incoming) -> Reply {
+async fn receive_body(shared: &Arc<SharedTransport>, body: &mut Incoming) -> Reply {
     let local = to_hex(shared.config.member_id);
     let bytes = match collect(body, PEER_MESSAGE_BYTES_MAX, shared.config.read_timeout).await {
         Ok(bytes) => bytes,
@@ -219,7 +219,7 @@ async fn receive_body(shared: &Arc<Shared>, body: &mut Incoming) -> Reply {
     }
 }
 
-async fn receive_snapshot(shared: &Arc<Shared>, request: &mut Request<Incoming>) -> Reply {
+async fn receive_snapshot(shared: &Arc<SharedTransport>, request: &mut Request<Incoming>) -> Reply {
     if request.method() != Method::POST {
         return wrong_method(Some("POST"));
     }
@@ -236,7 +236,7 @@ async fn receive_snapshot(shared: &Arc<Shared>, request: &mut Request<Incoming>)
     with_cluster_id(shared, reply)
 }
 
-async fn receive_database(shared: &Arc<Shared>, body: &mut Incoming) -> Result<(), Box<Reply>> {
+async fn receive_database(shared: &Arc<SharedTransport>, body: &mut Incoming) -> Result<(), Box<Reply>> {
     let local = to_hex(shared.config.member_id);
     let (message, first) = receive_envelope(body, shared.config.read_timeout).await.map_err(|error| {
         tracing::warn!(local_member_id = local.as_str(), %error, "failed to decode Raft message");
@@ -335,7 +335,7 @@ async fn receive_envelope(
     Err(ReceiveError::Incomplete)
 }
 
-fn open_stream(shared: &Arc<Shared>, request: &Request<Incoming>, path: &str) -> Reply {
+fn open_stream(shared: &Arc<SharedTransport>, request: &Request<Incoming>, path: &str) -> Reply {
     if request.method() != Method::GET {
         return wrong_method(Some("GET"));
     }
@@ -347,7 +347,7 @@ fn open_stream(shared: &Arc<Shared>, request: &Request<Incoming>, path: &str) ->
     with_cluster_id(shared, reply)
 }
 
-fn accept_stream(shared: &Arc<Shared>, headers: &HeaderMap, path: &str) -> Reply {
+fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str) -> Reply {
     let local = to_hex(shared.config.member_id);
     let found = StreamKind::ALL.into_iter().find_map(|kind| Some((kind, path.strip_prefix(kind.path())?)));
     let Some((kind, id)) = found.filter(|(_, id)| !id.contains('/')) else {
@@ -409,7 +409,7 @@ fn accept_stream(shared: &Arc<Shared>, headers: &HeaderMap, path: &str) -> Reply
 
 /// Remembers a member that introduces itself, so that it can be answered even before it is in this member's member
 /// list.
-fn add_remote(shared: &Arc<Shared>, headers: &HeaderMap, from: Option<&str>) {
+fn add_remote(shared: &Arc<SharedTransport>, headers: &HeaderMap, from: Option<&str>) {
     let Some(from) = from.and_then(identity::parse_id).map(MemberId) else { return };
     let Some(urls) = identity::text(headers, &PEER_URLS) else { return };
     if urls.is_empty() {

@@ -16,7 +16,7 @@ use kvorum_api::raftpb::Message;
 use kvorum_disk::{FileSystem, IncomingDatabase, incoming};
 use tokio::sync::mpsc;
 
-use super::Shared;
+use super::SharedTransport;
 use super::framing::{FramingError, encode_message};
 use super::http_client::{next_piece, request};
 use crate::limits::{PEER_SNAPSHOT_PIECE_BYTES, PEER_SNAPSHOT_PIECES_MAX};
@@ -59,7 +59,7 @@ pub fn remove_leftovers(file_system: &dyn FileSystem, folder: &Path) -> io::Resu
 
 /// Posts a message with its database, and waits for the head of the response.
 pub(crate) async fn post(
-    shared: &Shared,
+    shared: &SharedTransport,
     url: &Url,
     message: &Message,
     database: SnapshotSource,
@@ -158,7 +158,7 @@ pub(crate) enum ReceiveError {
 /// Writes the rest of a request's body to a file; returns its path and length. `first` are the bytes that have arrived
 /// already.
 pub(crate) async fn receive(
-    shared: &Shared,
+    shared: &SharedTransport,
     first: BytesMut,
     body: &mut Incoming,
     index: LogIndex,

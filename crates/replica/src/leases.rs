@@ -23,7 +23,7 @@ use self::hold::Hold;
 use self::remaining_times::Inherited;
 pub(crate) use self::remaining_times::RemainingTimes;
 use self::unapplied::{Change, Unapplied};
-use crate::shared::Shared;
+use crate::shared::SharedReplica;
 use crate::{Renewed, ReplicaConfig, requests};
 
 /// The longest time by which a leader postpones an expiry, in election timeouts.
@@ -104,7 +104,7 @@ impl<W> LeaseKeeper<W> {
         now: MemberTime,
         consensus: &mut Consensus,
         ids: &RequestIds,
-        shared: &Shared<W>,
+        shared: &SharedReplica<W>,
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
         if consensus.transferee().is_some() {
@@ -153,7 +153,13 @@ impl<W> LeaseKeeper<W> {
         arrivals > 0 || needs_round
     }
 
-    fn decide_arrived(&mut self, now: MemberTime, consensus: &mut Consensus, ids: &RequestIds, shared: &Shared<W>) {
+    fn decide_arrived(
+        &mut self,
+        now: MemberTime,
+        consensus: &mut Consensus,
+        ids: &RequestIds,
+        shared: &SharedReplica<W>,
+    ) {
         let expired_until = self.expired_until(now, consensus);
         let commit_index = consensus.commit_index();
         let grant_rules = *shared.grant_rules();
@@ -219,7 +225,12 @@ impl<W> LeaseKeeper<W> {
         }
         consensus.propose(expired.iter().map(|&id| {
             let lease_revoke = Some(LeaseRevokeRequest { id });
-            requests::number(ids, revoker, InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() }).1
+            requests::encode_with_id(
+                ids,
+                revoker,
+                InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() },
+            )
+            .1
         }));
         expired.len()
     }
@@ -251,7 +262,7 @@ impl<W> LeaseKeeper<W> {
         mut self,
         now: MemberTime,
         consensus: &Consensus,
-        shared: &Shared<W>,
+        shared: &SharedReplica<W>,
         answers: &mut Vec<(W, Renewed)>,
     ) -> Option<(RemainingTimes, MemberTime)> {
         self.fail(EtcdError::NoLeader, answers);
@@ -327,5 +338,5 @@ impl LogEnd<'_> {
 }
 
 fn propose(consensus: &mut Consensus, ids: &RequestIds, request: InternalRaftRequest) {
-    consensus.propose(std::iter::once(requests::number(ids, Caller::NOBODY, request).1));
+    consensus.propose(std::iter::once(requests::encode_with_id(ids, Caller::NOBODY, request).1));
 }

@@ -2,9 +2,9 @@
 //! Each may have its own lock and thread, and raft never waits for the store: however long an entry takes to apply,
 //! heartbeats, votes and appends continue.
 //!
-//! The halves communicate only through [`Shared`]: committed entries go one way, decisions made by applying them go the
+//! The halves communicate only through [`SharedReplica`]: committed entries go one way, decisions made by applying them go the
 //! other. The server, with threads, and the simulator, with events, drive them through the same calls. There is no
-//! thread, clock or socket in here. The locks in [`Shared`] are held briefly and taken after those of the halves. No
+//! thread, clock or socket in here. The locks in [`SharedReplica`] are held briefly and taken after those of the halves. No
 //! caller may hold raft's lock while it waits for the machine's.
 //!
 //! In reading order: [`raft`], [`machine`], [`shared`] between them; [`durable`], the order in which log, store and snapshot
@@ -34,10 +34,10 @@ use std::time::Duration;
 use kvorum_api::EtcdError;
 use kvorum_store::{Applied, ApplyError};
 
-pub use machine::{Answer, ApplyAmount, Machine, MachineFailure, MachineOutput};
+pub use machine::{Answer, ApplyBudget, Machine, MachineFailure, MachineOutput};
 pub use proposals::{InDoubt, NotExecuted};
 pub use raft::{Raft, RaftOutput};
-pub use shared::Shared;
+pub use shared::SharedReplica;
 
 /// The result of an applied request.
 pub type Outcome = Result<Applied, ApplyError>;

@@ -18,8 +18,8 @@ use kvorum_store::{
 };
 
 use crate::durable::{Append, Commit, Install, SaveFile};
-use crate::limits::{DEEP_TXN_STACK_BYTES, ENTRIES_APPLIED_ALONG_MAX};
-use crate::shared::{Decision, Shared, Work};
+use crate::limits::{DEEP_TXN_STACK_BYTES, ENTRIES_APPLIED_INLINE_MAX};
+use crate::shared::{Decision, SharedReplica, Work};
 use crate::{Outcome, ReplicaConfig};
 
 /// The outcome of a request that waited for its entry.
@@ -77,9 +77,9 @@ impl<W> Default for MachineOutput<W> {
 
 /// How much to apply in one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ApplyAmount {
+pub enum ApplyBudget {
     /// A bounded number of entries that take microseconds each, for a thread with other duties.
-    Along,
+    Inline,
     /// All committed entries, however long they take.
     All,
     /// Up to this many entries, however long they take.
@@ -92,7 +92,7 @@ pub enum ApplyAmount {
 pub struct Progress {
     /// Raft waits for a decision or for an applied index, so it must take a step now.
     pub raft_waits: bool,
-    /// Entries are left that exceed the requested amount.
+    /// Entries are left that exceed the requested budget.
     pub is_left: bool,
 }
 
@@ -125,7 +125,7 @@ pub struct Machine<W> {
     waiter: PhantomData<fn(W)>,
     /// Work from raft that is not done yet.
     queue: VecDeque<Work>,
-    /// The next entry, decoded, if it exceeded the amount that an earlier call was to apply.
+    /// The next entry, decoded, if it exceeded the budget of an earlier call.
     postponed: Option<(LogEntry, Command)>,
     /// The request of the entry that was taken from the queue last.
     request: Box<InternalRaftRequest>,
@@ -166,11 +166,11 @@ impl<W> Machine<W> {
     pub fn apply(
         &mut self,
         now: MemberTime,
-        shared: &Shared<W>,
-        amount: ApplyAmount,
+        shared: &SharedReplica<W>,
+        budget: ApplyBudget,
         output: &mut MachineOutput<W>,
     ) -> Result<Progress, MachineFailure> {
-        self.apply_each(|| now, shared, amount, output, |_, _, _| {})
+        self.apply_each(|| now, shared, budget, output, |_, _, _| {})
     }
 
     /// Like [`Self::apply`], but calls `applied` after every single entry, with the machine and the output so far. The
@@ -179,20 +179,20 @@ impl<W> Machine<W> {
     pub fn apply_each(
         &mut self,
         clock: impl Fn() -> MemberTime,
-        shared: &Shared<W>,
-        amount: ApplyAmount,
+        shared: &SharedReplica<W>,
+        budget: ApplyBudget,
         output: &mut MachineOutput<W>,
         mut applied: impl FnMut(&Self, &LogEntry, &MachineOutput<W>),
     ) -> Result<Progress, MachineFailure> {
         shared.take_work(&mut self.queue);
-        let entries_max = match amount {
-            ApplyAmount::Along => ENTRIES_APPLIED_ALONG_MAX,
-            ApplyAmount::All => usize::MAX,
-            ApplyAmount::Entries(entries) => entries,
+        let entries_max = match budget {
+            ApplyBudget::Inline => ENTRIES_APPLIED_INLINE_MAX,
+            ApplyBudget::All => usize::MAX,
+            ApplyBudget::Entries(entries) => entries,
         };
         let (mut entries, mut is_left) = (0, false);
         while let Some((entry, command)) = self.next_entry(shared)? {
-            if entries == entries_max || (amount == ApplyAmount::Along && command.is_expensive(&self.request)) {
+            if entries == entries_max || (budget == ApplyBudget::Inline && command.is_expensive(&self.request)) {
                 self.postponed = Some((entry, command));
                 is_left = true;
                 break;
@@ -207,7 +207,7 @@ impl<W> Machine<W> {
     }
 
     /// Takes the next entry to apply, and does all work that is queued before it.
-    fn next_entry(&mut self, shared: &Shared<W>) -> Result<Option<(LogEntry, Command)>, MachineFailure> {
+    fn next_entry(&mut self, shared: &SharedReplica<W>) -> Result<Option<(LogEntry, Command)>, MachineFailure> {
         if let Some(left) = self.postponed.take() {
             return Ok(Some(left));
         }
@@ -238,7 +238,7 @@ impl<W> Machine<W> {
     fn apply_entry(
         &mut self,
         clock: &impl Fn() -> MemberTime,
-        shared: &Shared<W>,
+        shared: &SharedReplica<W>,
         entry: &LogEntry,
         command: Command,
         output: &mut MachineOutput<W>,
@@ -271,7 +271,7 @@ impl<W> Machine<W> {
     fn apply_request(
         &mut self,
         clock: &impl Fn() -> MemberTime,
-        shared: &Shared<W>,
+        shared: &SharedReplica<W>,
         position: Position,
         output: &mut MachineOutput<W>,
     ) -> Result<(), MachineFailure> {
@@ -293,7 +293,7 @@ impl<W> Machine<W> {
     fn finish_request(
         &mut self,
         clock: &impl Fn() -> MemberTime,
-        shared: &Shared<W>,
+        shared: &SharedReplica<W>,
         id: u64,
         outcome: Outcome,
         output: &mut MachineOutput<W>,
@@ -333,7 +333,7 @@ impl<W> Machine<W> {
 
     fn apply_conf_change(
         &mut self,
-        shared: &Shared<W>,
+        shared: &SharedReplica<W>,
         position: Position,
         data: &Bytes,
         output: &mut MachineOutput<W>,
@@ -356,7 +356,7 @@ impl<W> Machine<W> {
         Ok(())
     }
 
-    fn answer(&mut self, shared: &Shared<W>, id: u64, outcome: Outcome, output: &mut MachineOutput<W>) {
+    fn answer(&mut self, shared: &SharedReplica<W>, id: u64, outcome: Outcome, output: &mut MachineOutput<W>) {
         self.last_refusal = outcome.as_ref().err().copied();
         if let Some(waiter) = shared.waiters().remove(id) {
             output.replies.push(Answer { waiter, outcome, entry_index: self.writer.applied().index });
@@ -364,7 +364,12 @@ impl<W> Machine<W> {
     }
 
     /// A received database has replaced the store, through [`Self::writer`]. `leases` are those in the database.
-    pub fn note_installed(&mut self, install: Install, shared: &Shared<W>, leases: LeaseTimers) -> SaveFile<Append> {
+    pub fn note_installed(
+        &mut self,
+        install: Install,
+        shared: &SharedReplica<W>,
+        leases: LeaseTimers,
+    ) -> SaveFile<Append> {
         self.installed_index = self.writer.applied().index;
         assert_eq!(self.installed_index, install.position().index, "the store holds the database that raft accepted");
         self.conf_state = install.position().conf_state.clone();

@@ -21,7 +21,7 @@ use crate::leases::{LeaseKeeper, RemainingTimes};
 use crate::limits::UNSYNCED_BYTES_MAX;
 use crate::proposals::{InDoubt, NotExecuted};
 use crate::reads::Reads;
-use crate::shared::{Decision, Shared, Work};
+use crate::shared::{Decision, SharedReplica, Work};
 use crate::stalls::{Stalls, Stuck};
 use crate::{Confirmed, Renewed, ReplicaConfig};
 
@@ -139,7 +139,7 @@ impl<W> Raft<W> {
     pub fn step(
         &mut self,
         now: MemberTime,
-        shared: &Shared<W>,
+        shared: &SharedReplica<W>,
         output: &mut RaftOutput<W>,
         act: impl FnOnce(&mut Self, &mut RaftOutput<W>),
     ) -> Result<(), RaftError> {
@@ -182,7 +182,7 @@ impl<W> Raft<W> {
     }
 
     /// Runs one round. Returns false if nothing was left to do.
-    fn run_round(&mut self, now: MemberTime, shared: &Shared<W>, output: &mut RaftOutput<W>) -> bool {
+    fn run_round(&mut self, now: MemberTime, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) -> bool {
         self.track_leader(now, shared, output);
         self.propose_kept(now, output);
         self.propose_changes(now, output);
@@ -222,7 +222,11 @@ impl<W> Raft<W> {
         self.writes.extend(separate.map(Write::new));
     }
 
-    fn handle_apply_feedback(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) -> Result<(), RaftError> {
+    fn handle_apply_feedback(
+        &mut self,
+        shared: &SharedReplica<W>,
+        output: &mut RaftOutput<W>,
+    ) -> Result<(), RaftError> {
         let (applied, decisions) = shared.take_report();
         for decision in decisions {
             match decision {
@@ -322,7 +326,7 @@ impl<W> Raft<W> {
         }
     }
 
-    fn track_leader(&mut self, now: MemberTime, shared: &Shared<W>, output: &mut RaftOutput<W>) {
+    fn track_leader(&mut self, now: MemberTime, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         let leading_term = (self.consensus.role() == Role::Leader).then(|| self.consensus.term());
         if self.leading_term != leading_term {
             self.leading_term = leading_term;
@@ -367,7 +371,13 @@ impl<W> Raft<W> {
     /// One heartbeat interval has passed: advances raft's clock, times out reads and requests, and proposes revocations
     /// and checkpoints of leases if this member is the leader. `root` is the auth revision while authentication is on:
     /// expired leases are revoked as root, because they delete all their keys, whatever the permissions.
-    pub fn handle_tick(&mut self, now: MemberTime, shared: &Shared<W>, root: Option<u64>, output: &mut RaftOutput<W>) {
+    pub fn handle_tick(
+        &mut self,
+        now: MemberTime,
+        shared: &SharedReplica<W>,
+        root: Option<u64>,
+        output: &mut RaftOutput<W>,
+    ) {
         let led = self.consensus.role() == Role::Leader;
         // First, so that the heartbeats of this tick serve it.
         self.request_read_index();
@@ -437,12 +447,12 @@ impl<W> Raft<W> {
     }
 
     /// Answers every waiter, at shutdown, and all later ones at once. Needs no step, so it also works after a failure.
-    pub fn stop(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) {
+    pub fn stop(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         self.is_stopped = true;
         self.answer_all(shared, output);
     }
 
-    fn answer_all(&mut self, shared: &Shared<W>, output: &mut RaftOutput<W>) {
+    fn answer_all(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         self.close(output);
         self.advance_transfers(self.now, output);
         output.in_doubt.extend(shared.waiters().take_expired(MemberTime::END).map(|waiter| (waiter, InDoubt::Stopped)));

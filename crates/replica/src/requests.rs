@@ -23,7 +23,7 @@ pub struct Proposal<W> {
 }
 
 /// Gives a request its id, and encodes it with its caller.
-pub fn number(ids: &RequestIds, caller: Caller<'_>, mut request: InternalRaftRequest) -> (u64, Bytes) {
+pub fn encode_with_id(ids: &RequestIds, caller: Caller<'_>, mut request: InternalRaftRequest) -> (u64, Bytes) {
     let id = ids.next_id();
     request.header = Some(RequestHeader { id, username: caller.user.to_owned(), auth_revision: caller.revision });
     (id, Bytes::from(request.encode_to_vec()))

@@ -42,7 +42,7 @@ struct Feedback {
 }
 
 /// The part of a member that both halves use.
-pub struct Shared<W> {
+pub struct SharedReplica<W> {
     work: Mutex<VecDeque<Work>>,
     feedback: Mutex<Feedback>,
     /// The machine has taken work that it has not done.
@@ -56,7 +56,7 @@ pub struct Shared<W> {
     grant_rules: Mutex<Option<GrantRules>>,
 }
 
-impl<W> Shared<W> {
+impl<W> SharedReplica<W> {
     /// `applied` is the store's applied index at startup.
     pub fn new(leases: LeaseTimers, applied: LogIndex) -> Self {
         Self {

@@ -35,7 +35,7 @@ use crate::operations::OperationCounts;
 use crate::reader::Reader;
 use crate::reply::Reply;
 use crate::request_kind::RequestKind;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::version::{CLUSTER_VERSION_MAX, FIRST_STORAGE_VERSION, Version};
 
 /// Keys that an entry changes while the index lock is held once, unless [`Writer::pause_every`] sets another number.
@@ -116,7 +116,7 @@ impl Applied {
 
 /// Changes the store. There is only one writer, owned by the thread that applies entries.
 pub struct Writer {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedStore>,
     pub(crate) config: StoreConfig,
     pub(crate) uncommitted: Uncommitted,
     pub(crate) compactions: Compactions,

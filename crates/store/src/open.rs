@@ -24,7 +24,7 @@ use crate::lease::{LeaseInfo, Leases};
 use crate::member::Membership;
 use crate::reader::Reader;
 use crate::revision::Revision;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::{Position, RecordError};
 
 /// Revisions read in one backend transaction.
@@ -76,7 +76,7 @@ pub struct Restored {
 /// Opens the store over a backend, which may be empty.
 pub fn open(config: StoreConfig, backend: Arc<dyn Backend>) -> Result<(Writer, Reader, Restored), OpenError> {
     let loaded = Loaded::read(&config, &*backend)?;
-    let shared = Arc::new(Shared::new(backend.clone(), Index::new(config.value_budget_bytes)));
+    let shared = Arc::new(SharedStore::new(backend.clone(), Index::new(config.value_budget_bytes)));
     let compactions = loaded.compactions(&shared, 0);
     let applied = loaded.applied();
     let storage_version = loaded.meta.storage_version.clone();
@@ -216,7 +216,7 @@ impl Loaded {
         Position { index: self.meta.consistent_index, term: self.meta.consistent_term }
     }
 
-    fn compactions(&self, shared: &Arc<Shared>, epoch: u64) -> Compactions {
+    fn compactions(&self, shared: &Arc<SharedStore>, epoch: u64) -> Compactions {
         let Meta { scheduled_compaction: scheduled, finished_compaction: finished, .. } = self.meta;
         let mut compactions = Compactions::restored(scheduled, finished, epoch);
         if self.meta.compaction_pending() {
@@ -226,14 +226,14 @@ impl Loaded {
         compactions
     }
 
-    fn install(self, shared: &Shared) -> Restored {
+    fn install(self, shared: &SharedStore) -> Restored {
         self.install_after(shared, || Ok(())).expect("an empty `switch` cannot fail")
     }
 
     /// Readers see all of the new state or none of it: they read index and revisions under the index lock.
     fn install_after(
         self,
-        shared: &Shared,
+        shared: &SharedStore,
         switch: impl FnOnce() -> Result<(), BackendError>,
     ) -> Result<Restored, BackendError> {
         let mut index = shared.index.write();

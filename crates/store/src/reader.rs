@@ -22,13 +22,13 @@ use crate::lease::LeaseInfo;
 use crate::member::Membership;
 use crate::operations::OperationCounts;
 use crate::revision::{KvBytes, Revision};
-use crate::shared::{Pin, Shared};
+use crate::shared::{Pin, SharedStore};
 use crate::version::{FIRST_STORAGE_VERSION, Version};
 
 /// A view of the store. Methods that may read the backend say so; they are not for threads that serve connections.
 #[derive(Clone)]
 pub struct Reader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStore>,
     pin: Option<Arc<Pin>>,
 }
 
@@ -45,7 +45,7 @@ pub struct Statistics {
 }
 
 impl Reader {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<SharedStore>) -> Self {
         Self { shared, pin: None }
     }
 

@@ -24,7 +24,7 @@ use crate::member::Membership;
 use crate::operations::OperationTotals;
 use crate::revision::{KvBytes, Revision};
 
-pub(crate) struct Shared {
+pub(crate) struct SharedStore {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) index: RwLock<Index>,
     pub(crate) overlay: RwLock<Overlay>,
@@ -67,7 +67,7 @@ impl Pins {
 /// Keeps a revision readable until it is dropped, or until a compaction or a received state cuts it off. What was read
 /// from the index is right if the pin is still honoured *afterwards*, or under the same lock.
 pub(crate) struct Pin {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStore>,
     pub(crate) revision: i64,
     patience: Duration,
 }
@@ -75,12 +75,12 @@ pub(crate) struct Pin {
 impl Pin {
     /// The pin is honoured if the revision is not compacted while the caller holds the index lock or the writer, or if
     /// the caller holds an honoured pin that is not higher.
-    pub(crate) fn hold(shared: &Arc<Shared>, revision: i64) -> Self {
+    pub(crate) fn hold(shared: &Arc<SharedStore>, revision: i64) -> Self {
         Self::with_patience(shared, revision, READ_PATIENCE)
     }
 
     /// `patience` is how long a compaction waits for this pin without [`Self::note_progress`].
-    pub(crate) fn with_patience(shared: &Arc<Shared>, revision: i64, patience: Duration) -> Self {
+    pub(crate) fn with_patience(shared: &Arc<SharedStore>, revision: i64, patience: Duration) -> Self {
         *shared.pins.lock().held.entry((revision, patience)).or_default() += 1;
         Self { shared: shared.clone(), revision, patience }
     }
@@ -115,7 +115,7 @@ impl Drop for Pin {
     }
 }
 
-impl Shared {
+impl SharedStore {
     pub(crate) fn new(backend: Arc<dyn Backend>, index: Index) -> Self {
         Self {
             backend,

@@ -35,7 +35,7 @@ use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::Wal;
 use kvorum_node::RequestIds;
 use kvorum_replica::requests::{self, Proposal};
-use kvorum_replica::{Machine, Outcome, Raft, Renewed, Shared};
+use kvorum_replica::{Machine, Outcome, Raft, Renewed, SharedReplica};
 use kvorum_store::{Caller, Header, Reader, RequestKind};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
@@ -130,7 +130,7 @@ pub struct ReplicaParts {
     pub cluster_id: u64,
     pub raft: Raft<Waiter>,
     pub machine: Machine<Waiter>,
-    pub shared: Shared<Waiter>,
+    pub shared: SharedReplica<Waiter>,
     pub reader: Reader,
     pub wal: Wal,
     pub ids: Arc<RequestIds>,
@@ -157,7 +157,7 @@ pub struct Core {
     pub quota_alarm: Arc<QuotaAlarm>,
     pub locks: Locks,
     /// Shared between raft and the machine, outside their locks.
-    pub shared: Shared<Waiter>,
+    pub shared: SharedReplica<Waiter>,
     outgoing: Outgoing,
     mailboxes: Vec<Arc<Mailbox>>,
     clock: Clock,
@@ -365,8 +365,8 @@ impl Core {
     }
 
     /// Assigns an id to a request and encodes it. The request belongs to no user, so it gets no permissions.
-    pub fn number(&self, request: InternalRaftRequest) -> (u64, Bytes) {
-        requests::number(&self.ids, Caller::NOBODY, request)
+    pub fn encode_with_id(&self, request: InternalRaftRequest) -> (u64, Bytes) {
+        requests::encode_with_id(&self.ids, Caller::NOBODY, request)
     }
 
     pub fn log(&self) -> RankedGuard<'_, Wal> {
@@ -510,7 +510,7 @@ impl Core {
         request: InternalRaftRequest,
     ) -> Result<kvorum_store::Applied, EtcdError> {
         let kind = RequestKind::of(&request);
-        let (id, data) = requests::number(&self.ids, caller, request);
+        let (id, data) = requests::encode_with_id(&self.ids, caller, request);
         if data.len() > self.config.max_request_bytes {
             return Err(EtcdError::RequestTooLarge);
         }
@@ -548,7 +548,7 @@ impl Core {
 
     /// Proposes a request of this member itself.
     pub fn propose_own(&self, request: InternalRaftRequest, waiter: Waiter) {
-        self.propose_all(&mut vec![self.proposal(self.number(request), waiter)]);
+        self.propose_all(&mut vec![self.proposal(self.encode_with_id(request), waiter)]);
     }
 
     /// Average duration of recent log fsyncs.

@@ -18,7 +18,7 @@ use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::lmdb::{Exported, PreparedGeneration};
 use kvorum_disk::{FileSystem, LmdbBackend, SnapDirectory, Wal};
 use kvorum_node::{LeaseTimers, conf_state};
-use kvorum_replica::ApplyAmount;
+use kvorum_replica::ApplyBudget;
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Backend, Received, membership_v2_json};
 use parking_lot::Mutex;
@@ -129,7 +129,7 @@ impl Snapshots {
         *self.prepared.lock() = Some(Prepared { index: LogIndex(index), generation: prepared, received });
         core.with_raft(|raft, _, output| raft.handle_message(message, output));
         // If raft accepts it, it is installed right here, or by the thread that is writing the log.
-        core.write_round(ApplyAmount::All);
+        core.write_round(ApplyBudget::All);
         match self.prepared.lock().take() {
             Some(_) => Err(format!("snapshot at entry {index} is obsolete")),
             None => Ok(()),

@@ -17,7 +17,7 @@ use kvorum_disk::{DiskError, FileSystem, RealFileSystem, ReopenError, Reopened, 
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
-use kvorum_replica::{Machine, Raft, ReplicaConfig, Shared};
+use kvorum_replica::{Machine, Raft, ReplicaConfig, SharedReplica};
 use kvorum_store::{Backend, BackendError, Restored, StoreConfig, Version};
 use tracing::info;
 
@@ -168,7 +168,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
             cluster_id: start.metadata.cluster_id,
             machine: Machine::new(writer, consensus.conf_state(), replica_config),
             raft: Raft::new(consensus, Arc::clone(&ids), replica_config),
-            shared: Shared::new(leases, reader.applied_index()),
+            shared: SharedReplica::new(leases, reader.applied_index()),
             reader,
             wal: start.wal,
             ids,

@@ -15,7 +15,7 @@ fn a_failed_member_answers_proposals() {
     let core = std::sync::Arc::clone(member.core());
     core.fail("the disk has failed".to_owned());
     let (sender, mut receiver) = oneshot::channel();
-    let (id, data) = core.number(InternalRaftRequest::default());
+    let (id, data) = core.encode_with_id(InternalRaftRequest::default());
     let mut batch = vec![core.proposal((id, data), Waiter::Channel(sender))];
     core.propose_all(&mut batch);
     assert!(batch.is_empty());

@@ -32,7 +32,7 @@ const ROOT: usize = 0;
 /// A simulated disk. Clones share its contents.
 #[derive(Clone)]
 pub struct SimulatedFileSystem {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 impl Default for SimulatedFileSystem {
@@ -48,7 +48,7 @@ impl SimulatedFileSystem {
     }
 
     fn from_nodes(nodes: Vec<Node>) -> Self {
-        let state = State { nodes, calls: 0, fault: None, fault_lasts: false, capacity_bytes: None };
+        let state = DiskState { nodes, calls: 0, fault: None, fault_lasts: false, capacity_bytes: None };
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -110,7 +110,7 @@ struct Fault {
     kind: ErrorKind,
 }
 
-struct State {
+struct DiskState {
     /// Never shrinks, since an open file outlives its name.
     nodes: Vec<Node>,
     calls: u64,
@@ -234,7 +234,7 @@ impl DirectoryNode {
     }
 }
 
-impl State {
+impl DiskState {
     /// Counts a changing call, and fails it if a fault is due.
     fn count_call(&mut self) -> Result<()> {
         let call = self.calls;
@@ -410,7 +410,7 @@ fn bytes_up_to_page_boundary(offset: u64, length: usize) -> usize {
 }
 
 struct SimulatedFile {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
     node: usize,
     holds_lock: Mutex<bool>,
 }

@@ -12,7 +12,7 @@ use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start, WantedEntries};
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_replica::{
-    ApplyAmount, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed, ReplicaConfig,
+    ApplyBudget, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed, ReplicaConfig,
 };
 use kvorum_store::Caller;
 
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     pub fn propose(&mut self, member: u64, request: InternalRaftRequest) -> usize {
-        let (id, data) = requests::number(&self.ids, Caller::NOBODY, request);
+        let (id, data) = requests::encode_with_id(&self.ids, Caller::NOBODY, request);
         self.call(member, |raft, now, waiter, output| {
             raft.propose(
                 std::iter::once(Proposal { id, data, deadline: now + Duration::from_secs(7), waiter }),
@@ -261,7 +261,7 @@ impl Cluster {
             return false;
         }
         let mut output = MachineOutput::default();
-        let progress = member.machine.apply(self.now, &member.shared, ApplyAmount::All, &mut output);
+        let progress = member.machine.apply(self.now, &member.shared, ApplyBudget::All, &mut output);
         let outcomes = output.replies.iter().map(|reply| (reply.waiter, reply.outcome.as_ref().err().copied()));
         self.note(outcomes.collect(), |error| error.map_or(Answer::Applied, Answer::Refused));
         if progress.expect("valid entries").raft_waits {

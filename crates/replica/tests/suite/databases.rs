@@ -6,7 +6,7 @@ use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{HardState, LeaseTimers, Start};
 use kvorum_replica::durable::Write;
-use kvorum_replica::{RaftOutput, Shared};
+use kvorum_replica::{RaftOutput, SharedReplica};
 
 /// The index of the database, which the read waits for too.
 const INDEX: u64 = 50;
@@ -50,7 +50,7 @@ fn a_read_that_waits_for_a_database_does_not_block_raft() {
     let number = writes[0].persist().number;
     assert_eq!(install.position().index, LogIndex(INDEX));
 
-    let shared = Shared::new(LeaseTimers::new(None), LogIndex(INDEX));
+    let shared = SharedReplica::new(LeaseTimers::new(None), LogIndex(INDEX));
     member.raft.step(MemberTime::START, &shared, &mut output, |_, _| {}).expect("raft continues");
     assert!(output.reads.is_empty(), "a crash may still bring the old store back");
     let synced = member

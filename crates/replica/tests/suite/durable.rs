@@ -13,7 +13,7 @@ use kvorum_node::Start;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_replica::durable::{FileRetention, Lagging, Purge, Write};
 use kvorum_replica::requests::Proposal;
-use kvorum_replica::{ApplyAmount, MachineOutput, RaftOutput};
+use kvorum_replica::{ApplyBudget, MachineOutput, RaftOutput};
 use kvorum_store::memory::MemoryBackend;
 
 use crate::support::Member;
@@ -80,7 +80,7 @@ impl Logged {
         let applied = self.member.machine.apply(
             MemberTime::START,
             &self.member.shared,
-            ApplyAmount::All,
+            ApplyBudget::All,
             &mut MachineOutput::default(),
         );
         assert!(!applied.expect("valid entries").is_left);

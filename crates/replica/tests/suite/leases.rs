@@ -7,7 +7,7 @@ use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::raftpb::MessageType;
 use kvorum_api::{EtcdError, LogIndex, MemberId};
-use kvorum_replica::{ApplyAmount, MachineOutput};
+use kvorum_replica::{ApplyBudget, MachineOutput};
 
 use crate::cluster::{Answer, Cluster, isolates};
 use crate::support::CHECKPOINT_INTERVAL;
@@ -217,7 +217,7 @@ fn a_timer_starts_when_its_grant_is_applied_however_long_the_entries_before_took
     let applied = member.machine.apply_each(
         || clock.get(),
         &member.shared,
-        ApplyAmount::All,
+        ApplyBudget::All,
         output,
         |_, _, _| {
             clock.set(cluster.now + Duration::from_secs(4));

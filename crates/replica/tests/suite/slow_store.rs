@@ -9,7 +9,7 @@ use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, Start};
 use kvorum_replica::limits::{COMMIT_APPLY_GAP_MAX, UNAPPLIED_BYTES_MAX};
 use kvorum_replica::requests::Proposal;
-use kvorum_replica::{ApplyAmount, MachineOutput, NotExecuted};
+use kvorum_replica::{ApplyBudget, MachineOutput, NotExecuted};
 use prost::Message;
 
 const ENTRY_BYTES: usize = 32 * 1024 * 1024;
@@ -20,7 +20,7 @@ const ENTRIES: usize = UNAPPLIED_BYTES_MAX / ENTRY_BYTES;
 fn apply(member: &mut Member) -> usize {
     let mut output = MachineOutput::default();
     let progress =
-        member.machine.apply(MemberTime::START, &member.shared, ApplyAmount::All, &mut output).expect("valid entries");
+        member.machine.apply(MemberTime::START, &member.shared, ApplyBudget::All, &mut output).expect("valid entries");
     assert!(!progress.is_left);
     output.events.len()
 }

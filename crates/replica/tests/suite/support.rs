@@ -7,7 +7,7 @@ use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RequestIds, Start};
 use kvorum_replica::durable::Write;
-use kvorum_replica::{Machine, Raft, RaftOutput, ReplicaConfig, Shared};
+use kvorum_replica::{Machine, Raft, RaftOutput, ReplicaConfig, SharedReplica};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Reader, StoreConfig};
 
@@ -21,7 +21,7 @@ pub fn config() -> ReplicaConfig {
 pub struct Member {
     pub raft: Raft<usize>,
     pub machine: Machine<usize>,
-    pub shared: Shared<usize>,
+    pub shared: SharedReplica<usize>,
     pub reader: Reader,
     /// Writes that wait for a stalled disk.
     pub writes: Vec<Write>,
@@ -48,7 +48,7 @@ impl Member {
         Self {
             machine: Machine::new(writer, consensus.conf_state(), config),
             raft: Raft::new(consensus, Arc::new(RequestIds::new(MemberId(member_id), 1)), config),
-            shared: Shared::new(LeaseTimers::new(Some(Duration::from_millis(CHECKPOINT_INTERVAL))), LogIndex(0)),
+            shared: SharedReplica::new(LeaseTimers::new(Some(Duration::from_millis(CHECKPOINT_INTERVAL))), LogIndex(0)),
             reader,
             writes: Vec::new(),
         }

@@ -18,7 +18,7 @@ use super::records::visit_records;
 use super::write::Uncommitted;
 use crate::backend::{BackendError, Operation};
 use crate::revision::Revision;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 /// Compactions that were requested and are not finished, oldest first; each has a higher revision than the one before.
 pub(crate) struct Compactions {
@@ -71,7 +71,7 @@ pub enum CompactionStep {
 /// The hash of a compaction, computed without holding the writer: entries applied in the meantime do not change what it
 /// reads.
 pub struct HashJob {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStore>,
     epoch: u64,
     previous: i64,
     target: i64,
@@ -81,7 +81,7 @@ pub struct HashJob {
 }
 
 impl HashJob {
-    fn new(shared: &Arc<Shared>, epoch: u64, previous: i64, target: i64) -> Self {
+    fn new(shared: &Arc<SharedStore>, epoch: u64, previous: i64, target: i64) -> Self {
         let next = Revision::new(1, 0);
         Self { shared: shared.clone(), epoch, previous, target, next, hasher: None, done: false }
     }
@@ -168,7 +168,7 @@ impl Compactions {
     }
 
     /// `previous` is the compact revision before this one.
-    pub(crate) fn schedule(&mut self, target: i64, previous: i64, shared: &Arc<Shared>) {
+    pub(crate) fn schedule(&mut self, target: i64, previous: i64, shared: &Arc<SharedStore>) {
         let phase = match self.scheduled == self.finished {
             true => Phase::Hash { job: Some(HashJob::new(shared, self.epoch, previous, target)) },
             // The hash would not cover all revisions since the last compaction, so etcd does not keep it.
@@ -199,7 +199,13 @@ impl Compactions {
     }
 
     /// Counts the time for all queued compactions, so that their waits do not add up.
-    pub(crate) fn note_wait(&mut self, time: Duration, shared: &Shared, in_use_bytes: u64, quota_bytes: Option<u64>) {
+    pub(crate) fn note_wait(
+        &mut self,
+        time: Duration,
+        shared: &SharedStore,
+        in_use_bytes: u64,
+        quota_bytes: Option<u64>,
+    ) {
         let progressed = shared.pins.lock().progressed.take();
         for compaction in &mut self.queue {
             compaction.wait.add(time, in_use_bytes, quota_bytes);
@@ -214,7 +220,7 @@ impl Compactions {
     pub(crate) fn step(
         &mut self,
         limit: usize,
-        shared: &Arc<Shared>,
+        shared: &Arc<SharedStore>,
         uncommitted: &mut Uncommitted,
     ) -> Result<(CompactionStep, Option<i64>), BackendError> {
         use CompactionStep::{Blocked, CutOff, Finished, Quick, Removed};
@@ -277,7 +283,7 @@ impl Compactions {
 }
 
 /// In a compaction, etcd's "keep" set also contains tombstones exactly at its revision.
-fn begin_hash(shared: &Shared, previous: i64, target: i64) -> KeyHasher {
+fn begin_hash(shared: &SharedStore, previous: i64, target: i64) -> KeyHasher {
     let kept = |entry: &super::index::KeyEntry| {
         entry.stamp_at(target).is_some_and(|stamp| !stamp.is_tombstone() || stamp.revision.main == target)
     };

@@ -10,7 +10,7 @@ use super::range::STEP_KEYS;
 use crate::backend::{BackendError, Bucket};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::Revision;
-use crate::shared::{Shared, missing};
+use crate::shared::{SharedStore, missing};
 
 /// Bytes of values compared while the index lock is held once; exceeded by at most one value.
 const STEP_BYTES: usize = 64 * 1024;
@@ -39,7 +39,7 @@ impl CompareWalk {
     /// Compares the next [`STEP_KEYS`] keys as of revision `at`, which must be current or pinned.
     pub(crate) fn step(
         &mut self,
-        shared: &Shared,
+        shared: &SharedStore,
         compare: &Compare,
         at: i64,
         use_backend: bool,
@@ -94,7 +94,7 @@ impl CompareWalk {
 
 /// Compares values that the index does not hold. `None` if that needs the backend and `use_backend` is false.
 fn holds_for_absent(
-    shared: &Shared,
+    shared: &SharedStore,
     compare: &Compare,
     absent: &[Revision],
     use_backend: bool,

@@ -10,7 +10,7 @@ use crate::error::ReadError;
 use crate::event::checked_key_of;
 use crate::keyspace::meta;
 use crate::revision::Revision;
-use crate::shared::{Pin, Shared};
+use crate::shared::{Pin, SharedStore};
 
 /// Records read in one backend transaction.
 const STEP_RECORDS: usize = 1000;
@@ -86,7 +86,7 @@ impl KeyHasher {
         Self { crc: crc32c::crc32c(Bucket::Key.name().as_bytes()), compact_revision, keep_at }
     }
 
-    pub(crate) fn add(&mut self, shared: &Shared, revision: Revision, tombstone: bool, value: &[u8]) {
+    pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
         // A revision without content (see `restore_revision` in `open.rs`) has an empty key in etcd, and no compaction
         // removes it. A record that the disk damaged belongs to no key; it is hashed, so that the damage is detected.
         if revision.main <= self.compact_revision
@@ -111,7 +111,7 @@ impl KeyHasher {
 const ALL_KEYS: Interval<'static> = Interval { from: &[], end: IntervalEnd::Open };
 
 /// Whether any key satisfies the predicate. The index lock is released regularly.
-pub(crate) fn any_key(shared: &Shared, predicate: impl Fn(&super::index::KeyEntry) -> bool) -> bool {
+pub(crate) fn any_key(shared: &SharedStore, predicate: impl Fn(&super::index::KeyEntry) -> bool) -> bool {
     let mut next_key: Vec<u8> = Vec::new();
     loop {
         let index = shared.index.read();
@@ -136,7 +136,11 @@ fn check_wanted(is_wanted: &dyn Fn() -> bool) -> Result<(), BackendError> {
     if is_wanted() { Ok(()) } else { Err(BackendError("no caller waits for the hash any longer".to_owned())) }
 }
 
-pub(crate) fn hash_kv(shared: &Arc<Shared>, revision: i64, is_wanted: &dyn Fn() -> bool) -> Result<HashKv, ReadError> {
+pub(crate) fn hash_kv(
+    shared: &Arc<SharedStore>,
+    revision: i64,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<HashKv, ReadError> {
     if let Some(finished) = shared.hashes.read().at(revision) {
         return Ok(HashKv {
             hash: finished.hash,
@@ -182,7 +186,7 @@ pub(crate) fn hash_kv(shared: &Arc<Shared>, revision: i64, is_wanted: &dyn Fn() 
 
 /// etcd's `Maintenance.Hash`: the name and content of every bucket, except for records that differ between healthy
 /// members.
-pub(crate) fn hash_all(shared: &Arc<Shared>, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
+pub(crate) fn hash_all(shared: &Arc<SharedStore>, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
     let mut crc = 0;
     for bucket in Bucket::ALL {
         crc = crc32c::crc32c_append(crc, bucket.name().as_bytes());
@@ -195,7 +199,7 @@ pub(crate) fn hash_all(shared: &Arc<Shared>, is_wanted: &dyn Fn() -> bool) -> Re
 }
 
 /// Hashes all revisions that no compaction has dropped, whether or not their removal is committed.
-fn hash_key_bucket(shared: &Arc<Shared>, mut crc: u32, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
+fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
     let (pin, compact_revision, current) = {
         let _index = shared.index.read();
         let compact_revision = shared.compact_revision();
@@ -224,7 +228,7 @@ fn hash_key_bucket(shared: &Arc<Shared>, mut crc: u32, is_wanted: &dyn Fn() -> b
     Ok(crc)
 }
 
-fn hash_small_bucket(shared: &Shared, bucket: Bucket, mut crc: u32) -> Result<u32, BackendError> {
+fn hash_small_bucket(shared: &SharedStore, bucket: Bucket, mut crc: u32) -> Result<u32, BackendError> {
     let mut records = shared.records.read().bucket(bucket);
     shared.backend.read(&mut |transaction| {
         transaction.scan(bucket, &[], None, &mut |key, value| {

@@ -9,7 +9,7 @@ use crate::error::HistoryError;
 use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::{KvBytes, Revision};
-use crate::shared::{Pin, Shared};
+use crate::shared::{Pin, SharedStore};
 
 /// Records read in one backend transaction.
 const STEP_RECORDS: usize = 1000;
@@ -26,7 +26,7 @@ pub struct History {
 }
 
 pub(crate) fn history(
-    shared: &Shared,
+    shared: &SharedStore,
     pin: Option<&Pin>,
     from: i64,
     limit_revisions: usize,
@@ -67,7 +67,7 @@ pub(crate) fn history(
     Ok(history)
 }
 
-pub(crate) fn check_not_compacted(shared: &Shared, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {
+pub(crate) fn check_not_compacted(shared: &SharedStore, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {
     if from < shared.compact_revision_for(pin) {
         Err(HistoryError::Compacted(shared.compact_revision_for(None)))
     } else {
@@ -94,7 +94,7 @@ fn delete_event_kv(stored: &[u8], revision: Revision) -> KvBytes {
 }
 
 /// Looks up in the index what each event's key was at the revision before.
-fn find_previous(shared: &Shared, history: &mut History) {
+fn find_previous(shared: &SharedStore, history: &mut History) {
     // One revision may have millions of events, and the writer waits for the lock.
     for events in history.batches.iter_mut().flat_map(|batch| batch.events.chunks_mut(STEP_KEYS)) {
         let index = shared.index.read();

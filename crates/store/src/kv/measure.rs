@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::index::Interval;
 use crate::keyspace::key_value::{frame_len, int64_len};
 use crate::revision::Revision;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 /// Keys visited while the index lock is held once.
 const STEP_KEYS: usize = 100;
@@ -25,14 +25,14 @@ pub(super) struct RemainingRange {
 
 /// A measurement in progress. It sees the revision that its cursor is pinned to, as long as the cursor lives.
 pub struct RangeMeasurement {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStore>,
     rest: RemainingRange,
     bytes: usize,
     done: bool,
 }
 
 impl RangeMeasurement {
-    pub(super) fn new(shared: Arc<Shared>, rest: RemainingRange) -> Self {
+    pub(super) fn new(shared: Arc<SharedStore>, rest: RemainingRange) -> Self {
         Self { shared, rest, bytes: 0, done: false }
     }
 

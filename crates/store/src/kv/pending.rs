@@ -20,7 +20,7 @@ use crate::error::ReadError;
 use crate::operations::OperationCounts;
 use crate::reply::{Encoder, Header, OpReply, RangeReply, Reply, ReplyGap, TxnReply};
 use crate::revision::KvBytes;
-use crate::shared::{Pin, Shared};
+use crate::shared::{Pin, SharedStore};
 
 /// Bytes of encoded keys that one reply keeps between measuring and sending.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -86,7 +86,7 @@ impl PendingRead {
         Self { request, view, found: ReadResult::default() }
     }
 
-    fn begin(&self, shared: &Arc<Shared>) -> Result<RangeCursor, ReadError> {
+    fn begin(&self, shared: &Arc<SharedStore>) -> Result<RangeCursor, ReadError> {
         RangeCursor::begin_view(shared, &shared.index.read(), &self.request, self.view)
     }
 }
@@ -132,7 +132,7 @@ impl EntryReads {
         self.has_requester
     }
 
-    pub(crate) fn range(&mut self, shared: &Shared, index: &Index, request: &RangeRequest, view: View) -> Reply {
+    pub(crate) fn range(&mut self, shared: &SharedStore, index: &Index, request: &RangeRequest, view: View) -> Reply {
         let ReadBudget { keys, bytes } = self.budget;
         if keys > 0 && bytes > 0 {
             let range = read_short_range(index, shared, request, view, bytes);
@@ -153,7 +153,7 @@ impl EntryReads {
 
 /// A reply with reads that may not be complete yet.
 pub struct PendingReply {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStore>,
     /// Protects what the reads need from compactions.
     pin: Pin,
     revision: i64,
@@ -179,13 +179,13 @@ struct Undecided {
 
 impl PendingReply {
     /// The reply of an entry that was just applied. Must be called before anything can be compacted.
-    pub(crate) fn of_entry(shared: &Arc<Shared>, reply: Reply, reads: Vec<PendingRead>) -> Self {
+    pub(crate) fn of_entry(shared: &Arc<SharedStore>, reply: Reply, reads: Vec<PendingRead>) -> Self {
         let lowest = reads.iter().map(|read| read.view.needed_revision()).min().unwrap_or_else(|| shared.revision());
         Self::new(shared, Pin::hold(shared, lowest), reply, reads)
     }
 
     /// The reply of a transaction that satisfies [`crate::is_read_only`], at the current revision.
-    pub(crate) fn of_txn(shared: &Arc<Shared>, request: TxnRequest) -> Self {
+    pub(crate) fn of_txn(shared: &Arc<SharedStore>, request: TxnRequest) -> Self {
         let pin = {
             let _index = shared.index.read();
             Pin::hold(shared, shared.revision())
@@ -195,7 +195,7 @@ impl PendingReply {
         Self { revision, undecided, ..Self::new(shared, pin, Reply::Empty, Vec::new()) }
     }
 
-    fn new(shared: &Arc<Shared>, pin: Pin, reply: Reply, reads: Vec<PendingRead>) -> Self {
+    fn new(shared: &Arc<SharedStore>, pin: Pin, reply: Reply, reads: Vec<PendingRead>) -> Self {
         Self {
             shared: shared.clone(),
             pin,

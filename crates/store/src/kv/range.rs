@@ -20,7 +20,7 @@ use crate::error::ReadError;
 use crate::keyspace::key_value::{KeyValueParts, put_frame};
 use crate::reply::RangeReply;
 use crate::revision::{KvBytes, Revision};
-use crate::shared::{Pin, Shared, missing};
+use crate::shared::{Pin, SharedStore, missing};
 
 /// Keys visited while the index lock is held once.
 pub(crate) const STEP_KEYS: usize = 100;
@@ -79,7 +79,7 @@ enum Inner {
 }
 
 struct Walking {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStore>,
     pin: Pin,
     walk: Walk,
 }
@@ -88,7 +88,7 @@ impl RangeCursor {
     /// Checks the revision as etcd does and starts the range. A single key whose value is in memory is answered
     /// immediately.
     #[inline]
-    pub(crate) fn begin(shared: &Arc<Shared>, request: &RangeRequest) -> Result<Self, ReadError> {
+    pub(crate) fn begin(shared: &Arc<SharedStore>, request: &RangeRequest) -> Result<Self, ReadError> {
         let index = shared.index.read();
         let current = shared.revision();
         let at = resolve_revision(request.revision, current, shared.compact_revision())?;
@@ -98,7 +98,7 @@ impl RangeCursor {
     /// Starts a range at `view`, whatever revision the request names.
     #[inline]
     pub(crate) fn begin_view(
-        shared: &Arc<Shared>,
+        shared: &Arc<SharedStore>,
         index: &Index,
         request: &RangeRequest,
         view: View,
@@ -275,7 +275,7 @@ fn read_single_key(index: &Index, request: &RangeRequest, view: View, bytes_max:
 /// the overlay and take at most `bytes_max`. The state must be the current one or pinned.
 pub(crate) fn read_short_range(
     index: &Index,
-    shared: &Shared,
+    shared: &SharedStore,
     request: &RangeRequest,
     view: View,
     bytes_max: usize,
@@ -576,7 +576,7 @@ impl Walk {
 
     /// Fetches missing values and copies some into the reply. False if that needs the backend and `use_backend` is
     /// false.
-    fn fetch_pending(&mut self, shared: &Shared, use_backend: bool) -> Result<bool, BackendError> {
+    fn fetch_pending(&mut self, shared: &SharedStore, use_backend: bool) -> Result<bool, BackendError> {
         if let Phase::Resolve(start) = self.phase {
             let end = self.collected.len().min(start + STEP_KEYS);
             let fetched = fetch_values(shared, &mut self.collected[start..end], usize::MAX, use_backend)?;
@@ -615,7 +615,7 @@ fn sort_value(found: &Match) -> &[u8] {
 /// Fills in missing values from the overlay and, if allowed, the backend, in order and up to about `bytes_max`. Returns
 /// how many of the first items have their value.
 fn fetch_values(
-    shared: &Shared,
+    shared: &SharedStore,
     items: &mut [Match],
     bytes_max: usize,
     use_backend: bool,

@@ -4,25 +4,25 @@ use std::ops::ControlFlow;
 
 use crate::backend::{BackendError, Bucket};
 use crate::revision::{KvBytes, Revision};
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 /// A stored `KeyValue`, either shared with the overlay or borrowed from the backend.
 pub(crate) enum Stored<'a> {
-    Shared(&'a KvBytes),
+    SharedStore(&'a KvBytes),
     Borrowed(&'a [u8]),
 }
 
 impl Stored<'_> {
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
-            Self::Shared(value) => value,
+            Self::SharedStore(value) => value,
             Self::Borrowed(value) => value,
         }
     }
 
     pub(crate) fn to_kv(&self) -> KvBytes {
         match self {
-            Self::Shared(value) => (*value).clone(),
+            Self::SharedStore(value) => (*value).clone(),
             Self::Borrowed(value) => (*value).into(),
         }
     }
@@ -34,7 +34,7 @@ impl Stored<'_> {
 /// The overlay is copied first: revisions that leave it afterwards are in the copy, those that left it before are in
 /// the backend.
 pub(crate) fn visit_records(
-    shared: &Shared,
+    shared: &SharedStore,
     from: Revision,
     until: i64,
     limit: usize,
@@ -71,7 +71,7 @@ pub(crate) fn visit_records(
         }
         last = Some(item.revision);
         left -= 1;
-        broken = visit(item.revision, item.tombstone, Stored::Shared(&item.value)).is_break();
+        broken = visit(item.revision, item.tombstone, Stored::SharedStore(&item.value)).is_break();
     }
     if broken || left > 0 {
         return Ok(None);

@@ -18,7 +18,7 @@ use crate::keyspace::key_value::KeyValueParts;
 use crate::operations::OperationCounts;
 use crate::reply::{OpReply, Reply, TxnReply};
 use crate::revision::KvBytes;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 /// Why a request to the key space failed. Nothing was changed, unless the backend failed.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl From<BackendError> for RequestError {
 type Path = [bool];
 
 /// Chooses the branches of a transaction at the current revision, and checks that it can be executed.
-pub(crate) fn prepare(shared: &Shared, request: &TxnRequest) -> Result<Vec<bool>, RequestError> {
+pub(crate) fn prepare(shared: &SharedStore, request: &TxnRequest) -> Result<Vec<bool>, RequestError> {
     let mut path = Vec::new();
     let mut operations = OperationCounts::default();
     choose_branches(shared, request, &mut path, &mut operations)?;
@@ -53,7 +53,7 @@ pub(crate) fn prepare(shared: &Shared, request: &TxnRequest) -> Result<Vec<bool>
 }
 
 fn choose_branches(
-    shared: &Shared,
+    shared: &SharedStore,
     request: &TxnRequest,
     path: &mut Vec<bool>,
     operations: &mut OperationCounts,
@@ -75,7 +75,7 @@ fn choose_branches(
     Ok(())
 }
 
-fn holds(shared: &Shared, compare: &Compare) -> Result<bool, BackendError> {
+fn holds(shared: &SharedStore, compare: &Compare) -> Result<bool, BackendError> {
     let mut walk = CompareWalk::default();
     loop {
         if let Compared::Decided(holds) = walk.step(shared, compare, shared.revision(), true)? {
@@ -86,7 +86,7 @@ fn holds(shared: &Shared, compare: &Compare) -> Result<bool, BackendError> {
 
 /// The checks that etcd makes along the path before the first write.
 fn check_txn(
-    shared: &Shared,
+    shared: &SharedStore,
     request: &TxnRequest,
     path: &mut &Path,
     operations: &mut OperationCounts,
@@ -118,14 +118,14 @@ pub(crate) fn check_txn_revision(requested: i64, current: i64, compact_revision:
     }
 }
 
-pub(crate) fn check_range(shared: &Shared, request: &RangeRequest) -> Result<(), EtcdError> {
+pub(crate) fn check_range(shared: &SharedStore, request: &RangeRequest) -> Result<(), EtcdError> {
     match resolve_revision(request.revision, shared.revision(), shared.compact_revision()) {
         Ok(_) => Ok(()),
         Err(error) => Err(error.etcd().expect("only revisions were checked")),
     }
 }
 
-pub(crate) fn check_put(shared: &Shared, request: &PutRequest) -> Result<(), EtcdError> {
+pub(crate) fn check_put(shared: &SharedStore, request: &PutRequest) -> Result<(), EtcdError> {
     if request.lease != 0 && !shared.leases.read().contains(request.lease) {
         return Err(EtcdError::LeaseNotFound);
     }

@@ -9,7 +9,7 @@ use super::records::visit_records;
 use crate::backend::BackendError;
 use crate::event::checked_key_of;
 use crate::revision::Revision;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 /// Number of places, evenly spaced, at which the history is sampled.
 const PLACES: i64 = 128;
@@ -54,12 +54,12 @@ pub struct PrefixUse {
 /// A key and the number of bytes it represents.
 type Sample = (Box<[u8]>, u64);
 
-pub(crate) fn space_use(shared: &Shared) -> Result<SpaceUse, BackendError> {
+pub(crate) fn space_use(shared: &SharedStore) -> Result<SpaceUse, BackendError> {
     Ok(split(&sample(shared)?))
 }
 
 /// Reads the first revisions of each stretch of history and extrapolates to the whole stretch.
-fn sample(shared: &Shared) -> Result<Vec<Sample>, BackendError> {
+fn sample(shared: &SharedStore) -> Result<Vec<Sample>, BackendError> {
     let revision = shared.revision();
     let stretch = revision / PLACES + 1;
     let mut samples = Vec::new();

@@ -22,7 +22,7 @@ use crate::keyspace::key_value::KeyValueParts;
 use crate::lease::{LeaseChanges, LeaseMove, MovedKeys};
 use crate::operations::OperationCounts;
 use crate::revision::{KvBytes, Revision};
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 /// Keys that are collected at a time when an interval is deleted.
 const SCAN_KEYS: usize = 128;
@@ -62,7 +62,7 @@ impl Uncommitted {
 }
 
 pub(crate) struct WriteSession<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a SharedStore,
     pub(crate) index: RwLockWriteGuard<'a, Index>,
     uncommitted: &'a mut Uncommitted,
     pauses: &'a mut Pauses,
@@ -81,7 +81,7 @@ pub(crate) struct WriteSession<'a> {
 
 impl<'a> WriteSession<'a> {
     pub(crate) fn begin(
-        shared: &'a Shared,
+        shared: &'a SharedStore,
         uncommitted: &'a mut Uncommitted,
         pauses: &'a mut Pauses,
         reads: &'a mut EntryReads,
@@ -300,7 +300,13 @@ impl<'a> WriteSession<'a> {
 }
 
 /// Publishes an entry that also changed leases, and empties `changes`.
-fn publish_with_leases(shared: &Shared, revision: i64, revoked: i64, changes: &mut LeaseChanges, pauses: &mut Pauses) {
+fn publish_with_leases(
+    shared: &SharedStore,
+    revision: i64,
+    revoked: i64,
+    changes: &mut LeaseChanges,
+    pauses: &mut Pauses,
+) {
     let moves = &mut changes.moves;
     let many = (moves.len() > pauses.slice_keys).then(|| MovedKeys::new(std::mem::take(moves).into_iter()));
     let is_large = many.is_some();

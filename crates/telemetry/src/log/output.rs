@@ -13,12 +13,12 @@ use crate::limits::{LOG_FLUSH_TIME_MAX, LOG_QUEUE_BYTES_MAX};
 
 /// Dropping it flushes the queue and ends the thread.
 pub(super) struct Output {
-    shared: Arc<Shared>,
+    shared: Arc<SharedOutput>,
     /// Without a thread, callers write their lines themselves: the log must be able to say that threads cannot start.
     has_thread: bool,
 }
 
-struct Shared {
+struct SharedOutput {
     queue: Mutex<Queue>,
     changed: Condvar,
     writer: Mutex<Box<dyn Write + Send>>,
@@ -39,7 +39,8 @@ struct Queue {
 impl Output {
     /// `report` makes the line that takes the place of so many dropped ones.
     pub fn start(writer: Box<dyn Write + Send>, report: impl Fn(u64) -> String + Send + 'static) -> Output {
-        let shared = Arc::new(Shared { queue: Mutex::default(), changed: Condvar::new(), writer: Mutex::new(writer) });
+        let shared =
+            Arc::new(SharedOutput { queue: Mutex::default(), changed: Condvar::new(), writer: Mutex::new(writer) });
         let for_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("log-output".to_owned()).spawn(move || for_thread.run(report));
         Output { shared, has_thread: thread.is_ok() }
@@ -85,7 +86,7 @@ impl Queue {
     }
 }
 
-impl Shared {
+impl SharedOutput {
     fn run(&self, report: impl Fn(u64) -> String) {
         let mut queue = self.queue.lock();
         while !queue.is_closed {

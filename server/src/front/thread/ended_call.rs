@@ -171,9 +171,9 @@ impl<'a> EndedCall<'a> {
     }
 
     fn remember(&self, load: &Load) {
-        let now = (self.core.microseconds_at(self.record.began) + load.microseconds) / 1_000;
+        let now = MemberTime::from_millis((self.core.microseconds_at(self.record.began) + load.microseconds) / 1_000);
         let slowest = &self.core.records.activity.slowest;
-        if !slowest.lock().would_keep(MemberTime::from_millis(now), self.method, load.microseconds) {
+        if !slowest.lock().would_keep(now, self.method, load.microseconds) {
             return;
         }
         let sentence = self.reason().sentence.as_deref().unwrap_or("the cause is unknown");
@@ -192,7 +192,7 @@ impl<'a> EndedCall<'a> {
             reason: shortened(sentence.to_owned()),
             keys: u64::try_from(self.record.counts.keys).unwrap_or(0),
         };
-        slowest.lock().add(MemberTime::from_millis(now), self.method, request);
+        slowest.lock().add(now, self.method, request);
     }
 
     fn times(&self) -> Slow {

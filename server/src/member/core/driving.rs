@@ -13,7 +13,7 @@ use kvorum_disk::Wal;
 use kvorum_node::DataLoss;
 use kvorum_replica::durable::{Appended, Synced, Write};
 use kvorum_replica::requests::Proposal;
-use kvorum_replica::{ApplyAmount, InDoubt, Raft, RaftOutput};
+use kvorum_replica::{ApplyBudget, InDoubt, Raft, RaftOutput};
 
 use super::commit_schedule::{self, AppliedWork};
 use super::delivery::Outputs;
@@ -54,7 +54,7 @@ impl Core {
         }
         let mut loss = None;
         // Applying writes the audit file, for which no heartbeat may wait.
-        self.drive(self.audit.is_none().then_some(ApplyAmount::Along), |raft, _, output| {
+        self.drive(self.audit.is_none().then_some(ApplyBudget::Inline), |raft, _, output| {
             for message in messages {
                 self.status.note_message(&message);
                 raft.handle_message(message, output);
@@ -69,15 +69,15 @@ impl Core {
         self.drive(None, act);
     }
 
-    /// Runs `act` on raft, applies up to `amount`, and delivers the results.
+    /// Runs `act` on raft, applies up to `budget`, and delivers the results.
     fn drive(
         &self,
-        amount: Option<ApplyAmount>,
+        budget: Option<ApplyBudget>,
         act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
     ) {
         let mut outputs = Outputs::default();
-        let applied = self.step(&mut outputs.raft, act).and_then(|has_new_work| match amount {
-            Some(amount) => self.apply(amount, &mut outputs),
+        let applied = self.step(&mut outputs.raft, act).and_then(|has_new_work| match budget {
+            Some(budget) => self.apply(budget, &mut outputs),
             None => Ok(has_new_work),
         });
         match applied {
@@ -143,24 +143,24 @@ impl Core {
     }
 
     /// Applies committed entries. Returns whether work is left that no other thread sees to.
-    fn apply(&self, amount: ApplyAmount, outputs: &mut Outputs) -> Result<bool, Fatal> {
+    fn apply(&self, budget: ApplyBudget, outputs: &mut Outputs) -> Result<bool, Fatal> {
         if !self.shared.has_work() {
             return Ok(false);
         }
-        let may_wait = amount != ApplyAmount::Along;
+        let may_wait = budget != ApplyBudget::Inline;
         // Its holder looks for new work afterwards.
         let Some(applying) = self.locks.applying.lock_if(may_wait) else { return Ok(false) };
-        self.apply_now(amount, outputs)?;
+        self.apply_now(budget, outputs)?;
         drop(applying);
         Ok(self.shared.has_work())
     }
 
     /// Applies entries; the caller holds the `applying` lock. Events are published under the machine's lock, so that
     /// every thread sees them in order of revision.
-    fn apply_now(&self, amount: ApplyAmount, outputs: &mut Outputs) -> Result<(), Fatal> {
+    fn apply_now(&self, budget: ApplyBudget, outputs: &mut Outputs) -> Result<(), Fatal> {
         // A panic would leave the store half changed.
         let _guard = self.guard();
-        let Some(mut machine) = self.locks.machine.lock_if(amount != ApplyAmount::Along) else { return Ok(()) };
+        let Some(mut machine) = self.locks.machine.lock_if(budget != ApplyBudget::Inline) else { return Ok(()) };
         if self.lifecycle.failure().is_some() {
             return Ok(());
         }
@@ -171,7 +171,7 @@ impl Core {
         let applied = machine.apply_each(
             || self.now(),
             &self.shared,
-            amount,
+            budget,
             output,
             |machine, entry, output| {
                 is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
@@ -220,12 +220,12 @@ impl Core {
     pub fn run_apply_thread(&self) {
         while !self.is_stopping() {
             self.clock.apply_wanted.wait(IDLE_TIME);
-            self.drive(Some(ApplyAmount::Entries(ENTRIES_APPLIED_MAX)), |_, _, _| {});
+            self.drive(Some(ApplyBudget::Entries(ENTRIES_APPLIED_MAX)), |_, _, _| {});
         }
     }
 
-    /// One round of the log: makes durable what raft has to write, applies up to `amount`, and delivers the replies.
-    pub fn write_round(&self, amount: ApplyAmount) {
+    /// One round of the log: makes durable what raft has to write, applies up to `budget`, and delivers the replies.
+    pub fn write_round(&self, budget: ApplyBudget) {
         let _guard = self.guard();
         let mut log = self.locks.log.lock();
         if self.lifecycle.failure().is_some() {
@@ -235,7 +235,7 @@ impl Core {
         match self.write(&mut log, writes) {
             Ok(synced) => {
                 drop(log);
-                self.drive(Some(amount), |raft, _, _| synced.iter().for_each(|synced| raft.handle_synced(synced)));
+                self.drive(Some(budget), |raft, _, _| synced.iter().for_each(|synced| raft.handle_synced(synced)));
             }
             Err(failure) => self.fail(failure.to_string()),
         }
@@ -287,7 +287,7 @@ impl Core {
     /// and during shutdown.
     pub fn run_until_idle(&self) {
         loop {
-            self.write_round(ApplyAmount::All);
+            self.write_round(ApplyBudget::All);
             let has_writes = self.raft().has_writes();
             if self.lifecycle.failure().is_some() || !(has_writes || self.shared.has_work()) {
                 return;
@@ -348,7 +348,7 @@ impl Core {
             self.clock.write_wanted.wait(IDLE_TIME);
             #[cfg(test)]
             self.panic_points.strike(crate::member::panic_points::PanicPoint::LogThread);
-            self.write_round(ApplyAmount::Along);
+            self.write_round(ApplyBudget::Inline);
         }
         self.finish_log();
     }

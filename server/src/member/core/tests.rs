@@ -35,7 +35,8 @@ fn raft_is_held_for_a_moment_while_entries_of_any_size_are_applied() {
     let success = (0..KEYS).map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) }).collect();
     propose(InternalRaftRequest { txn: Some(TxnRequest { success, ..TxnRequest::default() }), ..Default::default() });
     // Raft takes many proposals in one step.
-    let requests = (0..1_000).map(|key| core.number(InternalRaftRequest { put: Some(put(key)), ..Default::default() }));
+    let requests =
+        (0..1_000).map(|key| core.encode_with_id(InternalRaftRequest { put: Some(put(key)), ..Default::default() }));
     core.propose_all(&mut requests.map(|request| core.proposal(request, Waiter::Nobody)).collect());
     let everything = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..DeleteRangeRequest::default() };
     propose(InternalRaftRequest { delete_range: Some(everything), ..Default::default() });
@@ -54,7 +55,7 @@ fn after_proposals_are_refused_raft_takes_none_that_was_gathered_before() {
     let core = member.core();
     let revision = core.reader.revision();
     let (sender, answer) = oneshot::channel();
-    let (id, data) = core.number(InternalRaftRequest { put: Some(put(1)), ..Default::default() });
+    let (id, data) = core.encode_with_id(InternalRaftRequest { put: Some(put(1)), ..Default::default() });
     core.raft().refuse_proposals();
     core.propose_all(&mut vec![core.proposal((id, data), Waiter::Channel(sender))]);
     assert_eq!(answer.blocking_recv().expect("an answer").0.err(), Some(EtcdError::NoLeader));
@@ -78,7 +79,7 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
         // While this is locked, nothing is applied.
         let applying = core.locks.applying.lock();
         let applied = core.reader.applied_index();
-        let (id, data) = core.number(InternalRaftRequest { put: Some(put(1)), ..Default::default() });
+        let (id, data) = core.encode_with_id(InternalRaftRequest { put: Some(put(1)), ..Default::default() });
         core.propose_all(&mut vec![core.proposal((id, data), Waiter::Nobody)]);
         while core.raft().consensus().commit_index() == applied {
             std::thread::yield_now();
@@ -112,7 +113,7 @@ fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
     }
     let applying = core.locks.applying.lock();
     let revoke = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 7 }), ..Default::default() };
-    core.propose_all(&mut vec![core.proposal(core.number(revoke), Waiter::Nobody)]);
+    core.propose_all(&mut vec![core.proposal(core.encode_with_id(revoke), Waiter::Nobody)]);
     assert_eq!(runtime.block_on(leases::renew_as_leader(core, &[7, 8])), Ok(vec![None, Some(100)]));
     let apply = async {
         drop(applying);

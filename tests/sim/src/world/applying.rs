@@ -5,7 +5,7 @@ use kvorum_api::LogIndex;
 use kvorum_api::raftpb::{ConfState, EntryType};
 use kvorum_node::LogEntry;
 use kvorum_node::consensus::decode_conf_change;
-use kvorum_replica::{Answer, ApplyAmount, MachineOutput};
+use kvorum_replica::{Answer, ApplyBudget, MachineOutput};
 
 use super::faults::Moment;
 use super::waiters::{Fate, Waiter};
@@ -40,7 +40,7 @@ impl World {
     pub(super) fn apply(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.machines[machine].local_time(self.now);
         let (id, initial_members) = (self.machines[machine].id, self.options.voters as u64);
-        let effort = ApplyAmount::Entries(self.random.between(1, ENTRIES_MAX) as usize);
+        let effort = ApplyBudget::Entries(self.random.between(1, ENTRIES_MAX) as usize);
         let running = self.machines[machine].running.as_mut().expect("the caller checked that it runs");
         running.is_applying = false;
         let (same_state, reader) = (&mut self.invariants.same_state, &running.reader);

@@ -18,7 +18,7 @@ use kvorum_node::{
 };
 use kvorum_replica::auto_compaction::AutoCompactor;
 use kvorum_replica::durable::{Appended, FileRetention, record_received};
-use kvorum_replica::{Raft, ReplicaConfig, Shared};
+use kvorum_replica::{Raft, ReplicaConfig, SharedReplica};
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{Position, Reader, Restored, StoreConfig, Writer};
@@ -92,7 +92,7 @@ pub struct Machine {
 pub struct Running {
     pub raft: Raft<Waiter>,
     pub store: kvorum_replica::Machine<Waiter>,
-    pub shared: Arc<Shared<Waiter>>,
+    pub shared: Arc<SharedReplica<Waiter>>,
     pub ids: Arc<RequestIds>,
     /// Entries are being applied, which takes time.
     pub is_applying: bool,
@@ -237,7 +237,7 @@ impl Machine {
         self.running = Some(Running {
             store: kvorum_replica::Machine::new(writer, consensus.conf_state(), config),
             raft: Raft::new(consensus, Arc::clone(&ids), config),
-            shared: Arc::new(Shared::new(leases, reader.applied_index())),
+            shared: Arc::new(SharedReplica::new(leases, reader.applied_index())),
             ids,
             is_applying: false,
             reader,

@@ -114,7 +114,7 @@ impl World {
         let expired = running.shared.leases().take_expired(now);
         running.raft.consensus_mut().propose(expired.into_iter().map(|id| {
             let request = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
-            requests::number(&running.ids, Caller::NOBODY, request).1
+            requests::encode_with_id(&running.ids, Caller::NOBODY, request).1
         }));
     }
 

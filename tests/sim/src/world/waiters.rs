@@ -96,7 +96,7 @@ impl World {
         purpose: Purpose,
         timeout: u64,
     ) -> Result<(), Violation> {
-        let (id, data) = requests::number(&self.running(machine).ids, Caller::NOBODY, request);
+        let (id, data) = requests::encode_with_id(&self.running(machine).ids, Caller::NOBODY, request);
         let waiter = self.register(machine, id, purpose, timeout);
         if let Purpose::Client(operation) = purpose {
             self.proposed.insert(operation, id);

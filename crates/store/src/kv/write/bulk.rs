@@ -15,7 +15,7 @@ use crate::kv::index::{DeletedKeys, Interval, IntervalEnd};
 use crate::kv::overlay::BulkDeletion;
 use crate::lease::LeaseMove;
 use crate::revision::Revision;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::tombstones::Tombstones;
 
 /// When an entry deletes in bulk.
@@ -94,7 +94,7 @@ impl WriteSession<'_> {
 
 /// Frees the values of keys that were deleted in bulk, and removes the keys from their leases. Changes nothing that
 /// readers or entries can observe.
-pub(crate) fn clean_up(shared: &Shared, deletion: &BulkDeletion) {
+pub(crate) fn clean_up(shared: &SharedStore, deletion: &BulkDeletion) {
     let tombstones = &deletion.tombstones;
     let mut index = shared.index.write();
     index.free_deleted_values(tombstones.first_key(), tombstones.last_key());
