@@ -7,6 +7,8 @@
 //! [`request_ids`] generates request ids as etcd does; [`conf_state`] is raft's configuration, the voters and learners;
 //! [`restart`](mod@restart) recovers the state that a member starts from.
 
+#![deny(clippy::disallowed_methods)]
+
 pub mod bootstrap;
 pub mod conf_state;
 pub mod consensus;

@@ -13,6 +13,8 @@
 //! notices what makes no progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when
 //! history is compacted.
 
+#![deny(clippy::disallowed_methods)]
+
 pub mod auto_compaction;
 pub mod durable;
 mod forwarded;

@@ -8,6 +8,8 @@
 //! read concurrently. Applied changes are committed to the backend later, in batches ([`Writer::take_commit`]); until
 //! then they live in an overlay that readers consult first.
 
+#![deny(clippy::disallowed_methods)]
+
 pub mod apply;
 pub mod auth;
 pub mod backend;

@@ -13,6 +13,8 @@
 //! [`world`] runs a cluster and checks its progress, with [`convert`] between clients and store; [`invariants`] hold at
 //! every moment; [`bug`] lists the bugs that tests plant to see that they are found.
 
+#![deny(clippy::disallowed_methods)]
+
 pub mod bug;
 pub mod convert;
 pub mod history;
