@@ -134,6 +134,7 @@ async fn tokens_are_renewed(mut world: World) {
 /// JSON web tokens expire after a fixed time, even while in use, and when users change. A client with a password renews
 /// them, even for open streams; a configured token is never renewed.
 #[test]
+#[ignore = "needs openssl and etcd"]
 fn json_web_tokens_are_renewed() {
     let folder = Folder::new();
     let (private, public) = (folder.file("key"), folder.file("key.pub"));

@@ -248,6 +248,7 @@ fn in_a_kvorum_cluster() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn in_an_etcd_cluster() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     wait::run(members_are_killed(&etcd));

@@ -31,6 +31,7 @@ macro_rules! on_clusters {
             }
 
             #[tokio::test]
+            #[ignore = "needs etcd"]
             async fn etcd() {
                 super::run_on(Server::Etcd, super::$case).await;
             }
@@ -49,16 +50,16 @@ on_clusters!(
 
 /// Runs a test with a time limit, which starts once the program is built.
 async fn run_on<F: Future<Output = ()>>(server: Server, test: impl FnOnce(Server) -> F) {
-    if tools::or_skip(server.binary()).is_some() {
+    if server.binary().is_some() {
         soon(test(server)).await;
     }
 }
 
 impl Server {
-    fn binary(self) -> Result<PathBuf, String> {
+    fn binary(self) -> Option<PathBuf> {
         match self {
-            Server::Kvorum => tools::server_under_test(),
-            Server::Etcd => tools::released("etcd"),
+            Server::Kvorum => Some(tools::server_under_test()),
+            Server::Etcd => tools::or_skip(tools::released("etcd")),
         }
     }
 }
@@ -68,7 +69,7 @@ const QUICK_FLAGS: &[&str] = &["--heartbeat-interval=50", "--election-timeout=50
 
 /// Starts a cluster. None if the program is missing, which is printed.
 async fn start_cluster(server: Server, size: usize) -> Option<Cluster> {
-    let program = Program::new("m", &tools::or_skip(server.binary())?);
+    let program = Program::new("m", &server.binary()?);
     Some(Cluster::bootstrap(&vec![&program; size], QUICK_FLAGS).await)
 }
 
@@ -246,6 +247,7 @@ async fn leadership_is_transferred(server: Server) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_old_cluster_is_rejected_when_asked() {
     for binary in [tools::released("etcd"), tools::installed_etcd()] {
         let Some(binary) = tools::or_skip(binary) else { continue };

@@ -10,7 +10,7 @@ use crate::world::soon;
 
 #[tokio::test]
 async fn one_member_tells_about_all() {
-    let Some(kvorum) = tools::or_skip(tools::server_under_test()) else { return };
+    let kvorum = tools::server_under_test();
     let program = Program::new("m", &kvorum);
     let mut cluster = Cluster::bootstrap(&[&program; 3], &[]).await;
     let client = Client::connect(cluster.members[0].url()).await.unwrap();
@@ -103,6 +103,7 @@ async fn a_member_knows_who_uses_it_for_what_and_where_the_time_goes() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcd_does_not_know_it() {
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
     let member = Member::start(&etcd, &[]).expect("a member");

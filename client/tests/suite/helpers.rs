@@ -12,7 +12,7 @@ use kvorum_client::{Client, Delete, Error, EtcdError, Get, Header, KeyValue, Key
 use kvorum_testkit::{Folder, tools, wait};
 
 use crate::faulty::{Fault, damaging_streams, losing_answers};
-use crate::world::{ALL_SERVERS, World, run_on, tests_on};
+use crate::world::{CURRENT_SERVERS, World, run_on, tests_on};
 
 tests_on!(crate::world::ALL_SERVERS =>
     conditional_writes,
@@ -111,24 +111,22 @@ async fn count(client: &Client) -> i64 {
     client.get("p").prefix().count_only().await.unwrap().count
 }
 
-#[test]
-fn batches_adapt_to_lower_limits() {
-    run_on(ALL_SERVERS, &["--max-txn-ops=10", "--max-request-bytes=20000"], async |world: World| {
-        let narrow = Client::connect_with(world.config().max_send_bytes(3_000)).await.unwrap();
-        for (client, operations, bytes) in [(&world.client, 150, 1), (&world.client, 70, 9_000), (&narrow, 20, 900)] {
-            assert_eq!(client.kv().batch(puts(operations, bytes)).await.unwrap().len(), operations);
-            let written = client.delete("p").prefix().with_previous().await.unwrap().prev_kvs;
-            assert_eq!(written.iter().filter(|kv| kv.version == 1).count(), operations);
-        }
-        let nested =
-            [Op::from(Put::new("a", "")), Txn::new().then(puts(10, 1)).into(), Delete::new("p").prefix().into()];
-        world.client.kv().batch(nested).await.unwrap();
+tests_on!(crate::world::ALL_SERVERS, &["--max-txn-ops=10", "--max-request-bytes=20000"] => batches_adapt_to_lower_limits);
 
-        let with_large = [puts(5, 1), vec![Put::new("p-large", vec![0; 30_000]), Put::new("p-last", "")]].concat();
-        let stopped = world.client.kv().batch(with_large).await.unwrap_err();
-        assert!(stopped.error.is(EtcdError::RequestTooLarge), "{stopped:?}");
-        assert_eq!((stopped.done.len(), stopped.in_doubt, count(&world.client).await), (5, 0, 5));
-    });
+async fn batches_adapt_to_lower_limits(world: World) {
+    let narrow = Client::connect_with(world.config().max_send_bytes(3_000)).await.unwrap();
+    for (client, operations, bytes) in [(&world.client, 150, 1), (&world.client, 70, 9_000), (&narrow, 20, 900)] {
+        assert_eq!(client.kv().batch(puts(operations, bytes)).await.unwrap().len(), operations);
+        let written = client.delete("p").prefix().with_previous().await.unwrap().prev_kvs;
+        assert_eq!(written.iter().filter(|kv| kv.version == 1).count(), operations);
+    }
+    let nested = [Op::from(Put::new("a", "")), Txn::new().then(puts(10, 1)).into(), Delete::new("p").prefix().into()];
+    world.client.kv().batch(nested).await.unwrap();
+
+    let with_large = [puts(5, 1), vec![Put::new("p-large", vec![0; 30_000]), Put::new("p-last", "")]].concat();
+    let stopped = world.client.kv().batch(with_large).await.unwrap_err();
+    assert!(stopped.error.is(EtcdError::RequestTooLarge), "{stopped:?}");
+    assert_eq!((stopped.done.len(), stopped.in_doubt, count(&world.client).await), (5, 0, 5));
 }
 
 async fn a_failed_batch_says_how_far_it_got(world: World) {
@@ -196,9 +194,23 @@ async fn only_a_verified_snapshot_gets_the_name(world: World) {
     let (bytes, _) = tokio::try_join!(maintenance.save_snapshot(&path), maintenance.save_snapshot(&path)).unwrap();
     assert_eq!((files(), path.metadata().unwrap().permissions().mode() & 0o777), (1, 0o600));
     assert!(bytes > 200_000);
+    restore_backup(&tools::kvorumutl(), &folder);
+}
+
+#[test]
+#[ignore = "needs etcd and etcdutl"]
+fn etcdutl_restores_a_saved_snapshot() {
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
-    let mut restore = Command::new(etcdutl);
-    tools::run(restore.args(["snapshot", "restore", "backup.db"]).current_dir(folder.path())).unwrap();
+    run_on(CURRENT_SERVERS, &[], async |world: World| {
+        world.client.put("a", vec![1; 200_000]).await.unwrap();
+        let folder = Folder::new();
+        world.client.maintenance().save_snapshot(folder.join("backup.db")).await.unwrap();
+        restore_backup(&etcdutl, &folder);
+    });
+}
+
+fn restore_backup(tool: &std::path::Path, folder: &Folder) {
+    tools::run(Command::new(tool).args(["snapshot", "restore", "backup.db"]).current_dir(folder.path())).unwrap();
 }
 
 async fn the_example_runs(world: World) {

@@ -154,6 +154,7 @@ fn a_kvorum_member_that_lags_is_not_reported() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_etcd_member_that_lags_is_not_reported() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     wait::run(a_member_that_lags_is_not_reported(etcd));

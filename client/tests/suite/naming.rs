@@ -189,6 +189,7 @@ async fn a_tonic_client_balances(world: World) {
 }
 
 #[test]
+#[ignore = "needs Go and etcd"]
 fn registrations_are_shared_with_go() {
     let Some(program) = tools::or_skip(tools::go_program("naming")) else { return };
     run_on(ALL_SERVERS, &[], async |world: World| {

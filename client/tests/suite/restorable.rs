@@ -21,11 +21,16 @@ pub const OTHER_ID: &str = "--initial-cluster-token=restored";
 macro_rules! tests_with_restores {
     ($($case:ident),* $(,)?) => {
         $(mod $case {
-            crate::restorable::tests_with_restores!(@ $case: kvorum Kvorum, etcd_37 Etcd37, etcd_34 Installed);
+            crate::restorable::tests_with_restores!(@ $case:
+                kvorum Kvorum,
+                #[ignore = "needs etcd"] etcd_37 Etcd37,
+                #[ignore = "needs etcd 3.4"] etcd_34 Installed
+            );
         })*
     };
-    (@ $case:ident: $($name:ident $kind:ident),*) => {
+    (@ $case:ident: $($(#[$attribute:meta])? $name:ident $kind:ident),*) => {
         $(#[test]
+        $(#[$attribute])?
         fn $name() {
             kvorum_testkit::wait::run(async {
                 if let Some(server) = crate::restorable::Restorable::start(crate::world::Kind::$kind).await {
@@ -53,7 +58,7 @@ pub struct Restorable {
 impl Restorable {
     /// None if the server is not installed, which is printed.
     pub async fn start(kind: Kind) -> Option<Self> {
-        let (program, restore_tool) = tools::or_skip(programs(kind))?;
+        let (program, restore_tool) = programs(kind)?;
         let member = Member::start(&program, QUICK_FLAGS).unwrap();
         let proxy = Proxy::start(address(member.url())).await;
         let (client, direct) = (connect(&proxy.url()).await, connect(member.url()).await);
@@ -117,14 +122,14 @@ impl Restorable {
 }
 
 /// The server, and the tool that restores its snapshots.
-fn programs(kind: Kind) -> Result<(PathBuf, PathBuf), String> {
+fn programs(kind: Kind) -> Option<(PathBuf, PathBuf)> {
     match kind {
-        Kind::Kvorum => Ok((tools::kvorum(), tools::kvorumutl())),
-        Kind::Etcd37 => Ok((tools::etcd()?, tools::released("etcdutl")?)),
+        Kind::Kvorum => Some((tools::kvorum(), tools::kvorumutl())),
+        Kind::Etcd37 => Some((tools::or_skip(tools::etcd())?, tools::or_skip(tools::released("etcdutl"))?)),
         Kind::Installed => {
-            let etcd = tools::etcd_34()?;
+            let etcd = tools::or_skip(tools::etcd_34())?;
             let etcdctl = Some(etcd.with_file_name("etcdctl")).filter(|etcdctl| etcdctl.is_file());
-            Ok((etcd, etcdctl.ok_or("etcdctl 3.4 not installed")?))
+            Some((etcd, tools::or_skip(etcdctl.ok_or_else(|| "etcdctl 3.4 not installed".to_owned()))?))
         }
     }
 }

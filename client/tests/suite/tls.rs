@@ -26,12 +26,6 @@ struct Secured {
     port: u16,
 }
 
-/// Kvorum, and etcd if it is available.
-fn servers() -> Vec<Secured> {
-    let etcd = tools::or_skip(tools::etcd());
-    std::iter::once(None).chain(etcd.map(Some)).map(Secured::start).collect()
-}
-
 impl Secured {
     /// Starts Kvorum, or the given program.
     fn start(program: Option<PathBuf>) -> Secured {
@@ -84,14 +78,20 @@ impl Secured {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn certificates_are_checked() {
-    for server in servers() {
-        check_certificates(&server).await;
-    }
+async fn certificates_are_checked_with_kvorum() {
+    check_certificates(&Secured::start(None)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
+async fn certificates_are_checked_with_etcd() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    check_certificates(&Secured::start(Some(etcd))).await;
 }
 
 /// Each set of variables lets both etcdctl and the library in, or neither.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcdctl"]
 async fn variables_mean_what_they_mean_to_etcdctl() {
     let Some(etcdctl) = tools::or_skip(tools::released("etcdctl")) else { return };
     let server = Secured::start(None);

@@ -142,13 +142,25 @@ pub fn run_on<F: Future<Output = ()>>(kinds: &[Kind], flags: &[&str], test: impl
     assert!(failed.is_empty(), "the test failed on {failed:?}");
 }
 
-/// Defines a test for every function listed, which runs against these kinds of server.
+/// Defines two tests for every function listed: one against Kvorum, and one against the other kinds of server.
 macro_rules! tests_on {
     ($kinds:expr => $($case:ident),* $(,)?) => {
+        crate::world::tests_on!($kinds, &[] => $($case),*);
+    };
+    ($kinds:expr, $flags:expr => $($case:ident),* $(,)?) => {
         $(mod $case {
+            use crate::world::{Kind, run_on};
+
             #[test]
-            fn on_each_server() {
-                crate::world::run_on($kinds, &[], super::$case);
+            fn kvorum() {
+                run_on(&[Kind::Kvorum], $flags, super::$case);
+            }
+
+            #[test]
+            #[ignore = "needs etcd"]
+            fn etcd() {
+                let others: Vec<Kind> = $kinds.iter().copied().filter(|kind| *kind != Kind::Kvorum).collect();
+                run_on(&others, $flags, super::$case);
             }
         })*
     };

@@ -405,6 +405,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_million_tokens_fill_the_table_until_they_expire() {
         let tokens = serving();
         tokens.note_applied(

@@ -140,6 +140,7 @@ fn a_namespace_hides_the_rest_of_the_keys() {
 
 /// etcd's proxy answers reads of the keys that it owns by itself.
 #[test]
+#[ignore = "needs etcd"]
 fn writes_wait_until_leasing_clients_have_given_up_the_keys() {
     let Some(etcd) = or_skip(etcd()) else { return };
     run(async {
@@ -317,6 +318,7 @@ async fn ranges_without_window(proxy: &Proxy, last_key: u8, count: usize) -> Vec
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_that_reads_nothing_takes_at_most_256_mib() {
     run(async {
         let member = member();
@@ -421,6 +423,7 @@ fn a_client_that_does_not_read_delays_no_other() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_client_that_reads_no_snapshots_delays_no_other() {
     const SNAPSHOTS: usize = 16;
     // Kvorum sends fewer snapshots at a time than are needed to fill a connection.
@@ -576,8 +579,9 @@ fn tokens_of_clients_are_passed_on_and_nothing_is_shared_between_them() {
 
 /// The changes are made at the member, so the proxy sees none of them.
 #[test]
+#[ignore = "needs etcd"]
 fn the_cache_answers_no_caller_whom_the_cluster_refuses() {
-    let server = server_under_test().unwrap();
+    let server = server_under_test();
     for program in [Some(kvorum()), or_skip(etcd())].into_iter().flatten() {
         run(async {
             let member = Member::start(&program, &["--bcrypt-cost=4"]).unwrap();
@@ -667,6 +671,7 @@ fn pages_show_health_and_metrics() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn proxies_with_the_same_prefix_list_each_other() {
     run(async {
         let member = member();
@@ -700,6 +705,7 @@ fn proxies_with_the_same_prefix_list_each_other() {
 
 /// OpenShift starts a proxy for the metrics of each member, before a port that has no gRPC.
 #[test]
+#[ignore = "needs curl"]
 fn metrics_are_served_with_other_certificates_than_those_of_the_member() {
     run(async {
         let folder = Folder::new();
@@ -786,11 +792,9 @@ async fn proxy_to_mock<F: Future<Output = ()> + Send + 'static>(
             });
         }
     });
-    tokio::task::spawn_blocking(move || {
-        Proxy::start(&server_under_test().unwrap(), "grpc-proxy", &[&url], &[]).unwrap()
-    })
-    .await
-    .unwrap()
+    tokio::task::spawn_blocking(move || Proxy::start(&server_under_test(), "grpc-proxy", &[&url], &[]).unwrap())
+        .await
+        .unwrap()
 }
 
 /// However slow a round trip is, our client and the proxy need only one: the member answers when it has all requests.

@@ -143,6 +143,7 @@ fn run_in_shell(mut shell: Command, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs bash"]
 fn bash_completes_command_lines() {
     // The script calls the completion function with the words of each line, which bash splits at `=` and `:`.
     let mut script = "source <(kvorumctl completion bash)\n".to_owned();
@@ -164,6 +165,7 @@ fn bash_completes_command_lines() {
 }
 
 #[test]
+#[ignore = "needs fish"]
 fn fish_completes_command_lines() {
     let Some(fish) = tools::or_skip(tools::program("fish")) else { return };
     let script = r#"kvorumctl completion fish | source
@@ -181,6 +183,7 @@ fn fish_completes_command_lines() {
 }
 
 #[test]
+#[ignore = "needs zsh"]
 fn zsh_completes_command_lines() {
     let Some(zsh) = tools::or_skip(tools::program("zsh")) else { return };
     // The script types into an interactive zsh, where a function in place of kvorumctl prints the completed line.

@@ -108,7 +108,7 @@ struct Implementation {
 fn implementations() -> Option<[Implementation; 2]> {
     let tool = tools::or_skip(tools::released("etcdutl"))?;
     let etcd = Implementation { server: tools::or_skip(tools::etcd())?, tool };
-    Some([etcd, Implementation { server: tools::or_skip(tools::server_under_test())?, tool: kvorumutl().to_owned() }])
+    Some([etcd, Implementation { server: tools::server_under_test(), tool: kvorumutl().to_owned() }])
 }
 
 fn restore(implementation: &Implementation, file: &Path) -> Member {
@@ -173,12 +173,14 @@ async fn check_snapshot_of(source: &Implementation, implementations: &[Implement
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn etcds_snapshot_keeps_users_roles_leases_and_alarms() {
     let Some(implementations) = implementations() else { return };
     check_snapshot_of(&implementations[0], &implementations).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn our_snapshot_keeps_users_roles_leases_and_alarms() {
     let Some(implementations) = implementations() else { return };
     check_snapshot_of(&implementations[1], &implementations).await;

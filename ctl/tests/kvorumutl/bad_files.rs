@@ -86,7 +86,7 @@ async fn stopped_member_with(server: &Path, flag: &str) -> (Member, PathBuf) {
 /// The server's fatal log line must name the file and say what to do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn server_names_damaged_files() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let (member, _) = stopped_member(&server).await;
     let source = member.folder().join("data");
     let exported = member.folder().join("etcd");
@@ -142,8 +142,9 @@ async fn server_names_damaged_files() {
 /// The log holds the same data as a `.snap` file, so the server starts without a damaged one, keeps it under another name, and logs
 /// that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "long"]
 async fn server_sets_a_damaged_snap_file_aside() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let (member, _) = stopped_member_with(&server, "--snapshot-count=100").await;
     let source = member.folder().join("data");
     let exported = member.folder().join("etcd");
@@ -186,7 +187,7 @@ async fn server_sets_a_damaged_snap_file_aside() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn kvorumutl_names_damaged_files() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let (member, file) = stopped_member(&server).await;
     let folder = Folder::new();
     let bad = folder.path().join("bad.db");

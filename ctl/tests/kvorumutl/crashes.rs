@@ -70,11 +70,10 @@ async fn stopped_member(server: &Path) -> (Member, State, PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "long"]
 async fn restore_and_export_are_complete_or_missing() {
-    let (Some(server), Some(library)) = (tools::or_skip(tools::server_under_test()), tools::or_skip(forgetful_disk()))
-    else {
-        return;
-    };
+    let server = tools::server_under_test();
+    let Some(library) = tools::or_skip(forgetful_disk()) else { return };
     let (member, _, file) = stopped_member(&server).await;
     let folder = Folder::new();
     let reference = folder.path().join("whole");
@@ -118,11 +117,10 @@ async fn restore_and_export_are_complete_or_missing() {
 
 /// Tests in `disk` cover each step of the conversion. This one crashes a real server that starts on etcd's data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "long"]
 async fn crashed_start_on_etcds_data_can_be_repeated() {
-    let (Some(server), Some(library)) = (tools::or_skip(tools::server_under_test()), tools::or_skip(forgetful_disk()))
-    else {
-        return;
-    };
+    let server = tools::server_under_test();
+    let Some(library) = tools::or_skip(forgetful_disk()) else { return };
     let (member, expected, _) = stopped_member(&server).await;
     let etcd = member.folder().join("etcd");
     succeed(kvorumutl(), &["export", "--data-dir", text(&member.folder().join("data")), "--to", text(&etcd)]);

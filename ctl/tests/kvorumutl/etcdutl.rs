@@ -66,6 +66,7 @@ fn write_database(path: &Path, revisions: std::ops::Range<i64>, version: &str) -
 }
 
 #[test]
+#[ignore = "needs etcdutl"]
 fn status_of_our_files_equals_etcdutls() {
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
     let folder = Folder::new();
@@ -89,6 +90,7 @@ fn status_of_our_files_equals_etcdutls() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn status_of_etcds_files_equals_etcdutls() {
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
@@ -126,6 +128,7 @@ fn status_of_etcds_files_equals_etcdutls() {
 }
 
 #[test]
+#[ignore = "needs etcdutl"]
 fn errors_equal_etcdutls() {
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
     let ours = Path::new(env!("CARGO_BIN_EXE_kvorumutl"));

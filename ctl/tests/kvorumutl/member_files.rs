@@ -111,6 +111,7 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn defrag_and_migrate_leave_etcds_directory_to_etcd() {
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
@@ -137,6 +138,7 @@ async fn defrag_and_migrate_leave_etcds_directory_to_etcd() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_defragmentation_by_root_leaves_the_database_to_its_owner() {
     use std::os::unix::fs::{MetadataExt, chown};
     const OWNER: u32 = 12_345;

@@ -10,28 +10,24 @@ fn releases() -> Vec<Release> {
     all
 }
 
-fn programs() -> Programs {
-    Programs::of_workspace().expect("the programs of the workspace are built")
-}
-
 #[tokio::test]
 async fn the_data_directory_and_the_audit_file_of_each_release_are_continued() {
     for release in releases() {
-        check::assert_directory_opens(&release.folder(), &programs().server).await;
+        check::assert_directory_opens(&release.folder(), &Programs::of_workspace().server).await;
     }
 }
 
 #[tokio::test]
 async fn the_snapshot_of_each_release_restores() {
     for release in releases() {
-        check::assert_snapshot_restores(&release.folder(), &programs()).await;
+        check::assert_snapshot_restores(&release.folder(), &Programs::of_workspace()).await;
     }
 }
 
 #[tokio::test]
 async fn the_database_of_each_release_serves_as_a_backup() {
     for release in releases() {
-        check::assert_database_restores(&release.folder(), &programs()).await;
+        check::assert_database_restores(&release.folder(), &Programs::of_workspace()).await;
     }
 }
 
@@ -39,6 +35,6 @@ async fn the_database_of_each_release_serves_as_a_backup() {
 async fn the_archives_of_each_release_are_verified_and_restored() {
     // The first two releases write no archives.
     for release in &releases()[2..] {
-        check::assert_archives_restore(&release.folder(), &programs()).await;
+        check::assert_archives_restore(&release.folder(), &Programs::of_workspace()).await;
     }
 }

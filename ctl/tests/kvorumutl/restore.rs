@@ -37,7 +37,7 @@ impl Implementation {
 fn implementations() -> Option<[Implementation; 2]> {
     let tool = tools::or_skip(tools::released("etcdutl"))?;
     let theirs = Implementation { server: tools::or_skip(tools::released("etcd"))?, tool };
-    let ours = Implementation { server: tools::or_skip(tools::server_under_test())?, tool: kvorumutl().to_owned() };
+    let ours = Implementation { server: tools::server_under_test(), tool: kvorumutl().to_owned() };
     Some([theirs, ours])
 }
 
@@ -48,6 +48,7 @@ fn assert_equal_state(restored: &State, expected: &State, case: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn snapshots_of_both_are_restored_into_both() {
     let Some(implementations) = implementations() else { return };
     let folder = Folder::new();
@@ -102,6 +103,7 @@ fn compare_hashes(etcdutl: &Path, file: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn restore_into_a_separate_log_directory() {
     let Some(implementations) = implementations() else { return };
     let ours = &implementations[1];
@@ -154,6 +156,7 @@ async fn restore_into_a_separate_log_directory() {
 }
 
 #[test]
+#[ignore = "needs etcdutl"]
 fn errors_equal_etcdutls() {
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
     let folder = Folder::new();
@@ -188,7 +191,7 @@ fn errors_equal_etcdutls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn restore_of_an_invalid_file_names_it_and_leaves_nothing() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let member = Member::start(&server, &[]).expect("the server must start");
     fill(&member).await;
     let folder = Folder::new();
@@ -226,7 +229,7 @@ async fn restore_of_an_invalid_file_names_it_and_leaves_nothing() {
 /// `defrag` and `migrate` work only on a stopped member, and keep its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn defrag_and_migrate_keep_the_data() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let mut member = Member::start(&server, &["--snapshot-count=10"]).expect("the server must start");
     fill(&member).await;
     let expected = state(&member).await;

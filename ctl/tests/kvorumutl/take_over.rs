@@ -10,7 +10,7 @@ use kvorum_testkit::tools;
 /// Migrates from `source` to Kvorum and back to `target`, which are etcd servers. `snapshot_count`: entries between two snapshots
 /// of etcd; `is_killed`: whether Kvorum is killed before the export, instead of stopped.
 async fn migrate_there_and_back(source: &Path, target: &Path, snapshot_count: u64, is_killed: bool) {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let count = format!("--snapshot-count={snapshot_count}");
     let mut member = Member::start(source, &[&count]).expect("etcd must start");
     fill(&member).await;
@@ -62,18 +62,21 @@ async fn migrate_there_and_back(source: &Path, target: &Path, snapshot_count: u6
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn etcd_to_kvorum_and_back() {
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
     migrate_there_and_back(&etcd, &etcd, 100, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn etcd_to_kvorum_and_back_without_snapshots_after_a_kill() {
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
     migrate_there_and_back(&etcd, &etcd, 10_000, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn previous_etcd_to_kvorum_and_back() {
     let Some(previous) = tools::or_skip(tools::previous_etcd()) else { return };
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
@@ -89,7 +92,7 @@ async fn state_without_hash_revision(member: &Member) -> State {
 
 /// The log of an older etcd stores the member's attributes and the cluster version as requests to the v2 store.
 async fn migrate_from_older_release(older: &Path, snapshot_count: u64) {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let count = format!("--snapshot-count={snapshot_count}");
     let mut member = Member::start(older, &[&count]).expect("the older etcd must start");
     fill(&member).await;
@@ -106,6 +109,7 @@ async fn migrate_from_older_release(older: &Path, snapshot_count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn etcd_3_5_to_kvorum() {
     let Some(older) = tools::or_skip(tools::etcd_35()) else { return };
     for snapshot_count in [100, 10_000] {
@@ -116,8 +120,9 @@ async fn etcd_3_5_to_kvorum() {
 /// Debian packages etcd 3.4. Kvorum refuses its data, does not change them, and names the upgrade that is needed first. After that
 /// upgrade, Kvorum starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
 async fn etcd_3_4_is_refused_until_upgraded() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(older) = tools::or_skip(tools::etcd_34()) else { return };
     let Some(etcd_35) = tools::or_skip(tools::etcd_35()) else { return };
     for snapshot_count in [100, 10_000] {

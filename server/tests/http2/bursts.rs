@@ -16,7 +16,7 @@ const CANCEL_WATCH: &[u8] = b"\0\0\0\0\x04\x12\x02\x08\x01";
 const CANCEL: u32 = 8;
 
 fn with_member_and_proxy(test: impl Fn(&mut Client)) {
-    let Some(program) = tools::or_skip(tools::server_under_test()) else { return };
+    let program = tools::server_under_test();
     let member = Member::start(&program, &[]).expect("the member starts");
     let proxy = Proxy::start(&program, "grpc-proxy", &[member.url()], &[]).expect("the proxy starts");
     for (name, address) in [("member", member.url().trim_start_matches("http://")), ("proxy", proxy.address())] {
@@ -65,6 +65,7 @@ fn keep_alives_of_many_leases() {
 }
 
 #[test]
+#[ignore = "long"]
 fn watches_that_are_created_and_canceled() {
     with_member_and_proxy(|client| expect_answers(client, "Watch/Watch", &[CREATE_WATCH, CANCEL_WATCH], 10_000));
 }

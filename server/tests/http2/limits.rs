@@ -39,7 +39,7 @@ fn header_table(bytes: usize) -> Vec<u8> {
 
 #[test]
 fn frames_up_to_each_limit_are_accepted_and_one_more_ends_the_connection() {
-    let program = tools::server_under_test().expect("a server");
+    let program = tools::server_under_test();
     let member = Member::start(&program, &[]).expect("the member starts");
     let proxy = Proxy::start(&program, "grpc-proxy", &[member.url()], &[]).expect("the proxy starts");
     for address in [member.url().trim_start_matches("http://"), proxy.address()] {

@@ -63,6 +63,7 @@ fn refused_flags_end_with_1_and_a_log_line() {
 }
 
 #[test]
+#[ignore = "needs the source of etcd"]
 fn a_member_starts_with_the_sample_configuration_of_etcd() {
     let sample = tools::or_skip(tools::etcd_source()).map(|source| {
         std::fs::read_to_string(source.join("etcd.conf.yml.sample")).expect("the source contains the sample")
@@ -133,6 +134,7 @@ fn signal_child_of(parent: u32, signal: Signal) {
 
 /// The kernel discards signals for which process 1 has no handler. The exit codes are etcd's.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn signals_end_process_1_at_any_time() {
     let Some(unshare) = unshare() else { return };
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -156,6 +158,7 @@ async fn signals_end_process_1_at_any_time() {
 
 /// A proxy whose start does not end: its key file is a pipe that nobody writes to.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn signals_end_a_proxy_that_is_process_1() {
     let Some(unshare) = unshare() else { return };
     let folder = kvorum_testkit::Folder::new();

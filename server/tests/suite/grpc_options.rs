@@ -11,7 +11,7 @@ use kvorum_testkit::client::put;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Proxy};
 use kvorum_testkit::run;
-use kvorum_testkit::tools::{or_skip, server_under_test};
+use kvorum_testkit::tools::server_under_test;
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -32,7 +32,7 @@ pub fn with_gzip(request: &mut http::Request<()>) {
 
 #[test]
 fn members_and_proxies_inflate_requests_up_to_their_limit() {
-    let Some(server) = or_skip(server_under_test()) else { return };
+    let server = server_under_test();
     run(async {
         let member = Member::start(&server, &[]).expect("the member starts");
         let proxy = Proxy::start(&server, "grpc-proxy", &[member.url()], &[]).expect("the proxy starts");
@@ -88,7 +88,7 @@ async fn answered_pings(address: &str, protocols: &[&str]) -> usize {
 /// etcd serves a TLS port with gRPC's own server only if that port has no pages.
 #[test]
 fn pings_over_tls_are_limited_only_on_a_port_without_pages() {
-    let Some(server) = or_skip(server_under_test()) else { return };
+    let server = server_under_test();
     run(async {
         let member = Member::start(&server, &["--auto-tls"]).expect("the member starts");
         assert_eq!(answered_pings(member.url().trim_start_matches("https://"), &["h2"]).await, 10);
@@ -102,7 +102,7 @@ fn pings_over_tls_are_limited_only_on_a_port_without_pages() {
 
 #[test]
 fn the_proxy_serves_http2_over_tls_without_negotiation() {
-    let Some(server) = or_skip(server_under_test()) else { return };
+    let server = server_under_test();
     run(async {
         let member = Member::start(&server, &[]).expect("the member starts");
         let flags = ["--auto-tls", "--advertise-client-url="];

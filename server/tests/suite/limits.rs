@@ -30,7 +30,7 @@ struct Servers {
 }
 
 fn start(member_flags: &[&str], proxy_flags: &[&str]) -> Servers {
-    let program = tools::server_under_test().expect("a server");
+    let program = tools::server_under_test();
     let mut member = Member::prepare(&program, &[]);
     let socket = format!("unix://{}", member.folder().file("socket"));
     let urls = [member.url().to_owned(), format!("https://{}", free_address()), socket];
@@ -160,7 +160,7 @@ fn messages() {
     const PROXY_BYTES_MAX: usize = 4 << 20;
     run(async {
         let servers = start(&["--max-request-bytes=100000"], &["--max-send-bytes=5000000"]);
-        let program = tools::server_under_test().expect("a server");
+        let program = tools::server_under_test();
         let strict = Proxy::start(&program, "grpc-proxy", &[servers.member.url()], &["--max-send-bytes=9000"]);
         let (proxy, strict) = (servers.proxy.address(), strict.expect("the proxy starts"));
         for url in &servers.urls {
@@ -198,7 +198,7 @@ fn transactions() {
         let servers = start(&["--max-txn-ops=40000"], &[]);
         let (member, proxy) = (servers.member.url(), servers.proxy.address());
         let flags = ["--namespace=n/", "--experimental-leasing-prefix=l/"];
-        let rewriting = Proxy::start(&tools::server_under_test().expect("a server"), "grpc-proxy", &[member], &flags);
+        let rewriting = Proxy::start(&tools::server_under_test(), "grpc-proxy", &[member], &flags);
         let rewriting = rewriting.expect("the proxy starts");
         let txn = |request, count| {
             let success = vec![pb::RequestOp { request: Some(request) }; count];

@@ -79,10 +79,11 @@ impl Watched {
 }
 
 fn server() -> PathBuf {
-    tools::server_under_test().expect("a server")
+    tools::server_under_test()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_fills_is_reported_before_the_member_stops() {
     run(async {
         let folder = Folder::new();
@@ -239,6 +240,7 @@ fn a_fatal_error_is_remembered() {
 }
 
 #[test]
+#[ignore = "needs Linux 5.19"]
 fn a_stalled_disk_is_noted_while_it_lasts() {
     run(async {
         let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };

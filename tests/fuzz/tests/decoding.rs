@@ -112,6 +112,7 @@ fn run_etcd_decoder(decoder: &std::path::Path, messages: &[(&Kind, Bytes)]) -> V
 }
 
 #[test]
+#[ignore = "needs Go"]
 fn both_decoders_read_the_same() {
     let Some(decoder) = tools::or_skip(tools::go_program("decode")) else { return };
     let seed = tools::number("KVORUM_DECODE_SEED").unwrap_or(1);
@@ -143,6 +144,7 @@ fn both_decoders_read_the_same() {
 
 /// Random messages never reach these limits: how deep groups and transactions may be nested.
 #[test]
+#[ignore = "needs Go"]
 fn both_decoders_have_the_same_limits() {
     let Some(decoder) = tools::or_skip(tools::go_program("decode")) else { return };
     let kinds = kinds();

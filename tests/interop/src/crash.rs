@@ -247,7 +247,7 @@ mod tests {
     /// The check must fail for a missing write, a wrong value, a write that nobody requested, and a lost lease.
     #[tokio::test]
     async fn the_check_detects_errors() {
-        let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+        let server = tools::server_under_test();
         let member = Member::start(&server, &[]).expect("the server must start");
         member.client().put("a", "1").await;
         let done = |request, revision, reply| (request, Outcome::Done { revision, reply });

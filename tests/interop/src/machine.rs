@@ -22,7 +22,7 @@ pub struct Programs {
 impl Programs {
     /// Returns `None` and prints a line if a program is missing.
     pub fn find() -> Option<Programs> {
-        let server = tools::or_skip(tools::server_under_test())?;
+        let server = tools::server_under_test();
         Some(Programs { server, library: tools::or_skip(forgetful_disk())? })
     }
 }

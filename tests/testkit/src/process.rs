@@ -409,7 +409,11 @@ pub fn is_in_environment(variables: &[(&str, &str)]) -> bool {
         return true;
     }
     let mut command = Command::new(std::env::current_exe().expect("a running test has a path"));
-    command.args(["--exact", std::thread::current().name().expect("a test's thread has its name")]);
+    command.args([
+        "--include-ignored",
+        "--exact",
+        std::thread::current().name().expect("a test's thread has its name"),
+    ]);
     let output = crate::tools::run(command.env_clear().env(MARK, "1").envs(variables.iter().copied()));
     let output = output.unwrap_or_else(|error| panic!("{error}"));
     assert!(output.contains(" 1 passed"), "{output}");

@@ -104,6 +104,7 @@ mod tests {
     use crate::{Folder, run, tools};
 
     #[test]
+    #[ignore = "needs Linux 5.19"]
     fn syncs_are_delayed_and_stalled_by_path() {
         let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
         let folder = Folder::new();

@@ -1,11 +1,11 @@
 //! Finds the programs that a test needs: the server under test, `etcdctl`, Go and what is built with it. If a program
 //! is missing, the test prints a line and is skipped, unless [`REQUIRE`] is set. A program that exists but fails never
-//! skips a test.
+//! skips a test. A basic test, which `cargo xtask test` runs, fails if it looks for an outside program at all.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | `KVORUM_TEST_SERVER` | path of an etcd-compatible server to test | the workspace's `kvorum`, built if needed |
-//! | `KVORUM_REQUIRE_TOOLS` | 1, as in CI: a missing tool (`etcdctl`, Go) fails its tests, and long tests take their time | the tests are skipped, and long ones do less |
+//! | `KVORUM_REQUIRE_TOOLS` | 1, as in CI: a missing tool (`etcdctl`, Go) fails its tests | the tests are skipped |
 //! | `CHROMIUM` | path of Chromium | `chromium` from `PATH` |
 //! | `KVORUM_TEST_ETCD` | path of an etcd 3.7 to compare with | `etcd` from `PATH` if it is 3.7, else built with Go |
 //! | `KVORUM_TEST_ETCD_SOURCE` | path of the source of etcd 3.7, for its sample configuration | downloaded with Go |
@@ -21,6 +21,9 @@ use std::time::SystemTime;
 
 /// If this variable is 1, a missing program fails the test instead of skipping it.
 pub const REQUIRE: &str = "KVORUM_REQUIRE_TOOLS";
+
+/// `cargo xtask test` sets this variable for the basic tests, whose result must not depend on what is installed.
+pub const BASIC: &str = "KVORUM_TEST_BASIC";
 
 /// Path of an etcd-compatible binary to test instead of the workspace's `kvorum`.
 pub const SERVER: &str = "KVORUM_TEST_SERVER";
@@ -40,39 +43,28 @@ pub const ETCD_35: &str = "KVORUM_TEST_ETCD_35";
 /// Returns the tool, or prints why the test is skipped. There is no other way to skip a test, so CI skips none.
 ///
 /// # Panics
-/// If the tool is missing and [`REQUIRE`] is 1.
+/// If the tool is missing and [`REQUIRE`] is 1, and always in a basic test.
+#[track_caller]
 pub fn or_skip<T>(tool: Result<T, String>) -> Option<T> {
+    refuse_in_basic_test();
     match tool {
         Ok(tool) => Some(tool),
         Err(reason) => {
-            assert!(!is_thorough(), "{reason}, and {REQUIRE}=1 forbids skipping");
+            assert!(std::env::var(REQUIRE).as_deref() != Ok("1"), "{reason}, and {REQUIRE}=1 forbids skipping");
             // Not with `println!`, whose output is hidden when a test passes.
-            let line = format!("SKIPPED: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
-            // nextest hides standard error too, so `cargo xtask test` names a file.
-            let list = path_from_env("KVORUM_TEST_SKIPPED");
-            let written = match list.map(|path| std::fs::File::options().create(true).append(true).open(path)) {
-                Some(file) => file.and_then(|mut file| file.write_all(line.as_bytes())),
-                None => std::io::stderr().write_all(line.as_bytes()),
-            };
-            written.expect("a skipped test can be reported");
+            let line = format!("{} SKIPPED: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+            std::io::stderr().write_all(line.as_bytes()).expect("a skipped test can be reported");
             None
         }
     }
 }
 
-/// Whether to take the time for everything, as CI does. Without [`REQUIRE`], long tests do less, and a few are skipped.
-pub fn is_thorough() -> bool {
-    std::env::var(REQUIRE).as_deref() == Ok("1")
-}
-
-/// Skips a test, for this reason, unless [`is_thorough`].
-pub fn only_if_thorough(reason: &str) -> Option<()> {
-    or_skip(is_thorough().then_some(()).ok_or_else(|| format!("{reason}; {REQUIRE}=1 runs it")))
-}
-
-/// How often a test repeats something: `all` times if [`is_thorough`], as in CI, otherwise only `few` times.
-pub fn repetitions(all: u64, few: u64) -> u64 {
-    if is_thorough() { all } else { few }
+#[track_caller]
+fn refuse_in_basic_test() {
+    assert!(
+        std::env::var_os(BASIC).is_none(),
+        "a basic test depends on what is installed; mark it with #[ignore = \"needs …\"] to make it an extended test"
+    );
 }
 
 /// Reads a number from an environment variable.
@@ -81,8 +73,8 @@ pub fn number(variable: &str) -> Option<u64> {
 }
 
 /// The server under test: [`SERVER`], or the workspace's `kvorum`.
-pub fn server_under_test() -> Result<PathBuf, String> {
-    path_from_env(SERVER).map_or_else(|| Ok(kvorum()), Ok)
+pub fn server_under_test() -> PathBuf {
+    path_from_env(SERVER).unwrap_or_else(kvorum)
 }
 
 /// The workspace's `kvorum`, built in the profile of this test if it is out of date.
@@ -146,10 +138,7 @@ pub fn etcdctl() -> Result<PathBuf, String> {
 
 /// Every `etcdctl` in `PATH`: versions differ in how they use gRPC.
 pub fn all_etcdctl() -> Result<Vec<PathBuf>, String> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|folder| folder.join("etcdctl"));
-    let mut found: Vec<PathBuf> =
-        found.filter(|file| file.is_file()).filter_map(|file| file.canonicalize().ok()).collect();
+    let mut found: Vec<PathBuf> = all_on_path("etcdctl").iter().filter_map(|file| file.canonicalize().ok()).collect();
     found.sort();
     found.dedup();
     if found.is_empty() { Err("etcdctl not installed".to_owned()) } else { Ok(found) }
@@ -205,8 +194,7 @@ pub fn released(program: &str) -> Result<PathBuf, String> {
 }
 
 fn release_on_path(program: &str, release: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(program)).filter(|file| file.is_file()).find(|file| {
+    all_on_path(program).into_iter().find(|file| {
         let version = Command::new(file).arg(if program == "etcd" { "--version" } else { "version" }).output();
         version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(&format!("ersion: {release}.")))
     })
@@ -342,6 +330,11 @@ pub fn program(name: &str) -> Result<PathBuf, String> {
 }
 
 fn on_path(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|candidate| candidate.is_file())
+    all_on_path(program).into_iter().next()
+}
+
+fn all_on_path(program: &str) -> Vec<PathBuf> {
+    refuse_in_basic_test();
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).map(|folder| folder.join(program)).filter(|file| file.is_file()).collect()
 }

@@ -61,6 +61,7 @@ fn the_same_release_gives_the_same_bytes() {
 }
 
 #[test]
+#[ignore = "needs tar and sha256sum"]
 fn tar_and_sha256sum_read_the_archive() {
     let Some(tar) = tools::or_skip(tools::program("tar")) else { return };
     let Some(sha256sum) = tools::or_skip(tools::program("sha256sum")) else { return };
@@ -78,6 +79,7 @@ fn tar_and_sha256sum_read_the_archive() {
 }
 
 #[test]
+#[ignore = "needs dpkg"]
 fn dpkg_reads_the_debian_package() {
     let Some(dpkg_deb) = tools::or_skip(tools::program("dpkg-deb")) else { return };
     let folder = tempfile::tempdir().expect("a folder");

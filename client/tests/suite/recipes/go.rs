@@ -15,6 +15,7 @@ use super::tampering::{assert_waits, lasting, until_keys};
 use crate::world::{ALL_SERVERS, run_on};
 
 #[test]
+#[ignore = "needs Go and etcd"]
 fn recipes_work_with_those_of_go() {
     let Some(program) = &tools::or_skip(tools::go_program("recipes")) else { return };
     run_on(ALL_SERVERS, &[], |world| async move {

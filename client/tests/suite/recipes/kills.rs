@@ -18,11 +18,12 @@ use crate::world::{LONG, Mode, Proxy, address, retry_transient};
 
 #[test]
 fn on_kvorum() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     wait::run(nothing_stays_and_nothing_is_doubled(&server));
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn on_etcd() {
     let Some(server) = tools::or_skip(tools::etcd()) else { return };
     wait::run(nothing_stays_and_nothing_is_doubled(&server));

@@ -22,6 +22,7 @@ fn file(folder: &Folder, name: &str, content: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs age"]
 fn the_standard_tool_and_kvorum_open_each_others_files() {
     let Some((age, keygen)) = or_skip(program("age").and_then(|age| Ok((age, program("age-keygen")?)))) else { return };
     let folder = Folder::new();

@@ -35,6 +35,7 @@ fn a_folder_keeps_the_contract() {
 
 /// One test, because the server needs seconds to start.
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn seaweedfs_keeps_the_contract_and_its_refusals_are_explained() {
     let Some(server) = S3::start() else { return };
     run(async {

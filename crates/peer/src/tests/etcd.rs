@@ -33,6 +33,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
     let Some(binary) = tools::or_skip(tools::etcd()) else { return };
     let mut etcd = Member::prepare(&binary, &["--initial-cluster-token", TOKEN]);

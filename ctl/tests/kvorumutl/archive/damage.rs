@@ -79,6 +79,7 @@ fn every_command_names_a_bad_object_and_the_last_point_before_it() {
 }
 
 #[test]
+#[ignore = "needs age"]
 fn an_archive_that_is_encrypted_from_its_second_copy_on() {
     run(async {
         let Some(keygen) = tools::or_skip(tools::program("age-keygen")) else { return };

@@ -11,6 +11,7 @@ use super::{Outcome, Site};
 use crate::support::{check_private, identity, state, succeed};
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_point_comes_back_with_its_history_leases_and_users() {
     run(async {
         let site = Site::start(&[]).await;

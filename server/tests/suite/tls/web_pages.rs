@@ -132,7 +132,7 @@ const TRUSTING: &str = "--trusted-ca-file=@/ca.crt";
 
 fn with_flags<T>(world: &World, flags: &str, start: impl FnOnce(&std::path::Path, &[&str]) -> Result<T, String>) -> T {
     let flags = flags.replace('@', &world.folder.path().display().to_string());
-    let program = tools::server_under_test().expect("a server");
+    let program = tools::server_under_test();
     start(&program, &flags.split_whitespace().collect::<Vec<_>>()).expect("it starts")
 }
 

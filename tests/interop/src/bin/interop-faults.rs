@@ -45,7 +45,7 @@ fn run_all(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
             _ => return Err(USAGE.to_owned()),
         }
     }
-    let server = server.map_or_else(tools::server_under_test, Ok)?;
+    let server = server.unwrap_or_else(tools::server_under_test);
     let programs = Programs { server, kvorumctl: tools::kvorumctl(), library: forgetful_disk()? };
     let began = Instant::now();
     let mut sum = Report::default();

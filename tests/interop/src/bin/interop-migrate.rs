@@ -38,7 +38,7 @@ async fn migrate(mut arguments: impl Iterator<Item = String>) -> Result<(), Stri
             _ => return Err(USAGE.to_owned()),
         }
     }
-    let kvorum = kvorum.map_or_else(tools::server_under_test, Ok)?;
+    let kvorum = kvorum.unwrap_or_else(tools::server_under_test);
     let programs = Programs { kvorum, etcd: etcd.map_or_else(tools::etcd, Ok)? };
     let pace = Pace {
         writers: 8,

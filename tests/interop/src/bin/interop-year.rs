@@ -56,7 +56,7 @@ async fn years(mut arguments: impl Iterator<Item = String>) -> Result<(), String
     let installation = kvorum_testkit::Folder::new();
     let programs = match programs {
         Some(archive) if archive.is_file() => Programs::from_archive(&archive, installation.path())?,
-        folder => found(folder)?.map_or_else(Programs::of_workspace, Ok)?,
+        folder => found(folder)?.unwrap_or_else(Programs::of_workspace),
     };
     let etcd = found(etcd)?;
     let before = match found(before)? {

@@ -37,8 +37,8 @@ impl Programs {
     }
 
     /// The programs of this workspace, or the server under test with the tools of this workspace.
-    pub fn of_workspace() -> Result<Programs, String> {
-        Ok(Programs { server: tools::server_under_test()?, ctl: tools::kvorumctl(), utl: tools::kvorumutl() })
+    pub fn of_workspace() -> Programs {
+        Programs { server: tools::server_under_test(), ctl: tools::kvorumctl(), utl: tools::kvorumutl() }
     }
 
     /// The name of the server's program.

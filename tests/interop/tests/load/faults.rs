@@ -13,17 +13,16 @@ use kvorum_testkit::profile::Profile;
 use kvorum_testkit::slow_disk::SlowDisk;
 use kvorum_testkit::tools;
 
-/// How long faults last, and one round of them, in CI and otherwise.
+/// How long faults last, and one round of them.
 const SECONDS: u64 = 48;
 const ROUND_SECONDS: u64 = 12;
-const SECONDS_QUICK: u64 = 6;
 
 /// A planted bug must be detected within this number of rounds of this length.
 const PLANTED_ROUNDS: u64 = 8;
 const PLANTED_ROUND: Duration = Duration::from_secs(6);
 
 fn programs() -> Option<Programs> {
-    let server = tools::or_skip(tools::server_under_test())?;
+    let server = tools::server_under_test();
     tools::or_skip(SlowDisk::new())?;
     Some(Programs { server, kvorumctl: tools::kvorumctl(), library: tools::or_skip(forgetful_disk())? })
 }
@@ -49,7 +48,7 @@ fn clusters_with_users_keep_their_guarantees_while_members_change() {
     let Some(programs) = programs() else { return };
     // This seed requests the removal of all members.
     let seed = tools::number("KVORUM_FAULT_SEED").unwrap_or(302);
-    let length = Duration::from_secs(tools::repetitions(ROUND_SECONDS, SECONDS_QUICK));
+    let length = Duration::from_secs(ROUND_SECONDS);
     let faults = vec![
         (Fault::ShrinkAndGrow, 2),
         (Fault::ReplaceByLearner, 1),
@@ -66,7 +65,7 @@ fn run_rounds(profile: Profile, first_seed: u64, seconds: u64) {
     let _alone = crate::ONE_AT_A_TIME.blocking_lock();
     let Some(programs) = programs() else { return };
     let first = tools::number("KVORUM_FAULT_SEED").unwrap_or(first_seed);
-    let seconds = tools::number("KVORUM_FAULT_SECONDS").unwrap_or_else(|| tools::repetitions(seconds, SECONDS_QUICK));
+    let seconds = tools::number("KVORUM_FAULT_SECONDS").unwrap_or(seconds);
     let length = Duration::from_secs(seconds.clamp(1, ROUND_SECONDS));
     let began = Instant::now();
     let mut sum = Report::default();
@@ -113,7 +112,7 @@ fn expected_texts(plant: PlantedBug) -> &'static [&'static str] {
 
 #[test]
 fn planted_bugs_are_detected() {
-    let (Some(programs), Some(())) = (programs(), tools::only_if_thorough("it takes a minute")) else { return };
+    let Some(programs) = programs() else { return };
     let _alone = crate::ONE_AT_A_TIME.blocking_lock();
     for plant in PlantedBug::ALL {
         let found = (1..=PLANTED_ROUNDS).find_map(|seed| {

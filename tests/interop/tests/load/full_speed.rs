@@ -32,9 +32,8 @@ fn use_memory() {
 #[tokio::test]
 async fn no_write_is_lost_and_no_read_is_stale_under_either_leader() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
-    let (Some(server), Some(etcd)) = (tools::or_skip(tools::server_under_test()), tools::or_skip(tools::etcd())) else {
-        return;
-    };
+    let server = tools::server_under_test();
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     use_memory();
     let (kvorum, etcd) = (Program::new("kvorum", &server), Program::new("etcd", &etcd));
     let length = Duration::from_secs(tools::number("KVORUM_FULL_SPEED_SECONDS").unwrap_or(0));

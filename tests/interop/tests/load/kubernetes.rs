@@ -49,8 +49,7 @@ impl Cost {
 #[tokio::test]
 async fn api_server_keeps_its_guarantees_under_faults() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
-    let Some(()) = tools::only_if_thorough("building Kubernetes' API server takes minutes") else { return };
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(api_server) = tools::or_skip(tools::kubernetes_program("apiserver")) else { return };
     let server = Program::new("member", &server);
     let mut cluster = Cluster::bootstrap(&[&server; 3], &[]).await;

@@ -14,9 +14,8 @@ const FLAGS: [&str; 4] =
 
 async fn migrate(steps: &[Step]) -> Option<Reports> {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
-    let (Some(kvorum), Some(etcd)) = (tools::or_skip(tools::server_under_test()), tools::or_skip(tools::etcd())) else {
-        return None;
-    };
+    let kvorum = tools::server_under_test();
+    let etcd = tools::or_skip(tools::etcd())?;
     let pace = Pace {
         writers: 3,
         pause: Duration::from_millis(100),

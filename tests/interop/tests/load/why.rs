@@ -216,7 +216,6 @@ async fn a_slow_network_to_one_member() {
 
 #[tokio::test]
 async fn a_hot_key() {
-    let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
     is_named("hot-prefix", &["/config/leader"], async || {
         let Some(member) = start_on_one_processor() else { return Value::Null };
         let call = |number: usize| match number % 2 {
@@ -230,7 +229,6 @@ async fn a_hot_key() {
 
 #[tokio::test]
 async fn a_busy_processor() {
-    let Some(()) = tools::only_if_thorough("it needs the whole machine") else { return };
     is_named("busy-processor", &["processor of default is busy"], async || {
         let Some(member) = start_on_one_processor() else { return Value::Null };
         diagnosis_under(&member, |number| ("Put", put(&format!("/application{number}/key"), b"1").encode_to_vec()))
@@ -301,7 +299,6 @@ async fn too_many_leases() {
 
 #[tokio::test]
 async fn a_slow_compaction() {
-    let Some(()) = tools::only_if_thorough("it writes 400,000 revisions") else { return };
     is_named("slow-compaction", &["default"], async || {
         let member = start(&["--compaction-batch-limit=10000000"]);
         for _ in 0..40 {

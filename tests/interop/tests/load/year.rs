@@ -11,10 +11,9 @@ use kvorum_testkit::{Folder, tools};
 
 #[tokio::test]
 async fn an_operators_year_loses_nothing() {
-    let Some(()) = tools::only_if_thorough("it takes half a minute") else { return };
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(programs) = tools::or_skip(Release::previous().programs()) else { return };
-    let upgraded = Programs::of_workspace().expect("the programs of the workspace are built");
+    let upgraded = Programs::of_workspace();
     let year = Year {
         changes: Changes { upgraded, etcd: None },
         programs,
@@ -32,11 +31,10 @@ async fn an_operators_year_loses_nothing() {
 /// Holds as long as both have the same formats of data and archives.
 #[tokio::test]
 async fn the_previous_release_opens_what_this_one_stores() {
-    let Some(()) = tools::only_if_thorough("it builds the previous release") else { return };
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(previous) = tools::or_skip(Release::previous().programs()) else { return };
     let stored = Folder::new();
-    releases::store(&Programs::of_workspace().expect("the programs of the workspace are built"), &stored).await;
+    releases::store(&Programs::of_workspace(), &stored).await;
     check::assert_directory_opens(&stored, &previous.server).await;
     check::assert_snapshot_restores(&stored, &previous).await;
     check::assert_archives_restore(&stored, &previous).await;

@@ -375,7 +375,7 @@ fn history(seed: u64, steps: u64) -> Vec<(u64, Option<&'static str>, Step)> {
 
 #[tokio::test]
 async fn random_auth_requests_get_etcds_responses() {
-    let Some(kvorum) = tools::or_skip(tools::server_under_test()) else { return };
+    let kvorum = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let left = Member::start(&etcd, FLAGS).expect("etcd starts");
     let right = Member::start(&kvorum, FLAGS).expect("the server under test starts");
@@ -401,7 +401,7 @@ async fn random_auth_requests_get_etcds_responses() {
 /// them.
 #[tokio::test]
 async fn kvorum_and_etcd_members_have_the_same_users_roles_and_permissions() {
-    let Some(kvorum) = tools::or_skip(tools::server_under_test()) else { return };
+    let kvorum = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let (kvorum, etcd) = (Program::new("kvorum", &kvorum), Program::new("etcd", &etcd));
     let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], FLAGS).await;

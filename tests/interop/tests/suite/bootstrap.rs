@@ -18,7 +18,7 @@ const MISTAKES: &[&[&str]] = &[
 
 #[test]
 fn bootstrap_errors_match_etcd() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(bootstrap) = tools::or_skip(tools::go_program("bootstrap")) else { return };
     for &mistake in MISTAKES {
         let flags: Vec<&str> =

@@ -13,7 +13,7 @@ use kvorum_testkit::{Client, Folder, tools, usage};
 const MEGABYTE: usize = 1_000_000;
 
 fn server() -> PathBuf {
-    tools::server_under_test().expect("the workspace has a server")
+    tools::server_under_test()
 }
 
 /// Starts a member with this `ulimit`.

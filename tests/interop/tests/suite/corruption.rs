@@ -33,7 +33,7 @@ const BOTH: &[&str] = &[
 const AT_START: &[&str] = &["--strict-reconfig-check=false", "--feature-gates=InitialCorruptCheck=true"];
 
 fn programs() -> Option<(Program, Program)> {
-    let kvorum = Program::new("kvorum", &tools::or_skip(tools::server_under_test())?);
+    let kvorum = Program::new("kvorum", &tools::server_under_test());
     let etcd = Program::new("etcd", &tools::or_skip(tools::etcd())?);
     Some((kvorum, etcd))
 }

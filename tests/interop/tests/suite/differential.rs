@@ -12,9 +12,7 @@ use kvorum_interop::differ::{Differ, Side};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
-/// Requests in CI and otherwise.
-const REQUESTS: u64 = 10_000;
-const REQUESTS_QUICK: u64 = 3_000;
+const REQUESTS: usize = 10_000;
 const SEED: u64 = 20_260_723;
 
 /// With a long election timeout, even the shortest lease outlives the request that revokes it. Nothing here needs
@@ -42,12 +40,12 @@ fn start(variable: &str, default: impl FnOnce() -> Result<PathBuf, String>) -> O
 
 #[tokio::test]
 async fn every_response_matches_etcd() {
-    let right = start("KVORUM_DIFF_RIGHT", tools::server_under_test);
+    let right = start("KVORUM_DIFF_RIGHT", || Ok(tools::server_under_test()));
     let Some((_right, right_url)) = right else { return };
     let left = start("KVORUM_DIFF_LEFT", tools::etcd);
     let Some((_left, left_url)) = left else { return };
-    let requests = tools::repetitions(REQUESTS, REQUESTS_QUICK) as usize;
-    let (seed, requests) = (number("KVORUM_DIFF_SEED", SEED), number("KVORUM_DIFF_REQUESTS", requests));
+    let seed = number("KVORUM_DIFF_SEED", SEED);
+    let requests = number("KVORUM_DIFF_REQUESTS", REQUESTS);
 
     let left = Side::connect("etcd", &left_url).await.expect("the left side must have an empty store");
     let right = Side::connect("under test", &right_url).await.expect("the right side must have an empty store");

@@ -12,7 +12,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn members_of_both_programs_register_at_either() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     for service in [&server, &etcd] {
         run(async {
@@ -42,7 +42,7 @@ fn members_of_both_programs_register_at_either() {
 
 #[test]
 fn clients_of_both_programs_use_the_sockets_of_either() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let Some(etcdctl) = tools::or_skip(tools::etcdctl()) else { return };
     for server in [&server, &etcd] {

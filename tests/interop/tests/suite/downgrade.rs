@@ -19,7 +19,7 @@ const ENABLE: i32 = kvorum_api::etcdserverpb::downgrade_request::DowngradeAction
 
 /// Kvorum and etcd 3.6.
 fn programs() -> Option<[Program; 2]> {
-    let kvorum = Program::new("kvorum", &tools::or_skip(tools::server_under_test())?);
+    let kvorum = Program::new("kvorum", &tools::server_under_test());
     Some([kvorum, Program::new("etcd36", &tools::or_skip(tools::previous_etcd())?)])
 }
 

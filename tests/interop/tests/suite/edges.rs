@@ -19,7 +19,7 @@ use pb::request_op::Request;
 use prost::Message;
 
 async fn start() -> Option<(Half, Half)> {
-    let server = tools::or_skip(tools::server_under_test())?;
+    let server = tools::server_under_test();
     let etcd = tools::or_skip(tools::etcd())?;
     Some((Half::start(&etcd, &[]).await, Half::start(&server, &[]).await))
 }
@@ -236,7 +236,7 @@ async fn a_watch_canceled_by_a_compaction() {
 /// More revisions than fit into one response arrive completely and in order.
 #[tokio::test]
 async fn a_watch_far_behind() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let member = Member::start(&server, &["--unsafe-no-fsync"]).expect("the server must start");
     let channel = member.client().channel();
     let both_keys = txn([Request::RequestPut(put("a", "1")), Request::RequestPut(put("b", "1"))]);
@@ -279,7 +279,7 @@ async fn the_hash_of_a_finished_compaction() {
 /// A watch with `progress_notify` gets a progress response under its own ID in each interval without events.
 #[tokio::test]
 async fn periodic_progress() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let flags = ["--watch-progress-notify-interval=200ms"];
     let half = Half::start(&server, &flags).await;
     half.send(&Call::Put(put("a", "1"))).await.expect("a put succeeds");
@@ -341,7 +341,7 @@ async fn pages() {
 /// Alarms for unknown members and of unknown kinds, invalid downgrades, and a member without a quota.
 #[tokio::test]
 async fn alarms_and_the_status_of_them() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let flags = ["--quota-backend-bytes=-5"];
     let left = Half::start(&etcd, &flags).await;

@@ -17,7 +17,7 @@ struct Etcdctl {
 /// Starts a member. Returns None if `etcdctl` or the server is missing.
 fn start() -> Option<Etcdctl> {
     let path = tools::or_skip(tools::etcdctl())?;
-    let server = tools::or_skip(tools::server_under_test())?;
+    let server = tools::server_under_test();
     let member = Member::start(&server, &[]).expect("the server must start");
     Some(Etcdctl { member, path })
 }
@@ -250,7 +250,7 @@ fn member_and_alarm() {
 #[test]
 fn users_roles_and_logins() {
     let Some(path) = tools::or_skip(tools::etcdctl()) else { return };
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let member = Member::start(&server, &["--bcrypt-cost=4"]).expect("the server must start");
     let etcdctl = Etcdctl { member, path };
     assert_eq!(etcdctl.run(&["user", "add", "root:pw-root"]), "User root created\n");

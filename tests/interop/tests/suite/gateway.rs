@@ -210,9 +210,8 @@ fn remove_own(value: &mut Value) {
 
 #[test]
 fn every_route_answers_like_etcds() {
-    let (Some(server), Some(etcd)) = (tools::or_skip(tools::server_under_test()), tools::or_skip(tools::etcd())) else {
-        return;
-    };
+    let server = tools::server_under_test();
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let start = |program| Member::start(program, &[]).expect("the member starts");
     let (etcd, member) = (start(&etcd), start(&server));
     let mut differences = Vec::new();

@@ -90,7 +90,7 @@ async fn append_events(side: &Half, history: &mut History) {
 
 #[tokio::test]
 async fn hashes_match_etcd() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let number = |variable: &str| std::env::var(variable).ok().and_then(|text| text.parse::<u64>().ok());
     let first_seed = number("KVORUM_DIFF_SEED").unwrap_or(1);

@@ -138,7 +138,7 @@ fn create_watch() -> Vec<u8> {
 
 /// Runs a script against both servers and compares the received frames.
 async fn both(flags: &[&str], script: fn(Connection) -> Vec<Frame>) -> Option<Vec<Frame>> {
-    let server = tools::or_skip(tools::server_under_test())?;
+    let server = tools::server_under_test();
     let etcd = tools::or_skip(tools::etcd())?;
     let left = Half::start(&etcd, flags).await;
     let right = Half::start(&server, flags).await;

@@ -34,7 +34,7 @@ fn compare(script: &str) {
 fn compare_at(url: Option<&str>, script: &str, flags: &[&str], prepare: impl Fn(&mut Session)) {
     let steps = parse(script).expect("the script must be valid");
     let Some((etcdctl, kvorumctl)) = programs() else { return };
-    let Some(binary) = tools::or_skip(tools::server_under_test()) else { return };
+    let binary = tools::server_under_test();
     let mut member = Member::start(&binary, flags).expect("the server must start");
     let own = member.url().to_owned();
     let transcript = |program: &Path| {
@@ -176,7 +176,7 @@ fn run_steps(session: &mut Session, script: &str) -> Vec<Outcome> {
 #[tokio::test]
 async fn clusters() {
     let Some((etcdctl, kvorumctl)) = programs() else { return };
-    let Some(binary) = tools::or_skip(tools::server_under_test()) else { return };
+    let binary = tools::server_under_test();
     let program = Program::new("kvorum", &binary);
     let cluster = Cluster::bootstrap(&[&program, &program, &program], &[]).await;
     let leader = cluster.leader().await;
@@ -235,7 +235,7 @@ fn mirrored(program: &Path, etcdctl: &Path, binary: &Path, flags: &[&str]) -> Ve
 #[test]
 fn mirrors() {
     let Some((etcdctl, kvorumctl)) = programs() else { return };
-    let Some(binary) = tools::or_skip(tools::server_under_test()) else { return };
+    let binary = tools::server_under_test();
     for flags in [&["--prefix=a/"][..], &["--prefix=a/", "--dest-prefix=z/", "--max-txn-ops=1"]] {
         let expected = mirrored(&etcdctl, &etcdctl, &binary, flags);
         assert_eq!(mirrored(&kvorumctl, &etcdctl, &binary, flags), expected, "{flags:?}");

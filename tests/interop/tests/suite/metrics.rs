@@ -94,9 +94,8 @@ fn changes(program: &std::path::Path) -> BTreeMap<String, f64> {
 
 #[test]
 fn the_same_operations_change_the_same_metrics() {
-    let (Some(server), Some(etcd)) = (tools::or_skip(tools::server_under_test()), tools::or_skip(tools::etcd())) else {
-        return;
-    };
+    let server = tools::server_under_test();
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let (expected, found) = (changes(&etcd), changes(&server));
     let names: std::collections::BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
     let differences: Vec<String> = names
@@ -136,7 +135,7 @@ const DASHBOARD_SERIES: &[&str] = &[
 
 #[test]
 fn dashboards_of_etcd_find_every_series() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let [mut first, mut second] = [(); 2].map(|()| Member::prepare(&server, &["--metrics=extensive"]));
     (first.name, second.name) = ("first".to_owned(), "second".to_owned());
     start_together(&mut [&mut first, &mut second]).expect("the members start");

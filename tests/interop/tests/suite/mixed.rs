@@ -26,8 +26,8 @@ fn operations() -> u64 {
     tools::number("KVORUM_MIXED_OPERATIONS").unwrap_or(OPERATIONS)
 }
 
-fn kvorum() -> Option<Program> {
-    Some(Program::new("kvorum", &tools::or_skip(tools::server_under_test())?))
+fn kvorum() -> Program {
+    Program::new("kvorum", &tools::server_under_test())
 }
 
 fn etcd() -> Option<Program> {
@@ -91,26 +91,30 @@ async fn join_and_lead(initial: [&Program; 3], joiner: &Program) {
 
 #[tokio::test]
 async fn kvorum_joins_etcd() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
     join_and_lead([&etcd; 3], &kvorum).await;
 }
 
 #[tokio::test]
 async fn etcd_joins_kvorum() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
     join_and_lead([&kvorum; 3], &etcd).await;
 }
 
 #[tokio::test]
 async fn kvorum_joins_the_previous_etcd() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), previous_etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = previous_etcd() else { return };
     join_and_lead([&etcd; 3], &kvorum).await;
 }
 
 /// A member of etcd 3.6 is accepted only if the cluster has one already, which keeps the cluster version at 3.6.
 #[tokio::test]
 async fn the_previous_etcd_joins_kvorum() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), previous_etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = previous_etcd() else { return };
     join_and_lead([&kvorum, &etcd, &kvorum], &etcd).await;
 }
 
@@ -118,7 +122,9 @@ async fn the_previous_etcd_joins_kvorum() {
 /// is cancelled, other 3.6 members can join. They must not receive log entries from before the downgrade.
 #[tokio::test]
 async fn a_cluster_is_downgraded_to_etcd_3_6() {
-    let (Some(kvorum), Some(etcd), Some(previous)) = (kvorum(), etcd(), previous_etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
+    let Some(previous) = previous_etcd() else { return };
     let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &etcd], LENIENT).await;
     load(&cluster, "before the downgrade", 21, operations() / 5).await;
     cluster.move_leader(0).await;
@@ -175,20 +181,23 @@ async fn join_by_snapshot(initial: [&Program; 3], joiner: &Program) {
 
 #[tokio::test]
 async fn etcd_applies_a_snapshot_from_kvorum() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
     join_by_snapshot([&kvorum; 3], &etcd).await;
 }
 
 #[tokio::test]
 async fn etcd_3_6_applies_a_snapshot_from_kvorum() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), previous_etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = previous_etcd() else { return };
     join_by_snapshot([&kvorum, &kvorum, &etcd], &etcd).await;
 }
 
 /// Every member is replaced by one of the other program, and back again, while clients keep working.
 #[tokio::test]
 async fn a_cluster_is_replaced_member_by_member() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
     let mut cluster = Cluster::bootstrap(&[&etcd, &etcd, &etcd], LENIENT).await;
     let light = Load::start(&cluster.urls(), 7, Pace::Light(Duration::from_millis(100))).await;
     for program in [&kvorum, &etcd] {
@@ -211,7 +220,8 @@ async fn a_cluster_is_replaced_member_by_member() {
 /// proposed.
 #[tokio::test]
 async fn alarms_quotas_and_downgrades() {
-    let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
     let flags = ["--strict-reconfig-check=false", "--quota-backend-bytes=4194304"];
     let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &etcd], &flags).await;
     for leader in [0, 1] {
@@ -312,8 +322,8 @@ async fn downgrade_and_cancel(cluster: &Cluster, through: usize) {
 /// write checkpoints every five minutes.
 #[tokio::test]
 async fn lease_checkpoints_survive_a_leader_change() {
-    let Some(()) = tools::only_if_thorough("it takes five minutes") else { return };
-    let (Some(kvorum), Some(etcd)) = (kvorum(), etcd()) else { return };
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
     tokio::join!(checkpoint_and_change_leader(&etcd, &kvorum), checkpoint_and_change_leader(&kvorum, &etcd));
 }
 

@@ -18,7 +18,7 @@ use serde_json::Value;
 /// The server under test, on a machine with IPv6.
 fn server_with_ipv6() -> Option<PathBuf> {
     or_skip(TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).map_err(|error| format!("no IPv6: {error}")))?;
-    or_skip(tools::server_under_test())
+    Some(tools::server_under_test())
 }
 
 /// Puts a key. `command` is `kvorumctl`, and gets only the environment that it has been given.
@@ -188,7 +188,7 @@ fn http_proxy(answer: &'static str, member: &Member) -> (SocketAddr, Receiver<St
 
 #[test]
 fn tools_connect_through_the_proxy_of_the_environment() {
-    let Some(server) = or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let member = Member::start(&server, &[]).expect("the member starts");
     let (proxy, requests) = http_proxy("200 Connection established", &member);
     let url = format!("http://me:s%40cret@{proxy}");
@@ -213,7 +213,7 @@ fn tools_connect_through_the_proxy_of_the_environment() {
 
 #[test]
 fn a_refusal_of_the_proxy_is_reported_without_its_password() {
-    let Some(server) = or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let member = Member::start(&server, &[]).expect("the member starts");
     let (proxy, _) = http_proxy("407 Proxy Authentication Required", &member);
     let url = format!("http://me:secret@{proxy}");
@@ -226,7 +226,8 @@ fn a_refusal_of_the_proxy_is_reported_without_its_password() {
 
 #[test]
 fn debug_vars_shows_raft_and_the_limit_of_files() {
-    let (Some(server), Some(etcd)) = (or_skip(tools::server_under_test()), or_skip(tools::etcd())) else { return };
+    let server = tools::server_under_test();
+    let Some(etcd) = or_skip(tools::etcd()) else { return };
     let [expected, found] = [etcd, server].map(|program| {
         let member = Member::start(&program, &["--discovery-password=secret"]).expect("the member starts");
         assert_eq!(post(member.url(), "/debug/vars", "").0, 405);
@@ -245,7 +246,8 @@ fn debug_vars_shows_raft_and_the_limit_of_files() {
 
 #[test]
 fn paths_that_are_not_clean_are_redirected() {
-    let (Some(server), Some(etcd)) = (or_skip(tools::server_under_test()), or_skip(tools::etcd())) else { return };
+    let server = tools::server_under_test();
+    let Some(etcd) = or_skip(tools::etcd()) else { return };
     let [expected, found] = [etcd, server].map(|program| {
         let member = Member::start(&program, &[]).expect("the member starts");
         ["//version", "/a/../health?x=1", "/v3//kv/range", "/./", "//a//", "/../..", "/.a", "/version"].map(|path| {
@@ -261,7 +263,7 @@ fn paths_that_are_not_clean_are_redirected() {
 
 #[test]
 fn calls_are_counted_by_the_version_of_their_client() {
-    let Some(server) = or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     run(async {
         let member = Member::start(&server, &[]).expect("the member starts");
         for version in ["3.5", "3.5.21", "3.7", "3.999", "chosen"] {
@@ -285,7 +287,7 @@ fn members_that_are_restored_in_place_one_by_one_keep_running() {
     use kvorum_testkit::client::{key_range, watch_all};
     use kvorum_testkit::process::{Cluster, Program};
 
-    let Some(server) = or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     run(async {
         let program = Program::new("member", &server);
         let mut members = Cluster::bootstrap(&[&program; 3], &[]).await.members;

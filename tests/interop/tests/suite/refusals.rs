@@ -262,7 +262,7 @@ async fn script(program: &Program) -> Table {
 
 #[tokio::test]
 async fn refusals_match_etcd() {
-    let Some(kvorum) = tools::or_skip(tools::server_under_test()) else { return };
+    let kvorum = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let etcd = Program::new("etcd", &etcd);
     let kvorum = Program::new("kvorum", &kvorum);

@@ -11,7 +11,7 @@ use kvorum_testkit::wait::{eventually, soon};
 use serde_json::Value;
 
 fn programs() -> Vec<PathBuf> {
-    [tools::server_under_test(), tools::etcd()].into_iter().filter_map(tools::or_skip).collect()
+    std::iter::once(tools::server_under_test()).chain(tools::or_skip(tools::etcd())).collect()
 }
 
 /// Starts a member with a file that has its addresses and then `text`, in which `@` is the member's folder.

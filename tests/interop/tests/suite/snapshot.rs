@@ -39,7 +39,7 @@ fn status(etcdutl: &Path, file: &Path) -> Value {
 async fn the_voters_after_a_restore_by_etcdutl_are_the_new_members() {
     let Some(etcdctl) = tools::or_skip(tools::released("etcdctl")) else { return };
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let old = Member::start(&server, &[]).expect("the server must start");
     old.client().put("a", "1").await;
     let file = old.folder().join("snapshot.db");
@@ -62,7 +62,7 @@ async fn etcd_is_restored_from_our_snapshot() {
     let Some(etcdctls) = tools::or_skip(tools::all_etcdctl()) else { return };
     let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
     let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let ours = Member::start(&server, &[]).expect("the server must start");
     let revision = ours.client().fill(2_000, 1_500, 100, 700).await;
     for etcdctl in etcdctls {

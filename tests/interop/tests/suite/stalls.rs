@@ -40,7 +40,7 @@ struct Stage {
 
 impl Stage {
     async fn start(size: usize, flags: &[&str]) -> Option<Stage> {
-        let program = Program::new("member", &tools::or_skip(tools::server_under_test())?);
+        let program = Program::new("member", &tools::server_under_test());
         let disks: Vec<SlowDisk> = tools::or_skip((0..size).map(|_| SlowDisk::new()).collect())?;
         let (cluster, network) = Cluster::bootstrap_with(&vec![&program; size], flags, |members| {
             members.iter_mut().zip(&disks).for_each(|(member, disk)| member.set_disk(disk));

@@ -35,7 +35,7 @@ fn flags(folder: &Folder, flags: &[&str]) -> Vec<String> {
 }
 
 fn programs() -> Option<(Program, Program)> {
-    let kvorum = Program::new("kvorum", &tools::or_skip(tools::server_under_test())?);
+    let kvorum = Program::new("kvorum", &tools::server_under_test());
     Some((kvorum, Program::new("etcd", &tools::or_skip(tools::etcd())?)))
 }
 
@@ -81,11 +81,8 @@ async fn kvorum_and_etcd_members_with_peer_auto_tls() {
 
 #[test]
 fn every_etcdctl_works_over_tls_and_is_refused_without_a_certificate() {
-    let (Some(tools_found), Some(server)) =
-        (tools::or_skip(tools::all_etcdctl()), tools::or_skip(tools::server_under_test()))
-    else {
-        return;
-    };
+    let Some(tools_found) = tools::or_skip(tools::all_etcdctl()) else { return };
+    let server = tools::server_under_test();
     let folder = folder();
     let port = kvorum_testkit::ports::free_port();
     let url = format!("https://127.0.0.1:{port}");

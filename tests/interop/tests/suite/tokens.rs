@@ -88,7 +88,7 @@ fn a_restart_revives_no_expired_token() {
 /// It serves without waiting for a leader, and only its log has the login.
 #[test]
 fn a_single_member_revives_no_expired_token() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     run(async {
         let flags = ["--auth-token-ttl=1", "--bcrypt-cost=4", "--backend-batch-interval=1h"];
         let mut member = Member::start(&server, &flags).expect("the member starts");
@@ -105,7 +105,7 @@ fn a_single_member_revives_no_expired_token() {
 async fn compare_members(kind: &str) {
     let Some(mut stage) = Stage::start(&[kind], &SHORT_LOG).await else { return };
     let first = tools::number("KVORUM_TOKEN_SEED").unwrap_or(1);
-    let rounds = tools::number("KVORUM_TOKEN_ROUNDS").unwrap_or_else(|| tools::repetitions(15, 5));
+    let rounds = tools::number("KVORUM_TOKEN_ROUNDS").unwrap_or(15);
     for seed in first..first + rounds {
         let mut random = Random::new(seed);
         let trouble = TROUBLES[seed as usize % TROUBLES.len()];
@@ -129,7 +129,7 @@ struct Stage {
 
 impl Stage {
     async fn start(token_flags: &[&str], more_flags: &[&str]) -> Option<Stage> {
-        let server = tools::or_skip(tools::server_under_test())?;
+        let server = tools::server_under_test();
         let token_flags = [token_flags, &["--bcrypt-cost=4"]].concat();
         let flags = [&token_flags, more_flags, &[STABLE_LEADER, "--unsafe-no-fsync"]].concat();
         let relay = |members: &mut [Member]| Network::between(members).expect("the relays start");

@@ -5,15 +5,14 @@ use std::process::Command;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
-fn start() -> Option<Member> {
-    let server = tools::or_skip(tools::server_under_test())?;
-    Some(Member::start(&server, &[]).expect("the server must start"))
+fn start() -> Member {
+    Member::start(&tools::server_under_test(), &[]).expect("the server must start")
 }
 
 #[test]
 fn go_client() {
     let Some(walk) = tools::or_skip(tools::go_program("walk")) else { return };
-    let Some(member) = start() else { return };
+    let member = start();
     let output = tools::run(Command::new(walk).arg(format!("-endpoints={}", member.url())));
     println!("{}", output.expect("the walk must succeed"));
 }
@@ -22,8 +21,7 @@ fn go_client() {
 #[test]
 fn go_recipes_and_services_exclude_each_other() {
     let Some(program) = tools::or_skip(tools::go_program("exclusion")) else { return };
-    let servers = [tools::server_under_test(), tools::etcd()];
-    for server in servers.into_iter().filter_map(tools::or_skip) {
+    for server in std::iter::once(tools::server_under_test()).chain(tools::or_skip(tools::etcd())) {
         let member = Member::start(&server, &[]).expect("the server must start");
         let output = tools::run(Command::new(&program).arg(format!("-endpoints={}", member.url())));
         println!("{}: {}", server.display(), output.expect("every step must succeed"));
@@ -33,10 +31,7 @@ fn go_recipes_and_services_exclude_each_other() {
 #[test]
 fn rust_etcd_client() {
     let target = tools::target_folder().join("etcd-client");
-    // Building the crate takes a minute, because it shares nothing with the workspace.
-    let is_wanted = tools::is_thorough() || target.exists();
-    let is_wanted = if is_wanted { Ok(()) } else { Err("the crate etcd-client is not built".to_owned()) };
-    let (Some(()), Some(member)) = (tools::or_skip(is_wanted), start()) else { return };
+    let member = start();
     let manifest = tools::workspace_root().join("tests/clients/etcd-client/Cargo.toml");
     let mut walk = Command::new(tools::cargo());
     walk.args(["run", "--quiet", "--locked", "--manifest-path"]).arg(manifest).arg("--").arg(member.url());

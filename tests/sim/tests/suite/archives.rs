@@ -3,21 +3,19 @@
 use std::collections::BTreeMap;
 
 use kvorum_sim::{Options, run};
-use kvorum_testkit::tools;
 
-/// In CI and otherwise. `cargo xtask simulate --archive` runs more.
+/// `cargo xtask simulate --archive` runs more.
 const SEEDS: u64 = 24;
-const SEEDS_QUICK: u64 = 16;
 
 fn options(seed: u64) -> Options {
     Options { archives: true, ..Options::from_seed(seed) }
 }
 
 #[test]
+#[ignore = "long"]
 fn destroyed_clusters_are_restored() {
     let mut counts = BTreeMap::<String, u64>::new();
-    let seeds = tools::repetitions(SEEDS, SEEDS_QUICK);
-    for options in (5_000..5_000 + seeds).map(options) {
+    for options in (5_000..5_000 + SEEDS).map(options) {
         let report = run(&options);
         if let Some(violation) = &report.violation {
             panic!("{violation}\nrepeat with: {}", options.command());
@@ -27,7 +25,7 @@ fn destroyed_clusters_are_restored() {
     counts.retain(|what, _| ["archive", "restore", "object", "hashes"].iter().any(|start| what.starts_with(start)));
     println!("{counts:#?}");
     let count = |what: &str| counts.get(what).copied().unwrap_or(0);
-    assert!(count("restore") > seeds * 5 && count("hashes compared") * 2 > seeds);
+    assert!(count("restore") > SEEDS * 5 && count("hashes compared") * 2 > SEEDS);
     for what in ["archive fails", "object created after its timeout", "archive continues", "archive catches up"] {
         assert!(count(what) > 0, "too rare: {what}");
     }

@@ -31,6 +31,7 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
 macro_rules! planted {
     ($($name:ident => $bug:ident, $guarantee:literal $(, $theme:ident)?;)*) => {
         $(#[test]
+        #[ignore = "long: it tries random seeds until one finds the bug"]
         fn $name() {
             find(Bug::$bug, $guarantee, &[$(Theme::$theme)?]);
         })*

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use kvorum_sim::{Options, run};
-use kvorum_testkit::tools;
 
-/// Seeds per test, in CI and otherwise; the tests run in parallel.
+/// Seeds per test; the tests run in parallel.
 const SEEDS: u64 = 60;
-const SEEDS_QUICK: u64 = 20;
 
 #[test]
 fn a_seed_always_gives_the_same_run() {
@@ -24,9 +22,10 @@ fn a_seed_always_gives_the_same_run() {
 }
 
 fn check(first: u64) {
-    let (mut counts, mut answered, mut operations) = (BTreeMap::<String, u64>::new(), 0, 0);
-    let seeds = tools::repetitions(SEEDS, SEEDS_QUICK);
-    for seed in first..first + seeds {
+    let mut counts = BTreeMap::<String, u64>::new();
+    let mut answered = 0;
+    let mut operations = 0;
+    for seed in first..first + SEEDS {
         let options = Options::from_seed(seed);
         let report = run(&options);
         if let Some(violation) = &report.violation {
@@ -40,24 +39,27 @@ fn check(first: u64) {
     // A simulation in which nothing happens would satisfy every invariant.
     assert!(answered * 2 > operations);
     for what in ["election", "report of a gone member", "proposal in doubt", "proposal not executed", "slow reply"] {
-        assert!(counts.get(what).is_some_and(|count| *count > seeds), "too rare: {what}");
+        assert!(counts.get(what).is_some_and(|count| *count > SEEDS), "too rare: {what}");
     }
     for what in ["snapshot installed", "aimed fault", "lost response", "slow reply cut off"] {
-        assert!(counts.get(what).is_some_and(|count| count * 10 > seeds), "too rare: {what}");
+        assert!(counts.get(what).is_some_and(|count| count * 10 > SEEDS), "too rare: {what}");
     }
 }
 
 #[test]
+#[ignore = "long"]
 fn seeds_from_1000() {
     check(1_000);
 }
 
 #[test]
+#[ignore = "long"]
 fn seeds_from_2000() {
     check(2_000);
 }
 
 #[test]
+#[ignore = "long"]
 fn seeds_from_3000() {
     check(3_000);
 }

@@ -124,7 +124,7 @@ fn certificates(names: &Value) -> Folder {
 
 #[tokio::test]
 async fn the_stateful_set_forms_a_cluster_and_grows() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(manifests) = manifests() else { return };
     let certificates = certificates(&manifests["dns_names"]);
     let pods = (0..3).map(|number| Pod::prepare(&server, &format!("kvorum-{number}"))).collect();
@@ -183,7 +183,7 @@ async fn check_metrics(set: &StatefulSet) {
 
 #[tokio::test]
 async fn the_static_pod_of_kubeadm_starts() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let Some(manifests) = manifests() else { return };
     let certificates = certificates(&manifests["dns_names"]);
     let mut pod = Pod::prepare(&server, "node");

@@ -29,7 +29,7 @@ const TROUBLES: [Trouble; 5] =
 fn a_cluster_that_is_destroyed_under_load_is_restored() {
     let (rounds, first) = (tools::number("KVORUM_ARCHIVE_ROUNDS"), tools::number("KVORUM_ARCHIVE_SEED").unwrap_or(1));
     let mut steady_loss = Duration::ZERO;
-    for seed in first..first + rounds.unwrap_or(tools::repetitions(4, 1)) {
+    for seed in first..first + rounds.unwrap_or(4) {
         let trouble = TROUBLES[seed as usize % TROUBLES.len()];
         print!("seed {seed}, trouble {trouble:?}: ");
         run(async {

@@ -93,7 +93,7 @@ impl Company {
 
 /// Kvorum's server and tool, and etcd's.
 fn programs() -> Option<[(PathBuf, PathBuf); 2]> {
-    let own = (tools::or_skip(tools::server_under_test())?, tools::kvorumctl());
+    let own = (tools::server_under_test(), tools::kvorumctl());
     Some([own, (tools::or_skip(tools::etcd())?, tools::or_skip(tools::released("etcdctl"))?)])
 }
 
@@ -137,7 +137,8 @@ fn a_server_may_have_a_short_key_and_be_marked_as_an_authority() {
 
 #[tokio::test]
 async fn both_sides_say_why_they_refuse_a_certificate() {
-    let (Some(company), Some(server)) = (Company::new(), tools::or_skip(tools::server_under_test())) else { return };
+    let Some(company) = Company::new() else { return };
+    let server = tools::server_under_test();
     let member = company.serve(&server, "plain");
     for (name, extensions, options, cause) in [
         ("sha1", LOOPBACK, "-sha1", "insecure algorithm"),
@@ -158,7 +159,8 @@ async fn both_sides_say_why_they_refuse_a_certificate() {
 /// Pods of a StatefulSet are reached as POD.SERVICE, and their address has further names.
 #[tokio::test]
 async fn members_with_only_a_short_wildcard_name_accept_each_other() {
-    let (Some(company), Some(server)) = (Company::new(), tools::or_skip(tools::server_under_test())) else { return };
+    let Some(company) = Company::new() else { return };
+    let server = tools::server_under_test();
     let hosts = company.folder.file("hosts");
     std::fs::write(&hosts, "127.0.0.1 localhost\n127.0.0.1 node m1.etcd\n").expect("the folder is writable");
     // The member gets its own /etc/hosts.
@@ -189,7 +191,8 @@ async fn exchange(stream: &mut Stream, request: &[u8]) -> std::io::Result<[u8; 1
 
 #[test]
 fn the_proxy_accepts_version_1() {
-    let (Some(company), Some(server)) = (Company::new(), tools::or_skip(tools::server_under_test())) else { return };
+    let Some(company) = Company::new() else { return };
+    let server = tools::server_under_test();
     company.issue("app", CURVE, "", "");
     let member = Member::start(&server, &[]).expect("the server must start");
     let flags = company.flags("", "plain");

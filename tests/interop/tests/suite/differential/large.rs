@@ -68,10 +68,10 @@ const STEPS: [Step; 9] = [
 #[tokio::test]
 async fn large_requests_and_paused_clients_match_etcd() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let seed = tools::number("KVORUM_DIFF_SEED").unwrap_or(super::SEED);
     let mut both = Both::new(Half::start(&etcd, FLAGS).await, Half::start(&server, FLAGS).await, seed).await;
-    for round in 0..tools::number("KVORUM_DIFF_ROUNDS").unwrap_or_else(|| tools::repetitions(3, 1)) {
+    for round in 0..tools::number("KVORUM_DIFF_ROUNDS").unwrap_or(3) {
         let mut steps = STEPS.to_vec();
         while !steps.is_empty() {
             let step = steps.swap_remove(both.random.below(steps.len()));

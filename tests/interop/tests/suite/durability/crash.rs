@@ -8,23 +8,20 @@ use kvorum_interop::random::Random;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
-/// Rounds in CI and otherwise.
 const ROUNDS: u64 = 50;
-const ROUNDS_QUICK: u64 = 15;
 
 /// Maximum number of acknowledged writes before the kill.
 const ACKNOWLEDGEMENTS_MAX: usize = 300;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn nothing_acknowledged_is_lost() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let seed = tools::number("KVORUM_CRASH_SEED").unwrap_or(1);
     println!("KVORUM_CRASH_SEED={seed}");
     let mut random = Random::new(seed);
     let mut member = Member::start(&server, &["--snapshot-count=500"]).expect("the server must start");
     let mut expected = ExpectedState::default();
-    let rounds = tools::repetitions(ROUNDS, ROUNDS_QUICK);
-    for round in 0..tools::number("KVORUM_CRASH_ROUNDS").unwrap_or(rounds) {
+    for round in 0..tools::number("KVORUM_CRASH_ROUNDS").unwrap_or(ROUNDS) {
         let acknowledgements = 1 + random.below(ACKNOWLEDGEMENTS_MAX);
         let work = expected.work(member.url(), &mut random, acknowledgements);
         work.wait_for_acknowledgements().await;

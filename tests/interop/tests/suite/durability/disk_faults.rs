@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use kvorum_interop::disk::{Calls, Fault, Strike};
 use kvorum_interop::machine::{Machine, Programs};
 use kvorum_interop::random::Random;
-use kvorum_testkit::tools;
 
 /// Flags with which commits, snapshots, new log segments and purges happen all the time.
 const ARGUMENTS: [&str; 5] = [
@@ -55,9 +54,7 @@ fn fatal(machine: &Machine, message: &str) -> String {
 /// Injects the fault at each of these calls in turn and checks the member's reaction and recovery.
 async fn check_faults(calls: Calls, path: &str, strike: Strike, file: &str, cause: &str, numbers: &[u64]) {
     let Some(programs) = Programs::find() else { return };
-    // Every call in CI, otherwise each second one.
-    let step = if tools::is_thorough() { 1 } else { 2 };
-    for &number in numbers.iter().step_by(step) {
+    for &number in numbers {
         let mut machine = used_machine(&programs, number).await;
         machine.start(None).expect("the server must start");
         machine.check().await.expect("nothing is lost");

@@ -8,9 +8,7 @@ use kvorum_interop::machine::{Machine, Programs};
 use kvorum_interop::random::Random;
 use kvorum_testkit::tools;
 
-/// Rounds in CI and otherwise.
 const ROUNDS: u64 = 50;
-const ROUNDS_QUICK: u64 = 15;
 
 /// The kill happens at a random acknowledged write or disk call up to these numbers.
 const ACKNOWLEDGEMENTS_MAX: usize = 200;
@@ -79,7 +77,7 @@ async fn no_acknowledged_write_is_lost_when_the_machine_crashes() {
     let Some(programs) = Programs::find() else { return };
     let mut machine = Machine::prepare(&programs, &ARGUMENTS, Random::new(seed()));
     machine.start(None).expect("the server must start");
-    let count = tools::number("KVORUM_FORGET_ROUNDS").unwrap_or(tools::repetitions(ROUNDS, ROUNDS_QUICK));
+    let count = tools::number("KVORUM_FORGET_ROUNDS").unwrap_or(ROUNDS);
     let acknowledged = rounds(&mut machine, count).await.unwrap_or_else(|error| panic!("{error}"));
     println!("{count} rounds, {acknowledged} acknowledged");
 }

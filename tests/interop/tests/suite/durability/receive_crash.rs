@@ -10,7 +10,6 @@ use kvorum_interop::machine::Programs;
 use kvorum_interop::random::Random;
 use kvorum_testkit::client;
 use kvorum_testkit::process::{Cluster, Program};
-use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
 
 /// Flags with which snapshots are frequent and only the log after them is kept.
@@ -94,9 +93,7 @@ async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
     let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &kvorum], &FLAGS).await;
     let disk = ForgetfulDisk::new(&programs.library, cluster.members[VICTIM].folder()).expect("a folder");
     let mut expected = BTreeMap::new();
-    // Every step in CI, otherwise each second one.
-    let step = if tools::is_thorough() { 1 } else { 2 };
-    for (round, (name, calls, path, number, strike_at)) in STEPS.iter().enumerate().skip(step - 1).step_by(step) {
+    for (round, (name, calls, path, number, strike_at)) in STEPS.iter().enumerate() {
         cluster.move_leader(0).await;
         cluster.members[VICTIM].kill();
         for put in 0..PUTS {

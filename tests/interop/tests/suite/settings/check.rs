@@ -206,7 +206,7 @@ fn confined(has_own_network: bool) -> Option<(PathBuf, Vec<String>)> {
 
 #[test]
 fn the_check_refuses_socket_paths_at_which_a_start_fails() {
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let folder = Folder::new();
     std::fs::write(folder.join("file:1"), "precious").expect("the folder is writable");
     std::fs::create_dir(folder.join("folder:1")).expect("the folder is writable");

@@ -38,7 +38,7 @@ struct StalledMember {
 
 impl StalledMember {
     async fn start(files: &'static str) -> Option<StalledMember> {
-        let mut member = Member::prepare(&tools::or_skip(tools::server_under_test())?, &[]);
+        let mut member = Member::prepare(&tools::server_under_test(), &[]);
         let (disk, socket) = (tools::or_skip(SlowDisk::new())?, member.folder().join("notify"));
         let systemd = UnixDatagram::bind(&socket).expect("the folder takes a socket");
         member

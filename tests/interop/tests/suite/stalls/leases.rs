@@ -94,7 +94,7 @@ async fn thousands_of_leases_on_one_stream_survive_at_a_distant_follower() {
 #[tokio::test]
 async fn a_burst_of_renewals_is_answered_under_a_distant_leader_of_etcd() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let Some(server) = tools::or_skip(tools::server_under_test()) else { return };
+    let server = tools::server_under_test();
     let programs = [&Program::new("etcd", &etcd), &Program::new("member", &server)];
     let (cluster, network) = Cluster::bootstrap_with(&programs, &[STABLE_LEADER], |members| {
         Network::between(members).expect("the relays start")
