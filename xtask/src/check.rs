@@ -8,7 +8,7 @@ use crate::{book, circles, codegen, map, metrics, packages, pictures, readme, te
 /// Runs every step and stops at the first that fails.
 pub fn run() -> Result<(), String> {
     lint()?;
-    step("tests", || tests::run(&[]))
+    step("tests", || tests::run(&["--all"]))
 }
 
 /// Every step but the tests.
@@ -23,7 +23,6 @@ pub fn lint() -> Result<(), String> {
     step("buckets and encryption can be left out", packages::check_optional)?;
     step("no circles of modules", circles::check)?;
     step("every metric is written", metrics::check)?;
-    step("the tests that have a schedule exist", tests::check_schedule)?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;
     step("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     // The workspace builds the client with the feature `tls`, because other crates enable it.

@@ -26,7 +26,7 @@ const USAGE: &str = "usage: cargo xtask <command>
 
 commands:
   book             check the book's contents, links and translations alone
-  check            lint, then test
+  check            lint, then test --all
   codegen          regenerate crates/api/src/generated from crates/api/proto, and the book's lists of flags, metrics and causes
   codegen --check  fail if the generated files are stale
   compare --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--keys N] [--markdown]
@@ -57,7 +57,11 @@ commands:
                    check the types for Linux on arm64, macOS and Windows, or run tests for arm64 in an emulator
   simulate [--seconds N | --operations N | --seeds N] [--jobs N] [--keep-going] [--bug NAME] [--seed S] [--trace]
                    run simulated clusters with new seeds for N seconds (60), or repeat one seed
-  test [NAME...]   all tests, or those with one of these texts in their names; faster with cargo-nextest
+  test             the basic tests: they are short, and need only Rust and a C compiler
+  test --extended [NAME...]
+                   all other tests: those with outside programs, the long ones, and doc tests
+  test (--all | NAME...)
+                   both sets, or their tests with one of these texts in their names
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
                    operate a cluster from its first start on the previous release to the loss of its quorum,
                    and print the effect on clients";
@@ -82,7 +86,7 @@ fn main() -> ExitCode {
         ["platforms", "--run"] => platforms::run_on_arm64(),
         ["mixed", rest @ ..] => mixed::run(rest),
         ["simulate", rest @ ..] => harness::simulate(rest),
-        ["test", filters @ ..] => tests::run(filters),
+        ["test", rest @ ..] => tests::run(rest),
         _ => Err(USAGE.to_owned()),
     };
     match result {

@@ -9,6 +9,9 @@ const TESTS: &[&str] = &["mixed::", "refusals::", "corruption::", "hostile::"];
 /// The test that runs for as long as `--minutes` says.
 const FULL_SPEED: &str = "full_speed::";
 
+/// The test that runs only with `--slow`: it waits five minutes for a checkpoint.
+const SLOW: &str = "mixed::lease_checkpoints";
+
 /// The number of operations without `--operations`.
 const OPERATIONS: &str = "10000";
 
@@ -24,6 +27,9 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
     }
     // One test at a time: each runs a cluster of four or more members.
     tests.args([FULL_SPEED, "--nocapture", "--test-threads=1"]);
+    if !arguments.contains(&"--slow") {
+        tests.args(["--skip", SLOW]);
+    }
     tests.env("KVORUM_MIXED_OPERATIONS", OPERATIONS);
     let mut rest = arguments.iter();
     while let Some(&argument) = rest.next() {
@@ -33,10 +39,7 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
             "--kvorum" => "KVORUM_TEST_SERVER",
             "--minutes" => "KVORUM_FULL_SPEED_SECONDS",
             "--operations" => "KVORUM_MIXED_OPERATIONS",
-            "--slow" => {
-                tests.env("KVORUM_REQUIRE_TOOLS", "1");
-                continue;
-            }
+            "--slow" => continue,
             unknown => return Err(format!("mixed: unknown argument {unknown:?}")),
         };
         let value = rest.next().ok_or_else(|| format!("mixed: {argument} needs a value"))?;

@@ -161,6 +161,7 @@ mod tests {
 
     /// A put takes at least a sync and a round trip.
     #[test]
+    #[ignore = "needs etcd"]
     fn a_profile_slows_kvorum_and_etcd_alike() {
         let (Some(etcd), Some(_)) = (tools::or_skip(tools::etcd()), tools::or_skip(SlowDisk::new())) else { return };
         for path in [etcd, tools::kvorum()] {
