@@ -53,7 +53,12 @@ fn changes_are_shown_and_only_what_was_asked_for_is_undone() {
     run(async {
         let site = Site::start(&[]).await;
         let client = site.member.client();
-        let (living, ended) = (client.grant(600).await, client.grant(600).await);
+        let living = 0x7123_4567_89ab_cdef;
+        let ended = 0xe0d;
+        for id in [living, ended] {
+            let request = kvorum_api::etcdserverpb::LeaseGrantRequest { id, ttl: 600 };
+            client.lease().lease_grant(request).await.expect("a lease is granted");
+        }
         for (key, lease) in [("changed", 0), ("deleted", 0), ("ended", ended), ("living", living), ("same", 0)] {
             put_with(&site, format!("/app/{key}").as_bytes(), b"old", lease).await;
         }
@@ -72,8 +77,8 @@ fn changes_are_shown_and_only_what_was_asked_for_is_undone() {
             "deleted {BINARY_SHOWN} at revision 10\n      - {BINARY_SHOWN}\n\
              changed \"/app/changed\" at revision 11\n      - \"old\"\n      + \"{}\"... (100 B)\n\
              deleted \"/app/deleted\" at revision 10\n      - \"old\"\n\
-             deleted \"/app/ended\" at revision 9\n      - \"old\", lease {ended:016x}\n\
-             deleted \"/app/living\" at revision 10\n      - \"old\", lease {living:016x}\n\
+             deleted \"/app/ended\" at revision 9\n      - \"old\", lease e0d\n\
+             deleted \"/app/living\" at revision 10\n      - \"old\", lease 7123456789abcdef\n\
              added   \"/app/new\" at revision 13\n      + \"new\"\n\
              1 added, 1 changed, 4 deleted",
             "x".repeat(60)
