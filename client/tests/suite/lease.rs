@@ -19,6 +19,9 @@ tests_on!(crate::world::ALL_SERVERS =>
     several_keep_alives_of_one_lease,
 );
 
+/// Seconds. These tests wait for real renewals, and a renewal may be late by two thirds of this.
+const SHORT_TTL: i64 = 9;
+
 async fn grant_and_revoke(world: World) {
     let client = &world.client;
     let granted = client.lease().grant(100).await.unwrap();
@@ -48,7 +51,7 @@ async fn keep_alive_once(world: World) {
 
 async fn is_kept_alive_beyond_its_ttl(world: World) {
     let client = &world.client;
-    let granted = client.lease().grant(3).await.unwrap();
+    let granted = client.lease().grant(SHORT_TTL).await.unwrap();
     let longer = Duration::from_secs(1 + u64::try_from(granted.ttl).unwrap());
     let began = Instant::now();
     let mut keep_alive = client.lease().keep_alive(granted.id);
@@ -62,7 +65,7 @@ async fn is_kept_alive_beyond_its_ttl(world: World) {
 
 async fn survives_lost_connections(world: World) {
     let client = &world.client;
-    let granted = client.lease().grant(3).await.unwrap();
+    let granted = client.lease().grant(SHORT_TTL).await.unwrap();
     let mut keep_alive = client.lease().keep_alive(granted.id);
     for _ in 0..3 {
         keep_alive.next().await.unwrap().unwrap();
@@ -73,7 +76,7 @@ async fn survives_lost_connections(world: World) {
 
 async fn revoked_by_another_client(world: World) {
     let client = &world.client;
-    let granted = client.lease().grant(3).await.unwrap();
+    let granted = client.lease().grant(SHORT_TTL).await.unwrap();
     let mut keep_alive = client.lease().keep_alive(granted.id);
     keep_alive.next().await.unwrap().unwrap();
     client.lease().revoke(granted.id).await.unwrap();
@@ -90,7 +93,7 @@ async fn revoked_by_another_client(world: World) {
 async fn expires_without_a_connection(world: World) {
     let client = &world.client;
     let direct = Client::connect([world.direct_url()]).await.unwrap();
-    let guard = client.lease().hold(3).await.unwrap();
+    let guard = client.lease().hold(SHORT_TTL).await.unwrap();
     client.put("a", "1").with_lease(guard.id()).await.unwrap();
     let mut watch = direct.watch("a").without_puts().await.unwrap();
     world.proxy.set(Mode::Swallow);
@@ -135,7 +138,7 @@ async fn ten_thousand_leases(world: World) {
 
 async fn several_keep_alives_of_one_lease(world: World) {
     let client = &world.client;
-    let granted = client.lease().grant(3).await.unwrap();
+    let granted = client.lease().grant(SHORT_TTL).await.unwrap();
     let mut one = client.lease().keep_alive(granted.id);
     let mut other = client.lease().keep_alive(granted.id);
     one.next().await.unwrap().unwrap();

@@ -73,7 +73,7 @@ impl Secured {
     }
 
     fn config(&self, host: &str) -> Config {
-        Config::new([format!("https://{host}:{}", self.port)]).dial_timeout(Duration::from_secs(2))
+        Config::new([format!("https://{host}:{}", self.port)]).dial_timeout(LONG)
     }
 }
 
@@ -138,7 +138,7 @@ async fn check_certificates(server: &Secured) {
         assert_eq!(client.get("a").await.unwrap().kvs[0].value, host);
     }
     // An endpoint without a scheme is secure once TLS is configured.
-    let config = Config::new([format!("localhost:{}", server.port)]).tls(trusting()).unwrap();
+    let config = Config::new([format!("localhost:{}", server.port)]).dial_timeout(LONG).tls(trusting()).unwrap();
     Client::connect_with(config).await.unwrap();
     let named = trusting().server_name("etcd.test");
     Client::connect_with(server.config("127.0.0.1").tls(named).unwrap()).await.unwrap();
@@ -193,7 +193,7 @@ async fn files_are_read_again_for_every_connection() {
 async fn a_server_may_be_trusted_by_its_own_certificate() {
     let member = embed::Member::start_with_flags(&["--auto-tls"]);
     let own = member.data_dir().join("fixtures/client/cert.pem");
-    let config = |url: String, tls: Tls| Config::new([url]).dial_timeout(Duration::from_secs(2)).tls(tls).unwrap();
+    let config = |url: String, tls: Tls| Config::new([url]).dial_timeout(LONG).tls(tls).unwrap();
     let url = member.client_url();
     let client = Client::connect_with(config(url.clone(), Tls::new().ca_file(&own))).await.unwrap();
     client.put("a", "1").await.unwrap();

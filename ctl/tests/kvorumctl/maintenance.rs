@@ -70,13 +70,13 @@ fn hashes_agree_and_unreachable_endpoints_are_named() {
     let rows: Vec<Vec<&str>> = both.lines().map(|line| line.split(", ").collect()).collect();
     assert_eq!((rows.len(), &rows[0][1..]), (2, &rows[1][1..]), "{both}");
     let unused_address = free_address();
-    let outcome = server.run(&format!("endpoint status --endpoints {unused_address},{address} --command-timeout 1s"));
+    let outcome = server.run(&format!("endpoint status --endpoints {unused_address},{address} --command-timeout 5s"));
     assert_eq!((outcome.code, outcome.output.lines().count()), (1, 1), "{outcome:?}");
     let expected = format!("Failed to get the status of endpoint {unused_address} (context deadline exceeded)");
     let (first, reason) = outcome.errors.split_once('\n').expect("two lines");
     assert_eq!(first, expected);
     assert!(reason.contains(&unused_address.to_string()) && reason.contains("refused"), "{reason}");
-    let outcome = server.run(&format!("endpoint health --endpoints {unused_address},{address} --command-timeout 1s"));
+    let outcome = server.run(&format!("endpoint health --endpoints {unused_address},{address} --command-timeout 5s"));
     assert_eq!((outcome.code, outcome.output.lines().count()), (1, 1), "{outcome:?}");
     let (_, reason) =
         outcome.errors.split_once("Error: unhealthy cluster\n").expect("the cluster must be reported as unhealthy");

@@ -233,7 +233,9 @@ fn a_full_disk_stops_writes_if_configured() {
         client.auth().user_list(pb::AuthUserListRequest {}).await.expect("a read");
         let mut diagnostics = DiagnosticsClient::connect(member.client_url()).await.expect("the member serves");
         let findings = diagnostics.diagnose(DiagnoseRequest::default()).await.expect("an answer").into_inner().findings;
-        assert!(findings[0].summary.ends_with("cannot write its audit file, so it refuses writes."), "{findings:?}");
+        let expected = "cannot write its audit file, so it refuses writes.";
+        // The machine's own disk may be nearly full, too.
+        assert!(findings.iter().any(|finding| finding.summary.ends_with(expected)), "{findings:?}");
         free(&path);
         until(async || client.try_put(put("a", "1")).await).await.expect("there is space again");
         let stored = stored(&client).await;

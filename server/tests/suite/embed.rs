@@ -29,7 +29,7 @@ mod traces;
 mod transactions;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::etcdserverpb::watch_client::WatchClient;
@@ -78,6 +78,40 @@ fn with_value_budget(config: &mut Config) {
 fn with_short_timeouts(config: &mut Config) {
     config.cluster.heartbeat_interval = Duration::from_millis(10);
     config.cluster.election_timeout = Duration::from_millis(100);
+}
+
+/// A lease that has got its keys before it expired.
+struct ShortLease {
+    /// What the member said about it then.
+    found: pb::LeaseTimeToLiveResponse,
+    /// The revision of its keys.
+    revision: i64,
+    asked_at: Instant,
+    applied_before: u64,
+}
+
+/// Grants a lease and puts keys with it. On a busy machine it may expire in between; then another one takes its place.
+async fn short_lease(client: &Client, ttl: i64, keys: &[&str]) -> ShortLease {
+    loop {
+        let applied_before = client.applied_index().await;
+        let asked_at = Instant::now();
+        let id = client.grant(ttl).await;
+        let puts = keys.iter().map(|key| pb::request_op::Request::RequestPut(leased(key, id)));
+        let success = puts.map(|request| pb::RequestOp { request: Some(request) }).collect();
+        let revision = match client.kv().txn(pb::TxnRequest { success, ..pb::TxnRequest::default() }).await {
+            Ok(answer) => answer.into_inner().header.expect("a header").revision,
+            Err(status) if status.code() == tonic::Code::NotFound => continue,
+            Err(status) => panic!("the keys of a lease are refused: {status}"),
+        };
+        let found = client.time_to_live(id).await;
+        if found.granted_ttl != 0 {
+            return ShortLease { found, revision, asked_at, applied_before };
+        }
+    }
+}
+
+fn watch_after(revision: i64) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest { start_revision: revision + 1, ..watch_all() }
 }
 
 fn leased(key: &str, lease: i64) -> pb::PutRequest {

@@ -504,15 +504,14 @@ fn a_lease_expires_whatever_the_permissions_on_its_keys() {
         });
         let client = member.client();
         client.add_test_users().await;
-        let lease = client.grant(1).await;
-        client.try_put(leased("k", lease)).await.expect("a put");
+        let lease = short_lease(&client, 1, &["k"]).await;
         client.enable_auth().await;
         let root = client.login("root").await.expect("root");
         let (requests, receiver) = mpsc::unbounded_channel();
         let stream = with_token(UnboundedReceiverStream::new(receiver), &root);
         let responses = WatchClient::new(client.channel()).watch(stream).await.expect("a stream");
         let mut watch = Watch { requests, responses: responses.into_inner() };
-        watch.create(pb::WatchCreateRequest { start_revision: 3, ..watch_all() });
+        watch.create(watch_after(lease.revision));
         assert!(watch.next().await.created);
         assert_eq!(watch.next().await.events[0].r#type, 1);
     });

@@ -1,7 +1,5 @@
 //! Leases: expiry, renewal, and what a restart changes.
 
-use std::time::Instant;
-
 use kvorum_api::mvccpb::event::EventType;
 use kvorum_server::config::FeatureGates;
 
@@ -22,21 +20,14 @@ fn an_expired_lease_deletes_its_keys_in_one_revision() {
     run(async {
         let member = start_with(with_short_timeouts);
         let client = member.client();
-        let lease = client.grant(2).await;
-        let asked = Instant::now();
-        for key in ["c", "a", "b"] {
-            client.try_put(leased(key, lease)).await.expect("a put succeeds");
-        }
-        let kept = client.put("kept", "1").await;
-        let found = client.time_to_live(lease).await;
+        client.put("kept", "1").await;
+        let ShortLease { found, revision, .. } = short_lease(&client, 2, &["c", "a", "b"]).await;
         assert_eq!((found.granted_ttl, found.keys.len()), (2, 3));
-        let mut watch = client.watch(pb::WatchCreateRequest { start_revision: kept + 1, ..watch_all() }).await;
-        let events = watch.events().await;
-        println!("expired {:?} after the grant", asked.elapsed());
+        let events = client.watch(watch_after(revision)).await.events().await;
         assert_eq!(deleted_keys(&events), ["a", "b", "c"]);
         let revisions: Vec<i64> = events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).collect();
-        assert_eq!(revisions, [kept + 1; 3]);
-        let gone = client.time_to_live(lease).await;
+        assert_eq!(revisions, [revision + 1; 3]);
+        let gone = client.time_to_live(found.id).await;
         assert_eq!((gone.granted_ttl, gone.ttl, gone.keys.len()), (0, -1, 0));
         assert_eq!(client.fingerprint().await.leases, 0);
         assert_eq!(client.get("kept").await.as_deref(), Some("1"));
@@ -48,12 +39,12 @@ fn a_lease_lives_at_least_its_ttl_after_the_last_renewal() {
     run(async {
         let member = start_with(with_short_timeouts);
         let client = member.client();
-        let lease = client.grant(1).await;
-        client.try_put(leased("a", lease)).await.expect("a put succeeds");
-        let mut watch = client.watch(watch_all()).await;
+        let ShortLease { found, revision, asked_at, .. } = short_lease(&client, 1, &["a"]).await;
+        let lease = found.id;
+        let mut watch = client.watch(watch_after(revision)).await;
         let mut stream = client.keep_alive().await;
         let began = Instant::now();
-        let mut renewed = began;
+        let mut renewed = asked_at;
         let mut expired = None;
         // Long enough for the lease to expire several times without renewals. On a busy machine, one may come too late.
         while expired.is_none() && began.elapsed() < Duration::from_millis(2_500) {
@@ -103,8 +94,7 @@ fn a_late_renewal_waits_for_the_revocation() {
             config.cluster.election_timeout = Duration::from_millis(800);
         });
         let client = member.client();
-        let lease = client.grant(2).await;
-        client.try_put(leased("a", lease)).await.expect("a put succeeds");
+        let lease = short_lease(&client, 2, &["a"]).await.found.id;
         let mut watch = client.watch(watch_all()).await;
         let mut stream = client.keep_alive().await;
         // Polling with renewals would keep the lease alive, so poll its TTL until it has expired.
@@ -123,19 +113,20 @@ fn leases_survive_a_restart() {
     run(async {
         let mut member = start_with(with_short_timeouts);
         let client = member.client();
-        let (short, long) = (client.grant(2).await, client.grant(9_000_000_000).await);
-        client.try_put(leased("short", short)).await.expect("a put succeeds");
+        let long = client.grant(9_000_000_000).await;
         client.try_put(leased("long", long)).await.expect("a put succeeds");
+        // The member must stop before this one expires.
+        let short = short_lease(&client, 10, &["short"]).await;
         member.stop();
         let began = Instant::now();
         member.restart();
         let client = member.client();
         let found = client.time_to_live(long).await;
         assert_eq!((found.granted_ttl, found.keys), (9_000_000_000, vec!["long".into()]));
-        assert!(found.ttl > 8_999_999_990, "{}", found.ttl);
-        let mut watch = client.watch(pb::WatchCreateRequest { start_revision: 4, ..watch_all() }).await;
+        assert!(found.ttl + whole_seconds(began) >= 9_000_000_000, "{}", found.ttl);
+        let mut watch = client.watch(watch_after(short.revision)).await;
         assert_eq!(deleted_keys(&watch.events().await), ["short"]);
-        assert!(began.elapsed() >= Duration::from_secs(1), "the lease expired {:?} after the restart", began.elapsed());
+        assert!(began.elapsed() >= Duration::from_secs(9), "the lease expired {:?} after the restart", began.elapsed());
         let mut stream = client.keep_alive().await;
         assert_eq!(stream.renew(long).await, 9_000_000_000);
     });
@@ -205,14 +196,12 @@ async fn restart_with_checkpoints(lease_checkpoint: bool, lease_checkpoint_persi
     });
     let client = member.client();
     let lease = client.grant(100).await;
-    let applied = client.applied_index().await;
     // A second lease, longer than two checkpoint intervals, shows when they have passed.
-    let clock = client.grant(3).await;
-    client.try_put(leased("clock", clock)).await.expect("a put succeeds");
-    let mut watch = client.watch(watch_all()).await;
+    let clock = short_lease(&client, 3, &["clock"]).await;
+    let mut watch = client.watch(watch_after(clock.revision)).await;
     assert_eq!(deleted_keys(&watch.events().await), ["clock"]);
     // The second lease's grant, put and revocation, and the checkpoints of both leases.
-    let entries = client.applied_index().await - applied;
+    let entries = client.applied_index().await - clock.applied_before;
     assert_eq!(entries > 3, lease_checkpoint, "{entries} entries");
     // Checkpoints do not change a running timer.
     assert!(client.time_to_live(lease).await.ttl < 97);

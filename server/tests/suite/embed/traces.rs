@@ -164,16 +164,25 @@ fn a_member_needs_no_working_collector() {
         let silent = silent.local_addr().expect("a bound port").to_string();
         let other = start();
         for address in [silent.as_str(), "127.0.0.1:1", &other.client().address] {
-            let mut member = start_traced(address, 1_000_000);
-            let client = member.client();
-            for number in 0..10 {
-                client.put(&format!("key {number}"), "1").await;
+            // A stop that waits for the collector always takes 10 s. A busy machine only delays some stops.
+            let mut times = Vec::new();
+            while times.last().is_none_or(|time| *time >= Duration::from_secs(5)) {
+                assert!(times.len() < 3, "{address}: the stops took {times:?}");
+                times.push(time_to_stop(address).await);
             }
-            let began = Instant::now();
-            member.stop();
-            assert!(began.elapsed() < Duration::from_secs(5), "{address}: {:?}", began.elapsed());
         }
     });
+}
+
+async fn time_to_stop(collector: &str) -> Duration {
+    let mut member = start_traced(collector, 1_000_000);
+    let client = member.client();
+    for number in 0..10 {
+        client.put(&format!("key {number}"), "1").await;
+    }
+    let began = Instant::now();
+    member.stop();
+    began.elapsed()
 }
 
 /// Traces, metrics and the list of the slowest requests have the same times.

@@ -25,7 +25,11 @@ use tonic::Status;
 /// The disk of the machine that runs the tests must not matter.
 const ANY_DISK: &str = "--unsafe-no-fsync";
 
-/// What `kvorumctl why` prints.
+/// Causes that depend on the free disk and memory of that machine, which no test here plants.
+const MACHINE_CAUSES: [&str; 5] =
+    ["disk-nearly-full", "disk-too-small", "inodes-nearly-used-up", "memory-nearly-full", "threads-nearly-used-up"];
+
+/// What `kvorumctl why` prints, without findings of [`MACHINE_CAUSES`].
 async fn why(url: &str) -> Value {
     why_with(url, &[]).await
 }
@@ -34,7 +38,7 @@ async fn why_with(url: &str, flags: &[&str]) -> Value {
     let mut command = Command::new(tools::kvorumctl());
     command.args(["--endpoints", url, "--command-timeout=60s", "why", "-w", "json"]).args(flags);
     let output = tokio::task::spawn_blocking(move || command.output()).await.expect("no panic").expect("it runs");
-    let diagnosis: Value = serde_json::from_slice(&output.stdout)
+    let mut diagnosis: Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stderr)));
     let worst = diagnosis["findings"][0]["severity"].as_str();
     let expected = match worst {
@@ -43,6 +47,9 @@ async fn why_with(url: &str, flags: &[&str]) -> Value {
         _ => 0,
     };
     assert_eq!(output.status.code(), Some(expected), "{diagnosis:#}");
+    if let Some(findings) = diagnosis.get_mut("findings").and_then(Value::as_array_mut) {
+        findings.retain(|finding| !MACHINE_CAUSES.iter().any(|cause| finding["cause"] == *cause));
+    }
     diagnosis
 }
 
@@ -168,7 +175,7 @@ async fn nothing_is_wrong_with_a_new_member() {
     let member = start(&[]);
     member.client().put("a", b"1").await;
     let diagnosis = why(member.url()).await;
-    assert_eq!(diagnosis["findings"], Value::Null, "{diagnosis:#}");
+    assert_eq!(diagnosis["findings"][0], Value::Null, "{diagnosis:#}");
     assert!(diagnosis["summary"].as_str().is_some_and(|text| text.starts_with("The only member answers")));
 }
 

@@ -76,10 +76,10 @@ async fn wait_for_version(member: &Member, version: &str) {
     reached.await.unwrap_or_else(|last| panic!("the cluster version stays {}", last.message()));
 }
 
-#[tokio::test]
-async fn one_directory_there_and_back() {
-    let (Some([kvorum, etcd_36]), Some(etcd)) = (programs(), tools::or_skip(tools::etcd())) else { return };
-    let mut member = Member::start(&etcd, &["--bcrypt-cost=4"]).expect("etcd starts");
+/// Lets Kvorum take over the directory of etcd, begins a downgrade, and stops. Returns the member and its [`state`], or None if
+/// the member has already lowered the cluster version, which it checks every four seconds.
+async fn stop_early_in_a_downgrade(etcd: &Path, kvorum: &Path) -> Option<(Member, String)> {
+    let mut member = Member::start(etcd, &["--bcrypt-cost=4"]).expect("etcd starts");
     fill(&member).await;
     let client = root(&member).await;
     let id = client.maintenance().status().await.expect("a status").header.expect("a header").member_id;
@@ -87,12 +87,26 @@ async fn one_directory_there_and_back() {
     let expected = state(&client).await;
     member.stop();
 
-    restart_as(&mut member, &kvorum.binary);
+    restart_as(&mut member, kvorum);
     let client = root(&member).await;
     assert_eq!(state(&client).await, expected, "taken over");
-    // The cluster version is lowered some seconds after this. Etcd 3.6 would refuse the data before.
+    let logged = member.log().len();
     client.maintenance().enable_downgrade("3.6").await.expect("a downgrade begins");
     assert_eq!(member.stop(), None);
+    let is_lowered = member.log()[logged..].contains("updating cluster version");
+    (!is_lowered).then_some((member, expected))
+}
+
+#[tokio::test]
+async fn one_directory_there_and_back() {
+    let Some([kvorum, etcd_36]) = programs() else { return };
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let stopped = until(async || {
+        let stopped = stop_early_in_a_downgrade(&etcd, &kvorum.binary).await;
+        stopped.ok_or_else(|| tonic::Status::unavailable("the version was lowered before"))
+    });
+    let (mut member, expected) = stopped.await.expect("a member stops before it lowers the version");
+    // Etcd 3.6 would refuse data of the old cluster version.
     assert!(has_backend(&member) && !has_database(&member), "stopped too early");
     assert!(member.log().contains("the data directory is not converted for etcd"));
 
