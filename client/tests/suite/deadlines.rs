@@ -1,8 +1,15 @@
 //! Every public future: it ends in time if the endpoint accepts connections but never answers, and affects no other
 //! call if it is dropped halfway.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
+use kvorum_api::kvorumpb::ExamineRequest;
+use kvorum_client::cache::Cache;
+use kvorum_client::diagnostics::{ActivityRequest, SlowRequestsRequest, Survey};
+use kvorum_client::maintenance::SaveError;
+use kvorum_client::naming::{self, Endpoint, Registration};
 use kvorum_client::recipes::barrier::{Barrier, DoubleBarrier, Participant};
 use kvorum_client::recipes::election::{Election, Leadership};
 use kvorum_client::recipes::listing::list_then_watch;
@@ -14,10 +21,11 @@ use kvorum_client::recipes::rwlock::RwLock;
 use kvorum_client::recipes::session::Session;
 use kvorum_client::recipes::stm::{Isolation, transact};
 use kvorum_client::response::{AlarmMember, AlarmType};
-use kvorum_client::transport::BoxFuture;
+use kvorum_client::transport::{BoxFuture, open_socket};
 use kvorum_client::{
     Client, Config, Connection, Error, ErrorKind, EventExt, Get, Header, LeaseGuard, Permission, Put, Watch,
 };
+use kvorum_testkit::{Folder, tools};
 use tokio::time::{Instant, timeout};
 
 use crate::watch::poll_and_drop;
@@ -39,6 +47,9 @@ struct Resources<'a> {
     session: Session,
     participant: Participant<'a>,
     recovering: RecoveringSession,
+    cache: Cache,
+    registration: Registration,
+    survey: Survey,
 }
 
 impl<'a> Resources<'a> {
@@ -58,8 +69,28 @@ impl<'a> Resources<'a> {
             })
             .await,
             recovering: retry_transient(async || RecoveringSession::new(client, 60).await).await,
+            cache: retry_transient(async || Cache::of(client, "cached/").await).await,
+            registration: retry_transient(async || naming::register(client, "held", Endpoint::new("a:1"), 60).await)
+                .await,
+            survey: retry_transient(async || survey(client).await).await,
         }
     }
+}
+
+/// It is empty with etcd, which gives no reports.
+async fn survey(client: &Client) -> Result<Survey, Error> {
+    let mut survey = Survey::default();
+    let unanswered = survey.ask(vec![("the server".to_owned(), client.diagnostics())]).await;
+    let error = unanswered.into_iter().find_map(|endpoint| endpoint.error);
+    error.filter(|error| error.kind() != ErrorKind::Unimplemented).map_or(Ok(survey), Err)
+}
+
+async fn save_snapshot(client: &Client) -> Result<u64, Error> {
+    let folder = Folder::new();
+    client.maintenance().save_snapshot(folder.join("snapshot")).await.map_err(|error| match error {
+        SaveError::Download(error) => error,
+        other => panic!("{other}"),
+    })
 }
 
 type Calls<'a> = Vec<(&'static str, BoxFuture<'a, Result<(), Error>>)>;
@@ -79,11 +110,14 @@ fn calls<'a>(
     config: &'a Config,
     url: &'a str,
 ) -> Calls<'a> {
-    let Resources { lock, leaderships, lease, session: other, participant, recovering } = held;
-    let mut all = connection_calls(client, config);
+    let Resources { lock, leaderships, lease, session: other, participant, recovering, cache, registration, survey } =
+        held;
+    let mut all = connection_calls(client, config, url);
     all.extend(key_calls(client));
     all.extend(lease_calls(client, lease));
     all.extend(maintenance_calls(client, url));
+    all.extend(diagnostics_calls(client, survey));
+    all.extend(cache_and_naming_calls(client, cache, registration));
     all.extend(auth_calls(client));
     all.extend(recipe_calls(client));
     all.extend(session_calls(client, session, other, lock, leaderships));
@@ -91,12 +125,15 @@ fn calls<'a>(
     all
 }
 
-fn connection_calls<'a>(client: &'a Client, config: &'a Config) -> Calls<'a> {
+fn connection_calls<'a>(client: &'a Client, config: &'a Config, url: &'a str) -> Calls<'a> {
     let connection = client.connection();
     calls![
         "client::connect_with" => Client::connect_with(config.clone()),
         "connection::open" => Connection::open(config.clone()),
         "connection::ready" => connection.ready(),
+        "forward::forward" => connection.forward("/etcdserverpb.Maintenance/Status", Bytes::new()),
+        "forward::forward_stream" => connection.forward_stream("/etcdserverpb.Watch/Watch"),
+        "connect::open_socket" => async { Ok::<_, Error>(open_socket(url, false).await.expect("the port is open")) },
         "connection::log_in" => async {
             let user = Connection::lazy(config.clone().user("nobody", "secret"))?;
             user.log_in().await
@@ -113,6 +150,9 @@ fn key_calls(client: &Client) -> Calls<'_> {
         "write::Compact" => client.compact(1).physical(),
         "txn::Txn" => client.txn().then(Put::new("a", "1")),
         "kv::perform" => kv.perform(Get::new("a")),
+        "batch::batch" => kv.batch([Put::new("a", "1")]),
+        "swap::Swap" => kv.create("a", "1"),
+        "swap::update" => kv.update("a", |_| Some("1")),
         "pages::next" => async { client.get("a").prefix().pages(1).next().await.expect("a page or an error") },
         "pages::next of Chunks" => async { client.get("a").prefix().stream().next().await.expect("a piece or an error") },
         "watcher::WatchRequest" => client.watch("a"),
@@ -158,11 +198,40 @@ fn maintenance_calls<'a>(client: &'a Client, url: &'a str) -> Calls<'a> {
         "maintenance::enable_downgrade" => maintenance.enable_downgrade("3.1"),
         "maintenance::cancel_downgrade" => maintenance.cancel_downgrade(),
         "maintenance::snapshot" => maintenance.snapshot(),
+        "save::save_snapshot" => save_snapshot(client),
         "maintenance::next" => async {
             let mut snapshot = maintenance.snapshot().await?;
             while snapshot.next().await?.is_some() {}
             Ok::<_, Error>(())
         },
+    ]
+}
+
+fn diagnostics_calls(client: &Client, answered: Survey) -> Calls<'_> {
+    calls![
+        "diagnostics::activity" => client.diagnostics().activity(ActivityRequest::default()),
+        "diagnostics::slow_requests" => client.diagnostics().slow_requests(SlowRequestsRequest::default()),
+        "diagnostics::diagnose" => client.diagnostics().diagnose(),
+        "diagnostics::examine" => client.diagnostics().examine(),
+        "survey::ask" => survey(client),
+        "survey::examine" => async {
+            match answered.examine(ExamineRequest::default()).await {
+                Some(answer) => answer,
+                // An empty survey sends nothing.
+                None => client.diagnostics().examine().await,
+            }
+        },
+    ]
+}
+
+fn cache_and_naming_calls(client: &Client, cache: Cache, registration: Registration) -> Calls<'_> {
+    calls![
+        "cache::CacheRequest" => Cache::of(client, "cached/"),
+        "cache::consistent_view" => cache.consistent_view(),
+        "naming::list" => naming::list(client, "service"),
+        "changes::watch" => naming::watch(client, "service"),
+        "registration::register" => naming::register(client, "service", Endpoint::new("a:1"), 60),
+        "registration::deregister" => registration.deregister(),
     ]
 }
 
@@ -201,6 +270,7 @@ fn recipe_calls(client: &Client) -> Calls<'_> {
         "queue::push" => async { Queue::new(client, "queue").push("a").await },
         "queue::pop" => async { Queue::new(client, "queue").pop().await },
         "queue::push with a priority" => async { PriorityQueue::new(client, "priorities").push("a", 1).await },
+        "queue::pop with a priority" => async { PriorityQueue::new(client, "priorities").pop().await },
         "stm::prefetch" => transact(client, Isolation::default(), |stm| async move { stm.prefetch(["a"]).await }),
         "election::leader" => async { Election::new(client, "led").leader().await },
         "election::next" => async { Election::new(client, "led").observe().next().await },
@@ -236,7 +306,9 @@ fn session_calls<'a>(
 }
 
 /// Futures without a time limit by design.
-const UNLIMITED: [&str; 7] = [
+const UNLIMITED: [&str; 9] = [
+    "cache::next",
+    "changes::next",
     "recovery::current",
     "recovery::next_loss",
     "watcher::next",
@@ -246,62 +318,67 @@ const UNLIMITED: [&str; 7] = [
     "election::lost",
 ];
 
-/// Functions that only call a future in the tables.
-const SHORTCUTS: [&str; 1] = ["client::connect"];
+/// Functions that only call a future in the tables, or one that they are given.
+const SHORTCUTS: [&str; 2] = ["client::connect", "framing::admit_answers"];
 
-/// The tables above contain every public future.
+/// Futures that need no answer once the client is connected.
+const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
+
+/// Files, and single futures, that users of the library cannot reach although they say `pub`.
+const INTERNAL: [&str; 11] = [
+    "cache/source.rs",
+    "cache/task.rs",
+    "login.rs",
+    "recipes/entry.rs",
+    "recipes/keeper.rs",
+    "recipes/waiting.rs",
+    "tls::handshake",
+    "connect::dial",
+    "transport/connect/http_proxy.rs",
+    "transport/http2.rs",
+    "transport/io.rs",
+];
+
 #[test]
 fn every_public_future_is_in_the_tables() {
-    macro_rules! sources {
-        ($($path:literal),* $(,)?) => {
-            [$(($path, include_str!(concat!("../../src/", $path)))),*]
-        };
-    }
-    let sources = sources![
-        "auth.rs",
-        "client.rs",
-        "cluster.rs",
-        "connection.rs",
-        "kv/get.rs",
-        "kv.rs",
-        "kv/pages.rs",
-        "kv/txn.rs",
-        "kv/write.rs",
-        "lease/guard.rs",
-        "lease.rs",
-        "maintenance.rs",
-        "recipes/barrier.rs",
-        "recipes/election.rs",
-        "recipes/listing.rs",
-        "recipes/mirror.rs",
-        "recipes/mutex.rs",
-        "recipes/queue.rs",
-        "recipes/recovery.rs",
-        "recipes/rwlock.rs",
-        "recipes/session.rs",
-        "recipes/stm.rs",
-        "watcher.rs",
-    ];
-    let mut missing = Vec::new();
-    for (path, source) in sources {
-        let module = match path {
-            "lease.rs" => "lease",
-            "watcher.rs" => "watcher",
-            path => path.rsplit('/').next().and_then(|name| name.strip_suffix(".rs")).unwrap(),
-        };
-        for line in source.lines() {
-            let line = line.trim_start();
-            let name = line.strip_prefix("pub async fn ").or_else(|| line.strip_prefix("impl IntoFuture for "));
-            let Some(name) = name else { continue };
-            let name = name.split(['(', '<', ' ']).next().unwrap();
-            let name = format!("{module}::{name}");
-            let is_in_a_table = include_str!("deadlines.rs").contains(&format!("\"{name}\" => "));
-            if !is_in_a_table && !UNLIMITED.contains(&&*name) && !SHORTCUTS.contains(&&*name) {
-                missing.push(name);
-            }
+    let folder = tools::workspace_root().join("client/src");
+    let mut futures = Vec::new();
+    for path in files_below(&folder) {
+        if !INTERNAL.iter().any(|internal| folder.join(internal) == path) {
+            let module = path.file_stem().unwrap().to_str().unwrap();
+            let source = std::fs::read_to_string(&path).unwrap();
+            futures.extend(futures_in(&source).into_iter().map(|name| format!("{module}::{name}")));
         }
     }
-    assert!(missing.is_empty(), "{missing:?}");
+    // The name of a row may continue with words that tell it from another.
+    let rows = include_str!("deadlines.rs").split("\" => ").filter_map(|before| Some(before.rsplit_once('"')?.1));
+    let rows = rows.filter_map(|row| row.split([' ', ',']).next()).filter(|row| row.contains("::"));
+    let known: Vec<&str> = rows.chain(UNLIMITED).chain(SHORTCUTS).collect();
+    let unknown: Vec<&&str> = known.iter().filter(|row| !futures.iter().any(|future| future == **row)).collect();
+    assert!(unknown.is_empty(), "not found in the sources: {unknown:?}");
+    // Two types in one file may have a method of the same name.
+    for row in known.into_iter().chain(INTERNAL) {
+        if let Some(index) = futures.iter().position(|future| future == row) {
+            futures.remove(index);
+        }
+    }
+    assert!(futures.is_empty(), "missing in the tables: {futures:?}");
+}
+
+fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
+/// The names of the public functions that return a future, and of the types that can be awaited.
+fn futures_in(source: &str) -> Vec<&str> {
+    let after = |words| source.split(words).skip(1);
+    let returns_future = |function: &&str| {
+        let result = function.split('{').next().and_then(|signature| signature.rsplit_once("->"));
+        result.is_some_and(|(_, result)| result.contains("Future"))
+    };
+    let found = after("pub async fn ").chain(after("Future for ")).chain(after("pub fn ").filter(returns_future));
+    found.map(|rest| rest.split(['(', '<', ' ']).next().unwrap()).collect()
 }
 
 async fn every_future_ends_when_nothing_answers(world: World) {
@@ -326,8 +403,7 @@ async fn every_future_ends_when_nothing_answers(world: World) {
                 Err(error) => {
                     assert!(error.is_transient() || error.kind() == ErrorKind::LeaseLost, "{name}: {error:?}")
                 }
-                // The client was connected before.
-                Ok(()) => assert_eq!(name, "connection::ready"),
+                Ok(()) => assert!(WITHOUT_ANSWER.contains(&name), "{name} succeeded"),
             }
         }
         // Afterwards the client works as before.

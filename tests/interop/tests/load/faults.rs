@@ -105,7 +105,7 @@ fn expected_texts(plant: PlantedBug) -> &'static [&'static str] {
         PlantedBug::LateWatches => &["watch", "linearizable"],
         // A member may also refuse its remaining files, or stop when it learns that it had confirmed more entries.
         PlantedBug::UnsyncedLog => {
-            &["linearizable", "watch", "exited unexpectedly", "does not serve", "differ", ".log"]
+            &["linearizable", "watch", "exited unexpectedly", "does not serve", "members differ", "data loss: "]
         }
     }
 }
