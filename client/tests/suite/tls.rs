@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kvorum_client::{Client, Code, Config, ErrorKind, EtcdError, Permission, Tls};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, embed, process, tools};
 
 use crate::world::LONG;
@@ -146,24 +147,29 @@ async fn check_certificates(server: &Secured) {
     Client::connect_with(server.config("127.0.0.1").tls(unchecked).unwrap()).await.unwrap();
 
     let plain = Config::new(format!("http://localhost:{}", server.port)).dial_timeout(REFUSED);
-    let error = Client::connect_with(plain).await.err().unwrap();
-    assert!(error.text().contains("does the server want https?"), "{error}");
+    refusal(&plain, "does the server want https?").await;
 
     let misnamed = trusting().server_name("other.test");
     let untrusted = server.with_identity().ca_pem(server.read("stranger-ca.crt"));
     let anonymous = Tls::new().ca_pem(server.read("ca.crt"));
     let stranger = anonymous.clone().identity_pem(server.read("stranger.crt"), server.read("stranger.key"));
-    let mut untrusted_seen = 0;
-    for tls in [misnamed, untrusted, anonymous, stranger] {
-        let config = server.config("localhost").dial_timeout(REFUSED).tls(tls).unwrap();
-        let error = Client::connect_with(config).await.err().unwrap();
+    for (tls, cause) in [(misnamed, ""), (untrusted, "UnknownIssuer"), (anonymous, ""), (stranger, "")] {
+        let error = refusal(&server.config("localhost").dial_timeout(REFUSED).tls(tls).unwrap(), cause).await;
         assert_eq!(error.code(), Code::DeadlineExceeded);
         assert!(error.text().contains("localhost"), "{error}");
-        let is_untrusted = error.text().contains("UnknownIssuer");
-        assert_eq!(error.text().contains("--cacert"), is_untrusted, "{error}");
-        untrusted_seen += usize::from(is_untrusted);
+        for hint in ["UnknownIssuer", "--cacert"] {
+            assert_eq!(error.text().contains(hint), !cause.is_empty(), "{error}");
+        }
     }
-    assert_eq!(untrusted_seen, 1, "the one with another authority");
+}
+
+/// The error of a client that is never let in. It lacks the cause if [`REFUSED`] ends before the first handshake.
+async fn refusal(config: &Config, cause: &str) -> kvorum_client::Error {
+    until(&format!("the refusal names {cause:?}"), async || {
+        let error = Client::connect_with(config.clone()).await.err().expect("the client is refused");
+        if error.text().contains(cause) { Ok(error) } else { Err(error) }
+    })
+    .await
 }
 
 /// A renewed certificate and a new authority take effect without a new client.
@@ -184,8 +190,7 @@ async fn files_are_read_again_for_every_connection() {
     write(server.folder.path(), "ca.crt", server.read("stranger-ca.crt"));
     Client::connect_with(refused.clone()).await.err().expect("only the other authority is trusted now");
     fs::remove_file(server.path("ca.crt")).unwrap();
-    let error = Client::connect_with(refused).await.err().unwrap();
-    assert!(error.text().contains("ca.crt"), "{error}");
+    refusal(&refused, "ca.crt").await;
 }
 
 /// `openssl req -x509` creates a CA certificate. Go's clients accept it as a server's certificate if it is trusted.
@@ -238,34 +243,43 @@ fn invalid_options_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_certificate_identifies_a_user_and_a_token_overrides_it() {
-    for server in servers() {
-        let with = |issued: Option<&'static str>| {
-            let mut tls = Tls::new().ca_pem(server.read("ca.crt"));
-            let wanted = CertificateSpec { common_name: issued.unwrap_or_default(), ..CertificateSpec::default() };
-            let issued = server.authority.issue(wanted);
-            tls = tls.identity_pem(issued.certificate, issued.key);
-            server.config("localhost").tls(tls).unwrap()
-        };
-        let anonymous = Client::connect_with(with(None)).await.unwrap();
-        let auth = anonymous.auth();
-        auth.add_user("root", "secret").await.unwrap();
-        auth.add_role("root").await.unwrap();
-        auth.grant_role("root", "root").await.unwrap();
-        auth.add_role("app").await.unwrap();
-        auth.grant_permission("app", Permission::read_write("app/").prefix()).await.unwrap();
-        auth.add_user_without_password("app").await.unwrap();
-        auth.grant_role("app", "app").await.unwrap();
-        auth.enable().await.unwrap();
+async fn a_certificate_identifies_a_user_and_a_token_overrides_it_with_kvorum() {
+    check_identities(&Secured::start(None)).await;
+}
 
-        let app = Client::connect_with(with(Some("app"))).await.unwrap();
-        app.put("app/a", "1").await.unwrap();
-        assert!(app.put("b", "1").await.unwrap_err().is(EtcdError::PermissionDenied));
-        let unknown = Client::connect_with(with(Some("somebody"))).await.unwrap();
-        for nobody in [anonymous, unknown] {
-            assert!(nobody.put("app/a", "2").await.unwrap_err().is(EtcdError::PermissionDenied));
-        }
-        let root = Client::connect_with(with(Some("app")).user("root", "secret")).await.unwrap();
-        root.put("b", "1").await.unwrap();
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd"]
+async fn a_certificate_identifies_a_user_and_a_token_overrides_it_with_etcd() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    check_identities(&Secured::start(Some(etcd))).await;
+}
+
+async fn check_identities(server: &Secured) {
+    let with = |issued: Option<&'static str>| {
+        let mut tls = Tls::new().ca_pem(server.read("ca.crt"));
+        let wanted = CertificateSpec { common_name: issued.unwrap_or_default(), ..CertificateSpec::default() };
+        let issued = server.authority.issue(wanted);
+        tls = tls.identity_pem(issued.certificate, issued.key);
+        server.config("localhost").tls(tls).unwrap()
+    };
+    let anonymous = Client::connect_with(with(None)).await.unwrap();
+    let auth = anonymous.auth();
+    auth.add_user("root", "secret").await.unwrap();
+    auth.add_role("root").await.unwrap();
+    auth.grant_role("root", "root").await.unwrap();
+    auth.add_role("app").await.unwrap();
+    auth.grant_permission("app", Permission::read_write("app/").prefix()).await.unwrap();
+    auth.add_user_without_password("app").await.unwrap();
+    auth.grant_role("app", "app").await.unwrap();
+    auth.enable().await.unwrap();
+
+    let app = Client::connect_with(with(Some("app"))).await.unwrap();
+    app.put("app/a", "1").await.unwrap();
+    assert!(app.put("b", "1").await.unwrap_err().is(EtcdError::PermissionDenied));
+    let unknown = Client::connect_with(with(Some("somebody"))).await.unwrap();
+    for nobody in [anonymous, unknown] {
+        assert!(nobody.put("app/a", "2").await.unwrap_err().is(EtcdError::PermissionDenied));
     }
+    let root = Client::connect_with(with(Some("app")).user("root", "secret")).await.unwrap();
+    root.put("b", "1").await.unwrap();
 }

@@ -465,11 +465,13 @@ fn calls_that_wait_take_no_streams_from_other_clients() {
         }
         let modest = proxy.client();
         let waiting = pb::RangeRequest { key: "lock/".into(), range_end: "lock0".into(), ..Default::default() };
-        let all_streams_wait = until(async || match modest.kv().range(waiting.clone()).await?.into_inner().count {
-            count if count >= STREAMS as i64 => Ok(()),
-            count => Err(tonic::Status::unavailable(count.to_string())),
-        });
-        all_streams_wait.await.expect("the member has accepted as many as it can");
+        until("the member has accepted as many as it can", async || {
+            match modest.kv().range(waiting.clone()).await?.into_inner().count {
+                count if count >= STREAMS as i64 => Ok(()),
+                count => Err(tonic::Status::unavailable(count.to_string())),
+            }
+        })
+        .await;
         modest.put("a", "1").await;
         assert_eq!(modest.get("a").await.as_deref(), Some("1"));
     });
@@ -522,11 +524,11 @@ fn clients_of_the_proxy_survive_the_death_of_a_member() {
         for killed in 0..3 {
             tokio::task::block_in_place(|| cluster.members[killed].kill());
             for proxy in [&grpc, &gateway] {
-                until(async || write(proxy.client()).await).await.expect("two of three members are enough");
+                until("two of three members are enough", async || write(proxy.client()).await).await;
             }
             assert_eq!(keep_alive.renew(lease).await, 60);
             tokio::task::block_in_place(|| cluster.members[killed].restart()).expect("the member starts again");
-            let last = until(async || write(client.clone()).await).await.unwrap();
+            let last = until("a write succeeds", async || write(client.clone()).await).await;
             let mut before = 0;
             while before < last {
                 for event in watch.events().await {
@@ -681,24 +683,24 @@ fn proxies_with_the_same_prefix_list_each_other() {
         addresses.sort_unstable();
         for proxy in &proxies {
             let client = proxy.client();
-            let listed = until(async || {
+            until("both are listed", async || {
                 let list = client.cluster().member_list(pb::MemberListRequest::default()).await?.into_inner();
                 let mut listed: Vec<String> = list.members.into_iter().flat_map(|member| member.client_urls).collect();
                 listed.sort_unstable();
                 if listed == addresses { Ok(()) } else { Err(tonic::Status::unavailable(format!("{listed:?}"))) }
-            });
-            listed.await.expect("both are listed");
+            })
+            .await;
         }
         // etcd's proxy reads and writes the same registrations.
         let Some(etcd) = or_skip(etcd()) else { return };
         let theirs = Proxy::start(&etcd, "grpc-proxy", &[member.url()], &flags).expect("etcd's proxy starts");
         for proxy in [&proxies[0], &theirs] {
             let client = proxy.client();
-            let listed = until(async || {
+            until("all three are listed", async || {
                 let list = client.cluster().member_list(pb::MemberListRequest::default()).await?.into_inner();
                 if list.members.len() == 3 { Ok(()) } else { Err(tonic::Status::unavailable(format!("{list:?}"))) }
-            });
-            listed.await.expect("all three are listed");
+            })
+            .await;
         }
     });
 }

@@ -2,19 +2,16 @@
 //! database from another one. Tested between Kvorum and etcd, in both directions.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use crate::support::{fill, kvorumutl, succeed, text};
 use kvorum_api::authpb;
 use kvorum_client::{Client, Config, EtcdError, Permission};
 use kvorum_testkit::process::Member;
+use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, tools};
 
 const ROOT: (&str, &str) = ("root", "of root");
 const READER: (&str, &str) = ("ann", "of ann");
-
-/// How long a learner may take to catch up.
-const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
 /// The state that must be preserved, as root reads it.
 #[derive(Debug, PartialEq)]
@@ -140,13 +137,9 @@ async fn add_member(member: &Member, implementation: &Implementation) -> Member 
     let initial_cluster = format!("default={},joiner={}", member.peer_url(), new_member.peer_url());
     new_member.name = "joiner".to_owned();
     new_member.set_initial_cluster(initial_cluster, true);
-    let began = Instant::now();
     let started = tokio::task::spawn_blocking(move || new_member.restart().map(|_| new_member));
     let new_member = started.await.expect("no panic").expect("the new member must start");
-    while let Err(error) = client.cluster().promote(id).await {
-        assert!(began.elapsed() < CATCH_UP_MAX, "{error}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until("the new member is promoted", async || client.cluster().promote(id).await).await;
     new_member
 }
 

@@ -237,7 +237,7 @@ fn a_full_disk_stops_writes_if_configured() {
         // The machine's own disk may be nearly full, too.
         assert!(findings.iter().any(|finding| finding.summary.ends_with(expected)), "{findings:?}");
         free(&path);
-        until(async || client.try_put(put("a", "1")).await).await.expect("there is space again");
+        until("there is space again", async || client.try_put(put("a", "1")).await).await;
         let stored = stored(&client).await;
         drop(member);
         assert_eq!(recorded(&lines(&path)), stored);

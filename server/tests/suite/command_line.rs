@@ -11,6 +11,7 @@ use std::process::{Command, Output};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::process::{Member, Signal};
 use kvorum_testkit::tools;
+use kvorum_testkit::wait::{LONG, try_until};
 use kvorum_testkit::wait::{eventually, until};
 
 fn kvorum(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
@@ -173,9 +174,12 @@ async fn signals_end_a_proxy_that_is_process_1() {
         let logs = |text| std::fs::read_to_string(&log).is_ok_and(|log| log.contains(text));
         eventually(|| logs("Running: ")).await;
         signal_child_of(proxy.id(), Signal::TERM);
-        let ended = until(async || proxy.try_wait()?.ok_or_else(|| tonic::Status::unavailable("it still runs"))).await;
+        let ended = try_until("the proxy ends", LONG, async || {
+            proxy.try_wait()?.ok_or_else(|| tonic::Status::unavailable("it still runs"))
+        })
+        .await;
         proxy.kill().and_then(|()| proxy.wait()).expect("it ends");
-        assert_eq!(ended.map(|status| status.code()).ok(), Some(Some(2)), "{arguments:?}");
+        assert_eq!(ended.map(|status| status.code()), Ok(Some(2)), "{arguments:?}");
     }
 }
 
@@ -236,11 +240,11 @@ async fn a_stop_during_a_downgrade_leaves_the_data_to_etcd() {
     let enable = pb::downgrade_request::DowngradeAction::Enable as i32;
     let request = pb::DowngradeRequest { action: enable, version: "3.6".to_owned() };
     member.client().maintenance().downgrade(request).await.expect("a downgrade begins");
-    let ready = until(async || match member.log().contains("The server is ready to downgrade") {
+    until("the cluster version is lowered", async || match member.log().contains("The server is ready to downgrade") {
         true => Ok(()),
         false => Err(tonic::Status::unavailable("not ready")),
-    });
-    ready.await.expect("the cluster version is lowered");
+    })
+    .await;
     assert_eq!(member.stop(), None, "it ends by the signal");
     socket.set_nonblocking(true).expect("a socket");
     let mut message = [0; 64];

@@ -14,6 +14,7 @@ use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::slow_disk::SlowDisk;
 use kvorum_testkit::wait::eventually;
+use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, run, tools};
 
 const WARNING: f64 = 2.0;
@@ -59,7 +60,13 @@ impl Watched {
     }
 
     async fn until_severity(&self, kind: &str, name: &str, severity: f64) {
-        eventually(|| self.reserve("severity", kind, name) == Some(severity)).await;
+        until(&format!("{kind} of {name} has severity {severity}"), async || {
+            match self.reserve("severity", kind, name) {
+                found if found == Some(severity) => Ok(()),
+                found => Err(format!("{found:?}")),
+            }
+        })
+        .await;
     }
 
     fn incidents(&self, kind: &str) -> f64 {
@@ -71,10 +78,6 @@ impl Watched {
         let client = Client::connect(self.member.url()).await.expect("the member serves");
         let findings = client.diagnostics().diagnose().await.expect("a diagnosis").findings;
         assert!(findings.iter().any(|found| found.cause == cause && found.summary.contains(words)), "{findings:#?}");
-    }
-
-    async fn until_logged(&self, text: &str) {
-        eventually(|| self.member.log().contains(text)).await;
     }
 }
 
@@ -107,6 +110,7 @@ fn a_disk_that_fills_is_reported_before_the_member_stops() {
         watched.until_severity("disk-space", "--wal-dir", WARNING).await;
         watched.until_severity("inodes", "--data-dir", CRITICAL).await;
         watched
+            .member
             .until_logged("this member is running out of disk space (--wal-dir, wal): 52 MB of 105 MB are left")
             .await;
         watched.assert_diagnosed("disk-nearly-full", "default is running out of disk space (--wal-dir").await;
@@ -130,7 +134,7 @@ fn connections_are_reported_before_their_limit() {
         };
         let open: Vec<TcpStream> = (0..85).map(|_| connect(watched.member.url())).collect();
         watched.until_severity("connections", "client port", WARNING).await;
-        watched.until_logged("too-many-connections").await;
+        watched.member.until_logged("too-many-connections").await;
         drop(open);
         watched.until_severity("connections", "client port", 0.0).await;
     });
@@ -181,7 +185,7 @@ fn certificates_are_reported_until_they_are_replaced() {
         }
         let left = watched.reserve("seconds_left", "certificate", "--peer-cert-file").expect("a series");
         assert!((239.0..=240.0).contains(&(left / 3600.0)), "{left}");
-        watched.until_logged("peer.crt (--peer-cert-file), which expires in 10 days").await;
+        watched.member.until_logged("peer.crt (--peer-cert-file), which expires in 10 days").await;
 
         let read = |name: &str| std::fs::read(folder.join(name)).expect("readable");
         let tls = Tls::new().ca_pem(authority.pem()).identity_pem(read("app.crt"), read("app.key"));
@@ -221,7 +225,7 @@ fn incidents_outlast_restarts() {
             watched = watched.start();
             assert_eq!(watched.metric("kvorum_recent_incidents_severity{kind=\"crash\"}"), Some(severity));
         }
-        watched.until_logged("the last run of this member ended without a clean stop").await;
+        watched.member.until_logged("the last run of this member ended without a clean stop").await;
     });
 }
 

@@ -12,7 +12,7 @@ use kvorum_server::start::{Running, StartError, launch};
 use crate::Folder;
 use crate::client::{Client, Fingerprint};
 use crate::ports::{self, free_url};
-use crate::wait::{LONG, POLL_INTERVAL, eventually};
+use crate::wait::{LONG, POLL_INTERVAL, until};
 
 /// A member with its folder. Dereferences to [`Running`]. Stops when dropped.
 pub struct Member {
@@ -215,22 +215,19 @@ impl Cluster {
 
     /// Waits until a member is the leader, and returns its index.
     pub async fn leader(&self) -> usize {
-        loop {
-            if let Some((index, _)) =
-                self.running().find(|(_, member)| member.core().leader() == Some(member.core().config.member_id))
-            {
-                return index;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        until("a member leads", async || {
+            let leader =
+                self.running().find(|(_, member)| member.core().leader() == Some(member.core().config.member_id));
+            leader.map(|(index, _)| index).ok_or("no leader")
+        })
+        .await
     }
 
     /// Waits until all running members have applied the same entries, and asserts that they hold the same data.
     pub async fn agree(&self) -> Fingerprint {
-        eventually(|| {
-            let mut applied = self.running().map(|(_, member)| member.core().reader.applied_index());
-            let first = applied.next();
-            applied.all(|index| Some(index) == first)
+        until("all members have the same applied index", async || {
+            let applied: Vec<_> = self.running().map(|(_, member)| member.core().reader.applied_index()).collect();
+            if applied.windows(2).all(|pair| pair[0] == pair[1]) { Ok(()) } else { Err(format!("{applied:?}")) }
         })
         .await;
         let mut found = None;

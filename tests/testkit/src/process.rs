@@ -24,7 +24,7 @@ pub use rustix::process::Signal;
 
 use crate::ports::{client_url, free_address, free_url, peer_url};
 use crate::slow_disk::SlowDisk;
-use crate::wait::LONG;
+use crate::wait::{LONG, until};
 use crate::{Client, Folder};
 
 /// The log line by which both etcd and Kvorum say that they serve clients.
@@ -169,6 +169,12 @@ impl Member {
     /// Everything the member has printed since its first start.
     pub fn log(&self) -> String {
         fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+    }
+
+    /// Waits until the log contains this text.
+    pub async fn until_logged(&self, text: &str) {
+        let what = format!("{} logs {text:?}", self.name);
+        until(&what, async || if self.log().contains(text) { Ok(()) } else { Err(self.log_tail()) }).await;
     }
 
     /// Starts the member and waits until it serves. Returns how long that took. A member that ran before must have been

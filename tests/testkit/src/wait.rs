@@ -1,11 +1,11 @@
-//! Waiting for conditions: for an event if there is one, else by polling. Time limits only detect hangs; they are far
-//! above what any step takes.
+//! Waiting for conditions: for an event if there is one, else by polling with [`until`]. Time limits only detect hangs; they
+//! are far above what any step takes. A wait that fails, or that the failure of its test ends, says what it awaited and last saw.
 
+use std::fmt::{self, Display};
 use std::future::Future;
+use std::panic::Location;
 use std::pin::pin;
-use std::time::{Duration, Instant};
-
-use tonic::Status;
+use std::time::Duration;
 
 /// Time limit that only a hang reaches, even on a machine with twenty times as much to do as it can.
 pub const LONG: Duration = Duration::from_secs(300);
@@ -27,35 +27,94 @@ pub fn run(test: impl Future<Output = ()>) {
     in_time.expect("the test finishes in time");
 }
 
+/// Asks until the answer is `Ok`. `what` is the awaited state, as in "all agree on a leader"; an `Err` says what is seen instead.
+///
+/// # Panics
+/// After [`LONG`].
+pub async fn until<T, E: Display>(what: &str, ask: impl AsyncFnMut() -> Result<T, E>) -> T {
+    try_until(what, LONG, ask).await.unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Like [`until`], but returns an error after `longest`.
+pub async fn try_until<T, E: Display>(
+    what: &str,
+    longest: Duration,
+    mut ask: impl AsyncFnMut() -> Result<T, E>,
+) -> Result<T, String> {
+    let mut wait = Wait { what, last_seen: None };
+    let polling = async {
+        loop {
+            match ask().await {
+                Ok(answer) => return answer,
+                Err(seen) => wait.last_seen = Some(seen.to_string()),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let answer = tokio::time::timeout(longest, polling).await;
+    answer.map_err(|_| format!("gave up after {longest:?}: {wait}"))
+}
+
+/// [`until`] for a condition that has no value to show. Its place in the source names it.
+#[track_caller]
+pub fn eventually(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
+    let what = format!("the condition at {} holds", Location::caller());
+    async move { until(&what, async || condition().then_some(()).ok_or(false)).await }
+}
+
 /// Waits for a future that must complete.
 ///
 /// # Panics
-/// If it does not complete within [`LONG`].
-pub async fn soon<T>(future: impl Future<Output = T>) -> T {
+/// After [`LONG`].
+pub async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
+    // The future is dropped by the panic below, so its folders are kept and its own waits report.
     let mut future = pin!(future);
+    let _wait = Wait { what, last_seen: None };
     tokio::time::timeout(LONG, future.as_mut()).await.expect("no result in time: something hangs")
 }
 
-/// Polls until the condition holds. The only limit is that of the whole test.
-pub async fn eventually(condition: impl Fn() -> bool) {
-    eventually_after(async || tokio::time::sleep(POLL_INTERVAL).await, condition).await;
+/// [`in_time`] for a future that its place in the source names.
+#[track_caller]
+pub fn soon<T>(future: impl Future<Output = T>) -> impl Future<Output = T> {
+    let what = format!("the future at {} completes", Location::caller());
+    async move { in_time(&what, future).await }
 }
 
-/// Like [`eventually`], but runs `step` before each check.
-pub async fn eventually_after(step: impl AsyncFn(), condition: impl Fn() -> bool) {
-    while !condition() {
-        step().await;
+/// A wait in progress.
+struct Wait<'a> {
+    what: &'a str,
+    last_seen: Option<String>,
+}
+
+impl Display for Wait<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "waited until {}; last saw: {}", self.what, self.last_seen.as_deref().unwrap_or("no answer"))
     }
 }
 
-/// Repeats a request until it succeeds. After [`LONG`] it returns the last error.
-pub async fn until<T>(mut ask: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
-    let began = Instant::now();
-    loop {
-        match ask().await {
-            Ok(answer) => return Ok(answer),
-            Err(error) if began.elapsed() > LONG => return Err(error),
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+impl Drop for Wait<'_> {
+    /// The time limit of the whole test ends before that of a wait in it.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{self}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_says_what_it_awaited_and_last_saw() {
+        run(async {
+            let mut answers = [Err("one"), Err("two"), Ok(3)].into_iter();
+            assert_eq!(until("a number comes", async || answers.next().expect("it ends at a number")).await, 3);
+            let refused = try_until("it opens", Duration::ZERO, async || Err::<(), _>("closed")).await;
+            assert_eq!(refused, Err("gave up after 0ns: waited until it opens; last saw: closed".to_owned()));
+            let silent =
+                try_until("it opens", Duration::ZERO, async || std::future::pending::<Result<(), &str>>().await);
+            assert_eq!(silent.await, Err("gave up after 0ns: waited until it opens; last saw: no answer".to_owned()));
+        });
     }
 }

@@ -92,13 +92,13 @@ fn old_segments_of_the_log_are_purged() {
         for number in 0..100 {
             client.put(&format!("key-{}", number % 3), &value).await;
         }
-        let small = "1";
-        eventually_after(
-            async || {
-                client.put("small", small).await;
-            },
-            || names(&wal, ".wal").len() == 1 && !names(&wal, ".wal")[0].starts_with("0000000000000000-"),
-        )
+        until("only a later segment of the log is left", async || {
+            client.put("small", "1").await;
+            match &names(&wal, ".wal")[..] {
+                [only] if !only.starts_with("0000000000000000-") => Ok(()),
+                segments => Err(format!("{segments:?}")),
+            }
+        })
         .await;
         let before = client.fingerprint().await;
         member.restart();

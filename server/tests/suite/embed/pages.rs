@@ -133,19 +133,17 @@ fn profiles_are_served_if_they_are_enabled() {
         }
         // While one client waits for its profile, others are refused. It ends when the client disconnects.
         let waiting = raw::begin_http1(&address, "GET", "/debug/pprof/profile?seconds=120", &[], "").await;
-        until(async || match http1(&address, "GET", "/debug/pprof/goroutine?debug=1").await {
+        until("the profile has begun", async || match http1(&address, "GET", "/debug/pprof/goroutine?debug=1").await {
             (500, _, body) if body.contains("already in use") => Ok(()),
             other => Err(tonic::Status::unavailable(format!("{other:?}"))),
         })
-        .await
-        .expect("the profile has begun");
+        .await;
         drop(waiting);
-        until(async || match http1(&address, "GET", "/debug/pprof/goroutine?debug=1").await {
+        until("the profile has ended", async || match http1(&address, "GET", "/debug/pprof/goroutine?debug=1").await {
             (200, ..) => Ok(()),
             other => Err(tonic::Status::unavailable(format!("{other:?}"))),
         })
-        .await
-        .expect("the profile has ended");
+        .await;
     });
 }
 

@@ -59,11 +59,11 @@ async fn api_server_keeps_its_guarantees_under_faults() {
     println!("CPU seconds of all members: {:.2}", cost.cpu.as_secs_f64());
     println!("peak MB of a member: {}", cost.peak_bytes / 1_000_000);
     // A lease without an event is left if the member was killed in between.
-    let expired = until(async || {
+    until("all leases expire", async || {
         let leases = cluster.client(0).lease().lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner().leases;
         if leases.is_empty() { Ok(()) } else { Err(Status::unavailable(format!("leases remain: {leases:?}"))) }
-    });
-    expired.await.expect("all leases expire");
+    })
+    .await;
     cluster.agree().await;
 }
 
@@ -93,18 +93,19 @@ async fn run_api_server(program: &Path, cluster: &mut Cluster, cost: &mut Cost) 
 async fn inject(fault: &str, cluster: &mut Cluster, killed: &mut usize, cost: &mut Cost) {
     match fault {
         "move the leader" => {
-            let moved = until(async || {
+            until("leadership moves", async || {
                 let leader = cluster.leader().await;
                 let target_id = cluster.members[(leader + 1) % cluster.members.len()].id;
                 cluster.client(leader).maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await
-            });
-            moved.await.expect("leadership moves");
+            })
+            .await;
         }
         "defragment" => {
             for index in 0..cluster.members.len() {
-                let defragmented =
-                    until(async || cluster.client(index).maintenance().defragment(pb::DefragmentRequest {}).await);
-                defragmented.await.expect("a member is defragmented");
+                until("a member is defragmented", async || {
+                    cluster.client(index).maintenance().defragment(pb::DefragmentRequest {}).await
+                })
+                .await;
             }
         }
         "kill the leader" | "kill a follower" => {

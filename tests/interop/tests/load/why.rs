@@ -210,13 +210,13 @@ async fn a_slow_network_to_one_member() {
         cluster.network.set_boundary(&[2], slow, slow);
         // Members probe each other every four seconds, and look at the last three probes.
         let url = cluster.members[0].client_url();
-        let diagnosis = until(async || {
+        until("there is a finding", async || {
             let diagnosis = why(&url).await;
             let mut findings = diagnosis["findings"].as_array().into_iter().flatten();
             let is_known = findings.any(|finding| finding["cause"] == "slow-network");
             if is_known { Ok(diagnosis) } else { Err(Status::unavailable("the probes were fast")) }
-        });
-        diagnosis.await.expect("a finding")
+        })
+        .await
     })
     .await;
 }

@@ -81,12 +81,12 @@ async fn put_and_archive(member: &Member, key: &str) {
 
 async fn put(member: &Member, key: &str) -> i64 {
     let request = kvorum_testkit::client::put(key, "value");
-    until(async || member.client().try_put(request.clone()).await).await.expect("a put succeeds")
+    until("a put succeeds", async || member.client().try_put(request.clone()).await).await
 }
 
 /// The current revision, and all keys at `revision`.
 async fn keys(client: &Client, revision: i64) -> (i64, Vec<KeyValue>) {
-    let read = until(async || client.kv().range(whole_range()).await).await.expect("the member answers").into_inner();
+    let read = until("the member answers", async || client.kv().range(whole_range()).await).await.into_inner();
     let at = client.kv().range(pb::RangeRequest { revision, ..whole_range() }).await.expect("the revision exists");
     (read.header.expect("a header").revision, at.into_inner().kvs)
 }

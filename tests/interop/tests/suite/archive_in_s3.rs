@@ -8,7 +8,7 @@ use kvorum_testkit::client::whole_range;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::s3::{S3, SECRET_KEY};
 use kvorum_testkit::tools::{self, or_skip, program};
-use kvorum_testkit::wait::eventually_after;
+use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, run};
 
 #[test]
@@ -42,7 +42,12 @@ fn a_member_is_restored_from_an_encrypted_archive_in_s3() {
         let expected = keys(&member).await;
         // A list needs no key.
         let is_archived = || utl(&["archive", "list"]).is_ok_and(|list| list.contains(&last));
-        eventually_after(async || tokio::time::sleep(Duration::from_millis(500)).await, is_archived).await;
+        until("the archive has the revision", async || {
+            // Each check starts the tool.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            is_archived().then_some(()).ok_or("an earlier one")
+        })
+        .await;
         member.kill();
         assert!(!member.log().contains(SECRET_KEY));
 

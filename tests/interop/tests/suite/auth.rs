@@ -417,11 +417,11 @@ async fn kvorum_and_etcd_members_have_the_same_users_roles_and_permissions() {
     for through in 0..members {
         assert_eq!(side.ask(through, None, &Step::Login("root", "x")).await, "a token");
         for at in 0..members {
-            let listed = until(async || {
+            until(&format!("the users changed through {through} are listed at {at}"), async || {
                 let listed = side.ask(at, Some("root"), &Step::UserList).await;
                 if listed.contains("\"root\"") { Ok(()) } else { Err(Status::unauthenticated(listed)) }
-            });
-            listed.await.unwrap_or_else(|refusal| panic!("through {through}, at {at}: {}", refusal.message()));
+            })
+            .await;
         }
     }
     side.ask(1, Some("root"), &Step::Disable).await;
@@ -435,7 +435,7 @@ async fn kvorum_and_etcd_members_have_the_same_users_roles_and_permissions() {
         }
         // This hash covers every bucket byte for byte, including users and roles.
         let hashed =
-            until(async || member.client().maintenance().hash(pb::HashRequest {}).await).await.expect("a hash");
+            until("there is a hash", async || member.client().maintenance().hash(pb::HashRequest {}).await).await;
         lines.push(format!("{:x}", hashed.into_inner().hash));
         all.push(lines);
     }

@@ -17,14 +17,14 @@ const SLOW: &[&str] = &["--warning-unary-request-duration=100ms"];
 /// What the log gives as the reason for the slow put of this key, once the line is there.
 async fn reason(member: &Member, key: &str) -> String {
     let content = format!("key:\"{key}\"");
-    let reason = until(async || {
+    until("the log explains the slow request", async || {
         let log = member.log();
         let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let is_slow = |line: &Value| line["msg"] == "request stats" && line["request content"] == content.as_str();
         let reason = lines.filter(is_slow).find_map(|line| line["reason"].as_str().map(str::to_owned));
         reason.ok_or_else(|| Status::unavailable(format!("no line gives a reason for {key}:\n{log}")))
-    });
-    reason.await.expect("the log explains the slow request")
+    })
+    .await
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn members_that_do_not_answer_are_named() {
     let put = tokio::spawn(async move { client.put("slow", b"1").await });
     // The time counts from when the leader has the put.
     let metrics = || http::get(cluster.members[0].url(), "/metrics").1;
-    soon(eventually(|| !metrics().contains("\netcd_server_proposals_pending 0\n"))).await;
+    eventually(|| !metrics().contains("\netcd_server_proposals_pending 0\n")).await;
     tokio::time::sleep(Duration::from_millis(400)).await;
     for follower in &mut cluster.members[1..] {
         follower.signal(Signal::CONT);

@@ -122,7 +122,7 @@ async fn a_slow_backup_leaves_the_member_its_disk() {
     let mut unread = begin_backup(&member).await;
     unread.message().await.expect("the backup has begun");
     put_megabytes(&member, 10).await;
-    soon(eventually(|| member.log().contains("aborted sending a database snapshot"))).await;
+    member.until_logged("aborted sending a database snapshot").await;
     let aborted = read_to_end(unread).await.expect_err("the database has taken half of the free space");
     assert!(
         aborted.code() == tonic::Code::ResourceExhausted && aborted.message().contains("bytes are free"),
@@ -166,7 +166,7 @@ async fn clients_of_many_threads_leave_the_log_its_descriptors() {
     let _idle: Vec<TcpStream> = (0..300).map(connect).collect();
     let is_refusing =
         || ["client connection limit reached", "failed to accept"].iter().any(|line| member.log().contains(line));
-    soon(eventually(is_refusing)).await;
+    eventually(is_refusing).await;
     put_megabytes(&member, 3).await;
     let open = usage::descriptors(member.process_id()).expect("the member runs");
     assert!(open < LIMIT - 100, "{open} descriptors are open");

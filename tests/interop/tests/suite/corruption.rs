@@ -90,19 +90,19 @@ async fn find_damage(programs: [&Program; 3], flags: &[&str], leader: usize, vic
     if flags == COMPACTIONS {
         compact(&cluster, leader).await;
     }
-    let raised = until(async || match alarms(&cluster, leader).await?.as_slice() {
+    let raised = until("the damage is detected", async || match alarms(&cluster, leader).await?.as_slice() {
         [] => Err(tonic::Status::unavailable("no alarm yet")),
         alarms => Ok(alarms.to_vec()),
     });
     let member_id = cluster.members[victim].id;
     let expected = pb::AlarmMember { member_id, alarm: pb::AlarmType::Corrupt as i32 };
-    assert_eq!(raised.await.expect("the damage is detected"), [expected]);
+    assert_eq!(raised.await, [expected]);
     for member in &cluster.members {
-        let refused = until(async || match member.client().try_put(put("c", b"3")).await {
+        until("every member refuses", async || match member.client().try_put(put("c", b"3")).await {
             Err(status) if status.message() == "etcdserver: corrupt cluster" => Ok(()),
             _ => Err(tonic::Status::unavailable("not applied yet")),
-        });
-        refused.await.expect("every member refuses");
+        })
+        .await;
     }
 }
 
@@ -158,12 +158,12 @@ async fn healthy_members_under_load_raise_no_alarm() {
         load::run(&cluster.urls(), 11 + leader as u64, OPERATIONS).await;
         compact(&cluster, leader).await;
         let log = || cluster.members[leader].log();
-        let compared = until(async || {
+        until("the leader compares", async || {
             let is_done = log().contains("finished peer corruption check")
                 && log().contains("successfully checked hash on whole cluster");
             if is_done { Ok(()) } else { Err(tonic::Status::unavailable("not compared yet")) }
-        });
-        compared.await.expect("the leader compares");
+        })
+        .await;
         assert_eq!(alarms(&cluster, leader).await.expect("alarms"), []);
     }
     cluster.agree().await;

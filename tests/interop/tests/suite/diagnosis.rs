@@ -34,7 +34,7 @@ async fn kvorumctl(endpoints: &[&str], arguments: &[&str]) -> Output {
 }
 
 async fn expect_with(flags: &[&str], endpoints: &[&str], cause: &str, words: &[&str]) -> Value {
-    let found = until(async || {
+    until(&format!("{endpoints:?} name {cause} with {words:?}"), async || {
         let output = kvorumctl(endpoints, &[flags, &["why", "-w", "json"]].concat()).await;
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(cause == "forced-new-cluster" || !text.contains("force-new-cluster"), "{text}");
@@ -46,8 +46,8 @@ async fn expect_with(flags: &[&str], endpoints: &[&str], cause: &str, words: &[&
             true => Ok(answer),
             false => Err(Status::unavailable(format!("{answer:#} {}", String::from_utf8_lossy(&output.stderr)))),
         }
-    });
-    found.await.unwrap_or_else(|last| panic!("{endpoints:?} name no {cause} with {words:?}: {}", last.message()))
+    })
+    .await
 }
 
 async fn three_members(folder: &Folder) -> Option<Cluster> {
@@ -75,9 +75,10 @@ async fn an_isolated_member_is_seen_from_everywhere() {
     }
     // A program that asks only the member itself.
     let alone = kvorum_client::Client::connect(m2).await.expect("it answers");
-    let answer =
-        until(async || alone.diagnostics().diagnose().await.map_err(|error| Status::unknown(error.to_string())));
-    let findings = answer.await.expect("a diagnosis").findings;
+    let answer = until("there is a diagnosis", async || {
+        alone.diagnostics().diagnose().await.map_err(|error| Status::unknown(error.to_string()))
+    });
+    let findings = answer.await.findings;
     assert!(
         findings.iter().any(|finding| finding.summary.contains("m2 cannot know what m0 and m1 do")),
         "{findings:?}"
@@ -96,12 +97,12 @@ async fn a_cut_between_two_members_is_seen_through_the_third() {
 
     cluster.network.set(0, 2, Flow::Cut);
     let client = kvorum_client::Client::connect(&urls[0]).await.expect("it answers");
-    let seen = until(async || {
+    until("m0 gets the report of m2 through m1", async || {
         let answer = client.diagnostics().examine().await.map_err(|error| Status::unknown(error.to_string()))?;
         let has_failure = answer.members[2].contacts.first().is_some_and(|to_m0| !to_m0.failure.is_empty());
         if has_failure { Ok(()) } else { Err(Status::unavailable(format!("{answer:#?}"))) }
-    });
-    seen.await.expect("m0 gets the report of m2 through m1");
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -154,13 +155,13 @@ async fn refused_requests_are_named() {
 
 /// Waits until `why` is refused with this error.
 async fn expect_refusal(flags: &[&str], endpoint: &str, error: &str) {
-    let refused = until(async || {
+    until("the request is refused", async || {
         let output = kvorumctl(&[endpoint], &[flags, &["why"]].concat()).await;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(!said.contains("leads in term"), "{said}");
         if said.contains(error) { Ok(()) } else { Err(Status::unavailable(said)) }
-    });
-    refused.await.expect("a refusal");
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -186,11 +187,11 @@ async fn only_root_gets_a_diagnosis_without_a_leader_also_after_a_restart() {
         kvorum_client::Config::new(url).require_leader(false).dial_timeout(std::time::Duration::from_millis(300));
     assert!(kvorum_client::Connection::lazy(config.clone()).expect("a valid URL").ready().await.is_err());
     let marked = kvorum_client::Client::lazy(config.for_diagnosis()).expect("a valid URL");
-    let refused = until(async || match marked.cluster().members().serializable().await {
+    until("the request is refused", async || match marked.cluster().members().serializable().await {
         Err(error) if error.to_string().contains("serves only the diagnosis") => Ok(()),
         other => Err(Status::unavailable(format!("{other:?}"))),
-    });
-    refused.await.expect("a refusal");
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -200,7 +201,7 @@ async fn a_member_that_missed_the_start_of_authentication_shows_nothing_of_the_o
     let (mut cluster, network) = process::Cluster::bootstrap_with(&[&kvorum; 3], &["--bcrypt-cost=4"], between).await;
     let urls = cluster.urls();
     cluster.members[2].stop();
-    until(async || cluster.client(0).try_put(put("a", b"1")).await).await.expect("two members have a leader");
+    until("two members have a leader", async || cluster.client(0).try_put(put("a", b"1")).await).await;
     for line in ["user add root:a", "user grant-role root root", "auth enable"] {
         let output =
             kvorumctl(&[&urls[0]], &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>()).await;

@@ -69,11 +69,11 @@ async fn state(client: &Client) -> String {
 }
 
 async fn wait_for_version(member: &Member, version: &str) {
-    let reached = until(async || match cluster_version(member).await {
+    until(&format!("the cluster version is {version}"), async || match cluster_version(member).await {
         found if found == version => Ok(()),
         found => Err(tonic::Status::unavailable(found)),
-    });
-    reached.await.unwrap_or_else(|last| panic!("the cluster version stays {}", last.message()));
+    })
+    .await;
 }
 
 /// Lets Kvorum take over the directory of etcd, begins a downgrade, and stops. Returns the member and its [`state`], or None if
@@ -101,11 +101,11 @@ async fn stop_early_in_a_downgrade(etcd: &Path, kvorum: &Path) -> Option<(Member
 async fn one_directory_there_and_back() {
     let Some([kvorum, etcd_36]) = programs() else { return };
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let stopped = until(async || {
+    let stopped = until("a member stops before it lowers the version", async || {
         let stopped = stop_early_in_a_downgrade(&etcd, &kvorum.binary).await;
         stopped.ok_or_else(|| tonic::Status::unavailable("the version was lowered before"))
     });
-    let (mut member, expected) = stopped.await.expect("a member stops before it lowers the version");
+    let (mut member, expected) = stopped.await;
     // Etcd 3.6 would refuse data of the old cluster version.
     assert!(has_backend(&member) && !has_database(&member), "stopped too early");
     assert!(member.log().contains("the data directory is not converted for etcd"));
@@ -154,11 +154,11 @@ async fn a_cluster_goes_back_member_by_member() {
     let request = kvorum_api::etcdserverpb::DowngradeRequest { action: ENABLE, version: "3.6".to_owned() };
     cluster.client(1).maintenance().downgrade(request).await.expect("a downgrade begins");
     for member in &cluster.members {
-        let ready = until(async || match member.log().contains(READY) {
+        until(&format!("{} is ready to downgrade", member.name), async || match member.log().contains(READY) {
             true => Ok(()),
             false => Err(tonic::Status::unavailable("not ready")),
-        });
-        ready.await.unwrap_or_else(|_| panic!("{} never became ready to downgrade", member.name));
+        })
+        .await;
     }
     for index in [learner, 2, 0, 1] {
         assert_eq!(cluster.members[index].stop(), None);
@@ -167,12 +167,13 @@ async fn a_cluster_goes_back_member_by_member() {
         load(&cluster, 2 + index as u64).await;
     }
     // The leader ends the downgrade once no member is left to replace.
-    let ended =
-        until(async || match cluster.client(0).try_status().await?.downgrade_info.unwrap_or_default().enabled {
+    until("the downgrade ends", async || {
+        match cluster.client(0).try_status().await?.downgrade_info.unwrap_or_default().enabled {
             true => Err(tonic::Status::unavailable("still enabled")),
             false => Ok(()),
-        });
-    ended.await.expect("the downgrade ends");
+        }
+    })
+    .await;
 }
 
 /// A member that survived alone founds a new cluster from its data, and goes back to etcd with the same flags.

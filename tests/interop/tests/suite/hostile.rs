@@ -117,8 +117,9 @@ async fn attack(random: &mut Random, channel: &Channel, (path, message, fields):
 }
 
 async fn clear_alarms(member: &Member) {
-    let raised = until(async || member.client().maintenance().alarm(pb::AlarmRequest::default()).await);
-    for alarm in raised.await.expect("alarms are listed").into_inner().alarms {
+    let raised =
+        until("alarms are listed", async || member.client().maintenance().alarm(pb::AlarmRequest::default()).await);
+    for alarm in raised.await.into_inner().alarms {
         let action = AlarmAction::Deactivate as i32;
         let clear = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
         member.client().maintenance().alarm(clear).await.expect("the alarm is cleared");

@@ -129,13 +129,13 @@ async fn a_cluster_is_downgraded_to_etcd_3_6() {
     load(&cluster, "before the downgrade", 21, operations() / 5).await;
     cluster.move_leader(0).await;
     downgrade(&cluster, 1, pb::downgrade_request::DowngradeAction::Enable).await;
-    let lowered = until(async || {
+    until("the versions are lowered", async || {
         let version = cluster_version(&cluster.members[2]).await;
         let storage = cluster.client(2).try_status().await?.storage_version;
         let waiting = || tonic::Status::unavailable(format!("cluster version {version}, storage version {storage}"));
         if version == "3.6.0" && storage == "3.6.0" { Ok(()) } else { Err(waiting()) }
-    });
-    lowered.await.expect("the versions are lowered");
+    })
+    .await;
     cluster.members[2].stop();
     cluster.members[2].set_program(&previous.binary, &[]);
     cluster.members[2].restart().expect("etcd 3.6 starts on the data of 3.7");
@@ -152,8 +152,10 @@ async fn a_cluster_is_downgraded_to_etcd_3_6() {
 
 async fn downgrade(cluster: &Cluster, through: usize, action: pb::downgrade_request::DowngradeAction) {
     let request = pb::DowngradeRequest { action: action as i32, version: "3.6".to_owned() };
-    let done = until(async || cluster.client(through).maintenance().downgrade(request.clone()).await);
-    done.await.expect("the downgrade request succeeds");
+    until("the downgrade request succeeds", async || {
+        cluster.client(through).maintenance().downgrade(request.clone()).await
+    })
+    .await;
 }
 
 /// Fills more than one segment of the write-ahead log, of which only the last is kept. So a new member cannot start
@@ -244,11 +246,11 @@ async fn fill_and_free(cluster: &Cluster) {
         assert!(number < 100, "the quota is reached");
     };
     assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
-    let raised = until(async || {
+    let raised = until("an alarm is raised", async || {
         let alarms = cluster.client(1).maintenance().alarm(pb::AlarmRequest::default()).await?.into_inner().alarms;
         alarms.first().copied().ok_or_else(|| tonic::Status::unavailable("no alarm yet"))
     });
-    assert_eq!(raised.await.expect("an alarm").alarm, pb::AlarmType::Nospace as i32);
+    assert_eq!(raised.await.alarm, pb::AlarmType::Nospace as i32);
     cluster.agree().await;
     for member in &cluster.members {
         let refused = member.client().try_put(put("small", b"")).await.expect_err("no space");
@@ -266,7 +268,7 @@ async fn fill_and_free(cluster: &Cluster) {
         // Every member defragments its own file.
         member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("the defragmentation succeeds");
     }
-    let disarmed = until(async || {
+    until("writes work again", async || {
         let alarms = cluster.client(1).maintenance().alarm(pb::AlarmRequest::default()).await?.into_inner().alarms;
         for alarm in alarms {
             let action = pb::alarm_request::AlarmAction::Deactivate as i32;
@@ -275,8 +277,8 @@ async fn fill_and_free(cluster: &Cluster) {
         }
         cluster.client(0).try_put(put("small", b"again")).await?;
         cluster.client(1).try_put(put("small", b"and again")).await
-    });
-    disarmed.await.expect("writes work again");
+    })
+    .await;
     cluster.agree().await;
 }
 

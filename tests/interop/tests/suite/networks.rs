@@ -327,8 +327,11 @@ fn members_that_are_restored_in_place_one_by_one_keep_running() {
         restore(&mut members[2]);
         for member in &mut members {
             member.wait_until_ready(LONG).expect("the member serves");
-            let read = kvorum_testkit::wait::until(async || member.client().kv().range(key_range("a")).await).await;
-            assert_eq!(read.expect("a read").into_inner().kvs[0].value, "saved");
+            let read = kvorum_testkit::wait::until("a read succeeds", async || {
+                member.client().kv().range(key_range("a")).await
+            })
+            .await;
+            assert_eq!(read.into_inner().kvs[0].value, "saved");
         }
     });
 }

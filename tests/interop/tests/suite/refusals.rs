@@ -88,14 +88,9 @@ async fn refused_changes(table: &mut Table, leader: &Member, follower: &Member) 
 /// Promotion of, and transfer to, a learner that was never started.
 async fn absent_learner(table: &mut Table, leader: &Member, follower: &Member) {
     let request = add(&["http://127.0.0.1:1"], true);
-    let added = until(async || follower.client().cluster().member_add(request.clone()).await);
-    let id = added
-        .await
-        .expect("the cluster accepts a learner")
-        .into_inner()
-        .member
-        .expect("the response contains the learner")
-        .id;
+    let added =
+        until("the cluster accepts a learner", async || follower.client().cluster().member_add(request.clone()).await);
+    let id = added.await.into_inner().member.expect("the response contains the learner").id;
     let another = add(&["http://127.0.0.1:2"], true);
     for (role, member) in [("leader", leader), ("follower", follower)] {
         let mut cluster = member.client().cluster();
@@ -210,13 +205,14 @@ async fn script(program: &Program) -> Table {
     let [leader, follower] = [&cluster.members[0], &cluster.members[1]];
     // Probe with a URL that is already in use, which is refused in any case, until the leader has noticed the failure.
     let taken = leader.peer_url().to_owned();
-    until(async || match leader.client().cluster().member_add(add(&[&taken], false)).await {
-        Err(status) if status.message().contains("unhealthy") => Ok(()),
-        Err(status) => Err(status),
-        Ok(_) => panic!("a member was added"),
+    until("the cluster is unhealthy", async || {
+        match leader.client().cluster().member_add(add(&[&taken], false)).await {
+            Err(status) if status.message().contains("unhealthy") => Ok(()),
+            Err(status) => Err(status),
+            Ok(_) => panic!("a member was added"),
+        }
     })
-    .await
-    .expect("the cluster is unhealthy");
+    .await;
     for (role, member) in [("leader", leader), ("follower", follower)] {
         let role = format!("{role}, one down");
         table
@@ -232,12 +228,11 @@ async fn script(program: &Program) -> Table {
     cluster.members[0].kill();
     let alone = &cluster.members[1];
     let began = Instant::now();
-    until(async || match alone.client().try_status().await?.leader {
+    until("the follower notices the loss of the leader", async || match alone.client().try_status().await?.leader {
         0 => Ok(()),
         _ => Err(Status::unavailable("the follower has not noticed the loss of the leader")),
     })
-    .await
-    .expect("the follower notices the loss of the leader");
+    .await;
     table.0.push(Line { request: "the loss is noticed".to_owned(), answer: String::new(), took: began.elapsed() });
     let asked = Instant::now();
     table.ask("watch that asks for a leader", watch).await;

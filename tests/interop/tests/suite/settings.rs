@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::process::{Member, Proxy};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::{eventually, soon};
+use kvorum_testkit::wait::soon;
 use serde_json::Value;
 
 fn programs() -> Vec<PathBuf> {
@@ -119,7 +119,7 @@ fn the_lines_with_the_settings_have_all_fields_of_etcd() {
     let [theirs, ours] = [etcd, kvorum].map(|program| {
         member.set_program(program, &[]);
         member.restart().expect("the member starts");
-        kvorum_testkit::run(eventually(|| member.log().contains("now serving")));
+        kvorum_testkit::run(member.until_logged("now serving"));
         member.stop();
         std::fs::remove_dir_all(member.folder().join("data")).expect("it had data");
         let lines = messages.map(|message| logged(&member, message));

@@ -13,6 +13,7 @@ use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::network::Network;
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::slow_disk::SlowDisk;
+use kvorum_testkit::wait::{eventually, in_time, until};
 use kvorum_testkit::{Client, tools};
 
 /// The roles at the start of a test.
@@ -25,11 +26,6 @@ const STABLE_LEADER: &str = "--election-timeout=5000";
 
 /// Members can be removed before connections are five seconds old.
 const ANY_REMOVAL: &str = "--strict-reconfig-check=false";
-
-/// Only a member that is stuck takes this long.
-const PATIENCE: Duration = Duration::from_secs(90);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A cluster whose disks and network a test controls.
 struct Stage {
@@ -52,34 +48,35 @@ impl Stage {
     }
 }
 
-async fn in_time<T>(expected: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("not within {PATIENCE:?}: {expected}"))
-}
-
-async fn wait_until(expected: &str, mut holds: impl AsyncFnMut() -> bool) {
-    in_time(expected, async {
-        while !holds().await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    })
-    .await;
-}
-
 async fn wait_for_write(client: &Client) {
     // A put that was lost with a connection or a leader is answered only after the member's own timeout.
     let attempt = || tokio::time::timeout(Duration::from_secs(5), client.try_put(put("written", "")));
-    wait_until("the member takes a write", async || matches!(attempt().await, Ok(Ok(_)))).await;
+    until("the member takes a write", async || attempt().await.unwrap_or(Err(tonic::Status::unknown("no answer"))))
+        .await;
 }
 
 async fn wait_for_new_leader(cluster: &Cluster, asked: usize) {
     let not_new = [0, cluster.members[LEADER].id];
-    wait_until("another member leads", async || !not_new.contains(&cluster.client(asked).status().await.leader)).await;
+    until("another member leads", async || match cluster.client(asked).status().await.leader {
+        leader if not_new.contains(&leader) => Err(format!("leader {leader:x}")),
+        _ => Ok(()),
+    })
+    .await;
+}
+
+async fn wait_for_no_leader(client: &Client) {
+    until("the member has no leader", async || match client.status().await.leader {
+        0 => Ok(()),
+        leader => Err(format!("leader {leader:x}")),
+    })
+    .await;
 }
 
 async fn wait_until_compacted(client: &Client, revision: i64) {
     let range = pb::RangeRequest { revision, serializable: true, ..key_range("key") };
-    wait_until("the revision is compacted", async || {
-        client.kv().range(range.clone()).await.is_err_and(|status| status.message() == EtcdError::Compacted.text())
+    until("the revision is compacted", async || match client.kv().range(range.clone()).await {
+        Err(status) if status.message() == EtcdError::Compacted.text() => Ok(()),
+        other => Err(format!("{other:?}")),
     })
     .await;
 }

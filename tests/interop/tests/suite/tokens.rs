@@ -10,7 +10,7 @@ use kvorum_interop::random::Random;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::network::{Flow, Network};
 use kvorum_testkit::process::{Cluster, Member, Program};
-use kvorum_testkit::wait::{eventually_after, until};
+use kvorum_testkit::wait::until;
 use kvorum_testkit::{Client, Folder, run, tools};
 use tonic::Request;
 
@@ -170,11 +170,12 @@ impl Stage {
         let folder = self.cluster.members[REFERENCE].folder().join("data/member/wal");
         let files = std::fs::read_dir(folder).expect("the log exists").flatten().map(|file| file.path());
         let segments: Vec<_> = files.filter(|file| file.extension().is_some_and(|kind| kind == "wal")).collect();
-        let write = async || {
+        until("the present segments of the log are removed", async || {
             let request = as_user(put("key", [0; VALUE_BYTES]), &root);
             self.reference.kv().put(request).await.expect("root may write");
-        };
-        eventually_after(write, || !segments.iter().any(|segment| segment.exists())).await;
+            segments.iter().find(|segment| segment.exists()).map_or(Ok(()), |segment| Err(format!("{segment:?}")))
+        })
+        .await;
     }
 
     /// Presents a new token to the member before the entry of its login.
@@ -226,11 +227,13 @@ impl Stage {
     /// A login begins with a linearizable read, and one with a wrong password makes no entry.
     async fn wait_until_caught_up(&self) {
         let login = pb::AuthenticateRequest { name: "root".into(), password: "wrong".into() };
-        let refused = until(async || match self.cluster.client(TROUBLED).auth().authenticate(login.clone()).await {
-            Err(status) if status.message() != EtcdError::AuthFailed.text() => Err(status),
-            _ => Ok(()),
-        });
-        refused.await.expect("the member catches up");
+        until("the member catches up", async || {
+            match self.cluster.client(TROUBLED).auth().authenticate(login.clone()).await {
+                Err(status) if status.message() != EtcdError::AuthFailed.text() => Err(status),
+                _ => Ok(()),
+            }
+        })
+        .await;
     }
 
     async fn change(&mut self, random: &mut Random) {

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::Member;
 use crate::Client;
-use crate::wait::{LONG, until};
+use crate::wait::{LONG, try_until, until};
 
 /// A program that can run as a member.
 #[derive(Clone, Debug)]
@@ -80,8 +80,10 @@ impl Cluster {
         self.leader().await;
         let mut joiner = self.prepare(program);
         let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner };
-        let added = until(async || self.client(through).cluster().member_add(request.clone()).await);
-        let added = added.await.expect("the cluster accepts a new member").into_inner();
+        let added = until("the cluster accepts a new member", async || {
+            self.client(through).cluster().member_add(request.clone()).await
+        });
+        let added = added.await.into_inner();
         joiner.id = added.member.expect("the response contains the member").id;
         let named = |member: &pb::Member| {
             let name = if member.id == joiner.id { &joiner.name } else { &member.name };
@@ -102,13 +104,14 @@ impl Cluster {
     pub async fn promote(&self, index: usize, through: usize) {
         self.leader().await;
         let id = self.members[index].id;
-        let promoted =
-            until(async || self.client(through).cluster().member_promote(pb::MemberPromoteRequest { id }).await);
-        let members = promoted.await.expect("a learner that caught up is promoted").into_inner().members;
+        let promoted = until("a learner that caught up is promoted", async || {
+            self.client(through).cluster().member_promote(pb::MemberPromoteRequest { id }).await
+        });
+        let members = promoted.await.into_inner().members;
         assert!(members.iter().any(|member| member.id == id && !member.is_learner));
         // Until it has applied that, it ignores an order to take over, and etcd's MoveLeader then waits forever.
         let list = pb::MemberListRequest { linearizable: true };
-        until(async || self.client(index).cluster().member_list(list).await).await.expect("it serves as a voter");
+        until("it serves as a voter", async || self.client(index).cluster().member_list(list).await).await;
     }
 
     /// Removes the member at `index`, waits until its process exits by itself, and returns it.
@@ -118,9 +121,10 @@ impl Cluster {
     pub async fn remove(&mut self, index: usize, through: usize) -> Member {
         self.leader().await;
         let id = self.members[index].id;
-        let removed =
-            until(async || self.client(through).cluster().member_remove(pb::MemberRemoveRequest { id }).await);
-        removed.await.expect("a member can be removed");
+        until("the member is removed", async || {
+            self.client(through).cluster().member_remove(pb::MemberRemoveRequest { id }).await
+        })
+        .await;
         let mut member = self.members.remove(index);
         let ended = tokio::task::spawn_blocking(move || {
             member.wait().expect("a removed member stops by itself");
@@ -148,7 +152,7 @@ impl Cluster {
     /// # Panics
     /// If they do not agree in time.
     pub async fn leader(&self) -> usize {
-        until(async || self.agreed_leader().await).await.expect("all agree on a leader")
+        until("all agree on a leader", async || self.agreed_leader().await).await
     }
 
     /// The index of the leader, or an error while the members disagree.
@@ -165,14 +169,14 @@ impl Cluster {
     /// If the member does not become the leader.
     pub async fn move_leader(&self, index: usize) {
         let target_id = self.members[index].id;
-        let moved = until(async || {
+        until("leadership moves", async || {
             let leader = self.leader().await;
             if leader == index {
                 return Ok(());
             }
             self.client(leader).maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await.map(drop)
-        });
-        moved.await.expect("leadership moves");
+        })
+        .await;
         assert_eq!(self.leader().await, index, "{} leads", self.members[index].name);
     }
 
@@ -199,12 +203,12 @@ impl Cluster {
     /// # Panics
     /// If a voter does not answer.
     pub async fn compare(&self) -> Result<(i64, u32), String> {
-        let agreed = until(async || {
+        let agreed = try_until("all members have the same applied index", LONG, async || {
             let applied: Vec<u64> = self.statuses().await?.iter().map(|status| status.raft_applied_index).collect();
             let agree = applied.iter().all(|index| *index == applied[0]);
             if agree { Ok(()) } else { Err(Status::unavailable(format!("applied {applied:?}"))) }
         });
-        agreed.await.map_err(|status| format!("members do not reach the same applied index: {}", status.message()))?;
+        agreed.await?;
         let voters = self.voters().await;
         let holdings = join_all(voters.iter().map(|member| Holdings::of(member))).await;
         for (member, holding) in voters.iter().zip(&holdings) {
@@ -264,9 +268,8 @@ impl Holdings {
         members.sort_by_key(|member| member.id);
         // The request passes through the log. If its entry reaches the member within a database snapshot, it times out.
         let request = pb::AlarmRequest::default();
-        let alarms = until(async || client.maintenance().alarm(request).await).await;
-        let alarms = alarms.unwrap_or_else(|status| panic!("{} has no alarms: {status}", member.name));
-        let mut alarms = alarms.into_inner().alarms;
+        let what = format!("{} lists its alarms", member.name);
+        let mut alarms = until(&what, async || client.maintenance().alarm(request).await).await.into_inner().alarms;
         // etcd returns alarms in random order, from a map.
         alarms.sort_by_key(|alarm| (alarm.alarm, alarm.member_id));
         Holdings {

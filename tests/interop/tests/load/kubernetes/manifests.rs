@@ -48,11 +48,11 @@ impl Pod {
 
     /// Waits until both probes succeed. A member is not ready while a leader is elected.
     async fn wait_until_ready(&self) {
-        let ready = until(async || {
+        until("the probes succeed", async || {
             let codes = ["/livez", "/readyz"].map(|path| http::get(&self.metrics_url, path).0);
             if codes == [200; 2] { Ok(()) } else { Err(Status::unavailable(format!("{codes:?}"))) }
-        });
-        ready.await.expect("the probes succeed");
+        })
+        .await;
     }
 }
 
@@ -101,8 +101,10 @@ impl StatefulSet {
         let file = |name| self.certificates.path().join(name);
         let tls = Tls::new().ca_file(file("ca.crt")).identity_files(file("client.crt"), file("client.key"));
         let config = Config::new([self.pods[index].member.url()]).tls(tls).expect("the certificates are valid");
-        let connected = until(async || Client::connect_with(config.clone()).await.map_err(retry));
-        connected.await.expect("a member accepts clients with a certificate")
+        until("a member accepts clients with a certificate", async || {
+            Client::connect_with(config.clone()).await.map_err(retry)
+        })
+        .await
     }
 }
 
@@ -136,7 +138,7 @@ async fn the_stateful_set_forms_a_cluster_and_grows() {
     }
     start_together(&mut set.pods.iter_mut().map(|pod| &mut pod.member).collect::<Vec<_>>()).expect("the pods start");
     let client = set.client(0).await;
-    until(async || client.put("a", "b").await.map_err(retry)).await.expect("a put succeeds");
+    until("a put succeeds", async || client.put("a", "b").await.map_err(retry)).await;
     check_metrics(&set).await;
     for pod in &set.pods {
         pod.wait_until_ready().await;
@@ -147,16 +149,17 @@ async fn the_stateful_set_forms_a_cluster_and_grows() {
     set.pods.push(Pod::prepare(&server, name));
     let client = set.client(1).await;
     let peer_url = set.pods[3].member.peer_url().to_owned();
-    let added = until(async || client.cluster().add_learner([peer_url.as_str()]).await.map_err(retry)).await;
-    let id = added.expect("a learner is added").member.expect("the response names it").id;
+    let added =
+        until("a learner is added", async || client.cluster().add_learner([peer_url.as_str()]).await.map_err(retry))
+            .await;
+    let id = added.member.expect("the response names it").id;
     let members = format!("{},{name}=https://{name}.members.kvorum.svc:2380", bootstrap("BOOTSTRAP_MEMBERS"));
     set.configure(3, &members, "existing");
     set.pods[3].member.restart().expect("the new pod starts");
-    let promoted = until(async || client.cluster().promote(id).await.map_err(retry)).await;
-    promoted.expect("the new member is promoted");
+    until("the new member is promoted", async || client.cluster().promote(id).await.map_err(retry)).await;
     // The new member learns of its promotion later than the one that answered.
     let client = set.client(3).await;
-    let read = until(async || client.get("a").await.map_err(retry)).await.expect("the new member reads");
+    let read = until("the new member reads", async || client.get("a").await.map_err(retry)).await;
     assert_eq!(read.kvs.first().map(|kv| &kv.value[..]), Some(&b"b"[..]));
 }
 
@@ -168,13 +171,13 @@ fn retry(error: kvorum_client::Error) -> Status {
 async fn check_metrics(set: &StatefulSet) {
     let client = set.client(0).await;
     let maintenance = client.maintenance();
-    let status = until(async || maintenance.status().await.map_err(retry)).await.expect("a status");
+    let status = until("the member has a status", async || maintenance.status().await.map_err(retry)).await;
     let id = status.header.expect("a header").member_id;
-    let raised = until(async || maintenance.raise_alarm(id, pb::AlarmType::Nospace).await.map_err(retry));
-    raised.await.expect("an alarm is raised");
+    until("an alarm is raised", async || maintenance.raise_alarm(id, pb::AlarmType::Nospace).await.map_err(retry))
+        .await;
     let (_, page) = http::get(&set.pods[0].metrics_url, "/metrics");
     let alarm = pb::AlarmMember { member_id: id, alarm: pb::AlarmType::Nospace.into() };
-    until(async || maintenance.disarm(alarm).await.map_err(retry)).await.expect("the alarm is disarmed");
+    until("the alarm is disarmed", async || maintenance.disarm(alarm).await.map_err(retry)).await;
     for metric in texts(&set.manifests["metrics"]) {
         let exists = |line: &str| line.strip_prefix(&metric).is_some_and(|rest| rest.starts_with(['{', ' ']));
         assert!(page.lines().any(exists), "an alert needs {metric}, which does not exist");

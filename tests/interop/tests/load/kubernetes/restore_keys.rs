@@ -7,7 +7,7 @@ use std::process::Command;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::ports::free_port;
 use kvorum_testkit::process::Member;
-use kvorum_testkit::wait::{LONG, POLL_INTERVAL};
+use kvorum_testkit::wait::{POLL_INTERVAL, until};
 use kvorum_testkit::{Folder, tools};
 
 use super::Process;
@@ -80,7 +80,7 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
     let archive = format!("--archive={}", folder.file("archive"));
     let member = Member::start(&tools::kvorum(), &[&archive]).expect("the member starts");
     let kubernetes = Kubernetes::start(api_server, kubectl, &member);
-    wait_for(|| kubernetes.try_kubectl("get --raw /readyz")).await;
+    wait_for("the API server is ready", || kubernetes.try_kubectl("get --raw /readyz")).await;
 
     write(kubernetes.folder.path(), "objects.yaml", OBJECTS);
     for namespace in ["shop", "shop-test"] {
@@ -107,7 +107,7 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
         command.env_clear().args(["--endpoints", member.url(), "--command-timeout=5m", "archive", "restore-keys"]);
         tools::run(command.args([&archive, &at]).args(arguments))
     };
-    wait_for(|| restore(&["--dry-run", "/registry/"])).await;
+    wait_for("the archive has the keys", || restore(&["--dry-run", "/registry/"])).await;
     let prefixes = KINDS.split(',').map(|kind| format!("/registry/{kind}/shop/"));
     restore(&["--yes", "--exact", "/registry/namespaces/shop"]).expect("the namespace is restored");
     prefixes.for_each(|prefix| drop(restore(&["--yes", &prefix]).expect("the objects are restored")));
@@ -117,14 +117,18 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
     // The API server's cache has them too, and they can be changed.
     let cached = "get --raw /apis/apps/v1/namespaces/shop/deployments?resourceVersion=0";
     assert_eq!(kubernetes.kubectl("scale -n shop deployment web --replicas=4"), "deployment.apps/web scaled\n");
-    wait_for(|| kubernetes.try_kubectl(cached)?.find("\"replicas\":4").ok_or("the cache is behind".to_owned())).await;
+    wait_for("the cache has the restored keys", || {
+        kubernetes.try_kubectl(cached)?.find("\"replicas\":4").ok_or("the cache is behind".to_owned())
+    })
+    .await;
 }
 
 /// Repeats a command until it succeeds.
-async fn wait_for<T>(attempt: impl Fn() -> Result<T, String>) {
-    let began = std::time::Instant::now();
-    while let Err(error) = attempt() {
-        assert!(began.elapsed() < LONG, "{error}");
+async fn wait_for<T>(what: &str, command: impl Fn() -> Result<T, String>) {
+    until(what, async || {
+        // Each attempt starts a large program.
         tokio::time::sleep(50 * POLL_INTERVAL).await;
-    }
+        command()
+    })
+    .await;
 }

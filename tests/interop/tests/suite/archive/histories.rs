@@ -52,14 +52,17 @@ fn a_member_that_received_a_database_continues_the_timeline() {
         // The new leader must take these changes from the database that it receives.
         store.set_reachable(false);
         for number in 0.. {
-            until(async || cluster.client(0).try_put(kvorum_testkit::client::put("missed", [0; 999])).await).await.ok();
+            until("a put succeeds", async || {
+                cluster.client(0).try_put(kvorum_testkit::client::put("missed", [0; 999])).await
+            })
+            .await;
             if number > 100 && cluster.members[..2].iter().all(|member| member.log().matches("\"purged\"").count() > 20)
             {
                 break;
             }
         }
         cluster.members[2].restart().expect("the member starts");
-        eventually(|| cluster.members[2].log().contains("applied snapshot")).await;
+        cluster.members[2].until_logged("applied snapshot").await;
         cluster.move_leader(2).await;
         cluster.members[0].kill();
         store.set_reachable(true);

@@ -54,7 +54,7 @@ fn more_changes_than_memory_holds_are_taken_from_the_database() {
         store.set_reachable(false);
         // The archiver must be stuck first, or it takes some of the large entries with it.
         put(&member, "stuck").await;
-        eventually(|| member.log().contains(FAILURE)).await;
+        member.until_logged(FAILURE).await;
         for number in 0..70 {
             member.client().put("large", vec![number; 1 << 20]).await;
         }

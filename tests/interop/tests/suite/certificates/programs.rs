@@ -147,7 +147,7 @@ async fn both_sides_say_why_they_refuse_a_certificate() {
     ] {
         company.issue(name, CURVE, extensions, options);
         let _connection = company.connect(member.url(), "127.0.0.1", name).await;
-        eventually(|| member.log().contains(cause)).await;
+        member.until_logged(cause).await;
     }
     let error = company.connect(member.url(), "other.test", "plain").await.err().expect("refused").to_string();
     assert!(

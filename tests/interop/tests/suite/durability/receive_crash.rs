@@ -81,7 +81,7 @@ async fn crash_and_restart(cluster: &mut Cluster, disk: &ForgetfulDisk, fault: &
 
 async fn keys(cluster: &Cluster, through: usize) -> BTreeMap<String, Vec<u8>> {
     let request = pb::RangeRequest { key: "key/".into(), range_end: "key0".into(), ..Default::default() };
-    let found = until(async || cluster.client(through).kv().range(request.clone()).await).await.expect("a read");
+    let found = until("a read succeeds", async || cluster.client(through).kv().range(request.clone()).await).await;
     let kvs = found.into_inner().kvs.into_iter();
     kvs.map(|kv| (String::from_utf8_lossy(&kv.key).into_owned(), kv.value.to_vec())).collect()
 }
@@ -99,9 +99,8 @@ async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
         for put in 0..PUTS {
             let (key, value) = (format!("key/{:02}", put % 40), vec![(round * PUTS + put) as u8; VALUE_BYTES]);
             let request = client::put(&key, &value);
-            until(async || cluster.client(put % 2).try_put(request.clone()).await)
-                .await
-                .expect("two of three members accept a put");
+            until("two of three members accept a put", async || cluster.client(put % 2).try_put(request.clone()).await)
+                .await;
             expected.insert(key, value);
         }
         let path = path.replace("<old>", &live_environment(&cluster));

@@ -139,7 +139,8 @@ async fn a_member_is_killed_while_it_defragments() {
             let range_end = format!("small/{round}/{writer}0").into();
             let request =
                 pb::RangeRequest { key: prefix.clone().into(), range_end, keys_only: true, ..Default::default() };
-            let found = until(async || cluster.client(VICTIM).kv().range(request.clone()).await).await.expect("a read");
+            let found =
+                until("a read succeeds", async || cluster.client(VICTIM).kv().range(request.clone()).await).await;
             let found: std::collections::BTreeSet<_> = found.into_inner().kvs.into_iter().map(|kv| kv.key).collect();
             for number in 0..*count {
                 let key = bytes::Bytes::from(format!("{prefix}{number}"));

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use kvorum_testkit::certificates::{CertificateSpec, write, write_pair};
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Signal};
-use kvorum_testkit::wait::{eventually_after, soon, until};
+use kvorum_testkit::wait::{soon, until};
 use kvorum_testkit::{Folder, tools};
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{self, OpenptFlags};
@@ -69,11 +69,13 @@ async fn the_check_works_beside_etcd_and_predicts_the_take_over() {
     for number in 0..20 {
         member.client().put(&format!("key{number}"), [7; 5000]).await;
     }
-    let versioned = until(async || match member.client().try_status().await?.storage_version.is_empty() {
-        true => Err(tonic::Status::unavailable("etcd has not stored its version yet")),
-        false => Ok(()),
-    });
-    versioned.await.expect("the database has a version");
+    until("the database has a version", async || {
+        match member.client().try_status().await?.storage_version.is_empty() {
+            true => Err(tonic::Status::unavailable("etcd has not stored its version yet")),
+            false => Ok(()),
+        }
+    })
+    .await;
     // The restart commits the database.
     member.stop();
     member.restart().expect("etcd restarts");
@@ -112,8 +114,12 @@ async fn the_check_refuses_a_log_whose_database_is_elsewhere() {
     let snapshots = member.folder().join("data/member/snap");
     // A second file shows that the first is recorded in the log.
     let files = || std::fs::read_dir(&snapshots).expect("a folder").flatten().map(|file| file.path());
-    let has_two = || files().filter(|path| path.extension().is_some_and(|extension| extension == "snap")).count() >= 2;
-    soon(eventually_after(async || _ = member.client().put("key", "value").await, has_two)).await;
+    let count = || files().filter(|path| path.extension().is_some_and(|extension| extension == "snap")).count();
+    until("there are two snapshot files", async || {
+        member.client().put("key", "value").await;
+        if count() >= 2 { Ok(()) } else { Err(count()) }
+    })
+    .await;
     member.stop();
     let elsewhere =
         ["--data-dir", &member.folder().file("other"), "--wal-dir", &member.folder().file("data/member/wal")];

@@ -49,7 +49,7 @@ impl StalledMember {
         disk.stall(files);
         let client = member.client();
         tokio::spawn(async move { client.try_put(put("stalled", "")).await });
-        wait_until("a sync stalls", async || disk.has_stalled_sync()).await;
+        eventually(|| disk.has_stalled_sync()).await;
         Some(StalledMember { member, disk, systemd })
     }
 
@@ -60,7 +60,11 @@ impl StalledMember {
 
     async fn wait_for_health(&self, status: u16) {
         for path in ["/health", "/readyz"] {
-            wait_until(&format!("{path} answers {status}"), async || self.status_of(path).await == status).await;
+            until(&format!("{path} answers {status}"), async || match self.status_of(path).await {
+                found if found == status => Ok(()),
+                found => Err(found),
+            })
+            .await;
         }
     }
 
@@ -78,8 +82,10 @@ impl StalledMember {
         while self.systemd.try_recv(&mut message).is_ok() {}
         // The first may have been on its way.
         for _ in 0..2 {
-            wait_until("the watchdog is notified", async || {
-                self.systemd.recv(&mut message).await.is_ok_and(|length| message[..length].starts_with(b"WATCHDOG=1"))
+            until("the watchdog is notified", async || {
+                let length = self.systemd.recv(&mut message).await.map_err(|error| error.to_string())?;
+                let text = String::from_utf8_lossy(&message[..length]);
+                if text.starts_with("WATCHDOG=1") { Ok(()) } else { Err(text.into_owned()) }
             })
             .await;
         }
@@ -125,13 +131,14 @@ async fn a_member_gets_a_database_although_the_backend_of_the_leader_stalls() {
     let client = cluster.client(LEADER);
     let first_log_file = cluster.members[LEADER].folder().join("data/member/wal/0000000000000000-0000000000000000.wal");
     assert!(first_log_file.exists());
-    wait_until("the log is purged", async || {
-        client.try_put(put("key", "v".repeat(500))).await.is_ok() && !first_log_file.exists()
+    until("the log is purged", async || {
+        client.try_put(put("key", "v".repeat(500))).await.map_err(|status| status.to_string())?;
+        if first_log_file.exists() { Err("its first file".to_owned()) } else { Ok(()) }
     })
     .await;
     disks[LEADER].stall(BACKEND_FILES);
     wait_for_write(&client).await;
-    wait_until("a sync stalls", async || disks[LEADER].has_stalled_sync()).await;
+    eventually(|| disks[LEADER].has_stalled_sync()).await;
     cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
     wait_for_write(&cluster.client(OTHER_FOLLOWER)).await;
 }

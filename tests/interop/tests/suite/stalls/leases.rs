@@ -26,17 +26,16 @@ async fn renew(client: &Client, leases: &[i64]) -> Result<(), Status> {
 
 /// Renews after a third of the TTL, and soon after an error, as etcd's client does, until the leases have outlived their TTL.
 async fn keep_beyond_ttl(client: &Client, leases: &[i64], ttl_seconds: i64) {
-    let (began, ttl) = (Instant::now(), Duration::from_secs(ttl_seconds.unsigned_abs()));
-    wait_until("all leases are renewed", async || {
+    let began = Instant::now();
+    let ttl = Duration::from_secs(ttl_seconds.unsigned_abs());
+    until("all leases are renewed beyond their TTL", async || {
         let asked = Instant::now();
-        if renew(client, leases).await.inspect_err(|status| println!("{status}")).is_err() {
-            return false;
+        renew(client, leases).await.inspect_err(|status| println!("{status}")).map_err(|status| status.to_string())?;
+        if asked > began + ttl + ttl / 4 {
+            return Ok(());
         }
-        let is_last = asked > began + ttl + ttl / 4;
-        if !is_last {
-            tokio::time::sleep_until((asked + ttl / 3).into()).await;
-        }
-        is_last
+        tokio::time::sleep_until((asked + ttl / 3).into()).await;
+        Err(format!("a renewal after {:?}", asked - began))
     })
     .await;
 }
@@ -138,7 +137,7 @@ async fn a_stream_ends_without_a_leader_although_a_renewal_waits() {
     let mut replies = client.lease().lease_keep_alive(requests).await.expect("a stream").into_inner();
     let mut idle = client.lease().lease_keep_alive(requiring_leader(stream::pending())).await.expect("a stream");
     stage.network.set_boundary(&[FOLLOWER], Flow::Held, Flow::Held);
-    wait_until("the member has no leader", async || client.status().await.leader == 0).await;
+    wait_for_no_leader(&client).await;
     // On a very slow machine the stream has ended already.
     renewals.send(pb::LeaseKeepAliveRequest { id }).await.ok();
     in_time("an idle stream ends", idle.get_mut().message()).await.expect_err("there is no leader");

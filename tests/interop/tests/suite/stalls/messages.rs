@@ -58,7 +58,7 @@ async fn a_member_does_not_take_the_removal_of_another_for_its_own() {
         (cluster.client(LEADER), cluster.client(FOLLOWER), cluster.client(OTHER_FOLLOWER));
     wait_for_write(&proposer).await;
     network.set_boundary(&[LEADER, FOLLOWER], Flow::Cut, Flow::Cut);
-    wait_until("the leader steps down", async || deposed.status().await.leader == 0).await;
+    wait_for_no_leader(&deposed).await;
     // The follower notices that only after an election timeout.
     let refused = tokio::time::timeout(Duration::from_millis(500), proposer.try_put(put("key", ""))).await;
     assert!(!matches!(refused, Ok(Ok(_))), "a minority takes no write");
@@ -72,11 +72,12 @@ async fn a_member_does_not_take_the_removal_of_another_for_its_own() {
     let is_own_stream = |pipe: &Pipe| pipe.is_stream() && pipe.from == Some(LEADER);
     network.set_where(Flow::Open, move |pipe| !is_own_stream(pipe));
     let mut writes = 0;
-    wait_until("the deposed leader takes writes", async || {
+    until("the deposed leader has taken 50 writes", async || {
         assert!(cluster.members[LEADER].is_running(), "a member that was not removed has stopped");
         writes += usize::from(deposed.try_put(put("key", "")).await.is_ok());
-        // A removed member serves for another second.
-        writes == 50
+        // A removed member serves for another second, so the writes must take longer.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        if writes == 50 { Ok(()) } else { Err(writes) }
     })
     .await;
 }
@@ -85,7 +86,7 @@ async fn a_member_does_not_take_the_removal_of_another_for_its_own() {
 async fn a_watch_ends_without_a_leader_although_it_reports_progress() {
     let Some(stage) = Stage::start(3, &[]).await else { return };
     let requests = futures_util::stream::unfold((), async |()| {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
         let progress = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         Some((pb::WatchRequest { request_union: Some(progress) }, ()))
     });

@@ -31,7 +31,7 @@ async fn a_member_needs_one_database_although_its_transfer_outlasts_the_retentio
     network.set_where(Flow::Held, |pipe| pipe.traffic == Traffic::Posts);
     cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
     let copies = || cluster.members[LEADER].log().matches("sending database snapshot").count();
-    wait_until("a database is sent", async || copies() > 0).await;
+    eventually(|| copies() > 0).await;
     write_through_purges(cluster).await;
     network.heal();
     wait_for_write(&cluster.client(OTHER_FOLLOWER)).await;
@@ -44,14 +44,22 @@ async fn a_follower_whose_database_stalls_takes_no_more_than_it_may_hold() {
     disks[FOLLOWER].stall(BACKEND_FILES);
     let client = cluster.client(LEADER);
     client.put("key", "").await;
-    wait_until("a sync stalls", async || disks[FOLLOWER].has_stalled_sync()).await;
+    eventually(|| disks[FOLLOWER].has_stalled_sync()).await;
     let value = "v".repeat(1 << 20);
     for _ in 0..110 {
         client.put("key", value.clone()).await;
     }
-    wait_until("the follower has 64 MiB", async || revision(cluster, FOLLOWER).await >= 64).await;
+    until("the follower has 64 MiB", async || match revision(cluster, FOLLOWER).await {
+        64.. => Ok(()),
+        found => Err(format!("revision {found}")),
+    })
+    .await;
     // What it has stored before it has applied too much is at most what may be in flight.
     assert!(revision(cluster, FOLLOWER).await <= 2 + 64 + 32);
     disks[FOLLOWER].resume();
-    wait_until("the follower catches up", async || revision(cluster, FOLLOWER).await == 112).await;
+    until("the follower catches up", async || match revision(cluster, FOLLOWER).await {
+        112 => Ok(()),
+        found => Err(format!("revision {found}")),
+    })
+    .await;
 }
