@@ -42,7 +42,6 @@ pub mod full_speed;
 pub mod generate;
 pub mod history;
 pub mod hostile;
-pub mod http;
 pub mod load;
 pub mod machine;
 pub mod migration;
@@ -54,3 +53,6 @@ pub mod transcript;
 pub mod watching;
 pub mod workload;
 pub mod year;
+
+/// The programs in `tests/promises` use it under this name.
+pub use kvorum_testkit::http;

@@ -31,6 +31,7 @@ pub mod client;
 pub mod embed;
 pub mod folder;
 pub mod frames;
+pub mod http;
 pub mod name_server;
 pub mod network;
 pub mod ports;

@@ -10,8 +10,8 @@ use std::process::Command;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::mvccpb::KeyValue;
-use kvorum_interop::http;
 use kvorum_testkit::client::whole_range;
+use kvorum_testkit::http;
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::wait::{eventually, until};
 use kvorum_testkit::{Client, Folder, run, tools};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvorum_client::Client;
 use kvorum_client::diagnostics::{SlowRequestsRequest, Stage};
-use kvorum_interop::http;
+use kvorum_testkit::http;
 use kvorum_testkit::process::{Cluster, Member, Program, Signal};
 use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::tools;

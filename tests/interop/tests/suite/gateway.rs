@@ -4,7 +4,7 @@
 use std::io::BufRead;
 
 use kvorum_gateway::routes;
-use kvorum_interop::http::{begin, read_body};
+use kvorum_testkit::http::{begin, read_body};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 use serde_json::Value;

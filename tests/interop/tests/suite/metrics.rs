@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_interop::http::{get, post};
+use kvorum_testkit::http::{get, post};
 use kvorum_testkit::process::{Member, start_together};
 use kvorum_testkit::tools;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
 
-use kvorum_interop::http::{get, post};
 use kvorum_testkit::certificates::{self, Authority, CertificateSpec};
+use kvorum_testkit::http::{get, post};
 use kvorum_testkit::ports::free_port;
 use kvorum_testkit::process::{Member, Proxy};
 use kvorum_testkit::tools::{self, or_skip};

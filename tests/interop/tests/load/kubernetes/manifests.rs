@@ -7,8 +7,8 @@ use std::process::Command;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_client::{Client, Config, Tls};
-use kvorum_interop::http;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::http;
 use kvorum_testkit::ports::free_url;
 use kvorum_testkit::process::{Member, start_together};
 use kvorum_testkit::wait::until;

@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kvorum_interop::http;
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::{OutgoingTls, TlsOptions};
+use kvorum_testkit::http;
 use kvorum_testkit::process::{Member, Proxy};
-use kvorum_testkit::wait::eventually;
 use kvorum_testkit::{Folder, tools};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
 
-use kvorum_interop::http::read_body;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::http::read_body;
 use kvorum_testkit::ports::{free_address, free_url};
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::{Folder, tools};

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use kvorum_interop::http::read_body;
+use kvorum_testkit::http::read_body;
 use kvorum_testkit::process::let_children_be_interrupted;
 use kvorum_testkit::tools;
 use serde_json::{Value, json};

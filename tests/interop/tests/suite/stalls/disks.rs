@@ -1,6 +1,6 @@
 //! A slow or stalled disk delays only what needs it.
 
-use kvorum_interop::http;
+use kvorum_testkit::http;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::slow_disk::{ALL_FILES, BACKEND_FILES, LOG_FILES, SyncTime};
 use tokio::net::UnixDatagram;
