@@ -5,6 +5,7 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_api::v3lockpb::lock_client::LockClient;
 use kvorum_api::v3lockpb::{LockRequest, UnlockRequest};
 use kvorum_testkit::client::{key_range, put, watch_all};
+use kvorum_testkit::http::{get, metric_in};
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Cluster, Member, Program, Proxy};
 use kvorum_testkit::tools::{etcd, kvorum, or_skip, program, server_under_test};
@@ -22,24 +23,9 @@ fn grpc_proxy(endpoints: &[&str], flags: &[&str]) -> Proxy {
 }
 
 /// The value of one line of the proxy's metrics.
-async fn metric(proxy: &Proxy, name: &str) -> f64 {
-    let (_, page) = page(proxy.address(), "/proxy/metrics").await;
-    let line = page.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_else(|| panic!("no {name} in {page}"));
-    line.trim().parse().unwrap()
-}
-
-/// The status line and the body of a page.
-async fn page(address: &str, path: &str) -> (String, String) {
-    use std::io::{Read, Write};
-    let mut socket = std::net::TcpStream::connect(address).unwrap();
-    write!(socket, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
-    let answer = tokio::task::spawn_blocking(move || {
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).map(|_| answer)
-    });
-    let answer = answer.await.unwrap().unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.lines().next().unwrap().to_owned(), body.to_owned())
+fn metric(proxy: &Proxy, series: &str) -> f64 {
+    let (_, page) = get(proxy.address(), "/proxy/metrics");
+    metric_in(&page, series).unwrap_or_else(|| panic!("no {series} in {page}"))
 }
 
 #[test]
@@ -192,16 +178,16 @@ fn clients_that_watch_the_same_keys_share_one_watch() {
         for _ in 0..CLIENTS {
             watches.push(proxy.client().watch(watch_all()).await);
         }
-        let (_, metrics) = page(&member.client().address, "/metrics").await;
+        let (_, metrics) = get(&member.client().address, "/metrics");
         let of_member =
             metrics.lines().find_map(|line| line.strip_prefix("etcd_debugging_mvcc_watcher_total ")).unwrap();
         assert_eq!(of_member, "1");
-        assert_eq!(metric(&proxy, "etcd_grpc_proxy_watchers_coalescing_total ").await, (CLIENTS - 1) as f64);
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_watchers_coalescing_total"), (CLIENTS - 1) as f64);
         let first = member.client().put("a", "1").await;
         for watch in &mut watches {
             assert_eq!(watch.events().await[0].kv.as_ref().unwrap().mod_revision, first);
         }
-        assert_eq!(metric(&proxy, "etcd_grpc_proxy_events_coalescing_total ").await, (CLIENTS - 1) as f64);
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_events_coalescing_total"), (CLIENTS - 1) as f64);
         // One that wants history gets it, and the others are not disturbed.
         let mut late = proxy.client().watch(pb::WatchCreateRequest { start_revision: first, ..watch_all() }).await;
         assert_eq!(late.events().await[0].kv.as_ref().unwrap().mod_revision, first);
@@ -495,8 +481,8 @@ fn serializable_reads_come_from_the_cache_until_a_write_passes() {
         assert_eq!(read().await, Some("2".into()), "a linearizable read updates the cache");
         client.put("a", "3").await;
         assert_eq!(read().await, Some("3".into()));
-        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total ").await, 2.0);
-        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_misses_total ").await, 2.0);
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total"), 2.0);
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_misses_total"), 2.0);
     });
 }
 
@@ -599,7 +585,7 @@ fn the_cache_answers_no_caller_whom_the_cluster_refuses() {
                 reply.map_or_else(|error| error.message().to_owned(), |reply| reply.into_inner().count.to_string())
             };
             let fill_cache = async |token: &str| {
-                let hits = async || metric(&proxy, "etcd_grpc_proxy_cache_hits_total ").await;
+                let hits = async || metric(&proxy, "etcd_grpc_proxy_cache_hits_total");
                 let before = hits().await;
                 assert_eq!([read(token).await, read(token).await], ["1", "1"]);
                 assert_eq!(hits().await, before + 1.0);
@@ -658,16 +644,16 @@ fn pages_show_health_and_metrics() {
         let proxy = grpc_proxy(&[member.url()], &["--enable-pprof", &format!("--metrics-addr=http://{metrics}")]);
         let healthy = r#"{"health":"true","reason":""}"#.to_owned();
         for path in ["/health", "/proxy/health"] {
-            assert_eq!(page(proxy.address(), path).await, ("HTTP/1.0 200 OK".to_owned(), healthy.clone()), "{path}");
+            assert_eq!(get(proxy.address(), path), (200, healthy.clone()), "{path}");
         }
-        assert!(page(proxy.address(), "/metrics").await.1.contains("etcd_server_has_leader 1"));
-        assert_eq!(page(proxy.address(), "/nothing").await.0, "HTTP/1.0 404 Not Found");
+        assert!(get(proxy.address(), "/metrics").1.contains("etcd_server_has_leader 1"));
+        assert_eq!(get(proxy.address(), "/nothing").0, 404);
         let threads = "/debug/pprof/goroutine?debug=1";
-        assert!(page(proxy.address(), threads).await.1.starts_with("threads by name:"));
-        assert_eq!(page(&metrics, threads).await.0, "HTTP/1.0 404 Not Found", "etcd has it on the client port only");
+        assert!(get(proxy.address(), threads).1.starts_with("threads by name:"));
+        assert_eq!(get(&metrics, threads).0, 404, "etcd has it on the client port only");
         tokio::task::block_in_place(|| member.kill());
-        let (status, body) = page(proxy.address(), "/health").await;
-        assert_eq!(status, "HTTP/1.0 503 Service Unavailable");
+        let (status, body) = get(proxy.address(), "/health");
+        assert_eq!(status, 503);
         assert!(body.starts_with(r#"{"health":"false","reason":"GET ERROR:"#), "{body}");
     });
 }
@@ -877,7 +863,7 @@ fn a_caller_does_not_share_a_check_that_began_before_it_arrived() {
         let first = read();
         let check = calls.recv().await.unwrap();
         let second = read();
-        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total ").await, 0.0);
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total"), 0.0);
         answer(check, None);
         assert_eq!(first.await.unwrap(), Ok(()));
         tokio::spawn(async move {
@@ -899,7 +885,7 @@ fn a_cached_reply_that_expires_during_its_check_is_read_again() {
         let _unanswered_check = calls.recv().await.unwrap();
         answer(calls.recv().await.unwrap(), None);
         reads.await.unwrap().unwrap();
-        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total ").await, 0.0);
+        assert_eq!(metric(&proxy, "etcd_grpc_proxy_cache_hits_total"), 0.0);
     });
 }
 

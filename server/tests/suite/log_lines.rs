@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -13,6 +13,7 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_api::etcdserverpb::auth_client::AuthClient;
 use kvorum_api::etcdserverpb::kv_client::KvClient;
 use kvorum_api::etcdserverpb::lease_client::LeaseClient;
+use kvorum_testkit::http::{read_body, send};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -173,7 +174,7 @@ async fn cve_2021_28235_no_secret_is_shown() {
         for page in
             ["/metrics", "/debug/requests", "/debug/events", "/debug/vars", "/health", "/version", "/v3/auth/user/list"]
         {
-            output.push_str(&get_page(member.url().trim_start_matches("http://"), page, &tokens[0]));
+            output.push_str(&get_page(member.url(), page, &tokens[0]));
         }
         assert_eq!(member.stop(), None, "ended by the signal, as etcd does");
         output.push_str(&member.log());
@@ -243,13 +244,10 @@ async fn log_in_and_out(url: &str) -> (Vec<String>, Vec<String>) {
 }
 
 /// Requests a page with a token.
-fn get_page(address: &str, page: &str, token: &str) -> String {
-    let mut socket = TcpStream::connect(address).expect("the port is open");
-    let request = format!("GET {page} HTTP/1.1\r\nHost: a\r\nAuthorization: {token}\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes()).expect("the member reads");
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).expect("text");
-    answer
+fn get_page(url: &str, page: &str, token: &str) -> String {
+    let headers = ["Host: a", &format!("Authorization: {token}")];
+    let (_, mut response) = send(url, &format!("GET {page}"), &headers, "").expect("the member answers");
+    read_body(&mut response)
 }
 
 /// Asserts that no file in a folder contains a secret, and counts the files.

@@ -47,12 +47,7 @@ impl Watched {
     }
 
     fn metric(&self, series: &str) -> Option<f64> {
-        let (mut stream, mut page) = (TcpStream::connect(&self.metrics).expect("the port is open"), String::new());
-        stream
-            .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
-            .and_then(|()| stream.read_to_string(&mut page))
-            .expect("a page");
-        page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+        kvorum_testkit::http::metric(&self.metrics, series)
     }
 
     fn reserve(&self, metric: &str, kind: &str, name: &str) -> Option<f64> {
@@ -285,7 +280,7 @@ fn handovers_are_no_incidents() {
         eventually(|| watched.incidents("leader-change") >= 1.0).await;
         // A busy machine may add elections, to both numbers.
         let incidents = watched.incidents("leader-change");
-        let seen = watched.metric("etcd_server_leader_changes_seen_total ").expect("a counter");
+        let seen = watched.metric("etcd_server_leader_changes_seen_total").expect("a counter");
         assert!(seen - incidents > 4.0, "{incidents} incidents after {seen} leaders");
     });
 }

@@ -1,28 +1,58 @@
 //! Plain HTTP requests. Each uses its own connection, and an old version of HTTP, in which a response ends with it.
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 
+use crate::wait::LONG;
+
+/// Sends a request with exactly these headers and the body's length. `url` may lack its scheme, and `target` is method and
+/// path. Returns the status code, and the rest of the response with its headers.
+pub fn send(url: &str, target: &str, headers: &[&str], body: &str) -> io::Result<(u16, BufReader<TcpStream>)> {
+    let mut socket = TcpStream::connect(url.trim_start_matches("http://"))?;
+    socket.set_read_timeout(Some(LONG))?;
+    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+    socket
+        .write_all(format!("{target} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
+    let mut response = BufReader::new(socket);
+    let mut status = String::new();
+    response.read_line(&mut status)?;
+    let code = status.split(' ').nth(1).and_then(|code| code.parse().ok());
+    Ok((code.ok_or_else(|| io::Error::other(format!("no status code in {status:?}")))?, response))
+}
+
 /// Starts a request and returns the status code; the body can be read from the response.
+pub fn try_begin(url: &str, method: &str, path: &str, body: &str) -> io::Result<(u16, BufReader<TcpStream>)> {
+    let host = format!("Host: {}", url.trim_start_matches("http://"));
+    let (code, mut response) = send(url, &format!("{method} {path}"), &[&host], body)?;
+    let mut line = String::new();
+    while line != "\r\n" {
+        line.clear();
+        if response.read_line(&mut line)? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok((code, response))
+}
+
+/// Like [`try_begin`].
 ///
 /// # Panics
 /// If there is no response.
 pub fn begin(url: &str, method: &str, path: &str, body: &str) -> (u16, BufReader<TcpStream>) {
-    let address = url.trim_start_matches("http://");
-    let mut socket = TcpStream::connect(address).expect("the port is open");
-    let length = body.len();
-    write!(socket, "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}")
-        .expect("the request is sent");
-    let mut response = BufReader::new(socket);
-    let mut status = String::new();
-    response.read_line(&mut status).expect("a response");
-    let mut line = String::new();
-    while line != "\r\n" {
-        line.clear();
-        assert_ne!(response.read_line(&mut line).expect("a header"), 0, "the response ended");
-    }
-    let code = status.split(' ').nth(1).and_then(|code| code.parse().ok());
-    (code.expect("a status code"), response)
+    try_begin(url, method, path, body).unwrap_or_else(|error| panic!("{method} {url}{path}: {error}"))
+}
+
+/// The value of a series, such as `name{label="value"}`, on the page `/metrics`.
+///
+/// # Panics
+/// If there is no response.
+pub fn metric(url: &str, series: &str) -> Option<f64> {
+    metric_in(&get(url, "/metrics").1, series)
+}
+
+/// The value of a series on a page of metrics.
+pub fn metric_in(page: &str, series: &str) -> Option<f64> {
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Status code and body of the response to a GET request.

@@ -2,8 +2,6 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -58,9 +56,9 @@ impl S3 {
         let mut server = S3 { child: command.spawn().expect("weed starts"), port, sockets, folder };
         // A first file makes the bucket. The first write through S3 waits for over 10 s, which no test's request should.
         let file = format!("/buckets/{BUCKET}/first");
-        server.wait_for(filer, "PUT", &file, "201");
-        server.wait_for(port, "PUT", &format!("/{BUCKET}/first"), "200");
-        server.wait_for(filer, "DELETE", &file, "204");
+        server.wait_for(filer, "PUT", &file, 201);
+        server.wait_for(port, "PUT", &format!("/{BUCKET}/first"), 200);
+        server.wait_for(filer, "DELETE", &file, 204);
         Some(server)
     }
 
@@ -74,16 +72,11 @@ impl S3 {
         vec![("AWS_ACCESS_KEY_ID".into(), ACCESS_KEY.into()), ("AWS_SECRET_ACCESS_KEY".into(), SECRET_KEY.into())]
     }
 
-    fn wait_for(&mut self, port: u16, method: &str, path: &str, status: &str) {
-        let ask = || -> io::Result<String> {
-            let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-            socket.set_read_timeout(Some(LONG))?;
-            socket.write_all(format!("{method} {path} HTTP/1.0\r\nContent-Length: 1\r\n\r\nx").as_bytes())?;
-            let mut answer = String::new();
-            socket.read_to_string(&mut answer).map(|_| answer)
-        };
+    fn wait_for(&mut self, port: u16, method: &str, path: &str, status: u16) {
+        let target = format!("{method} {path}");
+        let ask = || crate::http::send(&format!("127.0.0.1:{port}"), &target, &[], "x");
         let began = Instant::now();
-        while !ask().is_ok_and(|answer| answer.split(' ').nth(1) == Some(status)) {
+        while !ask().is_ok_and(|(code, _)| code == status) {
             let is_running = self.child.try_wait().is_ok_and(|status| status.is_none());
             assert!(is_running && began.elapsed() < LONG, "weed did not start; see {}", self.folder.file("log"));
             std::thread::sleep(10 * POLL_INTERVAL);

@@ -64,9 +64,7 @@ async fn start_three(flags: &[&str]) -> Cluster {
 }
 
 fn metric(member: &Member, series: &str) -> i64 {
-    let (_, page) = http::get(member.url(), "/metrics");
-    let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse::<f64>().ok());
-    value.unwrap_or_else(|| panic!("no metric {series}")) as i64
+    http::metric(member.url(), series).unwrap_or_else(|| panic!("no metric {series}")) as i64
 }
 
 fn archived(member: &Member) -> i64 {

@@ -12,6 +12,7 @@ use kvorum_interop::call::{Call, Reply};
 use kvorum_interop::pair::{Half, both};
 use kvorum_interop::raw;
 use kvorum_interop::watching::{ARRIVAL, Seen, WatchStream};
+use kvorum_testkit::http;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::eventually;
@@ -307,34 +308,23 @@ async fn periodic_progress() {
     }
 }
 
-fn http_get(url: &str, path: &str) -> (String, String) {
-    let address = url.trim_start_matches("http://");
-    let mut connection = TcpStream::connect(address).expect("the port is open");
-    write!(connection, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")
-        .expect("a request is sent");
-    let mut answer = String::new();
-    connection.read_to_string(&mut answer).expect("an answer is text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("an answer has a head");
-    (head.lines().next().unwrap_or_default().to_owned(), body.to_owned())
-}
-
 /// The HTTP pages on the client port.
 #[tokio::test]
 async fn pages() {
     let Some((left, right)) = start().await else { return };
     for path in ["/health", "/health?serializable=true", "/readyz", "/livez", "/nothing"] {
-        let (one, other) = (http_get(left.member.url(), path), http_get(right.member.url(), path));
+        let (one, other) = (http::get(left.member.url(), path), http::get(right.member.url(), path));
         assert_eq!(one, other, "{path}");
     }
     let versions = [&left, &right].map(|half| {
-        let (status, body) = http_get(half.member.url(), "/version");
+        let (status, body) = http::get(half.member.url(), "/version");
         let body: serde_json::Value = serde_json::from_str(&body).expect("the version is JSON");
         // The storage version is determined some seconds after the start.
         (status, body["etcdserver"].clone(), body["etcdcluster"].clone())
     });
     assert_eq!(versions[0], versions[1]);
-    let (status, metrics) = http_get(right.member.url(), "/metrics");
-    assert_eq!(status, "HTTP/1.1 200 OK");
+    let (status, metrics) = http::get(right.member.url(), "/metrics");
+    assert_eq!(status, 200);
     assert!(metrics.contains("etcd_server_has_leader 1"), "{metrics}");
 }
 
@@ -349,7 +339,7 @@ async fn alarms_and_the_status_of_them() {
     both(&left, &right, &Call::Put(put("a", "1"))).await.expect("a put succeeds");
     let Ok(Reply::Status(status)) = both(&left, &right, &Call::Status).await else { panic!("a status") };
     assert_eq!(status.db_size_quota, -5);
-    assert!(http_get(right.member.url(), "/metrics").1.contains("\netcd_server_quota_backend_bytes -5\n"));
+    assert!(http::get(right.member.url(), "/metrics").1.contains("\netcd_server_quota_backend_bytes -5\n"));
     let (get, activate, deactivate) = (0, 1, 2);
     for action in [activate, get, deactivate, get] {
         for alarm in 0..=3 {
@@ -397,7 +387,7 @@ async fn downgrades() {
     // Each server changes the cluster's version some seconds after a step, and its answers depend on that.
     for (cluster, steps) in [("3.7", &steps[..]), ("3.6", &while_enabled), ("3.7", &[(cancel, "")])] {
         let wanted = format!("\"etcdcluster\":\"{cluster}.0\"");
-        eventually(|| [&left, &right].iter().all(|half| http_get(half.member.url(), "/version").1.contains(&wanted)))
+        eventually(|| [&left, &right].iter().all(|half| http::get(half.member.url(), "/version").1.contains(&wanted)))
             .await;
         for &(action, version) in steps {
             let request = pb::DowngradeRequest { action, version: version.to_owned() };

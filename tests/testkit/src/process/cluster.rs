@@ -8,8 +8,8 @@ use kvorum_api::etcdserverpb as pb;
 use tonic::Status;
 
 use super::Member;
-use crate::Client;
 use crate::wait::{LONG, try_until, until};
+use crate::{Client, http};
 
 /// A program that can run as a member.
 #[derive(Clone, Debug)]
@@ -284,23 +284,11 @@ impl Holdings {
     }
 }
 
-/// The cluster version, from the member's `/version` page.
+/// The cluster version, from the member's `/version` page. Returns an empty text if there is no such page.
 pub async fn cluster_version(member: &Member) -> String {
-    let page = page(member, "/version").await;
+    let url = member.url().to_owned();
+    let response = tokio::task::spawn_blocking(move || http::try_begin(&url, "GET", "/version", ""));
+    let page = response.await.expect("no panic").map(|(_, mut body)| http::read_body(&mut body)).unwrap_or_default();
     let parsed: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
     parsed["etcdcluster"].as_str().unwrap_or_default().to_owned()
-}
-
-/// Fetches a page from the client port over a new connection. Returns an empty text if that fails.
-async fn page(member: &Member, path: &'static str) -> String {
-    let address = member.url().trim_start_matches("http://").to_owned();
-    let fetched = tokio::task::spawn_blocking(move || {
-        use std::io::{Read, Write};
-        let mut connection = std::net::TcpStream::connect(&address)?;
-        write!(connection, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        connection.read_to_string(&mut answer)?;
-        Ok::<_, std::io::Error>(answer.split("\r\n\r\n").nth(1).unwrap_or_default().to_owned())
-    });
-    fetched.await.expect("no panic").unwrap_or_default()
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use kvorum_testkit::http::read_body;
+use kvorum_testkit::http::{read_body, send};
 use kvorum_testkit::process::let_children_be_interrupted;
 use kvorum_testkit::tools;
 use serde_json::{Value, json};
@@ -49,13 +49,7 @@ impl Tool {
 
     /// Sends a request with exactly these headers. Returns the status, and the rest with the headers.
     pub fn begin(&self, target: &str, headers: &[&str], body: &str) -> (u16, BufReader<TcpStream>) {
-        let mut socket = TcpStream::connect(&self.address).expect("the port is open");
-        let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-        let request = format!("{target} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
-        socket.write_all(request.as_bytes()).expect("the request is sent");
-        let (mut response, mut status) = (BufReader::new(socket), String::new());
-        response.read_line(&mut status).expect("a response");
-        (status.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status"), response)
+        send(&self.address, target, headers, body).expect("the tool answers")
     }
 
     pub fn post(&self, path: &str, authorization: &str, body: &str) -> (u16, Value) {
