@@ -1,6 +1,8 @@
 //! `lock` and `elect`: waiting, commands run under a lock, signals.
 
-use super::server::{Outcome, RunningCommand, TestServer};
+use kvorum_testkit::command::Outcome;
+
+use super::server::{RunningCommand, TestServer};
 use rustix::process::Signal;
 
 #[test]

@@ -126,7 +126,7 @@ fn snapshot_save_writes_a_complete_file_or_none() {
     let metadata = std::fs::metadata(&path).expect("the snapshot file must exist");
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     assert_eq!(metadata.len() % 512, 32, "a checksum must follow the pages");
-    let mut status = std::process::Command::new(env!("CARGO_BIN_EXE_kvorumutl"));
+    let mut status = kvorum_testkit::command::kvorumutl();
     let status =
         status.args(["snapshot", "status"]).arg(&path).args(["-w", "json"]).output().expect("kvorumutl must run");
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).expect("JSON");

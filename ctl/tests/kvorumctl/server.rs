@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use kvorum_testkit::Folder;
+use kvorum_testkit::command::{Outcome, finish, kvorumctl};
 use kvorum_testkit::embed::Member;
-use kvorum_testkit::process::let_children_be_interrupted;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Much longer than any output takes. A command that reaches it hangs.
@@ -15,14 +15,6 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct TestServer {
     member: Member,
-}
-
-/// What a command printed, and its exit code.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
-    pub code: i32,
-    pub output: String,
-    pub errors: String,
 }
 
 impl TestServer {
@@ -45,14 +37,7 @@ impl TestServer {
     }
 
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let_children_be_interrupted();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kvorumctl"));
-        for (name, _) in std::env::vars_os() {
-            let name = name.to_string_lossy().into_owned();
-            if name.starts_with("ETCDCTL_") || name.starts_with("KVORUMCTL_") {
-                command.env_remove(name);
-            }
-        }
+        let mut command = kvorumctl();
         command.env("KVORUMCTL_ENDPOINTS", self.member.client_url()).args(arguments);
         command
     }
@@ -86,19 +71,6 @@ impl TestServer {
 /// Splits a command line at spaces; `''` is an empty word.
 pub fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().map(|word| if word == "''" { "" } else { word }).collect()
-}
-
-pub fn finish(mut command: Command, input: &str) -> Outcome {
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = child.expect("the command must start");
-    // The write may fail, because a command that reads no input may have exited.
-    drop(child.stdin.take().expect("the stream is piped").write_all(input.as_bytes()));
-    let output = child.wait_with_output().expect("a child can be awaited");
-    Outcome {
-        code: output.status.code().unwrap_or(-1),
-        output: String::from_utf8_lossy(&output.stdout).into_owned(),
-        errors: String::from_utf8_lossy(&output.stderr).into_owned(),
-    }
 }
 
 /// A running command, whose output and errors are read line by line. Dropping this kills the command.

@@ -5,9 +5,10 @@ use std::process::Command;
 
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::command::{Outcome, finish};
 use rustix::process::Signal;
 
-use super::server::{Outcome, RunningCommand, TestServer, finish, words};
+use super::server::{RunningCommand, TestServer, words};
 
 /// Flags for a command that cannot connect.
 const SHORT_TIMEOUTS: &str = "--command-timeout 300ms --dial-timeout 300ms";

@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
+use kvorum_testkit::command::finish;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::tools;
 
-use super::server::{RunningCommand, TestServer, finish, words};
+use super::server::{RunningCommand, TestServer, words};
 
 #[test]
 fn version_help_and_unknown_flags() {

@@ -5,12 +5,12 @@ mod keys;
 mod restore;
 
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 
+use kvorum_testkit::command::{Outcome, finish, kvorumctl, kvorumutl};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::wait::eventually;
 use kvorum_testkit::{Folder, tools};
-use serde_json::Value;
 
 /// A member that archives, and a folder in which the tools run. The archive is `archive` in it.
 struct Site {
@@ -18,38 +18,10 @@ struct Site {
     folder: Folder,
 }
 
-#[derive(Debug)]
-struct Outcome {
-    code: i32,
-    output: String,
-    errors: String,
-}
-
-impl From<Output> for Outcome {
-    fn from(output: Output) -> Self {
-        let text = |bytes| String::from_utf8(bytes).expect("the tools print text");
-        Self { code: output.status.code().unwrap_or(-1), output: text(output.stdout), errors: text(output.stderr) }
-    }
-}
-
-impl Outcome {
-    /// Checks the exit code, and that these texts were printed.
-    #[track_caller]
-    fn check(self, code: i32, texts: &[&str]) -> Self {
-        let has = |text: &&str| self.output.contains(text) || self.errors.contains(text);
-        assert!(self.code == code && texts.iter().all(has), "expected {code} and {texts:?}: {self:#?}");
-        self
-    }
-
-    fn json(&self) -> Value {
-        serde_json::from_str(&self.output).unwrap_or_else(|error| panic!("{error}: {self:?}"))
-    }
-
-    /// The last line with arguments to paste.
-    fn offer(&self) -> &str {
-        let lines = self.output.lines().chain(self.errors.lines()).map(str::trim);
-        lines.rev().find(|line| line.starts_with("--timeline ")).unwrap_or_else(|| panic!("no arguments: {self:?}"))
-    }
+/// The last line with arguments to paste.
+fn offer(outcome: &Outcome) -> &str {
+    let lines = outcome.output.lines().chain(outcome.errors.lines()).map(str::trim);
+    lines.rev().find(|line| line.starts_with("--timeline ")).unwrap_or_else(|| panic!("no arguments: {outcome:?}"))
 }
 
 impl Site {
@@ -85,19 +57,17 @@ impl Site {
     /// The words of `line` are separated by spaces. Commands that read an archive get this one, unless they name another.
     fn command(&self, line: &str) -> Command {
         let mut words = line.split_whitespace().map(|word| if word == "''" { "" } else { word });
-        let program = if words.next() == Some("kvorumctl") { tools::kvorumctl() } else { tools::kvorumutl() };
-        let mut command = Command::new(program);
-        command.args(words).current_dir(self.folder.path()).env_clear().env("TMPDIR", self.folder.path());
+        let mut command = if words.next() == Some("kvorumctl") { kvorumctl() } else { kvorumutl() };
+        command.args(words).current_dir(self.folder.path()).env("TMPDIR", self.folder.path());
         if (line.contains(" archive ") || line.contains(" --at ")) && !line.contains("--archive ") {
             command.args(["--archive", &self.folder.file("archive")]);
         }
         command.env("KVORUMCTL_ENDPOINTS", self.member.url()).env("TZ", "UTC0");
-        command.env("KVORUMCTL_COMMAND_TIMEOUT", "150s").env("KVORUMCTL_DIAL_TIMEOUT", "150s");
         command
     }
 
     fn run(&self, line: &str) -> Outcome {
-        self.command(line).output().expect("the tool runs").into()
+        finish(self.command(line), "")
     }
 
     #[track_caller]
@@ -106,7 +76,6 @@ impl Site {
     }
 
     fn spawn(&self, line: &str) -> Child {
-        kvorum_testkit::process::let_children_be_interrupted();
         let mut command = self.command(line);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the tool runs")
     }

@@ -1,7 +1,7 @@
 //! Fills members with data, reads their state over gRPC for comparison, and runs tools.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::mvccpb::KeyValue;
@@ -105,7 +105,7 @@ pub async fn save(member: &Member, path: &Path) {
 }
 
 pub fn run(tool: &Path, arguments: &[&str]) -> Output {
-    Command::new(tool).args(arguments).output().expect("the tool runs")
+    kvorum_testkit::command::of(tool).args(arguments).output().expect("the tool runs")
 }
 
 pub fn kvorumutl() -> &'static Path {

@@ -53,7 +53,7 @@ fn every_command_names_a_bad_object_and_the_last_point_before_it() {
                 .expect("a change");
             let fault = format!("{name} {fault}");
             let refused = site.run("kvorumutl snapshot restore --at latest").check(code, &[&fault, "is revision 2 of"]);
-            let texts = [&*fault, refused.offer()];
+            let texts = [&*fault, super::offer(&refused)];
             site.run("kvorumutl snapshot restore --at 4 --to-snapshot backup.db").check(code, &texts);
             site.run("kvorumutl archive verify").check(code, &texts);
             site.run("kvorumctl archive restore-keys --at 4 --overwrite --yes key").check(code, &texts);
@@ -64,14 +64,14 @@ fn every_command_names_a_bad_object_and_the_last_point_before_it() {
         let listed = site.run("kvorumutl archive list -w json").check(3, &[]);
         assert_eq!(listed.json()["timelines"][0]["problems"][0]["object"], name);
         let refused = site.run("kvorumutl snapshot restore --at latest");
-        let (member, _) = site.restored(refused.offer(), &[]);
+        let (member, _) = site.restored(super::offer(&refused), &[]);
         assert_eq!(member.client().get("key").await.as_deref(), Some("2"));
 
         // This shows only when the new directory is half made.
         let copy = format!("000001/copies/{}", names_in(&path("000001/copies"))[0]);
         fs::write(path(&format!("{copy}/000000")), "damaged").expect("a change");
         for target in ["--data-dir new --wal-dir log", "--to-snapshot backup.db"] {
-            let line = format!("kvorumutl snapshot restore {} {target}", refused.offer());
+            let line = format!("kvorumutl snapshot restore {} {target}", super::offer(&refused));
             site.run(&line).check(3, &[&format!("{copy}/000000 is damaged"), "No earlier point"]);
             assert_eq!(site.files(), [""; 0]);
         }

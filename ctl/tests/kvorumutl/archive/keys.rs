@@ -240,7 +240,7 @@ fn a_lost_reply_or_an_interruption_repeats_no_write() {
         let (child, _close) = start_until_written().await;
         kill_process(Pid::from_child(&child), Signal::INT).expect("the tool runs");
         let interrupted = Outcome::from(child.wait_with_output().expect("the tool ends")).check(5, &["interrupted"]);
-        let again = site.run(&format!("kvorumctl archive restore-keys {} key- --yes", interrupted.offer()));
+        let again = site.run(&format!("kvorumctl archive restore-keys {} key- --yes", super::offer(&interrupted)));
         again.check(0, &["128 unchanged", "Keys restored: 2\n"]);
         assert!(contents(&site.member).await == expected);
         assert!(state(&site.member).await.keys.iter().all(|key| key.version == 1));

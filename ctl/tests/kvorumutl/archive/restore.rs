@@ -73,7 +73,7 @@ fn the_printed_arguments_give_all_members_the_same_data_while_the_archive_grows(
         site.member.client().grant(600).await;
         site.put_archived("a", "2").await;
         site.member.kill();
-        site.restore_for(&members[1], &cluster, first.offer());
+        site.restore_for(&members[1], &cluster, super::offer(&first));
         let other =
             format!("--initial-cluster {cluster} --name c --initial-advertise-peer-urls {}", members[2].peer_url());
         let other = site.run(&format!("kvorumutl snapshot restore --at latest -w json {other}")).check(0, &[]).json();
@@ -84,7 +84,7 @@ fn the_printed_arguments_give_all_members_the_same_data_while_the_archive_grows(
         b.set_initial_cluster(cluster.clone(), false);
         start_together(&mut [a, b]).expect("a majority starts");
         site.wait_for(2, 2_000_000_000).await;
-        site.restore_for(c, &cluster, first.offer());
+        site.restore_for(c, &cluster, super::offer(&first));
         c.restart().expect("the third member starts");
         let expected = state(a).await;
         assert_eq!((&expected.keys[0].value[..], expected.leases.len()), (&b"1"[..], 0));

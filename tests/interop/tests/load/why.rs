@@ -3,13 +3,13 @@
 
 use std::io::{BufReader, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
 
 use futures_util::future::join_all;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::cluster::{Cluster, Setup};
 use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
+use kvorum_testkit::command;
 use kvorum_testkit::frames::*;
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Member;
@@ -35,18 +35,17 @@ async fn why(url: &str) -> Value {
 }
 
 async fn why_with(url: &str, flags: &[&str]) -> Value {
-    let mut command = Command::new(tools::kvorumctl());
+    let mut command = command::kvorumctl_with_default_timeouts();
     command.args(["--endpoints", url, "--command-timeout=60s", "why", "-w", "json"]).args(flags);
-    let output = tokio::task::spawn_blocking(move || command.output()).await.expect("no panic").expect("it runs");
-    let mut diagnosis: Value = serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stderr)));
+    let outcome = command::finish_in_background(command).await;
+    let mut diagnosis = outcome.json();
     let worst = diagnosis["findings"][0]["severity"].as_str();
     let expected = match worst {
         Some("CRITICAL") => 11,
         Some("WARNING") => 10,
         _ => 0,
     };
-    assert_eq!(output.status.code(), Some(expected), "{diagnosis:#}");
+    assert_eq!(outcome.code, expected, "{diagnosis:#}");
     if let Some(findings) = diagnosis.get_mut("findings").and_then(Value::as_array_mut) {
         findings.retain(|finding| !MACHINE_CAUSES.iter().any(|cause| finding["cause"] == *cause));
     }
@@ -349,7 +348,7 @@ async fn members_of_etcd_are_told_apart() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let member = Member::start(&etcd, &[]).expect("etcd starts");
     for command in ["why", "top"] {
-        let output = Command::new(tools::kvorumctl()).args(["--endpoints", member.url(), command]).output();
+        let output = command::kvorumctl_with_default_timeouts().args(["--endpoints", member.url(), command]).output();
         let output = output.expect("kvorumctl runs");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(error.contains("runs etcd") && error.contains("endpoint status"), "{error}");

@@ -11,6 +11,7 @@ use std::process::Command;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::mvccpb::KeyValue;
 use kvorum_testkit::client::whole_range;
+use kvorum_testkit::command;
 use kvorum_testkit::http;
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::wait::{eventually, until};
@@ -42,7 +43,7 @@ impl Store {
     /// A member without an archive, restored to the latest point with its revisions and history as they were.
     fn restore(&self, flags: &[&str]) -> Member {
         let mut member = Member::prepare(&tools::kvorum(), &[]);
-        let mut restore = Command::new(tools::kvorumutl());
+        let mut restore = command::kvorumutl();
         restore.args(["snapshot", "restore", "--at=latest", "--keep-revisions", &self.flag()]).args(flags);
         tools::run(restore.arg("--data-dir").arg(member.folder().join("data"))).expect("the archive is restored");
         member.restart().expect("the restored member starts");

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_testkit::client::whole_range;
+use kvorum_testkit::command;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::s3::{S3, SECRET_KEY};
 use kvorum_testkit::tools::{self, or_skip, program};
@@ -24,7 +25,7 @@ fn a_member_is_restored_from_an_encrypted_archive_in_s3() {
     let archive = format!("--archive={}", s3.url("prod"));
     let flags = [&archive, &format!("--archive-recipient={}", public.trim()), "--log-level=debug"];
     let utl = |arguments: &[&str]| {
-        tools::run(Command::new(tools::kvorumutl()).env_clear().envs(s3.variables()).args(arguments).arg(&archive))
+        tools::run(command::kvorumutl().env_clear().envs(s3.variables()).args(arguments).arg(&archive))
     };
 
     let mut member = Member::prepare(&tools::kvorum(), &flags);

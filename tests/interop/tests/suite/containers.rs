@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum_api::etcdserverpb as pb;
+use kvorum_testkit::command;
 use kvorum_testkit::process::Member;
-use kvorum_testkit::wait::{eventually, soon};
+use kvorum_testkit::wait::eventually;
 use kvorum_testkit::{Client, Folder, tools, usage};
 
 const MEGABYTE: usize = 1_000_000;
@@ -111,7 +112,7 @@ async fn a_backup_needs_no_free_space() {
     let backup = read_to_end(begin_backup(&member).await).await.expect("the backup is complete");
     let file = member.folder().join("backup.db");
     std::fs::write(&file, backup).expect("the file can be written");
-    let mut restore = Command::new(tools::kvorumutl());
+    let mut restore = command::kvorumutl();
     restore.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(member.folder().join("restored"));
     tools::run(&mut restore).expect("the backup is valid");
 }

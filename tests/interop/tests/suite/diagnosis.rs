@@ -11,6 +11,7 @@ use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::cluster::{Cluster, Setup};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::client::put;
+use kvorum_testkit::command;
 use kvorum_testkit::frames::{PING, PREFACE, SETTINGS, frame};
 use kvorum_testkit::network::{Flow, Network, Traffic};
 use kvorum_testkit::ports::free_address;
@@ -28,7 +29,7 @@ async fn expect(endpoints: &[&str], cause: &str, words: &[&str]) -> Value {
 }
 
 async fn kvorumctl(endpoints: &[&str], arguments: &[&str]) -> Output {
-    let mut command = Command::new(tools::kvorumctl());
+    let mut command = command::kvorumctl_with_default_timeouts();
     command.args(["--endpoints", &endpoints.join(",")]).args(arguments);
     tokio::task::spawn_blocking(move || command.output()).await.expect("no panic").expect("it runs")
 }
@@ -283,7 +284,7 @@ async fn a_member_that_was_restored_alone_has_different_data() {
     let (restored, data) = (&cluster.members[2], cluster.members[2].folder().join("data"));
     std::fs::remove_dir_all(&data).expect("it exists");
     let all: Vec<String> = cluster.members.iter().map(|one| format!("{}={}", one.name, one.peer_url())).collect();
-    let mut restore = Command::new(tools::kvorumutl());
+    let mut restore = command::kvorumutl();
     restore.args(["snapshot", "restore", &backup, "--name", &restored.name, "--initial-cluster", &all.join(",")]);
     restore.args(["--initial-advertise-peer-urls", restored.peer_url(), "--data-dir"]).arg(data);
     tools::run(&mut restore).expect("a restore");

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
 
 use kvorum_testkit::certificates::{self, Authority, CertificateSpec};
+use kvorum_testkit::command;
 use kvorum_testkit::http::{get, post};
 use kvorum_testkit::ports::free_port;
 use kvorum_testkit::process::{Member, Proxy};
@@ -29,7 +30,7 @@ fn put(mut command: Command, endpoint: &str, environment: &[(&str, &str)]) -> Re
 }
 
 fn kvorumctl() -> Command {
-    Command::new(tools::kvorumctl())
+    command::kvorumctl_with_default_timeouts()
 }
 
 fn assert_both_families_serve(port: u16, path: &str) {
@@ -303,7 +304,7 @@ fn members_that_are_restored_in_place_one_by_one_keep_running() {
             member.kill();
             let data = member.folder().file("data");
             std::fs::remove_dir_all(&data).expect("removed");
-            let mut command = Command::new(tools::kvorumutl());
+            let mut command = command::kvorumutl();
             command.args(["snapshot", "restore", &file, "--data-dir", &data, "--name", &member.name]);
             command.args(["--initial-cluster", &all, "--initial-advertise-peer-urls", member.peer_url()]);
             tools::run(command.arg("--initial-cluster-token=restored")).expect("restored");

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvorum_api::{EtcdError, etcdserverpb as pb};
 use kvorum_interop::random::Random;
 use kvorum_testkit::client::{key_range, put};
+use kvorum_testkit::command;
 use kvorum_testkit::network::{Flow, Network};
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::wait::until;
@@ -193,9 +194,9 @@ impl Stage {
         restored.set_flags(self.token_flags.clone());
         let snapshot = restored.folder().join("snapshot.db");
         let before = self.tokens.len();
-        let mut save = Command::new(tools::kvorumctl());
+        let mut save = command::kvorumctl_with_default_timeouts();
         save.args(["--endpoints", self.cluster.members[REFERENCE].url(), "--user=root:root", "snapshot", "save"]);
-        tools::run(save.arg(&snapshot).env_clear()).expect("a snapshot is saved");
+        tools::run(save.arg(&snapshot)).expect("a snapshot is saved");
         let refused = self.refused_by_reference().await;
         self.change(random).await;
         restore(&snapshot, &mut restored);
@@ -288,7 +289,7 @@ impl Stage {
 }
 
 fn restore(snapshot: &Path, member: &mut Member) {
-    let mut restore = Command::new(tools::kvorumutl());
+    let mut restore = command::kvorumutl();
     restore.args(["snapshot", "restore"]).arg(snapshot).args(["--data-dir", &member.folder().file("data")]);
     restore.args(["--initial-advertise-peer-urls", member.peer_url()]);
     tools::run(restore.arg(format!("--initial-cluster=default={}", member.peer_url()))).expect("it is restored");

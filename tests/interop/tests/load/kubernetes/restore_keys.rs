@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::command;
 use kvorum_testkit::ports::free_port;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::wait::{POLL_INTERVAL, until};
@@ -103,8 +104,8 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
     assert_eq!(kubernetes.kubectl(&format!("get {KINDS} -n shop -o name")), "");
 
     let restore = |arguments: &[&str]| {
-        let mut command = Command::new(tools::kvorumctl());
-        command.env_clear().args(["--endpoints", member.url(), "--command-timeout=5m", "archive", "restore-keys"]);
+        let mut command = command::kvorumctl();
+        command.args(["--endpoints", member.url(), "--command-timeout=5m", "archive", "restore-keys"]);
         tools::run(command.args([&archive, &at]).args(arguments))
     };
     wait_for("the archive has the keys", || restore(&["--dry-run", "/registry/"])).await;

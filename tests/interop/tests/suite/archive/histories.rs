@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use kvorum_testkit::command;
 use kvorum_testkit::process::Signal;
 
 use super::*;
@@ -80,7 +81,7 @@ fn restores_copies_and_forced_clusters_begin_timelines_and_leave_the_old_one() {
         let mut member = start(&[&store.flag()]);
         let data = member.folder().join("data");
         put_and_archive(&member, "common").await;
-        let mut save = Command::new(tools::kvorumctl());
+        let mut save = command::kvorumctl_with_default_timeouts();
         save.args(["--endpoints", member.url(), "snapshot", "save", &saved.file("snapshot")]);
         tools::run(&mut save).expect("the snapshot is saved");
         member.stop();

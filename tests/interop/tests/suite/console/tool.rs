@@ -1,12 +1,12 @@
 //! `kvorumctl console` as a process, and requests as its page sends them.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
+use kvorum_testkit::command;
 use kvorum_testkit::http::{read_body, send};
 use kvorum_testkit::process::let_children_be_interrupted;
-use kvorum_testkit::tools;
 use serde_json::{Value, json};
 
 /// Dropping it kills the process.
@@ -21,7 +21,7 @@ pub struct Tool {
 /// The command, with enough time for a busy machine.
 pub fn command(endpoints: &str) -> Command {
     let_children_be_interrupted();
-    let mut command = Command::new(tools::kvorumctl());
+    let mut command = command::kvorumctl_with_default_timeouts();
     command.env_clear().args(["console", "--endpoints", endpoints]).stdin(Stdio::null());
     command.envs([("ETCDCTL_DIAL_TIMEOUT", "60s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")]);
     command

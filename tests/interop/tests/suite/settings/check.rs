@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use kvorum_testkit::certificates::{CertificateSpec, write, write_pair};
+use kvorum_testkit::command;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Signal};
-use kvorum_testkit::wait::{soon, until};
+use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, tools};
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{self, OpenptFlags};
@@ -296,7 +297,7 @@ fn the_migration_script_runs_the_check_first() {
         member.folder().file("new")
     );
     let is_listed = || {
-        let list = tools::run(Command::new(tools::kvorumctl()).args(["member", "list", "--endpoints", member.url()]));
+        let list = tools::run(command::kvorumctl().args(["member", "list", "--endpoints", member.url()]));
         list.expect("a list").contains(&peer_url)
     };
     assert_eq!((run(&add, &format!("{new} --name other")), is_listed()), ((false, false), false));
