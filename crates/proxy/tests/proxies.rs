@@ -7,7 +7,7 @@ use kvorum_api::v3lockpb::{LockRequest, UnlockRequest};
 use kvorum_testkit::client::{key_range, put, watch_all};
 use kvorum_testkit::http::{get, metric_in};
 use kvorum_testkit::ports::free_address;
-use kvorum_testkit::process::{Cluster, Member, Program, Proxy};
+use kvorum_testkit::process::{Cluster, Member, Program, Proxy, QUICK_ELECTIONS};
 use kvorum_testkit::tools::{etcd, kvorum, or_skip, program, server_under_test};
 use kvorum_testkit::wait::{run, until};
 use kvorum_testkit::{Client, Folder, certificates};
@@ -90,7 +90,7 @@ fn a_lock_is_held_through_the_proxy() {
             2 => Ok(()),
             count => Err(tonic::Status::unavailable(count.to_string())),
         };
-        until(waits).await.unwrap();
+        until("the second lock waits in the member", waits).await;
         assert!(!second.is_finished());
         LockClient::new(client.channel()).unlock(UnlockRequest { key: first.clone() }).await.unwrap();
         assert_ne!(second.await.unwrap(), first);
@@ -141,7 +141,7 @@ fn writes_wait_until_leasing_clients_have_given_up_the_keys() {
                 assert_eq!(owner.get(key).await.as_deref(), Some("old"));
                 direct.get(&format!("owners/{key}")).await.ok_or_else(|| tonic::Status::unavailable("not owned yet"))
             };
-            until(is_owned).await.unwrap();
+            until("a client owns the key", is_owned).await;
         }
         direct.put("direct", "new").await;
         assert_eq!(owner.get("direct").await.as_deref(), Some("old"), "owned keys are read from the owner's cache");
@@ -273,7 +273,7 @@ fn progress_never_contradicts_the_events_of_a_busy_watch() {
 fn new_endpoints_are_logged() {
     run(async {
         let program = Program::new("kvorum", &kvorum());
-        let cluster = Cluster::bootstrap(&[&program, &program], &[]).await;
+        let cluster = Cluster::bootstrap(&[&program, &program], &[QUICK_ELECTIONS]).await;
         let proxy = grpc_proxy(&[cluster.members[0].url()], &["--endpoints-auto-sync-interval=100ms"]);
         let is_logged = |line: &str| line.contains("Resolver state updated") && line.contains(cluster.members[1].url());
         kvorum_testkit::wait::eventually(|| proxy.log().lines().any(is_logged)).await;
@@ -490,7 +490,7 @@ fn serializable_reads_come_from_the_cache_until_a_write_passes() {
 fn clients_of_the_proxy_survive_the_death_of_a_member() {
     run(async {
         let program = Program::new("kvorum", &kvorum());
-        let mut cluster = Cluster::bootstrap(&[&program, &program, &program], &[]).await;
+        let mut cluster = Cluster::bootstrap(&[&program, &program, &program], &[QUICK_ELECTIONS]).await;
         let urls = cluster.urls();
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
         let grpc = grpc_proxy(&urls, &[]);

@@ -11,8 +11,7 @@ use std::process::{Command, Output};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::process::{Member, Signal};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::{LONG, try_until};
-use kvorum_testkit::wait::{eventually, until};
+use kvorum_testkit::wait::{LONG, eventually, try_until, until};
 
 fn kvorum(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
     Command::new(tools::kvorum())

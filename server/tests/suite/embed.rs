@@ -37,7 +37,7 @@ use kvorum_api::mvccpb::Event;
 use kvorum_config::Config;
 use kvorum_server::start::Running;
 use kvorum_testkit::client::{Fingerprint, Watch, key_range, put, watch_all, whole_range};
-use kvorum_testkit::embed::{Cluster, Member, url};
+use kvorum_testkit::embed::{Cluster, Member, url, with_quick_elections};
 use kvorum_testkit::wait::{POLL_INTERVAL, eventually, until};
 use kvorum_testkit::{Client, run};
 use tokio::sync::mpsc;

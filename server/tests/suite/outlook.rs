@@ -1,6 +1,6 @@
 //! What runs out or expires, and the incidents of the last hour, in the metrics, the log and the diagnosis of real processes.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,10 +11,9 @@ use kvorum_client::{Client, Config, Tls};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::client::put;
 use kvorum_testkit::ports::free_address;
-use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::slow_disk::SlowDisk;
-use kvorum_testkit::wait::eventually;
-use kvorum_testkit::wait::until;
+use kvorum_testkit::wait::{eventually, until};
 use kvorum_testkit::{Folder, run, tools};
 
 const WARNING: f64 = 2.0;
@@ -258,7 +257,7 @@ fn a_stalled_disk_is_noted_while_it_lasts() {
 #[test]
 fn a_time_without_leader_is_noted() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 2], &[]).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 2], &[QUICK_ELECTIONS]).await;
         let member = cluster.members.remove(0);
         let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member };
         cluster.members[0].kill();
@@ -269,7 +268,7 @@ fn a_time_without_leader_is_noted() {
 #[test]
 fn handovers_are_no_incidents() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 3], &[]).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 3], &[QUICK_ELECTIONS]).await;
         for _ in 0..6 {
             cluster.move_leader((cluster.leader().await + 1) % 3).await;
         }
@@ -288,7 +287,7 @@ fn handovers_are_no_incidents() {
 #[test]
 fn a_member_that_became_a_cluster_of_its_own_says_that_others_call_it() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 3], &[]).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::new("m", &server()); 3], &[QUICK_ELECTIONS]).await;
         let mut member = cluster.members.remove(2);
         member.kill();
         std::fs::remove_dir_all(member.folder().join("data")).expect("it exists");

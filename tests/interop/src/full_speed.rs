@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, Config};
 use kvorum_sim::history::{Interval, Request};
-use kvorum_testkit::process::{Cluster, Program};
+use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS};
 use tokio::sync::oneshot;
 
 use crate::random::Random;
@@ -115,7 +115,7 @@ impl fmt::Display for Report {
 /// # Panics
 /// If the cluster cannot be started.
 pub async fn run(programs: [&Program; 3], length: Duration, seed: u64) -> (Report, Cluster) {
-    let mut cluster = Cluster::bootstrap(&programs, &[]).await;
+    let mut cluster = Cluster::bootstrap(&programs, &[QUICK_ELECTIONS]).await;
     let recorder = Recorder::new(Interval::all(), Writers::OnlyRecorded);
     let (stop, stopped) = oneshot::channel();
     // The clients have their own thread, so that this one can block on processes.

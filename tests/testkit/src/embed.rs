@@ -147,7 +147,7 @@ pub fn stop(mut member: Running) {
     assert_eq!(member.core().lifecycle.failure(), None);
 }
 
-/// Several members with short heartbeat intervals and election timeouts, each in its own folder.
+/// Several members with a stable leader, each in its own folder. Tests of elections use [`with_quick_elections`].
 pub struct Cluster {
     pub members: Vec<Member>,
 }
@@ -245,9 +245,14 @@ fn prepare(index: usize, change: impl Fn(&mut Config)) -> Member {
         config.name = format!("m{index}");
         config.cluster.strict_reconfig_check = false;
         config.cluster.heartbeat_interval = Duration::from_millis(50);
-        config.cluster.election_timeout = Duration::from_millis(1_000);
+        config.cluster.election_timeout = Duration::from_secs(5);
         change(config);
     })
+}
+
+/// etcd's default, for tests that need elections or requests that time out.
+pub fn with_quick_elections(config: &mut Config) {
+    config.cluster.election_timeout = Duration::from_secs(1);
 }
 
 /// Parses a URL for a configuration.

@@ -221,7 +221,7 @@ fn no_write_is_lost_while_leadership_moves() {
     run(async {
         // Leadership must only move, never be lost. A leader whose heartbeats are late is replaced by one that may lack
         // its newest entries, and nobody can tell their clients what became of them.
-        let mut cluster = start_cluster(3, |config| config.cluster.election_timeout = Duration::from_secs(5));
+        let mut cluster = start_cluster(3, |_| {});
         let ended = Cell::new(false);
         let id = |index: usize| cluster.members[index].id();
         let moves = async {
@@ -259,7 +259,7 @@ fn no_write_is_lost_while_leadership_moves() {
 fn a_leader_that_stops_waits_until_its_successor_is_elected() {
     use kvorum_server::member::membership_changes::transfer_leadership_before_stop;
     run(async {
-        let cluster = start_cluster(2, |config| config.cluster.election_timeout = Duration::from_secs(5));
+        let cluster = start_cluster(2, |_| {});
         cluster.agree().await;
         let core = cluster.members[cluster.leader().await].core();
         // Its vote does not become durable, so the election lasts.

@@ -4,7 +4,7 @@ use super::*;
 
 /// Two stopped clusters of three; each has its name under the key `cluster`.
 async fn two_clusters() -> [Cluster; 2] {
-    let mut clusters = [start_cluster(3, |_| {}), start_cluster(3, |_| {})];
+    let mut clusters = [start_cluster(3, with_quick_elections), start_cluster(3, with_quick_elections)];
     for (cluster, name) in clusters.iter_mut().zip(["a", "b"]) {
         cluster.client(0).put("cluster", name).await;
         cluster.agree().await;
@@ -93,8 +93,8 @@ fn all_members_swapped_find_no_majority() {
 #[test]
 fn the_only_member_of_a_cluster_does_not_serve_at_anothers_address() {
     run(async {
-        let mut cluster = start_cluster(3, |_| {});
-        let mut single = start_cluster(1, |_| {});
+        let mut cluster = start_cluster(3, with_quick_elections);
+        let mut single = start_cluster(1, with_quick_elections);
         single.client(0).put("cluster", "single").await;
         single.members[0].stop();
         cluster.members[2].stop();

@@ -7,11 +7,6 @@ use kvorum_server::config::ClusterState;
 
 use super::*;
 
-/// Elections must not interfere: a new leader does not know which entries the followers have confirmed.
-fn with_long_election_timeout(config: &mut Config) {
-    config.cluster.election_timeout = Duration::from_secs(3);
-}
-
 /// Stops a follower and returns its index.
 async fn stop_follower(cluster: &mut Cluster) -> usize {
     let follower = (cluster.leader().await + 1) % 3;
@@ -40,7 +35,7 @@ fn empty(folder: &Path) {
 #[test]
 fn a_member_without_its_data_does_not_start() {
     run(async {
-        let mut cluster = start_cluster(3, with_long_election_timeout);
+        let mut cluster = start_cluster(3, |_| {});
         let lost = stop_follower(&mut cluster).await;
         empty(cluster.members[lost].data_dir());
         // A supervisor would restart it repeatedly.
@@ -59,7 +54,7 @@ fn a_member_without_its_data_does_not_start() {
 #[test]
 fn a_majority_without_its_data_does_not_form_a_new_cluster() {
     run(async {
-        let mut cluster = start_cluster(3, |_| {});
+        let mut cluster = start_cluster(3, with_quick_elections);
         let survivor = cluster.leader().await;
         cluster.client(survivor).put("a", "1").await;
         for lost in (0..3).filter(|member| *member != survivor) {
@@ -81,7 +76,7 @@ fn a_majority_without_its_data_does_not_form_a_new_cluster() {
 #[test]
 fn a_member_with_older_data_stops_and_does_not_start_again() {
     run(async {
-        let mut cluster = start_cluster(3, with_long_election_timeout);
+        let mut cluster = start_cluster(3, |_| {});
         let old = stop_follower(&mut cluster).await;
         let backup = cluster.members[old].folder().join("copy");
         copy(cluster.members[old].data_dir(), &backup);

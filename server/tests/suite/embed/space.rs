@@ -223,7 +223,7 @@ fn every_member_of_a_full_cluster_clears_its_own_alarm() {
 fn the_alarm_of_a_member_that_is_gone_is_disarmed() {
     run(async {
         for is_forced in [false, true] {
-            let mut cluster = Cluster::prepare(2, |config| config.cluster.strict_reconfig_check = false);
+            let mut cluster = Cluster::prepare(2, with_quick_elections);
             with_small_quota(&mut cluster.members[1].config);
             cluster.start_all();
             let large = put("a", "v".repeat(QUOTA_BYTES as usize));

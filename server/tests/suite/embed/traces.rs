@@ -122,7 +122,10 @@ fn a_read_that_fails_without_a_leader_waited_for_its_confirmation() {
     run(async {
         let mut collector = Collector::start().await;
         let address = collector.address().to_owned();
-        let mut cluster = Cluster::start_with(2, |config| config.traces = Some(traces_to(&address, 0)));
+        let mut cluster = Cluster::start_with(2, |config| {
+            with_quick_elections(config);
+            config.traces = Some(traces_to(&address, 0));
+        });
         cluster.client(0).put("a", "1").await;
         cluster.members[1].stop();
         let connection = Http2::connect(&cluster.client(0).address).await;

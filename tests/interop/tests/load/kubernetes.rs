@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, tools, usage};
 use tonic::Status;
@@ -52,7 +52,7 @@ async fn api_server_keeps_its_guarantees_under_faults() {
     let server = tools::server_under_test();
     let Some(api_server) = tools::or_skip(tools::kubernetes_program("apiserver")) else { return };
     let server = Program::new("member", &server);
-    let mut cluster = Cluster::bootstrap(&[&server; 3], &[]).await;
+    let mut cluster = Cluster::bootstrap(&[&server; 3], &[QUICK_ELECTIONS]).await;
     let mut cost = Cost::default();
     run_api_server(&api_server, &mut cluster, &mut cost).await;
     cluster.members.iter().for_each(|member| cost.add(member));

@@ -13,7 +13,7 @@ use kvorum_api::mvccpb::KeyValue;
 use kvorum_testkit::client::whole_range;
 use kvorum_testkit::command;
 use kvorum_testkit::http;
-use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::wait::{eventually, until};
 use kvorum_testkit::{Client, Folder, run, tools};
 
@@ -61,7 +61,7 @@ fn start(flags: &[&str]) -> Member {
 }
 
 async fn start_three(flags: &[&str]) -> Cluster {
-    Cluster::bootstrap(&[&Program::new("member", &tools::kvorum()); 3], flags).await
+    Cluster::bootstrap(&[&Program::new("member", &tools::kvorum()); 3], &[flags, &[QUICK_ELECTIONS]].concat()).await
 }
 
 fn metric(member: &Member, series: &str) -> i64 {

@@ -8,7 +8,7 @@ use kvorum_testkit::http;
 use kvorum_testkit::process::{Cluster, Member, Program, Signal};
 use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::{eventually, soon, until};
+use kvorum_testkit::wait::{eventually, until};
 use serde_json::Value;
 use tonic::Status;
 
@@ -51,7 +51,7 @@ async fn a_slow_disk_is_named() {
 async fn members_that_do_not_answer_are_named() {
     let kvorum = Program::new("kvorum", &tools::kvorum());
     // The leader must keep its place while nobody answers, even on a busy machine.
-    let flags = [SLOW, &["--heartbeat-interval=100", "--election-timeout=5000"]].concat();
+    let flags = [SLOW, &["--heartbeat-interval=100"]].concat();
     let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &flags).await;
     cluster.move_leader(0).await;
     cluster.client(0).put("fast", b"1").await;

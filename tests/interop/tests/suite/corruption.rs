@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::load;
 use kvorum_testkit::client::put;
-use kvorum_testkit::process::{Cluster, Program};
+use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
 
@@ -77,7 +77,7 @@ async fn compact(cluster: &Cluster, through: usize) {
 /// Damages the data of the member at `victim` while the one at `leader` leads, and waits until an alarm names the
 /// victim.
 async fn find_damage(programs: [&Program; 3], flags: &[&str], leader: usize, victim: usize) {
-    let mut cluster = Cluster::bootstrap(&programs, flags).await;
+    let mut cluster = Cluster::bootstrap(&programs, &[flags, &[QUICK_ELECTIONS]].concat()).await;
     cluster.client(0).put("a", b"1").await;
     cluster.client(1).put("marked", MARKED).await;
     cluster.client(2).put("b", b"2").await;
@@ -133,7 +133,7 @@ async fn etcd_finds_damage_in_a_compaction_of_kvorum() {
 #[tokio::test]
 async fn a_damaged_member_of_either_program_does_not_start() {
     let Some((kvorum, etcd)) = programs() else { return };
-    let mut cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], AT_START).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], &[AT_START, &[QUICK_ELECTIONS]].concat()).await;
     cluster.client(1).put("marked", MARKED).await;
     cluster.agree().await;
     for victim in [0, 1] {
@@ -152,7 +152,7 @@ async fn a_damaged_member_of_either_program_does_not_start() {
 #[tokio::test]
 async fn healthy_members_under_load_raise_no_alarm() {
     let Some((kvorum, etcd)) = programs() else { return };
-    let cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], BOTH).await;
+    let cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], &[BOTH, &[QUICK_ELECTIONS]].concat()).await;
     for leader in [0, 1] {
         cluster.move_leader(leader).await;
         load::run(&cluster.urls(), 11 + leader as u64, OPERATIONS).await;

@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::disk::forgetful_disk;
@@ -15,7 +15,7 @@ use kvorum_testkit::command;
 use kvorum_testkit::frames::{PING, PREFACE, SETTINGS, frame};
 use kvorum_testkit::network::{Flow, Network, Traffic};
 use kvorum_testkit::ports::free_address;
-use kvorum_testkit::process::{self, Member, Program, Proxy, Signal};
+use kvorum_testkit::process::{self, Member, Program, Proxy, QUICK_ELECTIONS, Signal};
 use kvorum_testkit::profile::Profile;
 use kvorum_testkit::slow_disk::{BACKEND_FILES, LOG_FILES, SlowDisk};
 use kvorum_testkit::wait::until;
@@ -109,7 +109,7 @@ async fn a_cut_between_two_members_is_seen_through_the_third() {
 #[tokio::test]
 async fn paused_and_killed_members_and_strangers() {
     let kvorum = Program::new("m", &tools::kvorum());
-    let mut cluster = process::Cluster::bootstrap(&[&kvorum; 3], &[]).await;
+    let mut cluster = process::Cluster::bootstrap(&[&kvorum; 3], &[QUICK_ELECTIONS]).await;
     let urls = cluster.urls();
     let stranger = Member::start(&tools::kvorum(), &[]).expect("the member starts");
     expect(&[stranger.url(), &urls[0]], "other-cluster", &[stranger.url()]).await;
@@ -168,7 +168,8 @@ async fn expect_refusal(flags: &[&str], endpoint: &str, error: &str) {
 #[tokio::test]
 async fn only_root_gets_a_diagnosis_without_a_leader_also_after_a_restart() {
     let mut cluster =
-        process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4"]).await;
+        process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4", QUICK_ELECTIONS])
+            .await;
     let url = &*cluster.urls().remove(0);
     for line in ["user add root:a.b", "user add app:c", "user grant-role root root", "auth enable"] {
         let output = kvorumctl(&[url], &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>()).await;
@@ -199,7 +200,8 @@ async fn only_root_gets_a_diagnosis_without_a_leader_also_after_a_restart() {
 async fn a_member_that_missed_the_start_of_authentication_shows_nothing_of_the_others() {
     let kvorum = Program::new("m", &tools::kvorum());
     let between = |members: &mut [Member]| Network::between(members).expect("free ports");
-    let (mut cluster, network) = process::Cluster::bootstrap_with(&[&kvorum; 3], &["--bcrypt-cost=4"], between).await;
+    let (mut cluster, network) =
+        process::Cluster::bootstrap_with(&[&kvorum; 3], &["--bcrypt-cost=4", QUICK_ELECTIONS], between).await;
     let urls = cluster.urls();
     cluster.members[2].stop();
     until("two members have a leader", async || cluster.client(0).try_put(put("a", b"1")).await).await;
@@ -242,7 +244,7 @@ async fn a_member_with_tls_at_its_limit_of_connections() {
 
 #[tokio::test]
 async fn a_wrong_client_url_a_wiped_member_and_a_forced_one() {
-    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[]).await;
+    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[QUICK_ELECTIONS]).await;
     let urls = cluster.urls();
     let wrong = format!("http://{}", free_address());
     cluster.members[1].kill();
@@ -275,7 +277,7 @@ async fn a_wrong_client_url_a_wiped_member_and_a_forced_one() {
 /// The restored member gets the cluster's id. After a change of the leader, nobody knows what it had confirmed.
 #[tokio::test]
 async fn a_member_that_was_restored_alone_has_different_data() {
-    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[]).await;
+    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[QUICK_ELECTIONS]).await;
     let (urls, folder) = (cluster.urls(), Folder::new());
     cluster.client(0).put("a", b"1").await;
     let backup = folder.join("backup.db").display().to_string();
@@ -294,7 +296,9 @@ async fn a_member_that_was_restored_alone_has_different_data() {
 
 #[tokio::test]
 async fn logins_are_no_failures_and_failed_ones_name_known_users() {
-    let cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4"]).await;
+    let cluster =
+        process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4", QUICK_ELECTIONS])
+            .await;
     let urls = cluster.urls();
     let run = async |line: &str| {
         let arguments: Vec<&str> = line.split(' ').chain(["--command-timeout=60s"]).collect();

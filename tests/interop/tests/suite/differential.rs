@@ -69,8 +69,7 @@ async fn a_difference_between_servers_is_detected() {
     let other = Member::start(&etcd, &flags).expect("etcd must start");
     let left = Side::connect("etcd", one.url()).await.expect("the left side must have an empty store");
     let right = Side::connect("two operations", other.url()).await.expect("the right side must have an empty store");
-    let difference =
-        Differ::new(left, right, SEED).run(REQUESTS as usize).await.expect_err("the difference must be found");
+    let difference = Differ::new(left, right, SEED).run(REQUESTS).await.expect_err("the difference must be found");
     assert!(difference.contains("too many operations in txn request"), "{difference}");
     assert!(difference.contains("one side succeeds, the other fails"), "{difference}");
 }

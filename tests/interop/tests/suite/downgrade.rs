@@ -8,7 +8,7 @@ use std::path::Path;
 use kvorum_client::response::AlarmType;
 use kvorum_client::{Client, Config};
 use kvorum_interop::load;
-use kvorum_testkit::process::{Cluster, Member, Program, cluster_version};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, cluster_version};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
 
@@ -143,7 +143,7 @@ async fn one_directory_there_and_back() {
 #[tokio::test]
 async fn a_cluster_goes_back_member_by_member() {
     let Some([kvorum, etcd_36]) = programs() else { return };
-    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false", QUICK_ELECTIONS]).await;
     let learner = cluster.join(&kvorum, true, 0).await;
     let load = async |cluster: &Cluster, seed: u64| {
         let urls: Vec<String> = cluster.voters().await.iter().map(|member| member.url().to_owned()).collect();
@@ -180,7 +180,7 @@ async fn a_cluster_goes_back_member_by_member() {
 #[tokio::test]
 async fn a_forced_new_cluster_goes_back() {
     let Some([kvorum, etcd_36]) = programs() else { return };
-    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false", QUICK_ELECTIONS]).await;
     cluster.client(0).put("a", b"1").await;
     cluster.agree().await;
     let mut survivor = cluster.members.remove(0);

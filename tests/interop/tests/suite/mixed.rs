@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::load::{self, Load, Pace};
 use kvorum_testkit::client::put;
-use kvorum_testkit::process::{Cluster, Program, cluster_version};
+use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS, cluster_version};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
 
@@ -20,7 +20,7 @@ const OPERATIONS: u64 = 1_500;
 const SNAPSHOT_MEGABYTES: usize = 150;
 
 /// Member changes need not wait until connections are five seconds old.
-const LENIENT: &[&str] = &["--strict-reconfig-check=false"];
+const LENIENT: &[&str] = &["--strict-reconfig-check=false", QUICK_ELECTIONS];
 
 fn operations() -> u64 {
     tools::number("KVORUM_MIXED_OPERATIONS").unwrap_or(OPERATIONS)
@@ -162,7 +162,7 @@ async fn downgrade(cluster: &Cluster, through: usize, action: pb::downgrade_requ
 /// with the first entry, and receives a database snapshot from the leader, which is Kvorum.
 async fn join_by_snapshot(initial: [&Program; 3], joiner: &Program) {
     let flags = ["--strict-reconfig-check=false", "--snapshot-count=20", "--max-wals=1", "--max-snapshots=1"];
-    let mut cluster = Cluster::bootstrap(&initial, &flags).await;
+    let mut cluster = Cluster::bootstrap(&initial, &[&flags[..], &[QUICK_ELECTIONS]].concat()).await;
     load(&cluster, "before", 31, operations() / 5).await;
     cluster.move_leader(0).await;
     let value = vec![b'v'; 1_000_000];
@@ -225,7 +225,7 @@ async fn alarms_quotas_and_downgrades() {
     let kvorum = kvorum();
     let Some(etcd) = etcd() else { return };
     let flags = ["--strict-reconfig-check=false", "--quota-backend-bytes=4194304"];
-    let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &etcd], &flags).await;
+    let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &etcd], &[&flags[..], &[QUICK_ELECTIONS]].concat()).await;
     for leader in [0, 1] {
         cluster.move_leader(leader).await;
         fill_and_free(&cluster).await;

@@ -10,7 +10,7 @@ use kvorum_testkit::certificates::{self, Authority, CertificateSpec};
 use kvorum_testkit::command;
 use kvorum_testkit::http::{get, post};
 use kvorum_testkit::ports::free_port;
-use kvorum_testkit::process::{Member, Proxy};
+use kvorum_testkit::process::{Member, Proxy, QUICK_ELECTIONS};
 use kvorum_testkit::tools::{self, or_skip};
 use kvorum_testkit::wait::LONG;
 use kvorum_testkit::{Folder, run};
@@ -291,7 +291,7 @@ fn members_that_are_restored_in_place_one_by_one_keep_running() {
     let server = tools::server_under_test();
     run(async {
         let program = Program::new("member", &server);
-        let mut members = Cluster::bootstrap(&[&program; 3], &[]).await.members;
+        let mut members = Cluster::bootstrap(&[&program; 3], &[QUICK_ELECTIONS]).await.members;
         let folder = Folder::new();
         let file = folder.file("snapshot");
         members[0].client().put("a", "saved").await;

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
 use pb::watch_client::WatchClient;
@@ -180,7 +180,7 @@ async fn streams_that_require_a_leader(
 
 async fn script(program: &Program) -> Table {
     let mut table = Table::default();
-    let mut cluster = Cluster::bootstrap(&[program, program, program], &[]).await;
+    let mut cluster = Cluster::bootstrap(&[program, program, program], &[QUICK_ELECTIONS]).await;
     let leader = cluster.leader().await;
     cluster.members.swap(0, leader);
     let [leader, follower] = [&cluster.members[0], &cluster.members[1]];

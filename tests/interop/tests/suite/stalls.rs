@@ -11,7 +11,7 @@ use std::time::Duration;
 use kvorum_api::{EtcdError, etcdserverpb as pb};
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::network::Network;
-use kvorum_testkit::process::{Cluster, Program};
+use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS};
 use kvorum_testkit::slow_disk::SlowDisk;
 use kvorum_testkit::wait::{eventually, in_time, until};
 use kvorum_testkit::{Client, tools};
@@ -20,9 +20,6 @@ use kvorum_testkit::{Client, tools};
 const LEADER: usize = 0;
 const FOLLOWER: usize = 1;
 const OTHER_FOLLOWER: usize = 2;
-
-/// With this, a busy machine causes no election.
-const STABLE_LEADER: &str = "--election-timeout=5000";
 
 /// Members can be removed before connections are five seconds old.
 const ANY_REMOVAL: &str = "--strict-reconfig-check=false";

@@ -5,8 +5,7 @@ use std::process::Command;
 use kvorum_interop::load;
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
-use kvorum_testkit::process::Member;
-use kvorum_testkit::process::{Cluster, Program};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::tools;
 
 const OPERATIONS: u64 = 200;
@@ -61,6 +60,7 @@ async fn kvorum_and_etcd_members_require_each_others_certificates() {
             "--peer-client-cert-auth",
             "--peer-cert-allowed-cn=member",
             "--strict-reconfig-check=false",
+            QUICK_ELECTIONS,
         ],
     );
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -75,7 +75,7 @@ async fn kvorum_and_etcd_members_require_each_others_certificates() {
 #[tokio::test]
 async fn kvorum_and_etcd_members_with_peer_auto_tls() {
     let Some((kvorum, etcd)) = programs() else { return };
-    let cluster = Cluster::bootstrap(&[&etcd, &kvorum], &["--peer-auto-tls"]).await;
+    let cluster = Cluster::bootstrap(&[&etcd, &kvorum], &["--peer-auto-tls", QUICK_ELECTIONS]).await;
     work(&cluster, 10).await;
 }
 

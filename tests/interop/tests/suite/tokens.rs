@@ -2,7 +2,6 @@
 //! every entry. `KVORUM_TOKEN_SEED` and `KVORUM_TOKEN_ROUNDS` select the first seed and the number of troubles.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use kvorum_api::{EtcdError, etcdserverpb as pb};
@@ -20,9 +19,6 @@ const REFERENCE: usize = 0;
 const TROUBLED: usize = 2;
 
 const USERS: [&str; 3] = ["root", "ann", "bob"];
-
-/// With this, a member that waits for a token until its own timeout takes over ten seconds.
-const STABLE_LEADER: &str = "--election-timeout=5000";
 
 /// The deadline of `etcdctl`. A client that reaches it does not log in again.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(5);
@@ -132,7 +128,7 @@ impl Stage {
     async fn start(token_flags: &[&str], more_flags: &[&str]) -> Option<Stage> {
         let server = tools::server_under_test();
         let token_flags = [token_flags, &["--bcrypt-cost=4"]].concat();
-        let flags = [&token_flags, more_flags, &[STABLE_LEADER, "--unsafe-no-fsync"]].concat();
+        let flags = [&token_flags, more_flags, &["--unsafe-no-fsync"]].concat();
         let relay = |members: &mut [Member]| Network::between(members).expect("the relays start");
         let (cluster, network) = Cluster::bootstrap_with(&[&Program::new("member", &server); 3], &flags, relay).await;
         cluster.move_leader(REFERENCE).await;

@@ -11,6 +11,12 @@ use super::Member;
 use crate::wait::{LONG, try_until, until};
 use crate::{Client, http};
 
+/// The default of every test cluster: with it, a busy machine causes no election.
+const STABLE_LEADER: &str = "--election-timeout=5000";
+
+/// etcd's default, for tests that need elections, short leases or requests that time out.
+pub const QUICK_ELECTIONS: &str = "--election-timeout=1000";
+
 /// A program that can run as a member.
 #[derive(Clone, Debug)]
 pub struct Program {
@@ -34,7 +40,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Bootstraps a cluster with one member per program; all get `flags`.
+    /// Bootstraps a cluster with one member per program; all get `flags`. Its leader is stable unless they set an election
+    /// timeout, such as [`QUICK_ELECTIONS`].
     ///
     /// # Panics
     /// If a member does not start.
@@ -48,7 +55,7 @@ impl Cluster {
         flags: &[&str],
         equip: impl FnOnce(&mut [Member]) -> T,
     ) -> (Cluster, T) {
-        let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
+        let flags: Vec<String> = [STABLE_LEADER].iter().chain(flags).map(|&flag| flag.to_owned()).collect();
         let mut cluster = Cluster { members: Vec::new(), flags, members_named: 0 };
         for program in programs {
             let member = cluster.prepare(program);

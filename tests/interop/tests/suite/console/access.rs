@@ -8,7 +8,7 @@ use std::process::Stdio;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::http::read_body;
 use kvorum_testkit::ports::{free_address, free_url};
-use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::{Folder, tools};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -147,7 +147,7 @@ fn a_start_that_cannot_work_says_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn it_follows_members_that_stop_and_return() {
     let program = Program::new("member", &tools::kvorum());
-    let mut cluster = Cluster::bootstrap(&[&program; 3], &[]).await;
+    let mut cluster = Cluster::bootstrap(&[&program; 3], &[QUICK_ELECTIONS]).await;
     let tool = Tool::open(&mut command(&cluster.urls().join(",")));
     let shown =
         || tool.must("maintenance/status", &json!({}))["header"]["member_id"].as_str().expect("an id").to_owned();

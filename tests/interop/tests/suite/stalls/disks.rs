@@ -9,7 +9,7 @@ use super::*;
 
 /// Entries of another member arrive during every sync, so there is always more to write.
 async fn replies_need_no_pause_in_writes(slow: usize) {
-    let Some(stage) = Stage::start(3, &[STABLE_LEADER]).await else { return };
+    let Some(stage) = Stage::start(3, &[]).await else { return };
     stage.disks[slow].set_sync_time(SyncTime::Fixed(Duration::from_millis(300)));
     keep_writing(stage.cluster.client(OTHER_FOLLOWER));
     let client = stage.cluster.client(slow);
@@ -126,7 +126,10 @@ async fn a_member_whose_backend_stalls_is_alive_and_takes_writes() {
 #[tokio::test]
 async fn a_member_gets_a_database_although_the_backend_of_the_leader_stalls() {
     let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--wal-segment-bytes=5000"];
-    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, &flags).await else { return };
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, &[&flags[..], &[QUICK_ELECTIONS]].concat()).await
+    else {
+        return;
+    };
     cluster.members[OTHER_FOLLOWER].kill();
     let client = cluster.client(LEADER);
     let first_log_file = cluster.members[LEADER].folder().join("data/member/wal/0000000000000000-0000000000000000.wal");

@@ -54,13 +54,13 @@ async fn a_lease_survives(stage: &Stage, fault: impl FnOnce()) {
 
 #[tokio::test]
 async fn a_lease_survives_a_slow_disk_of_the_leader() {
-    let Some(stage) = Stage::start(3, &[]).await else { return };
+    let Some(stage) = Stage::start(3, &[QUICK_ELECTIONS]).await else { return };
     a_lease_survives(&stage, || stage.disks[LEADER].set_sync_time(SyncTime::Fixed(Duration::from_millis(700)))).await;
 }
 
 #[tokio::test]
 async fn a_leader_whose_disk_stalls_hands_over_and_loses_no_lease() {
-    let Some(stage) = Stage::start(3, &[]).await else { return };
+    let Some(stage) = Stage::start(3, &[QUICK_ELECTIONS]).await else { return };
     a_lease_survives(&stage, || stage.disks[LEADER].stall(ALL_FILES)).await;
     wait_for_new_leader(&stage.cluster, FOLLOWER).await;
     wait_for_write(&stage.cluster.client(FOLLOWER)).await;
@@ -70,14 +70,14 @@ async fn a_leader_whose_disk_stalls_hands_over_and_loses_no_lease() {
 
 #[tokio::test]
 async fn a_lease_survives_round_trips_of_over_half_the_election_timeout() {
-    let Some(stage) = Stage::start(3, &[]).await else { return };
+    let Some(stage) = Stage::start(3, &[QUICK_ELECTIONS]).await else { return };
     a_lease_survives(&stage, || stage.network.set_round_trip(Duration::from_millis(560))).await;
 }
 
 /// One round trip for each renewal would take six times the TTL.
 #[tokio::test]
 async fn thousands_of_leases_on_one_stream_survive_at_a_distant_follower() {
-    let Some(stage) = Stage::start(3, &[STABLE_LEADER]).await else { return };
+    let Some(stage) = Stage::start(3, &[]).await else { return };
     let (client, ttl_seconds) = (stage.cluster.client(FOLLOWER), 2 * TTL_SECONDS);
     let mut leases = Vec::new();
     for _ in 0..10 {
@@ -95,10 +95,8 @@ async fn a_burst_of_renewals_is_answered_under_a_distant_leader_of_etcd() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let server = tools::server_under_test();
     let programs = [&Program::new("etcd", &etcd), &Program::new("member", &server)];
-    let (cluster, network) = Cluster::bootstrap_with(&programs, &[STABLE_LEADER], |members| {
-        Network::between(members).expect("the relays start")
-    })
-    .await;
+    let (cluster, network) =
+        Cluster::bootstrap_with(&programs, &[], |members| Network::between(members).expect("the relays start")).await;
     cluster.move_leader(LEADER).await;
     let client = cluster.client(FOLLOWER);
     let leases = join_all((0..1_000).map(|_| client.grant(600))).await;
@@ -129,7 +127,7 @@ async fn late_renewals_hold_up_no_timely_one_on_their_stream() {
 /// The end of its stream is what sends etcd's client to another member.
 #[tokio::test]
 async fn a_stream_ends_without_a_leader_although_a_renewal_waits() {
-    let Some(stage) = Stage::start(3, &[]).await else { return };
+    let Some(stage) = Stage::start(3, &[QUICK_ELECTIONS]).await else { return };
     let client = stage.cluster.client(FOLLOWER);
     let id = client.grant(600).await;
     let (renewals, mut queued) = tokio::sync::mpsc::channel(1);

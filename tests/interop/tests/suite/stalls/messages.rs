@@ -24,8 +24,7 @@ async fn automatic_compaction_continues_after_a_lost_proposal() {
 /// Without its stream, a follower forwards a put by POST. That connection closes between request and response.
 #[tokio::test]
 async fn a_posted_write_is_applied_once() {
-    let Some(Stage { cluster, network, .. }) = &Stage::start(3, &[STABLE_LEADER, "--heartbeat-interval=500"]).await
-    else {
+    let Some(Stage { cluster, network, .. }) = &Stage::start(3, &["--heartbeat-interval=500"]).await else {
         return;
     };
     let client = cluster.client(FOLLOWER);
@@ -84,7 +83,7 @@ async fn a_member_does_not_take_the_removal_of_another_for_its_own() {
 
 #[tokio::test]
 async fn a_watch_ends_without_a_leader_although_it_reports_progress() {
-    let Some(stage) = Stage::start(3, &[]).await else { return };
+    let Some(stage) = Stage::start(3, &[QUICK_ELECTIONS]).await else { return };
     let requests = futures_util::stream::unfold((), async |()| {
         tokio::time::sleep(Duration::from_millis(50)).await;
         let progress = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});

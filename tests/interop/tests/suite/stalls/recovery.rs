@@ -22,8 +22,7 @@ async fn write_through_purges(cluster: &Cluster) {
 #[tokio::test]
 async fn a_member_needs_one_database_although_its_transfer_outlasts_the_retention_of_the_log() {
     let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--wal-segment-bytes=5000"];
-    let Some(Stage { cluster, network, .. }) = &mut Stage::start(3, &[&flags[..], &[STABLE_LEADER]].concat()).await
-    else {
+    let Some(Stage { cluster, network, .. }) = &mut Stage::start(3, &flags).await else {
         return;
     };
     cluster.members[OTHER_FOLLOWER].kill();
@@ -40,7 +39,7 @@ async fn a_member_needs_one_database_although_its_transfer_outlasts_the_retentio
 
 #[tokio::test]
 async fn a_follower_whose_database_stalls_takes_no_more_than_it_may_hold() {
-    let Some(Stage { cluster, disks, .. }) = &Stage::start(3, &[STABLE_LEADER]).await else { return };
+    let Some(Stage { cluster, disks, .. }) = &Stage::start(3, &[]).await else { return };
     disks[FOLLOWER].stall(BACKEND_FILES);
     let client = cluster.client(LEADER);
     client.put("key", "").await;

@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn an_acknowledged_removal_survives_a_kill() {
     // No regular commit of the backend comes between the removal and the kill.
-    let flags = [ANY_REMOVAL, STABLE_LEADER, "--backend-batch-interval=1h"];
+    let flags = [ANY_REMOVAL, "--backend-batch-interval=1h"];
     let Some(Stage { cluster, .. }) = &mut Stage::start(2, &flags).await else { return };
     wait_for_write(&cluster.client(LEADER)).await;
     let removal = pb::MemberRemoveRequest { id: cluster.members[FOLLOWER].id };
