@@ -5,9 +5,11 @@ mod book;
 mod cargo;
 mod check;
 mod circles;
+#[cfg(feature = "codegen")]
 mod codegen;
 mod compare;
 mod compare_clients;
+#[cfg(feature = "codegen")]
 mod descriptors;
 mod dist;
 mod harness;
@@ -95,5 +97,21 @@ fn main() -> ExitCode {
             eprintln!("{message}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Without the feature, a build of xtask that has it does the work.
+#[cfg(not(feature = "codegen"))]
+mod codegen {
+    use crate::cargo::{cargo, succeed};
+
+    const COMMAND: [&str; 6] = ["run", "--quiet", "--package=xtask", "--features=codegen", "--", "codegen"];
+
+    pub fn write() -> Result<(), String> {
+        succeed(&mut cargo(&COMMAND))
+    }
+
+    pub fn check() -> Result<(), String> {
+        succeed(cargo(&COMMAND).arg("--check"))
     }
 }
