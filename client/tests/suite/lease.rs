@@ -15,7 +15,6 @@ tests_on!(crate::world::ALL_SERVERS =>
     revoked_by_another_client,
     expires_without_a_connection,
     guards,
-    ten_thousand_leases,
     several_keep_alives_of_one_lease,
 );
 
@@ -121,7 +120,13 @@ async fn guards(world: World) {
     assert_eq!(watch.next().await.unwrap().unwrap().events[0].key(), b"g/asked");
 }
 
-async fn ten_thousand_leases(world: World) {
+#[test]
+#[ignore = "long; needs etcd"]
+fn ten_thousand_leases() {
+    crate::world::run_on(crate::world::ALL_SERVERS, &[], keep_ten_thousand_leases);
+}
+
+async fn keep_ten_thousand_leases(world: World) {
     const LEASES: usize = 10_000;
     let client = world.client.with_timeout(crate::world::LONG);
     let mut ids = Vec::new();

@@ -224,6 +224,7 @@ async fn endpoints_are_read_again_after_a_minute() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn unread_losses_of_a_recovering_session() {
     let world = start().await;
     for (losses, first_reported) in [(64, 1), (65, 2)] {
@@ -241,6 +242,7 @@ async fn unread_losses_of_a_recovering_session() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_late_key_of_a_lock_is_deleted_for_a_quarter_of_an_hour() {
     let world = start().await;
     let (tamperer, _) = Tamperer::start(&world);

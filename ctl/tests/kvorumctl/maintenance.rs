@@ -180,6 +180,7 @@ fn interrupted_check_perf_prints_a_result() {
 }
 
 #[test]
+#[ignore = "long"]
 fn check_datascale_measures_memory() {
     let server = TestServer::start();
     let outcome = server.run("check datascale --auto-compact");

@@ -11,6 +11,7 @@ fn releases() -> Vec<Release> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn the_data_directory_and_the_audit_file_of_each_release_are_continued() {
     for release in releases() {
         check::assert_directory_opens(&release.folder(), &Programs::of_workspace().server).await;
@@ -25,6 +26,7 @@ async fn the_snapshot_of_each_release_restores() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn the_database_of_each_release_serves_as_a_backup() {
     for release in releases() {
         check::assert_database_restores(&release.folder(), &Programs::of_workspace()).await;

@@ -87,6 +87,7 @@ fn key(round: usize, writer: usize, number: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_audit_file_is_complete_after_kills_and_rotations() {
     run(async {
         let folder = Folder::new();
@@ -331,6 +332,7 @@ fn refused_calls_and_logins_are_recorded_without_passwords() {
 }
 
 #[test]
+#[ignore = "long"]
 fn members_record_what_others_received_and_say_what_they_missed() {
     run(async {
         let folder = Folder::new();

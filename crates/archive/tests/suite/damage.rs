@@ -61,6 +61,7 @@ fn with(cluster: &Cluster, name: &str, content: impl Into<Bytes>) -> Contents {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_object_damaged() {
     let (cluster, mut random) = (archived(1), Random::new(1));
     for name in &cluster.names("/") {

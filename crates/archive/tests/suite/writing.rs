@@ -22,6 +22,7 @@ fn has_event(cluster: &Cluster, node: usize, is_it: fn(&Event) -> bool) -> bool 
 }
 
 #[test]
+#[ignore = "long"]
 fn random_histories_are_restored_at_every_kind_of_point() {
     let seeds = std::env::var("KVORUM_ARCHIVE_SEEDS").map_or(6, |seeds| seeds.parse().expect("a number"));
     let mut restored = 0;

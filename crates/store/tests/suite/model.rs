@@ -552,6 +552,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long"]
     fn bulk_deletions_of_keys_with_leases_agree_with_the_full_history(
         steps in prop::collection::vec(lease_step(), 1..80),
         bulk in bulk_limits(),

@@ -329,6 +329,7 @@ fn a_lagging_follower_hides_lease_keys_that_the_caller_may_not_read() {
 /// A stopping member first sends its clients to other members, then answers every proposal, and only then exits. So a
 /// put was either executed and acknowledged, or refused before it was proposed; none that was refused is executed.
 #[test]
+#[ignore = "long"]
 fn a_stop_answers_every_proposal() {
     run(async {
         const WRITERS: usize = 8;

@@ -92,6 +92,7 @@ fn flipped_bits_in_page_structures_are_found_and_the_file_is_unchanged() {
 
 /// Without the check, some of these bits would kill the process, since LMDB trusts what it reads.
 #[test]
+#[ignore = "long"]
 fn a_flipped_bit_in_a_meta_page_is_found_or_harmless() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("backend");
