@@ -2,10 +2,11 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use kvorum_testkit::command::finish;
 use kvorum_testkit::ports::free_address;
 use rustix::process::Signal;
 
-use super::server::TestServer;
+use super::server::{TestServer, words};
 
 #[test]
 fn member_list_and_endpoint_status() {
@@ -134,7 +135,10 @@ fn snapshot_save_writes_a_complete_file_or_none() {
     // A failed save leaves no temporary file and does not change an existing snapshot.
     let unused_address = free_address();
     for flags in ["--command-timeout 100ms", "--dial-timeout 100ms"] {
-        let outcome = server.run(&format!("snapshot save {shown} --endpoints {unused_address} {flags}"));
+        let mut save = server.command(&words(&format!("snapshot save {shown} --endpoints {unused_address} {flags}")));
+        // The dial timeout applies only if no command timeout is set.
+        save.env_remove("KVORUMCTL_COMMAND_TIMEOUT");
+        let outcome = finish(save, "");
         assert_eq!(outcome.code, 5, "{outcome:?}");
     }
     let outcome = server.run(&format!("snapshot save {}", server.folder().display()));
