@@ -21,7 +21,8 @@ async fn main() -> Result<()> {
 
 /// Two workers wait for a signal, take one job each, and end together.
 async fn work_together(client: &Client) -> Result<()> {
-    let (jobs, results) = (PriorityQueue::new(client, "example/jobs"), Queue::new(client, "example/results"));
+    let jobs = PriorityQueue::new(client, "example/jobs");
+    let results = Queue::new(client, "example/results");
     let signal = Barrier::new(client, "example/signal");
     signal.hold().await?;
     let worker = async || {

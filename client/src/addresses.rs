@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn accepts_one_string_and_every_list_of_strings() {
-        let (a, b) = ("a:1".to_owned(), "b:2".to_owned());
+        let a = "a:1".to_owned();
+        let b = "b:2".to_owned();
         let list = vec![a.clone(), b.clone()];
         for (addresses, expected) in [
             ("a:1".into_addresses(), &list[..1]),

@@ -93,7 +93,8 @@ impl Auth {
     /// [`crate::EtcdError::UserAlreadyExist`], [`crate::EtcdError::UserEmpty`], and the errors common to all calls.
     pub async fn add_user(&self, name: &str, password: &str) -> Result<AuthUserAddResponse> {
         let options = Some(authpb::UserAddOptions { no_password: false });
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         self.send_user(AuthUserAddRequest { name, password, options, hashed_password: String::new() }).await
     }
 
@@ -139,7 +140,8 @@ impl Auth {
     /// # Errors
     /// [`crate::EtcdError::UserNotFound`], and the errors common to all calls.
     pub async fn change_password(&self, name: &str, password: &str) -> Result<AuthUserChangePasswordResponse> {
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         let request = AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
         self.connection.call(method::USER_CHANGE_PASSWORD, &request).await
     }

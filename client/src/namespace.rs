@@ -86,7 +86,8 @@ mod tests {
             ("\0", "b", "p/", "p/b"),
             ("\0", "", "p/\0", ""),
         ] {
-            let (mut one, mut other) = (Bytes::from(key), Bytes::from(end));
+            let mut one = Bytes::from(key);
+            let mut other = Bytes::from(end);
             enter(b"p/", &mut one, &mut other);
             assert_eq!((one, other), (Bytes::from(entered_key), Bytes::from(entered_end)), "{key:?} {end:?}");
         }

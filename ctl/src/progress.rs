@@ -57,7 +57,8 @@ impl Drop for Progress {
 fn line(done: u64, total: u64, format_count: fn(u64) -> String) -> String {
     let total = total.max(done).max(1);
     let scaled = |scale: u64| (u128::from(done) * u128::from(scale) / u128::from(total)) as usize;
-    let (cells, width) = (scaled(BAR_CELLS), BAR_CELLS as usize);
+    let cells = scaled(BAR_CELLS);
+    let width = BAR_CELLS as usize;
     let bar = format!("{}{}", "=".repeat(cells), if cells < width { ">" } else { "" });
     format!("[{bar:width$}] {} of {}, {}%", format_count(done), format_count(total), scaled(100))
 }

@@ -226,7 +226,9 @@ fn open_locked(path: &Path) -> Result<File, Failure> {
 fn wait_for_lock(path: &Path, attempt: FlockOperation, parsed: &Parsed) -> Result<File, Failure> {
     let failed =
         |error| Failure::new(EXIT_ERROR, format!("open {}: {}", path.display(), golang::io_error_text(&error)));
-    let (file, began, timeout) = (File::open(path).map_err(failed)?, Instant::now(), parsed.duration(&TIMEOUT));
+    let file = File::open(path).map_err(failed)?;
+    let began = Instant::now();
+    let timeout = parsed.duration(&TIMEOUT);
     loop {
         match flock(&file, attempt) {
             Ok(()) => return Ok(file),

@@ -31,7 +31,8 @@ pub(crate) fn allow_if_large(expected_bytes: u64) {
 fn memory_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages = |field| text.split(' ').nth(field)?.parse::<u64>().ok();
-    let (resident, of_files) = (pages(1)?, pages(2)?);
+    let resident = pages(1)?;
+    let of_files = pages(2)?;
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
@@ -39,7 +40,8 @@ fn memory_bytes() -> Option<u64> {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 fn set_disabled(is_disabled: bool) -> bool {
-    let (value, unused) = (libc::c_ulong::from(is_disabled), libc::c_ulong::MIN);
+    let value = libc::c_ulong::from(is_disabled);
+    let unused = libc::c_ulong::MIN;
     // SAFETY: both calls take only numbers.
     unsafe {
         (libc::prctl(libc::PR_GET_THP_DISABLE, unused, unused, unused, unused) != 0) != is_disabled

@@ -28,7 +28,8 @@ impl StopRequests {
     pub fn catch(patience: Duration) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let inside = runtime.enter();
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         if is_first_process() {
             for kind in [SignalKind::hangup(), SignalKind::quit()] {
                 let mut other = signal(kind)?;
@@ -40,7 +41,8 @@ impl StopRequests {
             }
         }
         drop(inside);
-        let ((taken_over, is_taken_over), (requested, request)) = (mpsc::channel(), oneshot::channel());
+        let (taken_over, is_taken_over) = mpsc::channel();
+        let (requested, request) = oneshot::channel();
         let wait = async move {
             let (signal, name) = tokio::select! {
                 _ = terminate.recv() => (Signal::TERM, "terminated"),

@@ -155,7 +155,8 @@ fn expand(above: &[String], tree: &str, paths: &mut Vec<Vec<String>>) {
     let parts = head.split("::").filter(|part| !part.is_empty()).map(str::to_owned);
     let path: Vec<String> = above.iter().cloned().chain(parts).collect();
     let Some(group) = group else { return paths.push(path) };
-    let (mut depth, mut from) = (0, 0);
+    let mut depth = 0;
+    let mut from = 0;
     let group = group.strip_suffix('}').unwrap_or(group);
     for (position, letter) in group.char_indices() {
         match letter {
@@ -176,7 +177,8 @@ fn expand(above: &[String], tree: &str, paths: &mut Vec<Vec<String>>) {
 /// Groups of modules in which each one reaches all others.
 fn circles(imports: &BTreeMap<String, BTreeSet<String>>) -> Vec<Vec<String>> {
     let reached = |from: &String| {
-        let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+        let mut seen = BTreeSet::new();
+        let mut next = vec![from];
         while let Some(module) = next.pop() {
             next.extend(imports.get(module).into_iter().flatten().filter(|found| seen.insert((*found).clone())));
         }
@@ -205,7 +207,8 @@ mod tests {
 
     #[test]
     fn circles_are_found_for_every_form_of_import() {
-        let (b, c) = (("b", "use super::{c::{self, X}, d};"), ("c", "fn f() { crate::a::deep::g() }"));
+        let b = ("b", "use super::{c::{self, X}, d};");
+        let c = ("c", "fn f() { crate::a::deep::g() }");
         assert_eq!(found(&[("a", "use crate::b::Y;"), ("a/deep", ""), b, c, ("d", "")]), [["a", "b", "c"]]);
         assert_eq!(found(&[("a", "// use crate::b::Y;"), ("a/deep", ""), b, c]), Vec::<Vec<String>>::new());
         assert_eq!(found(&[("a", "use deep::Z;"), ("a/deep", "use super::Y;")]), Vec::<Vec<String>>::new());

@@ -7,7 +7,8 @@ use crate::cargo::workspace_root;
 
 /// Fails when a workspace member has no section in ARCHITECTURE.md, or a section has no member.
 pub fn check() -> Result<(), String> {
-    let (root, metadata) = (workspace_root(), crate::cargo::metadata()?);
+    let root = workspace_root();
+    let metadata = crate::cargo::metadata()?;
     let packages = metadata["packages"].as_array().into_iter().flatten().filter(|package| package["source"].is_null());
     let folders =
         packages.filter_map(|package| Path::new(package["manifest_path"].as_str()?).parent()?.strip_prefix(&root).ok());

@@ -175,7 +175,8 @@ impl Packages {
         }
         let exact = format!("={}", text(package, "version"));
         for dependency in own_dependencies(package) {
-            let (name, required) = (text(dependency, "name"), text(dependency, "req"));
+            let name = text(dependency, "name");
+            let required = text(dependency, "req");
             // Cargo removes dependencies of tests without a version.
             let is_removed = dependency["kind"] == "dev" && required == "*";
             if is_removed && package["name"] == ROOTS[0] {

@@ -60,7 +60,8 @@ fn speed(tables: &str) -> Result<String, String> {
         let longest = etcd.max(kvorum);
         add(&mut bars, format_args!("<text x='0' y='{middle}' class='strong'>{title}</text>"));
         for (offset, rate, class) in [(0, etcd, "theirs"), (15, kvorum, "ours")] {
-            let (y, width) = (top + offset, (WIDTH * rate / longest).max(1.0));
+            let y = top + offset;
+            let width = (WIDTH * rate / longest).max(1.0);
             add(&mut bars, format_args!("<rect x='{LEFT}' y='{y}' width='{width:.0}' height='13' class='{class}'/>"));
         }
         let x = LEFT + WIDTH + 12.0;
@@ -121,7 +122,9 @@ fn member() -> String {
     ];
     let mut shapes = String::new();
     for (left, top, title, explanation) in boxes {
-        let (x, first, second) = (left + 12, top + 26, top + 46);
+        let x = left + 12;
+        let first = top + 26;
+        let second = top + 46;
         add(&mut shapes, format_args!("<rect x='{left}' y='{top}' width='190' height='60' rx='6' class='box'/>"));
         add(&mut shapes, format_args!("<text x='{x}' y='{first}' class='strong'>{title}</text>"));
         add(&mut shapes, format_args!("<text x='{x}' y='{second}' style='font-size:12px'>{explanation}</text>"));

@@ -98,7 +98,8 @@ fn with_headlines(readme: &str, measured: &str) -> Result<String, String> {
 
 /// Compares two pages, given by path and text.
 fn compare((path, english): (&str, &str), (translated, chinese): (&str, &str)) -> Result<(), String> {
-    let (english, chinese) = (Page::read(english), Page::read(chinese));
+    let english = Page::read(english);
+    let chinese = Page::read(chinese);
     same("the levels of headings", &english.headings, &chinese.headings)?;
     same("blocks of code", &english.blocks, &chinese.blocks)?;
     same("rows of tables, by their figures", &english.rows, &chinese.rows)?;
@@ -120,7 +121,8 @@ fn compare((path, english): (&str, &str), (translated, chinese): (&str, &str)) -
 
 fn same(what: &str, english: &[String], chinese: &[String]) -> Result<(), String> {
     for place in 0..english.len().max(chinese.len()) {
-        let (one, other) = (english.get(place), chinese.get(place));
+        let one = english.get(place);
+        let other = chinese.get(place);
         if one != other {
             let shown = |text: Option<&String>| text.map_or("nothing".to_owned(), |text| format!("{text:?}"));
             let number = place + 1;

@@ -54,7 +54,8 @@ impl Source {
         if size.bytes <= self.memory_bytes_max {
             return Ok(());
         }
-        let (prefix, max) = (self.prefix.escape_ascii(), self.memory_bytes_max);
+        let prefix = self.prefix.escape_ascii();
+        let max = self.memory_bytes_max;
         let text = format!("the cache of \"{prefix}\" needs more than its limit of {max} bytes");
         let error = Error::new(ErrorKind::TooLarge, Code::ResourceExhausted, text);
         Err(error.with_hint("raise `memory_bytes_max`, or cache fewer keys"))
@@ -78,10 +79,13 @@ impl Source {
         let mut keys = view.iter().peekable();
         let mut first = self.first_key();
         loop {
-            let (mut count, mut bytes, mut newest_revision) = (0, 0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
+            let mut newest_revision = 0;
             let mut newest: Vec<KeyValue> = Vec::new();
             while let Some(kv) = keys.next_if(|_| count < COMPARED_KEYS_MAX && bytes < COMPARED_BYTES_MAX) {
-                (count, bytes) = (count + 1, bytes + kv.value.len());
+                count = count + 1;
+                bytes = bytes + kv.value.len();
                 if kv.mod_revision > newest_revision {
                     newest_revision = kv.mod_revision;
                     newest.clear();

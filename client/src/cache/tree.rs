@@ -121,7 +121,8 @@ impl Node {
                 let place = leaf.search(key).map_or_else(|next| next..next, |index| index..index + 1);
                 let mut entries: Vec<Entry<'_>> = (0..leaf.len()).map(|index| leaf.entry(index)).collect();
                 entries.splice(place, record.map(|record| (key, record)));
-                (size.keys, size.bytes) = (size.keys - leaf.len(), size.bytes - leaf.bytes());
+                size.keys = size.keys - leaf.len();
+                size.bytes = size.bytes - leaf.bytes();
                 leaves(&entries, size)
             }
             Node::Branch(branch) => {
@@ -189,7 +190,8 @@ impl Leaf {
         let [create_revision, mod_revision, version, lease] =
             std::array::from_fn(|_| decode_varint(&mut record).expect("`record` wrote it").cast_signed());
         let buffer = &self.0.0;
-        let (key, value) = (buffer.slice_ref(key), buffer.slice_ref(record));
+        let key = buffer.slice_ref(key);
+        let value = buffer.slice_ref(record);
         KeyValue { key, create_revision, mod_revision, version, value, lease }
     }
 }
@@ -217,7 +219,8 @@ fn leaves(entries: &[Entry<'_>], size: &mut Size) -> Vec<Node> {
         return Vec::new();
     }
     let leaf = Leaf(Strings::new(entries.iter().map(|entry| entry.0).chain(entries.iter().map(|entry| entry.1))));
-    (size.keys, size.bytes) = (size.keys + leaf.len(), size.bytes + leaf.bytes());
+    size.keys = size.keys + leaf.len();
+    size.bytes = size.bytes + leaf.bytes();
     vec![Node::Leaf(leaf)]
 }
 
@@ -274,7 +277,8 @@ impl Strings {
 
     /// A binary search in the first `count` strings, with the result of [`slice::binary_search`].
     fn search(&self, count: usize, wanted: &[u8]) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, count);
+        let mut low = 0;
+        let mut high = count;
         while low < high {
             let middle = low.midpoint(high);
             match self.get(middle).cmp(wanted) {

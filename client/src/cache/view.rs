@@ -35,7 +35,8 @@ impl View {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>> {
         let key = key.as_ref();
         if !key.starts_with(&self.prefix) {
-            let (key, prefix) = (key.escape_ascii(), self.prefix.escape_ascii());
+            let key = key.escape_ascii();
+            let prefix = self.prefix.escape_ascii();
             return Err(Error::configuration(format!("the key \"{key}\" lacks the cache's prefix \"{prefix}\"")));
         }
         Ok(self.tree.get(key))

@@ -52,7 +52,8 @@ impl Kv {
 
     async fn read_at_least<R: Read>(&self, newest: i64, mut request: R) -> Result<R::Answer> {
         let deadline = deadline_after(self.connection.timeout());
-        let (mut attempts, mut backoff) = (0, self.connection.backoff());
+        let mut attempts = 0;
+        let mut backoff = self.connection.backoff();
         loop {
             let connection = self.connection.with_timeout(deadline.saturating_duration_since(Instant::now()));
             match connection.call(request.method(), &request).await {

@@ -53,12 +53,14 @@ impl IntoFuture for Hold {
         Box::pin(async move {
             let lease = self.grant.lease.clone();
             let seconds = |ttl: i64| Duration::from_secs(u64::try_from(ttl).unwrap_or(0));
-            let (mut id, mut ttl) = (LeaseId(self.grant.request.id), Duration::ZERO);
+            let mut id = LeaseId(self.grant.request.id);
+            let mut ttl = Duration::ZERO;
             // The server's time may begin as soon as the request is sent.
             let mut sent = Instant::now();
             if !self.exists {
                 let granted = self.grant.await?;
-                (id, ttl) = (LeaseId(granted.id), seconds(granted.ttl));
+                id = LeaseId(granted.id);
+                ttl = seconds(granted.ttl);
             }
             // After a slow grant, as with an existing lease, too little of the time is certain.
             if sent.elapsed() >= ttl / 3 {
@@ -145,7 +147,8 @@ impl LeaseGuard {
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
         if self.revoke_on_drop && !self.is_lost() {
-            let (lease, id) = (self.lease.clone(), self.id);
+            let lease = self.lease.clone();
+            let id = self.id;
             self.runtime.spawn(async move {
                 if let Err(error) = lease.revoke(id).await {
                     tracing::debug!(%error, "a lease was not revoked");

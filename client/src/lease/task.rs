@@ -214,7 +214,8 @@ mod tests {
     async fn a_renewal_counts_from_its_request() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let connection = Connection::lazy(Config::new(silent.local_addr().unwrap().to_string())).unwrap();
-        let (mut task, ttl) = (Task::new(), Duration::from_secs(600));
+        let mut task = Task::new();
+        let ttl = Duration::from_secs(600);
         task.handle_command(Command::Keep { number: 0, id: 1, buffer: Buffer::new(), lasts: ttl });
         task.on_open();
         let sent = Instant::now();

@@ -98,7 +98,8 @@ impl<'a> DoubleBarrier<'a> {
         if self.count == 0 {
             return Err(Error::configuration("a double barrier needs a count of at least 1"));
         }
-        let (client, waiters) = (self.session.client(), &self.waiters);
+        let client = self.session.client();
+        let waiters = &self.waiters;
         let request =
             Request { prefix: waiters.clone(), is_shared: false, value: Bytes::new(), rivals: waiters.clone() };
         let entry = Entry::join(self.session, client, request).await?;

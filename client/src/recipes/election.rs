@@ -187,7 +187,8 @@ impl Observation {
         let client = &self.election.client;
         let prefix = &self.election.prefix;
         let first = client.get(prefix).first_by(SortBy::CreateRevision).await?;
-        let (header, revision) = (first.header(), first.revision());
+        let header = first.header();
+        let revision = first.revision();
         if let Some(kv) = first.kvs.into_iter().next() {
             let watch = client.watch(&kv.key).from_revision(revision + 1).await?;
             self.watched = Some((watch, kv.key.clone()));

@@ -116,7 +116,8 @@ async fn replace_lost(
     let client = session.client().clone();
     let mut backoff = client.connection().backoff();
     for number in 1.. {
-        let (end, lease) = (session.lost().await, session.lease());
+        let end = session.lost().await;
+        let lease = session.lease();
         // A refused renewal would be refused again at once.
         if !matches!(end, LeaseEnd::Failed(_)) {
             backoff.reset();

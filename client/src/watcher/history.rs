@@ -75,14 +75,16 @@ impl Drop for History {
 pub fn continues(seen: ResponseHeader, current: ResponseHeader) -> Result<()> {
     same_cluster(seen, current)?;
     if (1..seen.revision).contains(&current.revision) {
-        let (current, seen) = (current.revision, seen.revision);
+        let current = current.revision;
+        let seen = seen.revision;
         return Err(Error::history_changed(format!("it is at revision {current}, after revision {seen} was seen")));
     }
     Ok(())
 }
 
 fn same_cluster(seen: ResponseHeader, current: ResponseHeader) -> Result<()> {
-    let (seen, current) = (seen.cluster_id, current.cluster_id);
+    let seen = seen.cluster_id;
+    let current = current.cluster_id;
     if seen != 0 && current != 0 && seen != current {
         return Err(Error::history_changed(format!("its id is {current:x} instead of {seen:x}")));
     }

@@ -137,7 +137,8 @@ async fn tokens_are_renewed(mut world: World) {
 #[ignore = "needs openssl and etcd"]
 fn json_web_tokens_are_renewed() {
     let folder = Folder::new();
-    let (private, public) = (folder.file("key"), folder.file("key.pub"));
+    let private = folder.file("key");
+    let public = folder.file("key.pub");
     let openssl = |arguments: &[&str]| tools::run(std::process::Command::new("openssl").args(arguments));
     let made = openssl(&["genrsa", "-out", &private, "2048"])
         .and_then(|_| openssl(&["rsa", "-in", &private, "-pubout", "-out", &public]));

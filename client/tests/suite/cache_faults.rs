@@ -72,7 +72,8 @@ impl Writer {
 
     async fn write(&mut self, client: &Client, count: usize) {
         for _ in 0..count {
-            let (group, number) = (self.choose(4), self.choose(6));
+            let group = self.choose(4);
+            let number = self.choose(6);
             let key = format!("{PREFIX}{group}/{number}");
             let next = format!("{PREFIX}{}/{number}", group + 1);
             match self.choose(12) {
@@ -175,7 +176,8 @@ async fn the_cache_equals_the_server(mut server: Restorable) {
 /// Returns the reasons for which the cache may load its keys again; None if it may continue without that.
 async fn cause(fault: Fault, server: &mut Restorable, writer: &mut Writer, cache: &Cache) -> Vec<Option<ResetReason>> {
     use Fault::*;
-    let (compacted, changed) = (Some(ResetReason::Compacted), Some(ResetReason::HistoryChanged));
+    let compacted = Some(ResetReason::Compacted);
+    let changed = Some(ResetReason::HistoryChanged);
     match fault {
         Kill => {
             writer.write(&server.direct, 5).await;

@@ -174,7 +174,8 @@ fn lease_calls(client: &Client, held: LeaseGuard) -> Calls<'_> {
 }
 
 fn maintenance_calls<'a>(client: &'a Client, url: &'a str) -> Calls<'a> {
-    let (cluster, maintenance) = (client.cluster(), client.maintenance());
+    let cluster = client.cluster();
+    let maintenance = client.maintenance();
     calls![
         "cluster::MemberList" => cluster.members(),
         "cluster::MemberList, serializable" => cluster.members().serializable(),

@@ -51,7 +51,8 @@ async fn a_member_knows_who_uses_it_for_what_and_where_the_time_goes() {
         let config = Config::new([&address]).user(name, format!("{name} secret"));
         Client::connect_with(config).await.unwrap()
     };
-    let (root, app) = (login("root").await, login("app").await);
+    let root = login("root").await;
+    let app = login("app").await;
     for number in 0..20 {
         app.put(format!("app/jobs/{number}"), "x".repeat(1_000)).await.unwrap();
     }

@@ -88,7 +88,8 @@ async fn batches_equal_their_operations_one_by_one(world: World) {
         OpResponse::Delete(deleted) => deleted.deleted.to_string(),
         _ => String::new(),
     };
-    let (batched, single) = (world.client.kv().in_namespace("a/"), world.client.kv().in_namespace("b/"));
+    let batched = world.client.kv().in_namespace("a/");
+    let single = world.client.kv().in_namespace("b/");
     let mut expected = Vec::new();
     for operation in mixed_operations() {
         expected.push(summary(single.perform(operation).await.unwrap()));

@@ -53,7 +53,8 @@ async fn restores_are_reported(mut server: Restorable) {
     server.save().await;
 
     // A crash is no restore, whether the last event is a put or a deletion.
-    let (mut put, mut deleted) = (client.watch("b").await.unwrap(), client.watch("a").await.unwrap());
+    let mut put = client.watch("b").await.unwrap();
+    let mut deleted = client.watch("a").await.unwrap();
     assert_eq!(server.put("app/b", "lost").await, next_revision(&mut put).await);
     assert_eq!(server.direct.delete("app/a").await.unwrap().revision(), next_revision(&mut deleted).await);
     server.crash().await;
@@ -73,7 +74,8 @@ async fn restores_are_reported(mut server: Restorable) {
     assert!(matches!(listing.next().await, Some(Ok(Update::Listed { revision: 2, .. }))));
 
     // The same id and a higher revision. The put differs only in its value.
-    let (mut put, mut deleted) = (client.watch("b").await.unwrap(), client.watch("a").await.unwrap());
+    let mut put = client.watch("b").await.unwrap();
+    let mut deleted = client.watch("a").await.unwrap();
     assert_eq!(server.put("app/b", "lost").await, next_revision(&mut put).await);
     assert_eq!(server.direct.delete("app/a").await.unwrap().revision(), next_revision(&mut deleted).await);
     server.restore(&[]).await;
@@ -122,7 +124,8 @@ struct Split {
 
 impl Transport for Split {
     fn unary(&self, head: CallHead, message: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
-        let (call, outcomes) = (self.calls.unary(head, message), self.outcomes.clone());
+        let call = self.calls.unary(head, message);
+        let outcomes = self.outcomes.clone();
         Box::pin(async move {
             let outcome = call.await;
             outcomes.send(outcome.as_ref().map(drop).map_err(|failure| failure.text.clone())).ok();
@@ -166,7 +169,8 @@ async fn a_member_that_lags_is_not_reported(binary: PathBuf) {
     let (mut cluster, network) =
         Cluster::bootstrap_with(&[&program; 3], &flags, |members| Network::between(members).unwrap()).await;
     let leader = cluster.leader().await;
-    let (lagging, learner) = ((leader + 1) % 3, cluster.join(&program, true, leader).await);
+    let lagging = (leader + 1) % 3;
+    let learner = cluster.join(&program, true, leader).await;
     let urls = cluster.urls();
     let direct = Client::connect_with(config(&urls[leader])).await.unwrap();
     let put = async || retry_transient(|| direct.put("a", "").into_future()).await.revision();

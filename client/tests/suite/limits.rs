@@ -60,7 +60,8 @@ struct Recorder<T> {
 impl<T: Transport> Transport for Recorder<T> {
     fn unary(&self, head: CallHead, message: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
         let range = head.path.ends_with("/Range").then(|| RangeRequest::decode(message.clone()).unwrap());
-        let (call, record) = (self.inner.unary(head, message), self.record.clone());
+        let call = self.inner.unary(head, message);
+        let record = self.record.clone();
         Box::pin(async move {
             let answer = call.await?;
             if let Some(range) = range {
@@ -74,7 +75,8 @@ impl<T: Transport> Transport for Recorder<T> {
         if !head.path.ends_with("/Watch") {
             return self.inner.stream(head);
         }
-        let (opening, record) = (self.inner.stream(head), self.record.clone());
+        let opening = self.inner.stream(head);
+        let record = self.record.clone();
         Box::pin(
             async move { opening.await.map(|(inner, receive)| (Box::new(Recorder { inner, record }) as _, receive)) },
         )
@@ -253,7 +255,8 @@ async fn a_late_key_of_a_lock_is_deleted_for_a_quarter_of_an_hour() {
     for (name, seconds, keys) in [("early", 15 * 60 - 1, 0), ("late", 15 * 60 + 1, 1)] {
         tamperer.plan(0, tampering::Fault::DelayRequest);
         assert!(Mutex::new(&session, name).lock().await.is_err());
-        let (began, is_over) = (Instant::now(), keys > 0);
+        let began = Instant::now();
+        let is_over = keys > 0;
         clock.run_until(&client, second, || began.elapsed() >= seconds * second).await;
         let has_looked_again = || record.times(Seen::Read).last().is_some_and(|at| *at >= began + 15 * 60 * second);
         clock.run_until(&client, second / 100, || !is_over || has_looked_again()).await;

@@ -65,7 +65,8 @@ async fn snapshots(world: World) {
     assert_eq!(snapshot.remaining_bytes(), Some(0));
     if world.kind == Kind::Etcd37 {
         // A new etcd has no storage version yet; its status then reports 3.5.
-        let (version, after) = (snapshot.version(), storage_version().await);
+        let version = snapshot.version();
+        let after = storage_version().await;
         let may_be_new = before == "3.5.0" && version.is_empty();
         assert!(may_be_new || version == before || version == after, "{before}, {version}, {after}");
     }

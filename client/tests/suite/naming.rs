@@ -104,7 +104,8 @@ async fn a_deletion_is_noticed_without_its_event(world: World) {
 
 async fn a_successor_keeps_the_key(world: World) {
     let client = &world.client;
-    let (first, second) = (register(client, 6000).await, register(client, 6000).await);
+    let first = register(client, 6000).await;
+    let second = register(client, 6000).await;
     let endpoint = Endpoint::new("a:1").with_metadata(3);
     let third = naming::register(client, "search", endpoint.clone(), 6000).await.unwrap();
     let written = stored(client).await;

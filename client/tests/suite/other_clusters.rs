@@ -42,7 +42,8 @@ async fn name(client: &Client) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_endpoint_of_another_cluster_is_not_used() {
     soon(async {
-        let (ours, theirs) = (Single::start("ours").await, Single::start("theirs").await);
+        let ours = Single::start("ours").await;
+        let theirs = Single::start("theirs").await;
         let [first, second] = ours.both_endpoint_forms();
         for endpoints in [
             [theirs.member.client_url(), first.clone(), second.clone()],
@@ -70,7 +71,8 @@ async fn the_endpoint_of_another_cluster_is_not_used() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn without_a_majority_of_endpoints_calls_are_refused() {
     soon(async {
-        let (one, other) = (Single::start("one").await, Single::start("other").await);
+        let one = Single::start("one").await;
+        let other = Single::start("other").await;
         let client = Client::lazy(Config::new([one.member.client_url(), other.member.client_url()])).unwrap();
         let error = client.put("a", "1").await.unwrap_err();
         assert!(error.text().starts_with("the endpoints belong to different clusters: http://"), "{error}");
@@ -89,7 +91,8 @@ async fn without_a_majority_of_endpoints_calls_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_cluster_is_found_despite_authentication() {
     soon(async {
-        let (ours, theirs) = (Single::start("ours").await, Single::start("theirs").await);
+        let ours = Single::start("ours").await;
+        let theirs = Single::start("theirs").await;
         for single in [&ours, &theirs] {
             let client = Client::connect([single.member.client_url()]).await.unwrap();
             let auth = client.auth();
@@ -114,7 +117,8 @@ async fn the_cluster_is_found_despite_authentication() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_client_follows_its_endpoints_to_a_new_cluster() {
     soon(async {
-        let (before, after) = (Single::start("before").await, Single::start("after").await);
+        let before = Single::start("before").await;
+        let after = Single::start("after").await;
         let proxies = [Proxy::start(before.address()).await, Proxy::start(before.address()).await];
         let config = Config::new(proxies.iter().map(Proxy::url).collect::<Vec<_>>());
         let client = Client::over(&Connection::open(config).await.unwrap());

@@ -43,7 +43,8 @@ async fn locks_exclude(world: World) {
     let inside = Arc::new(AtomicUsize::new(0));
     let mut tasks = Vec::new();
     for _ in 0..8 {
-        let (client, inside) = (world.client.clone(), Arc::clone(&inside));
+        let client = world.client.clone();
+        let inside = Arc::clone(&inside);
         tasks.push(tokio::spawn(async move {
             let session = Session::new(&client, 30).await.unwrap();
             let mut revisions = Vec::new();
@@ -182,7 +183,8 @@ async fn transactional_memory_keeps_sums(world: World) {
                 if from == to {
                     continue;
                 }
-                let (from, to) = (&from, &to);
+                let from = &from;
+                let to = &to;
                 let moved = transact(&client, isolation, |stm: Stm| async move {
                     let left = number(stm.get(from).await?);
                     let right = number(stm.get(to).await?);
@@ -257,7 +259,9 @@ async fn isolation(world: World) {
 
 async fn prefetched_keys_need_no_request_and_can_conflict(world: World) {
     let (tamperer, client) = tampering::Tamperer::start(&world);
-    let (direct, tamperer, runs) = (&world.client, &tamperer, &AtomicUsize::new(0));
+    let direct = &world.client;
+    let tamperer = &tamperer;
+    let runs = &AtomicUsize::new(0);
     let set = async |value| direct.txn().then(["x", "y", "z"].map(|key| Put::new(key, value))).await;
     set("0").await.unwrap();
     let transaction = transact(&client, Isolation::Serializable, |stm: Stm| async move {
@@ -277,7 +281,8 @@ async fn prefetched_keys_need_no_request_and_can_conflict(world: World) {
 
 /// The second run begins with a key that did not come with the failed commit, and then reads one that did.
 async fn a_repeated_transaction_reads_one_revision(world: World) {
-    let (client, runs) = (&world.client, &AtomicUsize::new(0));
+    let client = &world.client;
+    let runs = &AtomicUsize::new(0);
     let transaction = transact(client, Isolation::Serializable, |stm: Stm| async move {
         match runs.fetch_add(1, Ordering::SeqCst) {
             0 => drop((stm.get("x").await?, client.put("x", "1").await?)),

@@ -61,7 +61,8 @@ impl Restorable {
         let (program, restore_tool) = programs(kind)?;
         let member = Member::start(&program, QUICK_FLAGS).unwrap();
         let proxy = Proxy::start(address(member.url())).await;
-        let (client, direct) = (connect(&proxy.url()).await, connect(member.url()).await);
+        let client = connect(&proxy.url()).await;
+        let direct = connect(member.url()).await;
         Some(Self { kind, proxy, client, direct, member, program, restore_tool })
     }
 
@@ -91,7 +92,8 @@ impl Restorable {
     pub async fn restore(&mut self, flags: &[&str]) {
         self.proxy.set(Mode::Cut);
         self.member.kill();
-        let (folder, peer_url) = (self.member.folder(), self.member.peer_url());
+        let folder = self.member.folder();
+        let peer_url = self.member.peer_url();
         std::fs::remove_dir_all(folder.join("data")).unwrap();
         let mut restore = Command::new(&self.restore_tool);
         restore.args(["snapshot", "restore", &folder.file("saved.db"), "--data-dir", &folder.file("data")]);

@@ -31,7 +31,8 @@ impl Secured {
     /// Starts Kvorum, or the given program.
     fn start(program: Option<PathBuf>) -> Secured {
         let folder = Folder::new();
-        let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
+        let authority = Authority::new("authority");
+        let stranger = Authority::new("stranger");
         write(folder.path(), "ca.crt", authority.pem());
         write(folder.path(), "stranger-ca.crt", stranger.pem());
         let names = &["localhost", "etcd.test", "127.0.0.1"];

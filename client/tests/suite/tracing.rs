@@ -22,7 +22,8 @@ async fn the_active_span_is_the_parent_of_the_servers() {
     let client = Client::connect(member.client().address.as_str()).await.unwrap();
     client.put("outside", "1").await.unwrap();
     let state = TraceState::from_key_value([("vendor", "1")]).unwrap();
-    let (trace, span) = (TraceId::from(0x1234), SpanId::from(0x56));
+    let trace = TraceId::from(0x1234);
+    let span = SpanId::from(0x56);
     let active = SpanContext::new(trace, span, TraceFlags::SAMPLED, false, state);
     let calls = async {
         client.put("inside", "1").await.unwrap();

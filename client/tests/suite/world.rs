@@ -258,7 +258,8 @@ async fn pass(mut client: TcpStream, mut state: watch::Receiver<ProxyState>) {
     };
     client.set_nodelay(true).ok();
     server.set_nodelay(true).ok();
-    let (mut upwards, mut downwards) = (vec![0; 64 * 1024], vec![0; 64 * 1024]);
+    let mut upwards = vec![0; 64 * 1024];
+    let mut downwards = vec![0; 64 * 1024];
     loop {
         let moved: io::Result<usize> = tokio::select! {
             changed = state.changed() => {

@@ -44,7 +44,8 @@ pub(crate) struct Copies {
 
 impl Copies {
     pub(crate) async fn read(objects: &dyn Objects, listing: Listing) -> Result<Self, StoreError> {
-        let (mut manifests, mut problems) = (Vec::new(), Vec::new());
+        let mut manifests = Vec::new();
+        let mut problems = Vec::new();
         for (copy, folder) in &listing.copies {
             if folder.manifest.is_none() {
                 continue;
@@ -118,7 +119,8 @@ pub(crate) async fn describe_all(objects: &dyn Objects) -> Result<Vec<Described>
 
 pub(crate) async fn describe(objects: &dyn Objects, listing: Listing) -> Result<Described, StoreError> {
     let copies = Copies::read(objects, listing).await?;
-    let (listing, mut problems) = (&copies.listing, copies.problems.clone());
+    let listing = &copies.listing;
+    let mut problems = copies.problems.clone();
     let mut identity = copies.manifests.last().map(|manifest| manifest.timeline.clone());
     let mut spans: Vec<_> = listing.spans().collect();
     spans.sort_by_key(|span| span.last);

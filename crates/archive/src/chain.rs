@@ -172,7 +172,8 @@ impl<'a> Chain<'a> {
             return Err(Fault::Foreign);
         }
         if !header.resumes {
-            (self.unfinished, self.unfinished_bytes) = (Vec::new(), 0);
+            self.unfinished = Vec::new();
+            self.unfinished_bytes = 0;
         } else if self.unfinished.is_empty() {
             return Err(Fault::damaged("it continues an entry that did not begin"));
         }
@@ -181,7 +182,8 @@ impl<'a> Chain<'a> {
         if self.unfinished_bytes > ENTRY_BYTES_MAX {
             return Err(Fault::damaged("it continues an entry that is too large"));
         }
-        let (mut rest, mut last) = (&body[..], self.link.end);
+        let mut rest = &body[..];
+        let mut last = self.link.end;
         while !rest.is_empty() {
             match take_record(&mut rest, last.timeline).ok_or_else(|| Fault::damaged("a record is malformed"))? {
                 Record::Operation(operation) => self.unfinished.push(operation),
@@ -191,7 +193,8 @@ impl<'a> Chain<'a> {
                     if !follows(&entry, &last) {
                         return Err(Fault::damaged("its entries are out of order"));
                     }
-                    (last, self.unfinished_bytes) = (point, rest.len() as u64);
+                    last = point;
+                    self.unfinished_bytes = rest.len() as u64;
                     self.entries.push_back(entry);
                 }
             }

@@ -25,10 +25,13 @@ pub(crate) async fn merge(
 ) -> Result<Option<Unsound>, StoreError> {
     let timeline = identity.began.timeline;
     let mut listing = Listing::of(objects, timeline).await?;
-    let (mut unsound, mut from) = (None, 0);
+    let mut unsound = None;
+    let mut from = 0;
     let end = listing.last_sequence().unwrap_or(0);
     while let Some(run) = next_run(&listing, from, count).filter(|run| run[0].first < end) {
-        let (first, mut content, mut previous) = (run[0].first, Vec::new(), None);
+        let first = run[0].first;
+        let mut content = Vec::new();
+        let mut previous = None;
         let mut sound = 0;
         for span in run {
             match Unreadable::split(append(objects, span, identity, &mut previous, &mut content).await)? {
@@ -73,7 +76,8 @@ fn next_run(listing: &Listing, from: u64, count: usize) -> Option<&[Span]> {
     let singles = &listing.singles[listing.singles.partition_point(|span| span.first < from)..];
     let mut bytes = singles.first()?.object.size_bytes;
     let length = (1..singles.len()).find(|length| {
-        let (last, next) = (&singles[length - 1], &singles[*length]);
+        let last = &singles[length - 1];
+        let next = &singles[*length];
         bytes = bytes.saturating_add(next.object.size_bytes);
         *length >= count || bytes > MERGED_BYTES_MAX || next.first != last.first + 1
     })?;

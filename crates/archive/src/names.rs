@@ -136,7 +136,8 @@ impl Listing {
             }
             ["merged", range] => {
                 let (first, last) = range.split_once('-')?;
-                let (first, last) = (number(first, SEQUENCE_DIGITS)?, number(last, SEQUENCE_DIGITS)?);
+                let first = number(first, SEQUENCE_DIGITS)?;
+                let last = number(last, SEQUENCE_DIGITS)?;
                 self.merged.push((first <= last).then_some(Span { first, last, object })?);
             }
             ["copies", copy, file] if [MANIFEST, PRUNED].contains(&file) || number(file, PART_DIGITS).is_some() => {

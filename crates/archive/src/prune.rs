@@ -33,7 +33,8 @@ pub(crate) async fn prune(
     let mut floor = 0;
     for manifest in manifests.iter().skip(1).rev().filter(|manifest| manifest.first.time < keep_from) {
         if Unreadable::split(check_parts(objects, manifest).await)?.is_ok() {
-            (oldest, floor) = (Some(manifest), manifest.anchor.sequence);
+            oldest = Some(manifest);
+            floor = manifest.anchor.sequence;
             break;
         }
     }

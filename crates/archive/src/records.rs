@@ -86,7 +86,9 @@ pub(crate) fn take_record(body: &mut &[u8], timeline: u32) -> Option<Record> {
 
 fn take_end(body: &mut &[u8], timeline: u32) -> Option<End> {
     let flags = take_number(body).filter(|flags| flags & !(IS_EXACT | IS_LATE | REPLACES_BUCKETS) == 0)?;
-    let (index, term, revision) = (take_number(body)?, take_number(body)?, take_revision(body)?);
+    let index = take_number(body)?;
+    let term = take_number(body)?;
+    let revision = take_revision(body)?;
     let time = from_microseconds(take_number(body)?);
     let point =
         Point { timeline, index: LogIndex(index), term: Term(term), revision, time, is_exact: flags & IS_EXACT != 0 };

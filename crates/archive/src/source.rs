@@ -76,7 +76,9 @@ pub(crate) fn scan(
     mut visit: impl FnMut(Revision, bool, &[u8]),
 ) -> Result<Scanned, BackendError> {
     in_transaction(backend, |transaction| {
-        let (mut bytes, mut next, mut is_malformed) = (0, None, false);
+        let mut bytes = 0;
+        let mut next = None;
+        let mut is_malformed = false;
         if from < until {
             transaction.scan(Bucket::Key, &from.to_key(), Some(&until.to_key()), &mut |key, value| {
                 match Revision::from_key(key) {

@@ -68,7 +68,8 @@ impl Tail {
 
     /// To be called for every applied entry, in order. `time` must not be before the entry was committed.
     pub fn record(&self, changes: EntryChanges, fingerprint: u32, time: SystemTime) {
-        let (position, revision) = (changes.position, changes.revision);
+        let position = changes.position;
+        let revision = changes.revision;
         let bytes = changes.bytes() + changes.len() * size_of::<Operation>();
         // A huge entry must not push out those before it: they hold the last state before a large deletion.
         let (changes, bytes) = if bytes <= self.bytes_max / 2 { (Some(changes), bytes) } else { (None, 0) };

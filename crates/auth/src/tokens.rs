@@ -301,10 +301,8 @@ mod tests {
             at(3),
             vec![assigned("alice", "a.1"), assigned("alice", "a.2"), assigned("bob", "b.3")],
         );
-        let (alice, bob) = (
-            tokens.find(MemberTime::from_millis(1), "a.2").expect("alice's"),
-            tokens.find(MemberTime::from_millis(1), "b.3").expect("bob's"),
-        );
+        let alice = tokens.find(MemberTime::from_millis(1), "a.2").expect("alice's");
+        let bob = tokens.find(MemberTime::from_millis(1), "b.3").expect("bob's");
         tokens.note_applied(MemberTime::from_millis(2), at(4), vec![TokenChange::Forgotten { user: "alice".into() }]);
         assert!(
             !alice.touch(MemberTime::from_millis(3), Duration::from_millis(10_000))

@@ -57,7 +57,8 @@ impl LineCounts {
 
     fn admit(&mut self, now: Instant, lines_max: u32, interval: Duration) -> Option<Option<u64>> {
         if self.is_over(now, interval) {
-            (self.interval_start, self.lines) = (Some(now), 0);
+            self.interval_start = Some(now);
+            self.lines = 0;
         }
         if self.lines >= lines_max {
             self.omitted += 1;
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn the_same_line_comes_once_a_minute_with_a_count() {
-        let (mut filter, start) = (RepeatFilter::default(), Instant::now());
+        let mut filter = RepeatFilter::default();
+        let start = Instant::now();
         let lines =
             [0, 4, 59, 60, 64].map(|seconds| filter.admit(("a.rs", 1), 7, start + Duration::from_secs(seconds)));
         assert_eq!(lines, [Some(None), None, None, Some(Some(2)), None]);

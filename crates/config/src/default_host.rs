@@ -87,7 +87,8 @@ mod tests {
         values.read_arguments(&flags.split(' ').map(str::to_owned).collect::<Vec<_>>()).expect("valid flags");
         let mut config = Config::from_values(&values, &Default::default(), Default::default()).expect("valid");
         config.advertise_default_host(&values.text("initial-cluster"), || Some(Ipv4Addr::new(10, 0, 0, 5)));
-        let (clients, peers) = (&config.listen.advertise_client_urls, &config.listen.initial_advertise_peer_urls);
+        let clients = &config.listen.advertise_client_urls;
+        let peers = &config.listen.initial_advertise_peer_urls;
         format!("{} {} {}", join(clients), join(peers), config.cluster.initial_cluster).replace("http://", "")
     }
 

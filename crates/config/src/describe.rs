@@ -24,7 +24,8 @@ impl Config {
         info(message, vec![("data-dir", path(&self.files.data_dir)), ("dir-type", Value::text(kind))]);
         let listen = &self.listen;
         if listen.socket_reuse_address || listen.socket_reuse_port {
-            let (address, port) = (Value::Bool(listen.socket_reuse_address), Value::Bool(listen.socket_reuse_port));
+            let address = Value::Bool(listen.socket_reuse_address);
+            let port = Value::Bool(listen.socket_reuse_port);
             info("configuring socket options", vec![("reuse-address", address), ("reuse-port", port)]);
         }
         info("configuring peer listeners", vec![("listen-peer-urls", Value::list(&listen.listen_peer_urls))]);
@@ -110,7 +111,8 @@ impl Config {
     }
 
     fn cluster_fields(&self) -> Fields {
-        let (cluster, initial) = (&self.cluster, self.initial_cluster());
+        let cluster = &self.cluster;
+        let initial = self.initial_cluster();
         let mut members: Vec<&str> = initial.members.split(',').filter(|member| !member.is_empty()).collect();
         members.sort_unstable();
         let allowed = |names: &[String]| if names.is_empty() { Value::list(&["*"]) } else { Value::list(names) };

@@ -96,7 +96,8 @@ fn description(flag: &Flag) -> String {
 
 /// The output of `--version`. Tools parse the first line; the other lines have etcd's format.
 pub fn version_text() -> String {
-    let (system, machine) = (std::env::consts::OS, go_architecture(std::env::consts::ARCH));
+    let system = std::env::consts::OS;
+    let machine = go_architecture(std::env::consts::ARCH);
     let revision = git_revision();
     let rust = env!("KVORUM_RUSTC_VERSION");
     format!(

@@ -57,7 +57,8 @@ fn control_group_bytes(root: &Path) -> Option<u64> {
 /// The folders of the process's control groups that may have this controller, and of the groups above them.
 pub fn control_groups(root: &Path, controller: &str) -> Vec<PathBuf> {
     let read = |path: &str| String::from_utf8_lossy(&std::fs::read(root.join(path)).unwrap_or_default()).into_owned();
-    let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
+    let groups = read("proc/self/cgroup");
+    let mounts = read("proc/self/mountinfo");
     let mut folders = Vec::new();
     for (mount_point, group) in mounts.lines().filter_map(|mount| mounted_group(mount, &groups, controller)) {
         folders.extend(group.ancestors().map(|group| root.join(mount_point).join(group)));

@@ -38,7 +38,8 @@ pub(super) fn options(values: &Values, prefix: &str) -> Result<TlsOptions, Confi
 
 fn versions(values: &Values) -> Result<Versions, ConfigError> {
     let version = |name: &str| TlsVersion::parse(&values.text(name)).map_err(ConfigError);
-    let (min, max) = (version("tls-min-version")?, version("tls-max-version")?);
+    let min = version("tls-min-version")?;
+    let max = version("tls-max-version")?;
     Ok(Versions { min, max, cipher_suites: values.texts("cipher-suites") })
 }
 

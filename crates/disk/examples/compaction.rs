@@ -18,7 +18,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let folder = arguments.next().ok_or("name a folder that does not exist")?;
     let mut number = |default: i64| arguments.next().map_or(Ok(default), |text| text.parse());
-    let (removals, puts) = (number(6000)?, number(100)?);
+    let removals = number(6000)?;
+    let puts = number(100)?;
     let backend = LmdbBackend::open(Path::new(&folder), LmdbOptions::default())?;
     let mut sequence = 0;
     let mut commit = |operations: Vec<Operation>| {
@@ -28,10 +29,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     for first in (2..REVISIONS + 2).step_by(FILL_OPERATIONS as usize) {
         commit((first..first + FILL_OPERATIONS).map(append).collect())?;
     }
-    let (written, size) = (written_bytes()?, backend.size_bytes());
+    let written = written_bytes()?;
+    let size = backend.size_bytes();
     let began = Instant::now();
     let mut next = REVISIONS + 2;
-    let (mut commits, mut longest) = (0, 0.0f64);
+    let mut commits = 0;
+    let mut longest = 0.0f64;
     for first in (2..REVISIONS / 10 * 9).step_by(removals as usize) {
         let mut operations: Vec<Operation> = (next..next + puts).map(append).collect();
         next += puts;

@@ -67,7 +67,8 @@ fn measured<T, E>(what: &str, work: impl FnOnce() -> Result<T, E>) -> Result<T, 
     let before = status_mebibytes("VmRSS:");
     let began = Instant::now();
     let result = work();
-    let (seconds, peak) = (began.elapsed().as_secs_f64(), status_mebibytes("VmHWM:"));
+    let seconds = began.elapsed().as_secs_f64();
+    let peak = status_mebibytes("VmHWM:");
     println!("{what}: {seconds:.1} s, resident memory {before:.0} MiB, at most {:.0} MiB more", peak - before);
     result
 }

@@ -103,7 +103,8 @@ fn backend(folder: &Path) -> Result<(), Box<dyn Error>> {
             let mut batch = CommitBatch::default();
             for _ in 0..operations {
                 main += 1;
-                let (revision, value) = (Revision::new(main, 0), value.clone());
+                let revision = Revision::new(main, 0);
+                let value = value.clone();
                 batch.operations.push(Operation::AppendRevision { revision, tombstone: false, value });
             }
             let begin = Instant::now();

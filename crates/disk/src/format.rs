@@ -76,7 +76,8 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// Writes the number into the folder `member`, unless it has one. A crash leaves the whole file or none.
 pub fn write_if_missing(file_system: &dyn FileSystem, member: &Path) -> Result<(), DiskError> {
-    let (path, incomplete) = (member.join(FILE), member.join(INCOMPLETE_FILE));
+    let path = member.join(FILE);
+    let incomplete = member.join(INCOMPLETE_FILE);
     if file_system.exists(&path).map_err(DiskError::at("look for", &path))? {
         return Ok(());
     }

@@ -396,7 +396,8 @@ fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
     let environment = open_environment(&temporary, options).map_err(fail)?;
     initialize(&environment).map_err(fail)?;
     environment.prepare_for_closing().wait();
-    let (source, target) = (temporary.join(DATA_FILE), directory.join(DATA_FILE));
+    let source = temporary.join(DATA_FILE);
+    let target = directory.join(DATA_FILE);
     RealFileSystem.rename(&source, &target).map_err(DiskError::at("rename", &source)).map_err(disk_error)?;
     remove()
 }

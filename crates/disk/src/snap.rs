@@ -188,7 +188,8 @@ fn encode(snapshot: &SnapshotFile) -> Vec<u8> {
 
 fn decode(contents: &[u8]) -> Result<SnapshotFile, String> {
     let outer = snappb::Snapshot::decode(contents).map_err(|error| error.to_string())?;
-    let (crc, inner) = (outer.crc(), outer.data());
+    let crc = outer.crc();
+    let inner = outer.data();
     if crc == 0 || inner.is_empty() {
         return Err("empty snapshot".to_owned());
     }

@@ -75,8 +75,8 @@ impl Member {
 #[test]
 fn a_follower_that_installs_the_leaders_database_has_the_same_data() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut leader, mut follower) =
-        (Member::open(&folder.path().join("leader")), Member::open(&folder.path().join("follower")));
+    let mut leader = Member::open(&folder.path().join("leader"));
+    let mut follower = Member::open(&folder.path().join("follower"));
     for index in 1..=900 {
         leader.apply(index);
         if index <= 300 {
@@ -91,7 +91,8 @@ fn a_follower_that_installs_the_leaders_database_has_the_same_data() {
     assert_eq!((exported.consistent_index, exported.term), (LogIndex(900), Term(1)));
 
     let prepared = follower.backend.prepare(&BoltFile::open(&RealFileSystem, &file).unwrap()).unwrap();
-    let (backend, received) = (follower.backend.clone(), prepared.received());
+    let backend = follower.backend.clone();
+    let received = prepared.received();
     let mut retired = None;
     let restored = follower.writer.restore(&*received, || {
         retired = Some(backend.switch(prepared)?);

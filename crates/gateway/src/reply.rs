@@ -173,7 +173,8 @@ mod tests {
             [frame_of(&message(1)), frame_of(&LeaseKeepAliveResponse::default()), frame_of(&message(2))].concat();
         let fields = method("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method").response;
         let convert = |bytes: &[u8], size, is_stream| {
-            let (mut json, mut latest) = (Json::default(), LatestConversions::default());
+            let mut json = Json::default();
+            let mut latest = LatestConversions::default();
             let mut writer = ReplyWriter::new(fields, is_stream);
             for piece in bytes.chunks(size) {
                 writer.write(Bytes::copy_from_slice(piece), &mut latest, &mut json);
@@ -200,12 +201,15 @@ mod tests {
             let mut convert = |watch_id, is_split: bool| {
                 let mut frame: Bytes = frame_of(&response(watch_id));
                 let head = frame.split_to(if is_split { frame.len() - kv_bytes } else { 0 });
-                let (mut json, mut writer) = (Json::default(), ReplyWriter::new(fields, true));
+                let mut json = Json::default();
+                let mut writer = ReplyWriter::new(fields, true);
                 writer.write(head, &mut latest, &mut json);
                 writer.write(frame, &mut latest, &mut json);
                 pieces(&mut json)
             };
-            let (first, second, whole) = (convert(1, true), convert(2, true), convert(2, false));
+            let first = convert(1, true);
+            let second = convert(2, true);
+            let whole = convert(2, false);
             assert_eq!(second.concat(), whole.concat());
             assert!(second.concat().starts_with(br#"{"result":{"watch_id":"2","events":[{"kv":{"key":"YQ==","#));
             assert!(second.concat().ends_with(b"\"}}]}}\n"));

@@ -244,7 +244,10 @@ impl Repair {
     }
 
     fn end_head(&mut self, output: &mut Vec<u8>) {
-        let (length, kind, flags, stream) = (self.payload_length(), self.head[3], self.head[4], self.stream());
+        let length = self.payload_length();
+        let kind = self.head[3];
+        let flags = self.head[4];
+        let stream = self.stream();
         let begins = self.block.is_none();
         if begins && kind != KIND_HEADERS {
             output.extend_from_slice(&self.head);
@@ -290,7 +293,8 @@ impl Repair {
     fn end_block(&mut self, output: &mut Vec<u8>) {
         let block = self.block.take().expect("only called at the end of a block");
         let mut translated = Vec::with_capacity(block.fragments.len() * 2);
-        let (mut list_bytes, mut refused) = (0, false);
+        let mut list_bytes = 0;
+        let mut refused = false;
         let decoded = self.decoder.decode(&block.fragments, |name, value| {
             // h2 refuses a header list of this size. The remaining fields are decoded only to keep the decoder's table
             // correct.
@@ -370,7 +374,10 @@ fn write_block(block: &Block, fragments: &[u8], output: &mut Vec<u8>) {
         if after.is_empty() {
             return;
         }
-        (kind, flags, priority, rest) = (KIND_CONTINUATION, 0, &[], after);
+        kind = KIND_CONTINUATION;
+        flags = 0;
+        priority = &[];
+        rest = after;
     }
 }
 

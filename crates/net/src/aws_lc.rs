@@ -88,7 +88,8 @@ fn elements(der: &[u8]) -> Option<Vec<Element<'_>>> {
     let mut rest = sys::CBS { data: der.as_ptr(), len: der.len() };
     let mut elements = Vec::new();
     while rest.len > 0 {
-        let (mut content, mut tag) = (sys::CBS { data: null(), len: 0 }, 0);
+        let mut content = sys::CBS { data: null(), len: 0 };
+        let mut tag = 0;
         // SAFETY: `rest` is a part of `der`, and so is the content that is read from it.
         let content = unsafe {
             succeeded(sys::CBS_get_any_asn1(&raw mut rest, &raw mut content, &raw mut tag))?;

@@ -106,13 +106,16 @@ fn slices_from<'a>(
     sent: usize,
     slices: &mut [io::IoSlice<'a>],
 ) -> usize {
-    let (mut skip, mut used, mut from) = (sent, 0, 0);
+    let mut skip = sent;
+    let mut used = 0;
+    let mut from = 0;
     let mut add = |bytes: &'a [u8]| {
         if skip >= bytes.len() {
             skip -= bytes.len();
         } else if used < slices.len() {
             slices[used] = io::IoSlice::new(&bytes[skip..]);
-            (skip, used) = (0, used + 1);
+            skip = 0;
+            used = used + 1;
         }
     };
     for (position, piece) in shared {
@@ -137,7 +140,9 @@ mod tests {
             pieces in proptest::collection::vec(1..70usize, 1..10),
             slices_max in 1..5usize,
         ) {
-            let (mut copied, mut shared, mut whole) = (Vec::new(), Vec::new(), Vec::new());
+            let mut copied = Vec::new();
+            let mut shared = Vec::new();
+            let mut whole = Vec::new();
             for (is_shared, length) in parts {
                 let bytes: Vec<u8> = (whole.len()..whole.len() + length).map(|byte| byte as u8).collect();
                 whole.extend_from_slice(&bytes);

@@ -155,7 +155,9 @@ impl PingLimiter {
             match head.kind {
                 KIND_PING if head.flags & FLAG_ACK == 0 => {
                     if std::mem::take(clears_strikes) {
-                        (*unchecked_pings, *strikes, *last_ping) = (0, 0, Some(now));
+                        *unchecked_pings = 0;
+                        *strikes = 0;
+                        *last_ping = Some(now);
                     } else {
                         *unchecked_pings += 1;
                     }
@@ -253,7 +255,8 @@ impl Keepalive {
     /// Called when the timer fires.
     pub fn step(&mut self, now: Instant, last_read: Instant) -> KeepaliveStep {
         if last_read > self.seen {
-            (self.seen, self.ping_wait_left) = (last_read, None);
+            self.seen = last_read;
+            self.ping_wait_left = None;
             let until = last_read + self.interval;
             if until > now {
                 return KeepaliveStep::Wait(until);

@@ -65,7 +65,8 @@ impl ReadAhead {
         buffer.put_slice(&self.ahead[self.taken..][..count]);
         self.taken += count;
         if self.taken == self.ahead.len() {
-            (self.ahead, self.taken) = (Vec::new(), 0);
+            self.ahead = Vec::new();
+            self.taken = 0;
         }
     }
 }

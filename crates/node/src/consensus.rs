@@ -326,7 +326,9 @@ impl Consensus {
     /// An append that only raises the commit index is not answered if the answer would repeat the last one. If that one
     /// was lost, the leader sends the append again after a heartbeat; it then raises nothing, and is answered.
     fn step_append(&mut self, message: Message) {
-        let (committed, queued, is_empty) = (self.commit_index(), self.raw.raft.msgs.len(), message.entries.is_empty());
+        let committed = self.commit_index();
+        let queued = self.raw.raft.msgs.len();
+        let is_empty = message.entries.is_empty();
         drop(self.raw.step(message));
         let [answer] = &self.raw.raft.msgs[queued..] else { return };
         if answer.reject || answer.msg_type != MessageType::MsgAppendResponse {

@@ -88,7 +88,8 @@ impl LogWindow {
         if self.ticks >= period {
             self.drop_while(self.applied_earlier.min(replicated), |_| true);
             self.entries.shrink_to(2 * self.entries.len());
-            (self.ticks, self.applied_earlier) = (0, self.applied);
+            self.ticks = 0;
+            self.applied_earlier = self.applied;
         }
     }
 

@@ -49,7 +49,8 @@ pub struct Identity {
 
 impl Identity {
     pub fn of(config: &PeerConfig) -> Identity {
-        let (member_hex, cluster_hex) = (to_hex(config.member_id), to_hex(config.cluster_id));
+        let member_hex = to_hex(config.member_id);
+        let cluster_hex = to_hex(config.cluster_id);
         Identity {
             member_id: hex_value(config.member_id),
             cluster_id: hex_value(config.cluster_id),

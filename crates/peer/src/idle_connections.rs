@@ -52,9 +52,11 @@ impl IdleConnections {
         if !connection.is_usable() {
             return;
         }
-        let (key, number) = (url.to_string(), self.next_number.fetch_add(1, Ordering::Relaxed));
+        let key = url.to_string();
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let timer = {
-            let (idle_connections, key) = (Arc::downgrade(self), key.clone());
+            let idle_connections = Arc::downgrade(self);
+            let key = key.clone();
             AbortOnDrop::spawn(async move {
                 tokio::time::sleep(PEER_IDLE_TIMEOUT).await;
                 if let Some(idle_connections) = idle_connections.upgrade() {

@@ -19,7 +19,8 @@ pub async fn call(path: &'static str, connection: &Connection, message: Bytes) -
     if !matches!(method, "Report" | "Examine" | "Diagnose") {
         return Ok(connection.forward(path, message).await?);
     }
-    let (mut survey, diagnostics) = (Survey::default(), Diagnostics::new(connection));
+    let mut survey = Survey::default();
+    let diagnostics = Diagnostics::new(connection);
     let endpoints = connection.endpoints().into_iter().map(|endpoint| (diagnostics.at(&endpoint), endpoint));
     survey.ask(endpoints.map(|(diagnostics, endpoint)| (endpoint, diagnostics)).collect()).await;
     if method == "Report" && survey.examiner().is_some() {

@@ -233,7 +233,8 @@ mod tests {
     async fn a_large_request_must_arrive_within_a_minute() {
         for (bytes, code, seconds) in [(64 * 1024 - 1, None, 600), (64 * 1024, Some(Code::DeadlineExceeded), 60)] {
             let (body, _client) = body_with([&head(100_000)[..], &vec![0; bytes - 5]].concat()).await;
-            let (mut requests, began) = (Requests::new(body, None, &Unread::new(&Arc::default())), Instant::now());
+            let mut requests = Requests::new(body, None, &Unread::new(&Arc::default()));
+            let began = Instant::now();
             let ended = tokio::time::timeout(Duration::from_secs(600), requests.next()).await.ok();
             assert_eq!(
                 (ended.map(|ended| ended.expect_err("no message").code), began.elapsed().as_secs()),

@@ -48,7 +48,8 @@ impl Unread {
 
     /// A client that has read nearly everything gets a reply of any size.
     fn has_room(&self, own: usize, bytes: usize, bytes_max: usize) -> bool {
-        let (calls, all) = (self.calls.load(Ordering::Relaxed), self.all.load(Ordering::Relaxed));
+        let calls = self.calls.load(Ordering::Relaxed);
+        let all = self.all.load(Ordering::Relaxed);
         own <= CONNECTION_UNREAD_BYTES_FLOOR || (own + calls + bytes <= bytes_max && all + bytes <= UNREAD_BYTES_MAX)
     }
 
@@ -154,7 +155,8 @@ mod tests {
     #[test]
     fn a_client_that_reads_nothing_is_full_and_a_modest_one_stays_open() {
         let all = Arc::default();
-        let (greedy, modest) = (Unread::new(&all), Unread::new(&all));
+        let greedy = Unread::new(&all);
+        let modest = Unread::new(&all);
         let held = greedy.hold(CONNECTION_UNREAD_BYTES_MAX + 1);
         assert!(greedy.is_full() && !modest.is_full());
         let _others = Unread::new(&all).hold(UNREAD_BYTES_MAX);

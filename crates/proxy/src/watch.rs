@@ -167,7 +167,8 @@ impl Stream<'_> {
             return refuse(EtcdError::RequestTooManyRequests.text());
         };
         // A piece of the request would keep all of it in memory.
-        let (mut key, end) = (Bytes::copy_from_slice(&request.key), Bytes::copy_from_slice(&request.range_end));
+        let mut key = Bytes::copy_from_slice(&request.key);
+        let end = Bytes::copy_from_slice(&request.range_end);
         if key.is_empty() {
             key = ZERO;
         }
@@ -220,7 +221,8 @@ impl Stream<'_> {
         if !namespace.is_empty() {
             namespace::enter(namespace, &mut request.key, &mut request.range_end);
         }
-        (request.count_only, request.limit) = (true, 1);
+        request.count_only = true;
+        request.limit = 1;
         let reply = self.connection.forward("/etcdserverpb.KV/Range", encode(&request)).await?;
         let reply: RangeResponse = decode(reply)?;
         Ok(reply.header.unwrap_or_default())

@@ -102,7 +102,8 @@ fn a_namespace_hides_the_rest_of_the_keys() {
     run(async {
         let member = member();
         let proxy = grpc_proxy(&[member.url()], &["--namespace=ns/"]);
-        let (inside, outside) = (proxy.client(), member.client());
+        let inside = proxy.client();
+        let outside = member.client();
         let mut watch = inside.watch(pb::WatchCreateRequest { prev_kv: true, ..watch_all() }).await;
         outside.put("other", "hidden").await;
         inside.put("a", "1").await;
@@ -134,7 +135,9 @@ fn writes_wait_until_leasing_clients_have_given_up_the_keys() {
         let flags = ["--experimental-leasing-prefix=owners/"];
         let leasing = Proxy::start(&etcd, "grpc-proxy", &[member.url()], &flags).unwrap();
         let proxy = grpc_proxy(&[member.url()], &flags);
-        let (direct, owner, writer) = (member.client(), leasing.client(), proxy.client());
+        let direct = member.client();
+        let owner = leasing.client();
+        let writer = proxy.client();
         for key in ["direct", "put", "txn", "deleted", "range/a", "range/b"] {
             direct.put(key, "old").await;
             let is_owned = async || {
@@ -339,7 +342,8 @@ fn calls_that_wait_count_towards_the_256_mib() {
         let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
         tokio::spawn(connection);
         // Streams that never send a request, with a token as long as a signed one.
-        let (token, mut calls) = (http::HeaderValue::from_str(&"t".repeat(1000)).unwrap(), Vec::new());
+        let token = http::HeaderValue::from_str(&"t".repeat(1000)).unwrap();
+        let mut calls = Vec::new();
         for _ in 0..32_000 {
             let request = http::Request::post("http://proxy/etcdserverpb.Watch/Watch").header("token", &token);
             let request = request.header("content-type", "application/grpc").body(()).unwrap();
@@ -468,7 +472,8 @@ fn serializable_reads_come_from_the_cache_until_a_write_passes() {
     run(async {
         let member = member();
         let proxy = grpc_proxy(&[member.url()], &[]);
-        let (client, direct) = (proxy.client(), member.client());
+        let client = proxy.client();
+        let direct = member.client();
         let read = async || {
             let request = pb::RangeRequest { serializable: true, ..key_range("a") };
             client.kv().range(request).await.unwrap().into_inner().kvs.first().map(|kv| kv.value.clone())
@@ -532,7 +537,8 @@ fn tokens_of_clients_are_passed_on_and_nothing_is_shared_between_them() {
     run(async {
         let member = member();
         let proxy = grpc_proxy(&[member.url()], &[]);
-        let (client, auth) = (proxy.client(), proxy.client().auth());
+        let client = proxy.client();
+        let auth = proxy.client().auth();
         client.put("secret", "1").await;
         for name in ["root", "guest"] {
             let user =
@@ -554,7 +560,8 @@ fn tokens_of_clients_are_passed_on_and_nothing_is_shared_between_them() {
             }
             client.kv().range(request).await.map(|reply| reply.into_inner().kvs.len())
         };
-        let (root, guest) = (token("root").await, token("guest").await);
+        let root = token("root").await;
+        let guest = token("guest").await;
         assert_eq!(read(Some(&root)).await.unwrap(), 1);
         assert_eq!(read(Some(&guest)).await.unwrap_err().code(), Code::PermissionDenied);
         assert_eq!(read(None).await.unwrap_err().message(), "etcdserver: user name is empty");
@@ -618,7 +625,8 @@ fn the_cache_answers_no_caller_whom_the_cluster_refuses() {
                 },
             );
             for user in ["revoked", "deleted", "changed"] {
-                let (token, name) = (login(user).await, user.to_owned());
+                let token = login(user).await;
+                let name = user.to_owned();
                 fill_cache(&token).await;
                 let password = "new".to_owned();
                 let change = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
@@ -793,7 +801,8 @@ fn many_leases_are_renewed_in_one_round_trip() {
         let proxy = proxy_to_mock(
             "/LeaseKeepAlive",
             async |mut body: h2::RecvStream, mut respond: h2::server::SendResponse<_>| {
-                let (mut requests, mut count) = (kvorum_api::framing::Unframer::default(), 0);
+                let mut requests = kvorum_api::framing::Unframer::default();
+                let mut count = 0;
                 while count < LEASES {
                     let data = body.data().await.unwrap().unwrap();
                     body.flow_control().release_capacity(data.len()).unwrap();
@@ -854,7 +863,8 @@ fn a_caller_does_not_share_a_check_that_began_before_it_arrived() {
         let (proxy, mut calls) = proxy_to_calls().await;
         let client = proxy.client();
         let read = || {
-            let (mut kv, request) = (client.kv(), pb::RangeRequest { serializable: true, ..key_range("a") });
+            let mut kv = client.kv();
+            let request = pb::RangeRequest { serializable: true, ..key_range("a") };
             tokio::spawn(async move { kv.range(request).await.map(drop).map_err(|error| error.code()) })
         };
         let filling = read();
@@ -879,7 +889,8 @@ fn a_caller_does_not_share_a_check_that_began_before_it_arrived() {
 fn a_cached_reply_that_expires_during_its_check_is_read_again() {
     run(async {
         let (proxy, mut calls) = proxy_to_calls().await;
-        let (mut kv, request) = (proxy.client().kv(), pb::RangeRequest { serializable: true, ..key_range("a") });
+        let mut kv = proxy.client().kv();
+        let request = pb::RangeRequest { serializable: true, ..key_range("a") };
         let reads = tokio::spawn(async move { kv.range(request.clone()).await.and(kv.range(request).await).map(drop) });
         answer(calls.recv().await.unwrap(), None);
         let _unanswered_check = calls.recv().await.unwrap();

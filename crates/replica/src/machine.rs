@@ -190,7 +190,8 @@ impl<W> Machine<W> {
             ApplyBudget::All => usize::MAX,
             ApplyBudget::Entries(entries) => entries,
         };
-        let (mut entries, mut is_left) = (0, false);
+        let mut entries = 0;
+        let mut is_left = false;
         while let Some((entry, command)) = self.next_entry(shared)? {
             if entries == entries_max || (budget == ApplyBudget::Inline && command.is_expensive(&self.request)) {
                 self.postponed = Some((entry, command));
@@ -244,7 +245,8 @@ impl<W> Machine<W> {
         output: &mut MachineOutput<W>,
     ) -> Result<(), MachineFailure> {
         let position = entry.position();
-        (self.last_request, self.last_refusal) = (None, None);
+        self.last_request = None;
+        self.last_refusal = None;
         match (entry.kind, command) {
             (raftpb::EntryType::EntryNormal, Command::Request) => self.apply_request(clock, shared, position, output),
             (raftpb::EntryType::EntryNormal, Command::DeepRequest) => {
@@ -349,7 +351,8 @@ impl<W> Machine<W> {
         assert_eq!(outcome.is_ok(), accepted, "the store and its check agree");
         output.membership_changed |= accepted;
         let id = change.id.unwrap_or(0);
-        let (change, state) = (accepted.then_some(change), self.conf_state.clone());
+        let change = accepted.then_some(change);
+        let state = self.conf_state.clone();
         self.decisions.push(Decision::Reconfigured { index: position.index, change, state });
         let revision = self.writer.revision();
         self.answer(shared, id, outcome.map(|()| Applied { reply: Reply::Empty, revision, pending: None }), output);
@@ -518,7 +521,8 @@ mod tests {
         };
         let backend = Arc::new(kvorum_store::memory::MemoryBackend::new());
         let (mut writer, reader, _) = kvorum_store::open(config, backend).expect("an empty backend");
-        let (position, mut effects) = (Position { index: LogIndex(1), term: Term(1) }, Effects::default());
+        let position = Position { index: LogIndex(1), term: Term(1) };
+        let mut effects = Effects::default();
         let (_, outcome) = apply_deep_request(&mut writer, position, &data, &mut effects).expect("it can be applied");
         assert_eq!(outcome.map(|applied| applied.revision), Ok(2));
         assert_eq!((effects.events.len(), reader.applied_index()), (1, LogIndex(1)));

@@ -176,7 +176,8 @@ fn main() {
         let revision = store.reader.revision();
         let compaction = Some(CompactionRequest { revision, physical: false });
         store.run(&[InternalRaftRequest { compaction, ..Default::default() }]);
-        let (begin, mut steps) = (Moment::now(), 1);
+        let begin = Moment::now();
+        let mut steps = 1;
         while store.writer.compaction_step(1000).expect("memory") != CompactionStep::Finished {
             steps += 1;
         }

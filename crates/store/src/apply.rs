@@ -149,7 +149,8 @@ impl Writer {
     /// Calls `pause` each time an entry has changed `keys` keys, while no lock is held. Readers then continue at the
     /// last complete revision and see nothing of the entry.
     pub fn pause_every(&mut self, keys: usize, pause: Box<dyn FnMut() + Send>) {
-        (self.pauses.slice_keys, self.pauses.pause) = (keys.max(1), pause);
+        self.pauses.slice_keys = keys.max(1);
+        self.pauses.pause = pause;
     }
 
     /// Changes when entries delete in bulk, so that tests reach that path with few keys. Members may differ in this.

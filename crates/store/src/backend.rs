@@ -133,7 +133,8 @@ pub trait ReadTransaction {
 
     /// The last main revision in [`Bucket::Key`]; 0 if there is none. A binary search, because scans only run forward.
     fn last_revision(&self) -> Result<i64, BackendError> {
-        let (mut low, mut high) = (0, i64::MAX);
+        let mut low = 0;
+        let mut high = i64::MAX;
         while low < high {
             let middle = low + (high - low) / 2 + 1;
             let mut found = None;

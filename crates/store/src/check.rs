@@ -258,7 +258,8 @@ mod tests {
     }
 
     fn delete(number: usize) -> RequestOp {
-        let (key, range_end) = (format!("{number:08}").into(), format!("{number:08}x").into());
+        let key = format!("{number:08}").into();
+        let range_end = format!("{number:08}x").into();
         let delete = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
         RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
     }

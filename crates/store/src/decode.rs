@@ -225,7 +225,8 @@ impl Iterator for Fields {
             return None;
         }
         let (length, nested) = Self::measure(rest).unwrap_or((rest.len(), None));
-        let (begin, end) = (self.position, self.position + length);
+        let begin = self.position;
+        let end = self.position + length;
         self.position = end;
         let nested = nested.map(|(number, content)| (number, self.message.slice(begin + content..end)));
         Some(Field { whole: self.message.slice(begin..end), nested })

@@ -480,7 +480,8 @@ pub fn membership_of(transaction: &dyn ReadTransaction) -> Result<Membership, Op
 }
 
 fn read_auth(backend: &dyn Backend) -> Result<AuthState, OpenError> {
-    let (mut enabled, mut revision) = (false, 0);
+    let mut enabled = false;
+    let mut revision = 0;
     read_bucket(backend, Bucket::Auth, &mut |key, value| {
         match key {
             auth::ENABLED => enabled = auth::parse_enabled(value),

@@ -110,7 +110,8 @@ impl Reader {
     /// been compacted.
     pub fn revisions(&self, key: &[u8], before: i64, limit: usize) -> Vec<KeyRevision> {
         let index = self.shared.index.read();
-        let (current, compacted) = (self.shared.revision(), self.shared.compact_revision());
+        let current = self.shared.revision();
+        let compacted = self.shared.compact_revision();
         let Some(entry) = index.entry(key) else { return Vec::new() };
         let mut revisions = Vec::new();
         let mut last_revision = current;

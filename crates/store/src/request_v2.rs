@@ -36,7 +36,8 @@ pub(crate) fn read(data: &Bytes) -> Option<InternalRaftRequest> {
         let field = Fields::of(data).filter_map(|field| field.nested).find(|(found, _)| *found == number)?;
         String::from_utf8(field.1.to_vec()).ok()
     };
-    let (method, path) = (text(METHOD)?, text(PATH)?);
+    let method = text(METHOD)?;
+    let path = text(PATH)?;
     if method != "PUT" {
         return None;
     }

@@ -58,7 +58,9 @@ impl FromStr for Version {
         }
         let mut parts = text.splitn(3, '.').map(|part| part.parse::<i64>().map_err(|_| NotAVersion));
         let mut number = || parts.next().unwrap_or(Err(NotAVersion));
-        let (major, minor, patch) = (number()?, number()?, number()?);
+        let major = number()?;
+        let minor = number()?;
+        let patch = number()?;
         Ok(Self { major, minor, patch, pre_release: pre_release.to_owned(), metadata: metadata.to_owned() })
     }
 }
@@ -106,7 +108,8 @@ fn compare_pre_releases(left: &str, right: &str) -> Ordering {
         (false, true) => return Ordering::Less,
         (false, false) => {}
     }
-    let (mut left, mut right) = (left.split('.'), right.split('.'));
+    let mut left = left.split('.');
+    let mut right = right.split('.');
     loop {
         let (one, other) = match (left.next(), right.next()) {
             (None, None) => return Ordering::Equal,

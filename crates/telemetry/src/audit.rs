@@ -306,7 +306,8 @@ impl Audit {
         if self.is_failing.swap(written.is_err(), Ordering::Relaxed) == written.is_err() {
             return;
         }
-        let (path, lost_lines) = (self.config.path.display(), self.metrics.audit_lines_lost_total.value());
+        let path = self.config.path.display();
+        let lost_lines = self.metrics.audit_lines_lost_total.value();
         let refused_writes = self.metrics.audit_refused_writes_total.value();
         LIMIT.report(|repeated| match written {
             Ok(()) => tracing::warn!(path = %path, lost_lines, refused_writes, repeated, "the audit file can be written again"),

@@ -59,7 +59,8 @@ impl Readings {
 
     /// How many commits the database had in the time of [`Self::since_oldest`], and their microseconds.
     pub fn commits_since_oldest(&self, metrics: &Metrics) -> (u64, u64) {
-        let (then, now) = (self.0.lock().front().copied().unwrap_or_default(), &metrics.backend_commit_seconds);
+        let then = self.0.lock().front().copied().unwrap_or_default();
+        let now = &metrics.backend_commit_seconds;
         (now.count().saturating_sub(then.commits), now.sum_millionths().saturating_sub(then.commit_microseconds))
     }
 

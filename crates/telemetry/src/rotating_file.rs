@@ -139,7 +139,8 @@ impl RotatingFile {
 
     /// The name for the full file. Files that are full within one millisecond must not replace each other.
     fn unused_backup(&self) -> PathBuf {
-        let (name, mut now) = (Name::of(&self.path), (self.clock)());
+        let name = Name::of(&self.path);
+        let mut now = (self.clock)();
         loop {
             let backup = name.backup(now, self.rotation.local_time);
             if !backup.exists() {
@@ -154,7 +155,9 @@ impl RotatingFile {
             return;
         }
         if self.cleaner.is_none() {
-            let (path, rotation, clock) = (self.path.clone(), self.rotation, self.clock);
+            let path = self.path.clone();
+            let rotation = self.rotation;
+            let clock = self.clock;
             let (wake, requests) = sync_channel(1);
             let clean = move || {
                 scheduling::prefer_others();
@@ -296,7 +299,8 @@ fn clean_up(path: &Path, rotation: Rotation, now: SystemTime) {
     let oldest = DAY.checked_mul(u32::try_from(rotation.age_days_max).unwrap_or(u32::MAX));
     let oldest = oldest.and_then(|age| now.checked_sub(age)).filter(|_| rotation.age_days_max > 0);
     // A file and its compressed copy, which exist together after a crash, count as one.
-    let (mut count, mut last) = (0, None);
+    let mut count = 0;
+    let mut last = None;
     for (time, is_compressed, path) in backups {
         if last != Some(time) {
             count += 1;
@@ -411,7 +415,8 @@ mod tests {
     #[test]
     fn logging_resumes_after_errors() {
         let folder = Folder::new();
-        let (logs, path) = (folder.join("logs"), folder.join("logs").join("etcd.log"));
+        let logs = folder.join("logs");
+        let path = folder.join("logs").join("etcd.log");
         fs::write(&logs, "in the way").expect("a file");
         let (mut file, opened) = RotatingFile::open(&path, Rotation::default(), clock);
         assert!(opened.is_err());

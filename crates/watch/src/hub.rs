@@ -69,7 +69,8 @@ impl WatchHub {
         });
         let state =
             HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&catch_up));
-        let (state, is_broken) = (RefCell::new(state), Cell::new(false));
+        let state = RefCell::new(state);
+        let is_broken = Cell::new(false);
         Rc::new(Self { inner: Rc::new(Inner { state, catch_up, outbox, queue, is_broken }), shared, history })
     }
 

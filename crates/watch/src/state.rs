@@ -172,7 +172,8 @@ impl HubState {
 
     fn deliver_published(&mut self, deliveries_max: usize, bytes_max: usize) -> bool {
         self.check_permissions();
-        let (mut deliveries, mut bytes) = (0, 0);
+        let mut deliveries = 0;
+        let mut bytes = 0;
         loop {
             while let Some(front) = self.backlog.front().cloned() {
                 if let Some(pin) = &front.pin {

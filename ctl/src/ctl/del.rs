@@ -51,7 +51,8 @@ pub fn request(parsed: &Parsed) -> Result<Delete, Failure> {
             return Err(Failure::usage(text));
         }
     };
-    let (prefix, from_key) = (parsed.is_set(&PREFIX), parsed.is_set(&FROM_KEY));
+    let prefix = parsed.is_set(&PREFIX);
+    let from_key = parsed.is_set(&FROM_KEY);
     if prefix && from_key {
         return Err(Failure::usage("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
     }
@@ -63,7 +64,8 @@ pub fn request(parsed: &Parsed) -> Result<Delete, Failure> {
         }
         Some(end) => {
             if !parsed.is_set(&RANGE) {
-                let (first, end) = (golang::quote(key.bytes()), golang::quote(end.bytes()));
+                let first = golang::quote(key.bytes());
+                let end = golang::quote(end.bytes());
                 eprintln!(
                     "Warning: all keys from {first} to {end} will be deleted in 2 seconds unless this is interrupted. \
                      With `--range` there is no delay."

@@ -107,7 +107,8 @@ async fn health_of(settings: &Settings, endpoint: String) -> Health {
         Ok(client) => client,
         Err(failure) => {
             let error = failure.message.lines().next().unwrap_or_default().to_owned();
-            let (took, explanation) = (String::new(), failure.detail);
+            let took = String::new();
+            let explanation = failure.detail;
             return Health { endpoint, cluster_id: 0, is_healthy: false, took, error, explanation };
         }
     };
@@ -233,7 +234,8 @@ async fn query_each<T>(
     what: &str,
     query: impl AsyncFn(Client) -> Result<T, Error>,
 ) -> Result<(Vec<(String, T)>, Vec<Error>), Failure> {
-    let (mut answers, mut errors) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut errors = Vec::new();
     for endpoint in endpoints(settings, parsed).await? {
         let client = client_at(settings, &endpoint).await?;
         match query(client).await {

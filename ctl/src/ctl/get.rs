@@ -126,7 +126,8 @@ pub fn request(parsed: &Parsed) -> Result<Get, Failure> {
         let text = "get command needs one argument as key and an optional argument as range_end";
         return Err(Failure::usage(text));
     };
-    let (prefix, from_key) = (parsed.is_set(&PREFIX), parsed.is_set(&FROM_KEY));
+    let prefix = parsed.is_set(&PREFIX);
+    let from_key = parsed.is_set(&FROM_KEY);
     if prefix && from_key {
         return Err(Failure::usage("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
     }
@@ -182,7 +183,8 @@ fn with_sort_order(parsed: &Parsed, get: Get) -> Result<Get, Failure> {
 
 fn with_revision_bounds(parsed: &Parsed, mut get: Get) -> Result<Get, Failure> {
     let bounds = |min: &Flag, max: &Flag, name: &str| {
-        let (min, max) = (parsed.number(min).max(0), parsed.number(max).max(0));
+        let min = parsed.number(min).max(0);
+        let max = parsed.number(max).max(0);
         if max > 0 && min > max {
             let text = format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})");
             return Err(Failure::new(EXIT_BAD_FEATURE, text));

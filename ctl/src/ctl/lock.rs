@@ -36,7 +36,8 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         return Err(Failure::usage("lock takes a lock name argument and an optional command to execute"));
     };
     session::run(parsed, async |session| {
-        let (signal, terminated) = (interrupted()?, terminated()?);
+        let signal = interrupted()?;
+        let terminated = terminated()?;
         let lease = LeaseSession::new(&session.client, parsed.number(&TTL)).await?;
         let mutex = Mutex::new(&lease, name);
         let mut signal = std::pin::pin!(signal);

@@ -107,7 +107,8 @@ struct Copier {
 
 impl Copier {
     fn new(parsed: &Parsed, destination: Client) -> Result<Self, Failure> {
-        let (prefix, destination_prefix) = (parsed.value(&PREFIX), parsed.value(&DEST_PREFIX));
+        let prefix = parsed.value(&PREFIX);
+        let destination_prefix = parsed.value(&DEST_PREFIX);
         let removes_prefix = parsed.is_set(&NO_DEST_PREFIX);
         if removes_prefix && !destination_prefix.is_empty() {
             let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
@@ -152,7 +153,8 @@ impl Copier {
         let mut copied = mirror.revision();
         let outcome = self.copy_updates(&mut mirror, &mut copied).await;
         outcome.map_err(|error| {
-            let (text, next) = (error_text(&error), copied + 1);
+            let text = error_text(&error);
+            let next = copied + 1;
             let remedy = if error.kind() == ErrorKind::HistoryChanged {
                 "The copy may have changes that the source has lost: delete it, and start again without --rev"
                     .to_owned()

@@ -17,7 +17,9 @@ use kvorum_base::golang;
 /// The error text.
 pub async fn fetch(endpoint: &str, path: &str, tls: &TlsFiles) -> Result<String, String> {
     let opened = open_socket(endpoint, tls.is_for_all()).await.map_err(|error| golang::io_error_text(&error))?;
-    let (socket, host, address) = (opened.stream, &opened.host, &opened.authority);
+    let socket = opened.stream;
+    let host = &opened.host;
+    let address = &opened.authority;
     if !opened.is_secure {
         return get(socket, address, path).await;
     }

@@ -171,7 +171,8 @@ fn revoke_usage() -> Failure {
 
 /// Builds the key range from operands and flags. An empty key is sent as a zero byte, as in etcdctl.
 fn range(parsed: &Parsed, keys: &[Word]) -> Result<(Vec<u8>, Vec<u8>), Failure> {
-    let (is_prefix, is_from_key) = (parsed.is_set(&PREFIX), parsed.is_set(&FROM_KEY));
+    let is_prefix = parsed.is_set(&PREFIX);
+    let is_from_key = parsed.is_set(&FROM_KEY);
     let conflict = || Failure::usage("--from-key and --prefix flags are mutually exclusive");
     let key = keys.first().map(|key| key.bytes().to_vec()).unwrap_or_default();
     if key.is_empty() {
@@ -245,7 +246,8 @@ impl Answer for RoleAnswer {
 
 /// `[b, c) (prefix b)`, or a single key.
 fn range_line(granted: &Granted) -> Vec<u8> {
-    let (key, end) = (&granted.key[..], &granted.range_end[..]);
+    let key = &granted.key[..];
+    let end = &granted.range_end[..];
     let mut line = b"\t".to_vec();
     if end.is_empty() {
         line.extend_from_slice(key);

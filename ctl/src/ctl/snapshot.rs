@@ -101,7 +101,8 @@ async fn download(settings: &Settings, client: &Client, target: &Path, limit: Du
         let chunk = chunk.map_err(|error| failed(format!("could not write snapshot: {}", stream_text(&error))))?;
         let Some(chunk) = chunk else { break };
         part.file.write_all(&chunk).map_err(|error| {
-            let (path, error) = (part.path.display(), golang::io_error_text(&error));
+            let path = part.path.display();
+            let error = golang::io_error_text(&error);
             failed(format!("could not write snapshot: write {path}: {error}"))
         })?;
         written += chunk.len() as u64;
@@ -129,7 +130,8 @@ impl PartFile {
         }
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(&path);
         let file = file.map_err(|error| {
-            let (path, error) = (path.display(), golang::io_error_text(&error));
+            let path = path.display();
+            let error = golang::io_error_text(&error);
             format!("could not open {path} (open {path}: {error})")
         })?;
         Ok(Self { path, file, is_renamed: false })
@@ -145,7 +147,8 @@ impl PartFile {
             false => std::fs::rename(&self.path, target).map_err(|error| golang::io_error_text(&error)),
         };
         renamed.map_err(|error| {
-            let (part, target) = (self.path.display(), target.display());
+            let part = self.path.display();
+            let target = target.display();
             format!("could not rename {part} to {target} (rename {part} {target}: {error})")
         })?;
         self.is_renamed = true;

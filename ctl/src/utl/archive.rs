@@ -72,7 +72,8 @@ fn run(parsed: &Parsed, work: impl AsyncFnOnce(&Source, &[Timeline]) -> Result<(
         let text = format!("unexpected argument {}: name the archive with --archive", golang::quote(operand.bytes()));
         return Err(Failure::usage(text));
     }
-    let (source, only) = (Source::open(parsed)?, archive::read_timeline(parsed, &TIMELINE)?);
+    let source = Source::open(parsed)?;
+    let only = archive::read_timeline(parsed, &TIMELINE)?;
     block_on(async {
         let mut timelines = source.timelines().await?;
         timelines.retain(|timeline| only.is_none_or(|number| number == timeline.number));
@@ -84,7 +85,8 @@ fn run(parsed: &Parsed, work: impl AsyncFnOnce(&Source, &[Timeline]) -> Result<(
 }
 
 fn list(parsed: &Parsed) -> Result<(), Failure> {
-    let (is_json, format) = (is_json(parsed)?, output_format(parsed)?);
+    let is_json = is_json(parsed)?;
+    let format = output_format(parsed)?;
     run(parsed, async |_, timelines| {
         let text = match format {
             _ if is_json => {
@@ -108,7 +110,8 @@ fn timeline_row(timeline: &Timeline) -> Vec<String> {
         Some(point) => format!("{}, revision {}", time_text(point.time), point.revision),
         None => "-".to_owned(),
     };
-    let (number, cluster) = (timeline.number.to_string(), ids::to_hex(timeline.cluster_id));
+    let number = timeline.number.to_string();
+    let cluster = ids::to_hex(timeline.cluster_id);
     vec![number, cluster, end(timeline.first), end(timeline.last), units::size(timeline.bytes)]
 }
 
@@ -191,7 +194,8 @@ fn verify(parsed: &Parsed) -> Result<(), Failure> {
 async fn verify_timeline(source: &Source, number: u32) -> Result<Verified, Failure> {
     let folder = tempfile::Builder::new().prefix("kvorum-verify-").tempdir();
     let folder = folder.map_err(|error| to_failure(&format!("{error}: name a temporary folder in TMPDIR")))?;
-    let (path, mut count) = (folder.path().to_owned(), 0);
+    let path = folder.path().to_owned();
+    let mut count = 0;
     let _folder = Unfinished::new(folder)?;
     let mut scratch = || {
         // The last attempt is no longer needed. What this cannot remove goes with the folder.
@@ -233,7 +237,8 @@ fn verified_json(number: u32, verified: &Verified) -> Value {
 }
 
 fn prune(parsed: &Parsed) -> Result<(), Failure> {
-    let (is_json, is_dry_run) = (is_json(parsed)?, parsed.is_set(&DRY_RUN));
+    let is_json = is_json(parsed)?;
+    let is_dry_run = parsed.is_set(&DRY_RUN);
     let before = if parsed.is_set(&WHOLE_TIMELINE) {
         if !parsed.is_given(&TIMELINE) || parsed.is_given(&BEFORE) {
             return Err(Failure::usage("--whole-timeline needs --timeline, and no --before"));
@@ -256,7 +261,8 @@ fn prune(parsed: &Parsed) -> Result<(), Failure> {
             let first_json = first.as_ref().map(point_json);
             results.push(json!({ "timeline": number, "objects": objects, "bytes": bytes, "first": first_json }));
             if !is_json {
-                let (verb, size) = (if is_dry_run { "would remove" } else { "removed" }, units::size(bytes));
+                let verb = if is_dry_run { "would remove" } else { "removed" };
+                let size = units::size(bytes);
                 let kept = first.map(|first| format!("  the oldest point that stays is {}\n", point_text(&first)));
                 let text =
                     format!("Timeline {number}: {verb} {size}; objects: {objects}\n{}", kept.unwrap_or_default());

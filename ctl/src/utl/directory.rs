@@ -92,7 +92,8 @@ impl StoppedMember {
             let rewritten = directory::rewrite(&self.paths, StorageVersion::Set(version));
             return rewritten.map(drop).map_err(|error| to_failure(&error));
         };
-        let (bucket, key) = (Bucket::Meta, meta::STORAGE_VERSION.into());
+        let bucket = Bucket::Meta;
+        let key = meta::STORAGE_VERSION.into();
         let change = match version {
             Some(version) => Operation::Put { bucket, key, value: version.as_bytes().into() },
             None => Operation::Delete { bucket, key },
@@ -210,7 +211,8 @@ fn parse_target_version(text: &str) -> Result<MinorVersion, Failure> {
 }
 
 fn storage_version(backend: &dyn Backend) -> Result<MinorVersion, Failure> {
-    let (mut version, mut has_term) = (None, false);
+    let mut version = None;
+    let mut has_term = false;
     let read = backend.read(&mut |transaction| {
         transaction.fetch(Bucket::Meta, meta::STORAGE_VERSION, &mut |value| {
             version = Some(String::from_utf8_lossy(value).into_owned());

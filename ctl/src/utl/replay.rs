@@ -73,7 +73,8 @@ fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {
     let paths = [std::path::absolute(path), path.canonicalize()];
     let mut folders = paths.iter().flatten().filter_map(|path| Some(path.ancestors().nth(2)?.join("wal")));
     let folder = folders.find(|folder| folder.exists()).ok_or("there is no log beside the database's folder")?;
-    let (mut index, mut membership) = (Ok(0), Ok(Membership::default()));
+    let mut index = Ok(0);
+    let mut membership = Ok(Membership::default());
     let read = database.read(&mut |transaction| {
         membership = membership_of(transaction);
         transaction

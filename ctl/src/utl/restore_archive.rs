@@ -41,7 +41,8 @@ pub(super) fn restore(parsed: &Parsed, bump: Option<u64>) -> Result<String, Fail
     } else {
         NewMember::read(parsed).map(Some)
     }?;
-    let (source, wanted) = (Source::open(parsed)?, Wanted::read(parsed, &AT, &TIMELINE)?);
+    let source = Source::open(parsed)?;
+    let wanted = Wanted::read(parsed, &AT, &TIMELINE)?;
     block_on(async {
         let point = source.choose(&wanted).await?;
         let revision = match bump {
@@ -105,8 +106,8 @@ impl Restore<'_> {
         let parent = std::path::absolute(file).map_err(failed)?.with_file_name("");
         let folder = tempfile::Builder::new().prefix("snapshot-").suffix(INCOMPLETE_SUFFIX).tempdir_in(parent);
         let folder = folder.map_err(failed)?;
-        let (backend, part) =
-            (folder.path().join("backend"), tempfile::NamedTempFile::new_in(&folder).map_err(failed)?);
+        let backend = folder.path().join("backend");
+        let part = tempfile::NamedTempFile::new_in(&folder).map_err(failed)?;
         let folder = Unfinished::new(folder)?;
         let generation = self.write_database(&backend).await?;
         eprintln!("Writing {}", file.display());
@@ -168,7 +169,8 @@ impl Restore<'_> {
             text += &format!("The revision is raised to {}, and history is marked as compacted.\n", self.revision);
         }
         if let Some(id) = cluster_id {
-            let (id, arguments) = (ids::to_hex(id), self.arguments());
+            let id = ids::to_hex(id);
+            let arguments = self.arguments();
             text +=
                 &format!("Restore all other members of the new cluster {id} with these arguments:\n  {arguments}\n");
         }

@@ -105,7 +105,8 @@ fn what_a_command_has_started_ends_before_the_lock_does() {
         shell.args(["-c", r#"sleep 120 >&- 2>&- & echo $!; exec "$0" "$@""#]).arg(lock.get_program());
         shell.args(lock.get_args()).env("KVORUMCTL_ENDPOINTS", server.address());
         let command = RunningCommand::start(shell);
-        let (foreign, started) = (command.next_line(), command.next_lines(3));
+        let foreign = command.next_line();
+        let started = command.next_lines(3);
         if is_lost {
             server.output("del --prefix l/");
         } else {
@@ -132,7 +133,8 @@ fn orphans_of_others_are_spared_and_a_second_signal_ends_the_wait() {
     let command = RunningCommand::start(shell);
     let mut lines = command.next_lines(2);
     lines.sort();
-    let (deaf, foreign) = (lines[0].clone(), lines[1].split(' ').map(str::to_owned).collect::<Vec<_>>());
+    let deaf = lines[0].clone();
+    let foreign = lines[1].split(' ').map(str::to_owned).collect::<Vec<_>>();
     let status = |number: &str| std::fs::read_to_string(format!("/proc/{number}/status")).unwrap_or_default();
     rustix::process::kill_process(process(foreign[1].clone()), Signal::KILL).expect("it runs");
     while status(&foreign[2]).contains(&format!("PPid:\t{}\n", foreign[1])) {

@@ -203,7 +203,8 @@ fn check_datascale_measures_memory() {
 /// Each endpoint may be healthy, but a client of both would get the data of one cluster or the other.
 #[test]
 fn endpoints_of_different_clusters_are_an_error() {
-    let (server, other) = (TestServer::start(), TestServer::start_with_flags(&["--initial-cluster-token=other"]));
+    let server = TestServer::start();
+    let other = TestServer::start_with_flags(&["--initial-cluster-token=other"]);
     let endpoints = format!("{},{}", server.address(), other.address());
     for command in ["endpoint health", "endpoint status", "endpoint hashkv"] {
         let outcome = server.run(&format!("{command} --endpoints {endpoints}"));

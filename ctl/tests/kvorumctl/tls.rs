@@ -25,7 +25,8 @@ struct TlsServer {
 impl TlsServer {
     fn new() -> Self {
         let files = Folder::new();
-        let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
+        let authority = Authority::new("authority");
+        let stranger = Authority::new("stranger");
         write(files.path(), "ca.crt", authority.pem());
         let names = &["127.0.0.1"];
         write_pair(files.path(), "server", &authority.issue(CertificateSpec { names, ..CertificateSpec::default() }));
@@ -153,7 +154,8 @@ fn metrics_are_read_over_tls() {
 
 #[test]
 fn mirror_to_a_destination_with_tls() {
-    let (source, destination) = (TestServer::start(), TlsServer::new());
+    let source = TestServer::start();
+    let destination = TlsServer::new();
     source.output("put a 1");
     let flags = "--dest-cacert @/ca.crt --dest-cert @/client.crt --dest-key @/client.key";
     let line = format!("make-mirror https://{} {}", destination.server.address(), flags);

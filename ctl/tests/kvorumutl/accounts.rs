@@ -38,7 +38,9 @@ async fn member_state(member: &Member) -> MemberState {
     // A linearizable read waits until a new member has applied everything that the others acknowledged.
     client.get("last").await.expect("a read");
     let auth = client.auth();
-    let (mut users, mut roles, mut leases) = (Vec::new(), Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut roles = Vec::new();
+    let mut leases = Vec::new();
     for user in auth.users().await.expect("users").users {
         let roles = auth.user(&user).await.expect("a user").roles;
         users.push((user, roles));

@@ -90,7 +90,9 @@ impl Site {
     }
 
     fn restore_for(&self, member: &Member, cluster: &str, arguments: &str) -> Outcome {
-        let (name, data, url) = (&member.name, member.folder().file("data"), member.peer_url());
+        let name = &member.name;
+        let data = member.folder().file("data");
+        let url = member.peer_url();
         let flags =
             format!("--name {name} --data-dir {data} --initial-advertise-peer-urls {url} --initial-cluster {cluster}");
         self.run(&format!("kvorumutl snapshot restore {arguments} {flags}")).check(0, &[])

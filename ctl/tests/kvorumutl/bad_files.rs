@@ -257,7 +257,8 @@ async fn kvorumutl_names_damaged_files() {
 #[test]
 fn a_compressed_snapshot_is_recognized_by_its_contents() {
     let folder = Folder::new();
-    let (file, target) = (folder.join("backup.db"), folder.join("target"));
+    let file = folder.join("backup.db");
+    let target = folder.join("target");
     let tar = [&[b'n'; 257][..], b"ustar"].concat();
     let formats: [(&[u8], &str); 9] = [
         (b"\x1f\x8b\x08", "compressed with gzip: unpack it first, with `gzip -dc"),
@@ -285,7 +286,8 @@ fn a_compressed_snapshot_is_recognized_by_its_contents() {
 #[test]
 fn a_pipe_is_refused_with_the_advice_to_use_a_file() {
     let folder = Folder::new();
-    let (named, target) = (folder.join("pipe"), folder.join("target"));
+    let named = folder.join("pipe");
+    let target = folder.join("target");
     tools::run(std::process::Command::new("mkfifo").arg(&named)).expect("a named pipe");
     for pipe in ["/dev/stdin", "-", text(&named)] {
         let restore = ["snapshot", "restore", pipe, "--data-dir", text(&target), "--skip-hash-check"];

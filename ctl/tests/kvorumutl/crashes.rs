@@ -28,7 +28,8 @@ fn fault(path: &str, number: u64) -> Fault {
 /// Runs kvorumutl in an empty folder and crashes it at one step after another, until it finishes before that step. `arguments` gets
 /// the folder; `check` examines it after each run. Returns the number of crashes.
 fn crash_at_each_step(library: &Path, arguments: impl Fn(&Path) -> Vec<String>, check: impl Fn(&Path)) -> usize {
-    let (mut number, mut crashes) = (1, 0);
+    let mut number = 1;
+    let mut crashes = 0;
     loop {
         let folder = Folder::new();
         let watched = folder.path().join("watched");

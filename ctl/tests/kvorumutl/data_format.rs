@@ -52,8 +52,11 @@ fn assert_file_commands_refuse(file: &Path, target: &Path, cause: &str) {
 }
 
 fn assert_all_refuse(member: &mut Member, cause: &str) {
-    let (data, elsewhere) = (member.folder().join("data"), Folder::new());
-    let (before, target, log_before) = (listing(&data), elsewhere.join("target"), member.log().len());
+    let data = member.folder().join("data");
+    let elsewhere = Folder::new();
+    let before = listing(&data);
+    let target = elsewhere.join("target");
+    let log_before = member.log().len();
     // Each of these flags makes a start write into the data directory.
     let audit = format!("--audit-log={}", text(&data.join("audit.log")));
     let peer_url = format!("--listen-peer-urls={}", member.peer_url().replace("http:", "https:"));
@@ -104,7 +107,8 @@ async fn a_directory_of_a_later_or_unreadable_format_is_refused_unchanged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_database_of_a_later_or_unreadable_format_is_refused_wherever_it_is() {
     let mut member = killed_member().await;
-    let (database, copy) = (member.folder().join("data/member/backend/data.mdb"), member.folder().join("copy.db"));
+    let database = member.folder().join("data/member/backend/data.mdb");
+    let copy = member.folder().join("copy.db");
     for (format, cause) in [(b'?', "no format number"), (b'2', "the data format is 2, but")] {
         set_format(&database, format);
         assert_all_refuse(&mut member, cause);

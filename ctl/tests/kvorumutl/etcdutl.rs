@@ -23,7 +23,8 @@ fn compare_status(etcdutl: &Path, file: &Path) {
     let file = file.to_str().expect("the path is UTF-8");
     for format in FORMATS {
         let arguments = ["snapshot", "status", file, "-w", format];
-        let (theirs, ours) = (run(etcdutl, &arguments), run(ours, &arguments));
+        let theirs = run(etcdutl, &arguments);
+        let ours = run(ours, &arguments);
         assert_eq!(String::from_utf8_lossy(&ours.stdout), String::from_utf8_lossy(&theirs.stdout), "{file} {format}");
         assert_eq!(String::from_utf8_lossy(&ours.stderr), String::from_utf8_lossy(&theirs.stderr), "{file} {format}");
         assert_eq!(ours.status.code(), theirs.status.code(), "{file} {format}");
@@ -135,7 +136,8 @@ fn errors_equal_etcdutls() {
     for arguments in
         [&["snapshot", "status", "/no/such/file"][..], &["snapshot", "status"], &["snapshot", "status", "a", "b"]]
     {
-        let (theirs, ours) = (run(&etcdutl, arguments), run(ours, arguments));
+        let theirs = run(&etcdutl, arguments);
+        let ours = run(ours, arguments);
         assert_eq!(String::from_utf8_lossy(&ours.stderr), String::from_utf8_lossy(&theirs.stderr), "{arguments:?}");
         assert_eq!(ours.status.code(), theirs.status.code(), "{arguments:?}");
     }

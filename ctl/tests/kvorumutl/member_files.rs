@@ -22,9 +22,12 @@ async fn a_dead_members_database_serves_as_a_backup() {
     member.client().maintenance().defragment(kvorum_api::etcdserverpb::DefragmentRequest {}).await.expect("a new file");
     let expected = state(&member).await;
     let folder = Folder::new();
-    let (backup, copy, data) = (folder.join("backup.db"), folder.join("copy.db"), member.folder().join("data"));
+    let backup = folder.join("backup.db");
+    let copy = folder.join("copy.db");
+    let data = member.folder().join("data");
     save(&member, &backup).await;
-    let (own, as_in_etcd) = (data.join("member/backend.1/data.mdb"), data.join("member/snap/db"));
+    let own = data.join("member/backend.1/data.mdb");
+    let as_in_etcd = data.join("member/snap/db");
     let restore = |file: &Path, data: &Path, flag| {
         run(kvorumutl(), &["snapshot", "restore", text(file), "--data-dir", text(data), flag])
     };
@@ -71,8 +74,10 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     member.restart().expect("the server must start again");
     member.client().fill(300, 200, 60, 150).await;
     member.client().put("last", "write").await;
-    let (expected, status) = (state(&member).await, member.client().status().await);
-    let (folder, data) = (Folder::new(), member.folder().join("data"));
+    let expected = state(&member).await;
+    let status = member.client().status().await;
+    let folder = Folder::new();
+    let data = member.folder().join("data");
     let log = data.join("member/wal");
     eventually(|| {
         let read = kvorum_disk::wal::read_after(&kvorum_disk::RealFileSystem, &log, 0);
@@ -80,7 +85,8 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     })
     .await;
     member.kill();
-    let (own, copy) = (data.join("member/snap/db"), folder.join("copy.db"));
+    let own = data.join("member/snap/db");
+    let copy = folder.join("copy.db");
     fs::copy(data.join("member/backend/data.mdb"), &copy).expect("the file can be copied");
     let before = tree(&data).expect("the folder can be read");
     let said = |arguments: &[&str]| {
@@ -118,7 +124,8 @@ async fn defrag_and_migrate_leave_etcds_directory_to_etcd() {
     let mut member = Member::start(&etcd, &[]).expect("etcd must start");
     fill(&member).await;
     let expected = state(&member).await;
-    let (data, database) = (member.folder().join("data"), member.folder().join("data/member/snap/db"));
+    let data = member.folder().join("data");
+    let database = member.folder().join("data/member/snap/db");
     let refused = run(kvorumutl(), &["defrag", "--data-dir", text(&data), "--timeout=100ms"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("snap/db is in use"), "{refused:?}");
     let before = database.metadata().expect("etcd has a database").len();

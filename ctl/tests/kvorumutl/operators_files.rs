@@ -45,7 +45,8 @@ fn assert_unchanged(member: &Path, names: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn starts_purges_and_defragmentations_keep_them() {
     let mut server = Member::prepare(&tools::kvorum(), &["--snapshot-count=1", "--max-snapshots=1"]);
-    let (data, member) = (server.folder().join("data"), server.folder().join("data/member"));
+    let data = server.folder().join("data");
+    let member = server.folder().join("data/member");
     plant(&member, &LOOKALIKES);
     server.restart().expect("the server must start");
     put(&server, "a", "1").await;
@@ -73,7 +74,8 @@ async fn starts_purges_and_defragmentations_keep_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_numbered_copy_does_not_replace_the_database() {
     let mut server = Member::start(&tools::kvorum(), &[]).expect("the server must start");
-    let (member, old) = (server.folder().join("data/member"), server.folder().join("old"));
+    let member = server.folder().join("data/member");
+    let old = server.folder().join("old");
     server.stop();
     succeed(Path::new("cp"), &["-r", text(&member.join("backend")), text(&old)]);
     server.restart().expect("the server must start");
@@ -101,7 +103,8 @@ async fn restore_uses_prepared_log_directories() {
     let file = folder.join("saved.db");
     save(&server, &file).await;
     let restore = |data: &str, wal: &str| {
-        let (data, wal) = (folder.file(data), folder.file(wal));
+        let data = folder.file(data);
+        let wal = folder.file(wal);
         run(kvorumutl(), &["snapshot", "restore", text(&file), "--data-dir", &data, "--wal-dir", &wal])
     };
     for prepared in ["log/lost+found", "disk", "b/log", "c/member/wal/lost+found", "d/member", "volume/e", "f/log"] {

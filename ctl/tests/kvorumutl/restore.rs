@@ -90,9 +90,10 @@ fn compare_hashes(etcdutl: &Path, file: &Path) {
             let copy = folder.path().join("copy.db");
             std::fs::copy(file, &copy).expect("the file can be copied");
             let arguments = ["hashkv", text(&copy), "--rev", revision, "-w", format];
-            let (ours, theirs) = (run(kvorumutl(), &arguments), run(etcdutl, &arguments));
-            let (our_text, their_text) =
-                (String::from_utf8_lossy(&ours.stdout), String::from_utf8_lossy(&theirs.stdout));
+            let ours = run(kvorumutl(), &arguments);
+            let theirs = run(etcdutl, &arguments);
+            let our_text = String::from_utf8_lossy(&ours.stdout);
+            let their_text = String::from_utf8_lossy(&theirs.stdout);
             assert_eq!(our_text, their_text, "{format} {revision}");
             assert_eq!(ours.status.code(), theirs.status.code(), "{format} {revision}");
             if !ours.status.success() {
@@ -178,7 +179,8 @@ fn errors_equal_etcdutls() {
         &["migrate", "--data-dir", text(&data), "--target-version", "3.4"],
     ];
     for arguments in cases {
-        let (ours, theirs) = (run(kvorumutl(), arguments), run(&etcdutl, arguments));
+        let ours = run(kvorumutl(), arguments);
+        let theirs = run(&etcdutl, arguments);
         let errors = |stderr: &[u8]| {
             let text = String::from_utf8_lossy(stderr).into_owned();
             text.lines().filter(|line| line.starts_with("Error:")).collect::<Vec<_>>().join("\n")
@@ -270,7 +272,8 @@ async fn restore_keeps_all_that_the_operator_has_prepared() {
     for (data, wal, names) in
         [("new/", "log", 1), ("volume", "volume/log", 3), ("link", "link/member/wal", 1), ("both", "both/log", 2)]
     {
-        let (data, wal) = (folder.join(data), folder.join(wal));
+        let data = folder.join(data);
+        let wal = folder.join(wal);
         succeed(kvorumutl(), &["snapshot", "restore", text(&file), "--data-dir", text(&data), "--wal-dir", text(&wal)]);
         assert!(data.join("member/snap").exists() && wal.join("0000000000000000-0000000000000000.wal").exists());
         assert_eq!(std::fs::read_dir(&data).expect("a folder").count(), names, "{data:?}");

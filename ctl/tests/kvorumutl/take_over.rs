@@ -14,7 +14,9 @@ async fn migrate_there_and_back(source: &Path, target: &Path, snapshot_count: u6
     let count = format!("--snapshot-count={snapshot_count}");
     let mut member = Member::start(source, &[&count]).expect("etcd must start");
     fill(&member).await;
-    let (expected, old_identity, old_term) = (state(&member).await, identity(&member).await, term(&member).await);
+    let expected = state(&member).await;
+    let old_identity = identity(&member).await;
+    let old_term = term(&member).await;
     // After a kill, the newest entries are in etcd's log but not in its database.
     member.kill();
     let data = member.folder().join("data");
@@ -96,7 +98,8 @@ async fn migrate_from_older_release(older: &Path, snapshot_count: u64) {
     let count = format!("--snapshot-count={snapshot_count}");
     let mut member = Member::start(older, &[&count]).expect("the older etcd must start");
     fill(&member).await;
-    let (expected, old_identity) = (state_without_hash_revision(&member).await, identity(&member).await);
+    let expected = state_without_hash_revision(&member).await;
+    let old_identity = identity(&member).await;
     member.kill();
     member.set_program(&server, &[]);
     member.restart().expect("Kvorum must start on the older etcd's data");
@@ -129,7 +132,8 @@ async fn etcd_3_4_is_refused_until_upgraded() {
         let count = format!("--snapshot-count={snapshot_count}");
         let mut member = Member::start(&older, &[&count]).expect("etcd 3.4 must start");
         fill(&member).await;
-        let (expected, old_identity) = (state_without_hash_revision(&member).await, identity(&member).await);
+        let expected = state_without_hash_revision(&member).await;
+        let old_identity = identity(&member).await;
         member.stop();
         member.set_program(&server, &[]);
         let refused = member.restart().expect_err("data of etcd 3.4 must be refused");

@@ -72,7 +72,8 @@ struct Entrance {
 
 impl Entrance {
     async fn run(self: Rc<Self>) {
-        let (full, mut waiting) = (RepeatLimit::per_minute(1), Waiting::new());
+        let full = RepeatLimit::per_minute(1);
+        let mut waiting = Waiting::new();
         loop {
             if self.permits.available_permits() == 0 {
                 full.report(|repeated| {
@@ -131,7 +132,8 @@ impl Entrance {
         }
         tokio::time::sleep(CONNECTION_STANDSTILL).await;
         loop {
-            let (stream, (sender, permit)) = (self.accept().await, oneshot::channel());
+            let stream = self.accept().await;
+            let (sender, permit) = oneshot::channel();
             waiting.retain(|sender| !sender.is_closed());
             if waiting.len() == WAITING_CONNECTIONS_MAX {
                 waiting.pop_front();

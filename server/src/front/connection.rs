@@ -83,7 +83,8 @@ pub async fn serve(
             let Some(Accepted { stream, protocol, certificate }) = tls.accept(stream).await else { return };
             info.has_certificate = certificate.is_some();
             let name = certificate.filter(|_| tls.names_users()).map(|certificate| certificate.common_name);
-            (info.is_secure, info.client_certificate_common_name) = (true, name.map(Arc::from));
+            info.is_secure = true;
+            info.client_certificate_common_name = name.map(Arc::from);
             (stream, protocol.as_deref() == Some(HTTP2))
         }
         (_, preface) => {
@@ -277,7 +278,8 @@ fn begin_call(
             }
         }
         Poll::Pending => {
-            let (dispatcher, has_encoding) = (Rc::clone(dispatcher), headers.encoding.is_some());
+            let dispatcher = Rc::clone(dispatcher);
+            let has_encoding = headers.encoding.is_some();
             tokio::task::spawn_local(async move {
                 let message = tokio::select! {
                     message = poll_fn(|context| messages.poll_message(context)) => message,

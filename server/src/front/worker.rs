@@ -27,7 +27,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Starts the tasks of the connection thread with this number. Returns what its connections pass their calls to.
 pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: WatchConfig) -> Rc<Dispatcher> {
     let hub = attach_watch_hub(core, watch);
-    let (callers, replies) = (Callers::new(Arc::clone(core)), Rc::new(Replies::new(Arc::clone(core), worker)));
+    let callers = Callers::new(Arc::clone(core));
+    let replies = Rc::new(Replies::new(Arc::clone(core), worker));
     let context = Rc::new(CallContext { core: Arc::clone(core), callers, replies });
     let flush = Rc::new(FlushSignal::default());
     let proposals = Proposals::new(Arc::clone(core), worker, Rc::clone(&flush));
@@ -41,7 +42,8 @@ pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: 
     spawn(core, report_when_wanted(Rc::clone(&context), Rc::clone(&hub)));
 
     let watch = Rc::new(Watch { context: Rc::clone(&context), hub });
-    let (renewer, groups) = (Arc::clone(&resources.renewer), Semaphore::new(RENEWAL_GROUPS_PER_THREAD));
+    let renewer = Arc::clone(&resources.renewer);
+    let groups = Semaphore::new(RENEWAL_GROUPS_PER_THREAD);
     let keep_alive = KeepAlive { context: Rc::clone(&context), renewer, groups };
     Rc::new(Dispatcher { context, resources, kv, watch, keep_alive, hashes: HashTurns::default() })
 }

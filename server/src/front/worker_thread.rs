@@ -43,7 +43,8 @@ pub fn start_all(
     let mut acceptor = Some((listeners, serving, senders));
     let mut threads = Vec::with_capacity(workers);
     for (index, receiver) in receivers.into_iter().enumerate() {
-        let (core, resources) = (Arc::clone(core), Arc::clone(resources));
+        let core = Arc::clone(core);
+        let resources = Arc::clone(resources);
         let options = options.clone();
         let acceptor = acceptor.take();
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -32,7 +32,8 @@ impl Default for ArchiveTap {
 impl ArchiveTap {
     /// `fingerprints` has one for each entry in `changes`. The tail notices a received database by the jump of the index.
     pub fn note(&self, changes: Vec<Change>, fingerprints: &[u32]) {
-        let (time, mut fingerprints) = (SystemTime::now(), fingerprints.iter());
+        let time = SystemTime::now();
+        let mut fingerprints = fingerprints.iter();
         for change in changes {
             if let Change::Entry(entry) = change {
                 self.tail.record(entry, *fingerprints.next().expect("the store reports each entry once"), time);
@@ -46,7 +47,8 @@ impl ArchiveTap {
         let mut since = self.copy_missing_since.lock();
         *since = (status.is_leading && status.last_copy.is_none()).then(|| since.unwrap_or_else(Instant::now));
         if let Some(since) = *since {
-            (status.archived, status.lag) = (None, status.lag.max(since.elapsed()));
+            status.archived = None;
+            status.lag = status.lag.max(since.elapsed());
         }
         status
     }

@@ -73,7 +73,8 @@ pub struct ArchiveThread {
 impl ArchiveThread {
     pub fn start(archiver: Arc<Archiver>) -> std::io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_name("archive").build()?;
-        let ((stop, stopped), (running, ended)) = (oneshot::channel(), mpsc::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (running, ended) = mpsc::channel();
         let run = move || {
             runtime.block_on(async {
                 tokio::select! {
@@ -165,7 +166,9 @@ impl Member for ArchivedMember {
 
     fn report(&self, event: Event) {
         let Some(core) = self.core.upgrade() else { return };
-        let (archive, reason, now) = (&self.archive, event.to_string(), unix_now());
+        let archive = &self.archive;
+        let reason = event.to_string();
+        let now = unix_now();
         let incidents = &core.records.outlook.incidents;
         match event {
             Event::Failed { reason: error } => {

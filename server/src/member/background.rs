@@ -125,7 +125,8 @@ impl BackendThread {
         if let Some(audit) = &core.audit {
             audit.save();
         }
-        let (is_empty, began) = (commit.is_empty(), Instant::now());
+        let is_empty = commit.is_empty();
+        let began = Instant::now();
         let moment = self.core.microseconds_at(began);
         if !is_empty {
             self.core
@@ -162,8 +163,10 @@ impl BackendThread {
     /// Records a snapshot at the committed position, and purges the log before it: the backend holds that data.
     fn snapshot(&mut self, committed: Committed, members: &Membership) -> Result<(), Fatal> {
         self.core.backend.reset_log_bytes();
-        let (index, policy) = (committed.index(), &self.snapshots);
-        let (file, began) = (committed.snapshot(), Instant::now());
+        let index = committed.index();
+        let policy = &self.snapshots;
+        let file = committed.snapshot();
+        let began = Instant::now();
         let record = file.save(&policy.directory, membership_v2_json(members).into())?;
         self.core.metrics.snapshot_fsync_seconds.observe_duration(began.elapsed());
         let purge = record.record(&mut self.core.log()).map_err(Fatal::Log)?;

@@ -32,7 +32,8 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// Runs scheduled compactions in steps, with pauses in which other threads can use the store.
 pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
-    let (batch_limit, pause) = (batch_limit.div_ceil(STEPS_PER_BATCH), pause / STEPS_PER_BATCH as u32);
+    let batch_limit = batch_limit.div_ceil(STEPS_PER_BATCH);
+    let pause = pause / STEPS_PER_BATCH as u32;
     loop {
         core.backend.wait_for_compaction_work(IDLE_TIME);
         if core.is_stopping() {

@@ -25,7 +25,8 @@ pub fn describe(
     members: &Membership,
     member_directory: &Path,
 ) -> String {
-    let (leader, directory) = (members.describe(leader_id), quote(&*member_directory.to_string_lossy()));
+    let leader = members.describe(leader_id);
+    let directory = quote(&*member_directory.to_string_lossy());
     match loss {
         DataLoss::Here { confirmed, last } => {
             let own = members.members.get(&member_id).cloned();

@@ -33,7 +33,8 @@ impl Defragmentation {
 
     /// Starts a defragmentation, or joins the running one, and waits until it is finished.
     pub async fn run(&self) -> Result<(), String> {
-        let (core, backend) = (Arc::clone(&self.core), Arc::clone(&self.backend));
+        let core = Arc::clone(&self.core);
+        let backend = Arc::clone(&self.backend);
         let work = move || {
             scheduling::prefer_others();
             let sends_clients_away = core.config.stop_grpc_service_on_defrag;
@@ -125,7 +126,8 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>) -> Result<Option<Shrink>, Strin
 /// live.
 pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> Result<(), String> {
     // Only free pages can be returned.
-    let (size, in_use) = (backend.size_bytes(), backend.generation().page_bytes());
+    let size = backend.size_bytes();
+    let in_use = backend.generation().page_bytes();
     let threshold = threshold_megabytes.saturating_mul(1024 * 1024);
     // A database that was just received has a mark that the start still needs, and has no free pages.
     if threshold == 0 || size.saturating_sub(in_use) < threshold || backend.has_received_mark() {

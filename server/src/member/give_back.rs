@@ -42,7 +42,8 @@ impl Downgrade {
 /// Converts the directory of a member that has stopped. Nothing writes to the backend any more, the log has a snapshot
 /// at its position, and the caller holds the directory's lock. If this fails, the directory remains Kvorum's.
 pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) {
-    let (began, mut last_report) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut last_report = Instant::now();
     let etcd_version = target.major_minor_text();
     tracing::info!(
         etcd_version,

@@ -21,10 +21,12 @@ pub async fn ask_leader<T>(
     mut ask: impl AsyncFnMut(Leader) -> Option<T>,
 ) -> Result<T, EtcdError> {
     let mut call = LeaderCall::new(began, core.raft().config());
-    let (mut seen, mut stop) = (core.status.watch_leader(), core.lifecycle.watch_stop());
+    let mut seen = core.status.watch_leader();
+    let mut stop = core.lifecycle.watch_stop();
     let mut attempts = 0;
     loop {
-        let (now, leader) = (core.now(), core.leader());
+        let now = core.now();
+        let leader = core.leader();
         let (asked, until) = match call.next(now, leader) {
             Attempt::Ask { leader, until } => (Some(locate(core, leader, attempts)), until),
             Attempt::Wait { until } => (None, until),

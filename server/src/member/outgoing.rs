@@ -92,7 +92,9 @@ mod tests {
     #[test]
     fn messages_are_sent_in_order_by_concurrent_threads() {
         const MESSAGES: u64 = 20_000;
-        let (outgoing, next, sent) = (Outgoing::default(), Mutex::new(0), Mutex::new(Vec::new()));
+        let outgoing = Outgoing::default();
+        let next = Mutex::new(0);
+        let sent = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
@@ -115,7 +117,8 @@ mod tests {
 
     #[test]
     fn messages_added_during_a_send_are_sent_afterwards() {
-        let (outgoing, sent) = (Outgoing::default(), Mutex::new(Vec::new()));
+        let outgoing = Outgoing::default();
+        let sent = Mutex::new(Vec::new());
         outgoing.push(&mut numbered(1));
         outgoing.flush(|messages| {
             sent.lock().extend(messages.iter().map(Message::index));

@@ -154,7 +154,8 @@ impl PeerBridge {
         if self.removed.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (core, directory) = (Arc::clone(core), self.member_directory.clone());
+        let core = Arc::clone(core);
+        let directory = self.member_directory.clone();
         let body = move || {
             std::thread::sleep(REMOVED_GRACE);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
@@ -433,7 +434,8 @@ impl PeerAnswers for PeerBridge {
     }
 
     fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>> {
-        let (core, bridge) = (self.core.upgrade(), self.weak_self.upgrade());
+        let core = self.core.upgrade();
+        let bridge = self.weak_self.upgrade();
         Box::pin(async move {
             let refused = |error: EtcdError| HashRefusal::Other(error.text().to_owned());
             let (core, bridge) = core.zip(bridge).ok_or_else(|| refused(EtcdError::Stopped))?;
@@ -459,7 +461,8 @@ impl PeerAnswers for PeerBridge {
     }
 
     fn diagnostics(&self, method: &str, request: Bytes) -> Answer<Option<Vec<u8>>> {
-        let (core, method) = (self.core.upgrade(), method.to_owned());
+        let core = self.core.upgrade();
+        let method = method.to_owned();
         let dialer = self.transport().map(|transport| transport.dialer().clone());
         Box::pin(async move { reports::answer(&*core?, dialer.as_ref(), &method, request).await })
     }

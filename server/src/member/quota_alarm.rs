@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn an_alarm_applied_before_clients_are_served_is_the_members_own() {
         let is_requested = |space: &QuotaAlarm| space.is_requested.load(Ordering::Acquire);
-        let (own, foreign) = (own_alarm(1), own_alarm(2));
+        let own = own_alarm(1);
+        let foreign = own_alarm(2);
         let corrupt = AlarmMember { alarm: AlarmType::Corrupt as i32, ..own };
         assert!(is_requested(&QuotaAlarm::from_opened(&[foreign, own], 1)), "the alarm was in the database");
         let space = QuotaAlarm::from_opened(&[foreign, corrupt], 1);

@@ -39,7 +39,9 @@ pub fn observer(
         thread_watchers: workers.watch.limits.thread_watchers,
         thread_buffer_bytes: workers.connection.limits.held.thread_bytes,
     };
-    let (core, backend, bridge) = (Arc::clone(core), Arc::clone(backend), Arc::clone(bridge));
+    let core = Arc::clone(core);
+    let backend = Arc::clone(backend);
+    let bridge = Arc::clone(bridge);
     let mut observer = Observer { core, backend, bridge, files, limits, is_restart, seen: Seen::default() };
     observer.judge_reserves();
     observer

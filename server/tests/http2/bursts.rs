@@ -48,7 +48,8 @@ fn expect_answers(client: &mut Client, method: &str, messages: &[&[u8]], rounds:
     let round: Vec<u8> = messages.iter().flat_map(|message| frame(DATA, 0, 1, message)).collect();
     let window = frame(WINDOW_UPDATE, 0, 1, &(1_u32 << 30).to_be_bytes());
     client.send_bytes(&[open(1, method), round.repeat(rounds), window].concat());
-    let (mut answers, mut count) = (Unframer::default(), 0);
+    let mut answers = Unframer::default();
+    let mut count = 0;
     while count < messages.len() * rounds {
         let frame = client.next();
         assert!(!matches!(frame.kind, GOAWAY | RST_STREAM), "{}", String::from_utf8_lossy(&frame.payload));

@@ -316,7 +316,9 @@ fn unread_responses_are_limited() {
     for call in 1..=10 {
         read(&mut client, 2 * call + 1);
     }
-    let (mut begun, mut refused, mut got) = (BTreeSet::new(), 0, 0);
+    let mut begun = BTreeSet::new();
+    let mut refused = 0;
+    let mut got = 0;
     while refused < 10 - begun.len() || got < 65_535 * begun.len() {
         let frame = client.next();
         match frame.kind {

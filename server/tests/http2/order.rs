@@ -77,7 +77,9 @@ fn a_watch_sees_what_is_put_behind_it_on_its_connection() {
     let mut stream = 1;
     for round in 0..10 {
         for (how, parts) in [("a new stream", 1), ("a stream that was opened just before", 2), ("an old stream", 3)] {
-            let (watch, before, after) = (stream, stream + 2, stream + 4);
+            let watch = stream;
+            let before = stream + 2;
+            let after = stream + 4;
             stream += 6;
             let mut sent = open_watch(watch);
             if parts > 1 {
@@ -93,7 +95,8 @@ fn a_watch_sees_what_is_put_behind_it_on_its_connection() {
             client.send_bytes(&sent);
             let created: WatchResponse = answers.next(&mut client, watch);
             let put: PutResponse = answers.next(&mut client, after);
-            let (created, put) = (created.header.expect("a header"), put.header.expect("a header"));
+            let created = created.header.expect("a header");
+            let put = put.header.expect("a header");
             assert!(created.revision < put.revision, "{how}, round {round}: created at {}", created.revision);
             let event: WatchResponse = answers.next(&mut client, watch);
             assert_eq!(event.events.len(), 1, "{how}, round {round}");

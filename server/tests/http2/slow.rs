@@ -62,7 +62,8 @@ fn expect_version(stream: &mut TcpStream) {
 #[test]
 fn cve_2007_6750_slow_clients_are_let_go() {
     let member = Member::start_with(with_short_head_timeouts);
-    let (client, peer) = (member.client_url(), member.peer_url());
+    let client = member.client_url();
+    let peer = member.peer_url();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let slow: Vec<(&str, &[u8])> = vec![
         (&client, b""),

@@ -96,7 +96,8 @@ fn the_audit_file_is_complete_after_kills_and_rotations() {
         let rotation = r#"--audit-log-rotation-config-json={"maxsize": 1}"#;
         let mut member = process::Member::start(&tools::kvorum(), &[&audit_log, rotation]).expect("the member starts");
         for round in 0..6 {
-            let (client, writers) = (member.client(), 0..16);
+            let client = member.client();
+            let writers = 0..16;
             let write = async |writer: usize| {
                 for number in 0.. {
                     let request =
@@ -346,7 +347,8 @@ fn members_record_what_others_received_and_say_what_they_missed() {
         let mut cluster = Cluster::of((0..3).map(member).collect());
         cluster.start_all();
         let behind = (cluster.leader().await + 1) % 3;
-        let (receiver, receiver_id) = ((behind + 1) % 3, cluster.members[(behind + 1) % 3].id());
+        let receiver = (behind + 1) % 3;
+        let receiver_id = cluster.members[(behind + 1) % 3].id();
         let revision = cluster.client(receiver).put("known", "").await;
         cluster.agree().await;
         cluster.members[behind].stop();

@@ -104,7 +104,8 @@ fn an_unwritable_log_is_an_error() {
 /// With its bytes replaced, the path would name an empty directory.
 #[test]
 fn a_path_that_is_not_utf8_is_refused() {
-    let (path, invalid) = (OsStr::from_bytes(b"gr\xfcn"), "--election-timeout=0");
+    let path = OsStr::from_bytes(b"gr\xfcn");
+    let invalid = "--election-timeout=0";
     let as_flag = Command::new(tools::kvorum()).args([invalid, "--data-dir"]).arg(path).output();
     let as_variable = Command::new(tools::kvorum()).arg(invalid).env("ETCD_DATA_DIR", path).output();
     for (output, name) in [(as_flag, "argument 3"), (as_variable, "ETCD_DATA_DIR")] {
@@ -162,7 +163,8 @@ async fn signals_end_process_1_at_any_time() {
 async fn signals_end_a_proxy_that_is_process_1() {
     let Some(unshare) = unshare() else { return };
     let folder = kvorum_testkit::Folder::new();
-    let (pipe, log) = (folder.file("pipe"), folder.join("log"));
+    let pipe = folder.file("pipe");
+    let log = folder.join("log");
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).expect("a named pipe");
     let blocked = ["grpc-proxy", "start", "--cert-file", &pipe, "--key-file", &pipe];
     for arguments in [&blocked[..], &["gateway", "start"]] {

@@ -162,7 +162,8 @@ fn messages() {
         let servers = start(&["--max-request-bytes=100000"], &["--max-send-bytes=5000000"]);
         let program = tools::server_under_test();
         let strict = Proxy::start(&program, "grpc-proxy", &[servers.member.url()], &["--max-send-bytes=9000"]);
-        let (proxy, strict) = (servers.proxy.address(), strict.expect("the proxy starts"));
+        let proxy = servers.proxy.address();
+        let strict = strict.expect("the proxy starts");
         for url in &servers.urls {
             // The entry of the log has a header besides the request.
             assert_eq!(kv(url, "Put", &put("k", "v".repeat(99_950))).await, "");
@@ -196,7 +197,8 @@ fn transactions() {
     const TOO_MANY: &str = "etcdserver: too many operations in txn request";
     run(async {
         let servers = start(&["--max-txn-ops=40000"], &[]);
-        let (member, proxy) = (servers.member.url(), servers.proxy.address());
+        let member = servers.member.url();
+        let proxy = servers.proxy.address();
         let flags = ["--namespace=n/", "--experimental-leasing-prefix=l/"];
         let rewriting = Proxy::start(&tools::server_under_test(), "grpc-proxy", &[member], &flags);
         let rewriting = rewriting.expect("the proxy starts");
@@ -224,7 +226,8 @@ fn bodies_of_http1_requests() {
     const JSON_BYTES_MAX: usize = 2 * (100_000 + 512 * 1024);
     run(async {
         let servers = start(&["--max-request-bytes=100000"], &[]);
-        let ([client, secure, socket], peer) = (servers.urls.each_ref().map(String::as_str), servers.member.peer_url());
+        let [client, secure, socket] = servers.urls.each_ref().map(String::as_str);
+        let peer = servers.member.peer_url();
         let long = |bytes: usize| format!(r#"{{"key":"YQ=="{}}}"#, " ".repeat(bytes - 14));
         let followed = |bytes: usize| long(14) + &" ".repeat(bytes - 14);
         let watch = |bytes: usize| format!(r#"{{"create_request":{{}}{}}}"#, " ".repeat(bytes - 21));
@@ -313,7 +316,8 @@ fn lists_of_the_console() {
             ("folder", r#""prefix":"Yw==""#, "entries", 256, true),
             ("revisions", r#""key":"ZA==""#, "revisions", 100, false),
         ] {
-            let (path, body) = (format!("/v3/keys/{path}"), format!(r#"{{"limit":5000,{fields}}}"#));
+            let path = format!("/v3/keys/{path}");
+            let body = format!(r#"{{"limit":5000,{fields}}}"#);
             let (_, _, json) = http1_with(&client.address, "POST", &path, &[], &body).await;
             let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
             assert_eq!(
@@ -339,7 +343,8 @@ fn unread_replies_of_every_kind() {
             member.client().put(key, vec![0; 300_000]).await;
         }
         let success = vec![pb::RequestOp { request: Some(Request::RequestRange(whole_range())) }];
-        let (range, txn) = (frame_of(&whole_range()), frame_of(&pb::TxnRequest { success, ..Default::default() }));
+        let range = frame_of(&whole_range());
+        let txn = frame_of(&pb::TxnRequest { success, ..Default::default() });
         let page_bytes = http1_with(&member.client().address, "GET", "/metrics", &[], "").await.2.len();
         for (path, body, content_type, reply_bytes) in [
             ("/etcdserverpb.KV/Range", &range, "application/grpc", 300_000),

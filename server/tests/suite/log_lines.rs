@@ -57,7 +57,8 @@ async fn cve_2020_15113_a_data_folder_that_others_may_read() {
     use std::os::unix::fs::PermissionsExt;
     let kvorum = tools::kvorum();
     let mut member = Member::prepare(&kvorum, &["--peer-auto-tls"]);
-    let (data, log_file) = (member.folder().join("data"), member.folder().join("log-output"));
+    let data = member.folder().join("data");
+    let log_file = member.folder().join("log-output");
     std::fs::create_dir(&data).expect("a folder");
     std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o755)).expect("the folder belongs to this user");
     let log_outputs = format!("--log-outputs=stderr,{}", log_file.display());
@@ -81,7 +82,8 @@ async fn cve_2020_15113_a_data_folder_that_others_may_read() {
     assert_eq!(warnings[0]["error"], error);
     let mode = |path: &Path| std::fs::metadata(path).expect("the path exists").permissions().mode() & 0o777;
     assert_eq!((mode(&data), mode(&log_file)), (0o755, 0o644));
-    let (mut folders, mut files) = (vec![data.clone()], Vec::new());
+    let mut folders = vec![data.clone()];
+    let mut files = Vec::new();
     while let Some(folder) = folders.pop() {
         assert!(folder == data || mode(&folder) == 0o700, "{}: {:o}", folder.display(), mode(&folder));
         for entry in std::fs::read_dir(&folder).expect("a folder") {
@@ -165,8 +167,8 @@ async fn cve_2021_28235_no_secret_is_shown() {
             _ => format!("jwt,sign-method=HS256,priv-key={},ttl=5m", key_file.display()),
         };
         let log_file = folder.join("log-output");
-        let (auth_token, log_outputs) =
-            (format!("--auth-token={auth_token}"), format!("--log-outputs=stderr,{}", log_file.display()));
+        let auth_token = format!("--auth-token={auth_token}");
+        let log_outputs = format!("--log-outputs=stderr,{}", log_file.display());
         let flags = ["--bcrypt-cost=4", "--log-level", "debug", "--snapshot-count=5", &auth_token, &log_outputs];
         let mut member = Member::start(&tools::kvorum(), &flags).expect("the member starts");
         let (passwords, tokens) = log_in_and_out(member.url()).await;
@@ -288,7 +290,9 @@ fn shown_under_name(program: &str, arguments: &[&str], variable: (&str, &str), l
     drop(command);
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let (mut master, mut shown, mut buffer) = (File::from(master), Vec::new(), [0; 4096]);
+        let mut master = File::from(master);
+        let mut shown = Vec::new();
+        let mut buffer = [0; 4096];
         while !String::from_utf8_lossy(&shown).contains(last) {
             // At the end, this is an error on Linux.
             match master.read(&mut buffer) {
@@ -395,7 +399,8 @@ async fn control_and_direction_characters_are_escaped_in_the_log_and_the_audit_f
         let folder = Folder::new();
         let audit = format!("--audit-log={}", folder.file("audit.log"));
         let mut member = Member::start(&program, &[format, &audit, "--bcrypt-cost=4"]).expect("the member starts");
-        let (client, root) = (member.client(), || "root".to_owned());
+        let client = member.client();
+        let root = || "root".to_owned();
         client.put(NAME, "").await;
         let user = pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() };
         client.auth().user_add(user).await.expect("a user");

@@ -150,7 +150,8 @@ fn ending(folder: &Path, name: &str, hours: u64) -> String {
 #[test]
 fn certificates_are_reported_until_they_are_replaced() {
     run(async {
-        let (folder, authority) = (Folder::new(), Authority::new("authority"));
+        let folder = Folder::new();
+        let authority = Authority::new("authority");
         let lasting = authority.issue(CertificateSpec { names: &["127.0.0.1"], ..CertificateSpec::default() });
         write_pair(folder.path(), "server", &lasting);
         ending(folder.path(), "peer", 240);

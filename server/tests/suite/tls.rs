@@ -169,7 +169,8 @@ async fn cert_file_key_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn trusted_ca_file_client_cert_auth() {
-    let (world, foreign) = (World::new(), World::new());
+    let world = World::new();
+    let foreign = World::new();
     let issue = |wanted: CertificateSpec| Caller::with_certificate(&world.authority.issue(wanted));
     for prefix in FLAG_PREFIXES {
         for demand in [format!("--{prefix}client-cert-auth"), String::new()] {
@@ -272,7 +273,8 @@ async fn allowed_cn_and_allowed_hostname() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn ghsa_3wh4_j44w_pg92_crl_files() {
     let world = World::new();
-    let (good, bad) = (world.issue("good", &[]), world.issue("bad", &[]));
+    let good = world.issue("good", &[]);
+    let bad = world.issue("bad", &[]);
     let metrics = "--listen-metrics-urls https://127.0.0.1:0";
     for (prefix, crl_flag, more) in [("", "client-crl-file", metrics), ("peer-", "peer-crl-file", "")] {
         write(world.folder.path(), "revoked.crl", world.authority.revoke(&[bad.serial]).0);
@@ -316,15 +318,18 @@ async fn ghsa_3wh4_j44w_pg92_crl_files() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn crl_files_that_are_old_foreign_or_broken() {
     let world = World::new();
-    let (good, bad) = (world.issue("good", &[]), world.issue("bad", &[]));
+    let good = world.issue("good", &[]);
+    let bad = world.issue("bad", &[]);
     let revoked = [bad.serial];
     let (list, _) = world.authority.revoke(&revoked);
     let (expired, _) = world.authority.revoke_until(&revoked, 2021);
     let (foreign, _) = Authority::new("another").revoke(&revoked);
-    let (mut forged, mut with_trailing_bytes) = (list.clone(), list.clone());
+    let mut forged = list.clone();
+    let mut with_trailing_bytes = list.clone();
     *forged.last_mut().expect("it has a signature") ^= 1;
     with_trailing_bytes.extend(b"more");
-    let (truncated, empty) = (list[..list.len() / 2].to_vec(), Vec::new());
+    let truncated = list[..list.len() / 2].to_vec();
+    let empty = Vec::new();
     let lists =
         [("expired", expired), ("foreign", foreign), ("forged", forged), ("with trailing bytes", with_trailing_bytes)];
     let no_lists =
@@ -374,7 +379,8 @@ async fn call(caller: &Caller, address: SocketAddr) -> Result<u16, String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn ghsa_3wh4_j44w_pg92_with_listen_client_http_urls() {
     let world = World::new();
-    let (good, bad) = (world.issue("good", &[]), world.issue("bad", &[]));
+    let good = world.issue("good", &[]);
+    let bad = world.issue("bad", &[]);
     write(world.folder.path(), "revoked.crl", world.authority.revoke(&[bad.serial]).0);
     let urls = "--listen-client-http-urls https://127.0.0.1:0,http://localhost:0";
     let flags = format!(
@@ -382,7 +388,8 @@ async fn ghsa_3wh4_j44w_pg92_with_listen_client_http_urls() {
         certificate_flags("")
     );
     let member = world.start(&flags);
-    let (good, bad) = (Caller::with_certificate(&good), Caller::with_certificate(&bad));
+    let good = Caller::with_certificate(&good);
+    let bad = Caller::with_certificate(&bad);
     let http = member.client_http_urls();
     let pages = address(http.iter().find(|url| url.starts_with("https")).expect("there is one"));
     assert_eq!(call(&good, address(&member.client_url())).await, Ok(200));
@@ -419,10 +426,8 @@ async fn tls_versions() {
 async fn cipher_suites() {
     let world = World::new();
     let with = |suite| Caller { versions: vec![&version::TLS12], suite: Some(suite), ..Caller::default() };
-    let (small, large) = (
-        with(CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
-        with(CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
-    );
+    let small = with(CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256);
+    let large = with(CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256);
     // The list may include suites that Kvorum does not support, and those of TLS 1.3, which are never restricted.
     let suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_RSA_WITH_AES_128_CBC_SHA,TLS_AES_128_GCM_SHA256";
     let flags = format!("{} {} --cipher-suites {suites}", certificate_flags(""), certificate_flags("peer-"));
@@ -709,7 +714,8 @@ const SHORT_TICKS: &str = "--heartbeat-interval 20 --election-timeout 400";
 /// Three members that require each other's certificates, and one whose certificate comes from another authority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn members_form_a_cluster_over_tls_and_reject_an_untrusted_member() {
-    let (world, foreign) = (World::new(), World::new());
+    let world = World::new();
+    let foreign = World::new();
     let prepare = |index: usize, files: &World| {
         let flags = format!(
             "{} --peer-client-cert-auth --peer-trusted-ca-file @/ca.crt --name m{index} {SHORT_TICKS}",

@@ -106,9 +106,11 @@ fn run_attack(attack: &Attack, program: &Program, options: &Options) -> Result<S
     };
     let before = Usage::of(server.pid())?;
     let control = Arc::new(Control::default());
-    let (ended, attempts) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let ended = Arc::new(AtomicBool::new(false));
+    let attempts = Arc::new(AtomicU64::new(0));
     let mut most = before;
-    let (address, work) = (server.address(), attack.run);
+    let address = server.address();
+    let work = attack.run;
     let assault = assault::Assault { address, secured, ended: Arc::clone(&ended), attempts: Arc::clone(&attempts) };
     let attacker = std::thread::spawn(move || work(&assault));
     let token = token.as_deref();

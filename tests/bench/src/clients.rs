@@ -71,10 +71,12 @@ fn run_case(server: &Program, case: &Case, options: &Options) -> Vec<Vec<Result<
 }
 
 fn parse(arguments: &[String]) -> Result<Options, String> {
-    let (mut servers, mut clients) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut clients = Vec::new();
     // Not every client has a cache.
     let mut cases = cases::ALL.iter().filter(|case| !case.is_cache()).collect();
-    let (mut runs, mut markdown) = (RUNS_DEFAULT, false);
+    let mut runs = RUNS_DEFAULT;
+    let mut markdown = false;
     let mut settings = Settings { seconds: SECONDS_DEFAULT, folder: PathBuf::from("target/bench") };
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {

@@ -143,12 +143,21 @@ fn describe(options: &Options) -> String {
 }
 
 pub fn parse(arguments: &[String]) -> Result<Options, String> {
-    let (mut etcd, mut kvorum, mut floor, mut markdown) = (None, None, true, false);
-    let (mut seconds, mut runs, mut keys) = (SECONDS_DEFAULT, RUNS_DEFAULT, KEYS_DEFAULT);
-    let (mut before, mut extras, mut together) = (None, Extras::default(), false);
+    let mut etcd = None;
+    let mut kvorum = None;
+    let mut floor = true;
+    let mut markdown = false;
+    let mut seconds = SECONDS_DEFAULT;
+    let mut runs = RUNS_DEFAULT;
+    let mut keys = KEYS_DEFAULT;
+    let mut before = None;
+    let mut extras = Extras::default();
+    let mut together = false;
     let mut others_percent_max = f64::INFINITY;
-    let (mut folder, mut cases) = (PathBuf::from("target/bench"), None);
-    let (mut profile, mut sync_time) = (Profile::LOCAL, None);
+    let mut folder = PathBuf::from("target/bench");
+    let mut cases = None;
+    let mut profile = Profile::LOCAL;
+    let mut sync_time = None;
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
         let mut value = || rest.next().ok_or_else(|| format!("{flag} needs a value"));

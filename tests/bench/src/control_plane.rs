@@ -35,7 +35,8 @@ impl ControlPlane {
     /// Starts the API server, without waiting for it. Its files are in a folder below `parent`.
     pub fn start(parent: &Path, store_urls: &[&str]) -> Result<ControlPlane, String> {
         let folder = Folder::below(parent).map_err(|error| format!("{}: {error}", parent.display()))?;
-        let (authority, address) = (Authority::new(), free_address());
+        let authority = Authority::new();
+        let address = free_address();
         authority.member_flags(&folder);
         let token_key = signing_key(&folder);
         let configuration = format!(

@@ -82,7 +82,8 @@ fn mount(folder: &Path) -> Result<(), String> {
 fn written_bytes(folder: &Path) -> Option<u64> {
     rustix::fs::syncfs(File::open(folder).ok()?).ok()?;
     let device = fs::metadata(folder).ok()?.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     parse_written_bytes(&fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?)
 }
 

@@ -252,7 +252,9 @@ impl Connection {
     }
 
     fn read_status(&mut self, stream: u32, block: &[u8]) -> Result<(), String> {
-        let (mut status, mut message, mut http_status) = (None, Vec::new(), None);
+        let mut status = None;
+        let mut message = Vec::new();
+        let mut http_status = None;
         let decoded = self.decoder.decode(block, |name, value| match name {
             b"grpc-status" if value == b"0" => status = Some(Ok(())),
             b"grpc-status" => status = Some(Err(value.to_vec())),

@@ -104,7 +104,8 @@ fn spawn_calls(
     token: Option<&str>,
     body: impl Fn(u64) -> Bytes + Send + 'static,
 ) -> JoinHandle<Result<Tally, String>> {
-    let (address, token) = (server.address(), token.map(str::to_owned));
+    let address = server.address();
+    let token = token.map(str::to_owned);
     load::spawn_thread(control, move |control, tally| async move {
         let bodies: Vec<Bytes> = (0..KEYS).map(body).collect();
         let mut channels = Vec::new();
@@ -115,7 +116,8 @@ fn spawn_calls(
         }
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second as u32);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-        let (mut calls, in_flight) = (JoinSet::new(), Rc::new(Cell::new(0)));
+        let mut calls = JoinSet::new();
+        let in_flight = Rc::new(Cell::new(0));
         for number in 0_u64.. {
             ticks.tick().await;
             while let Some(ended) = calls.try_join_next() {
@@ -141,7 +143,8 @@ async fn call(
     tally: Rc<RefCell<Tally>>,
     in_flight: Rc<Cell<u64>>,
 ) -> Result<(), String> {
-    let (started, recording) = (Instant::now(), control.recording());
+    let started = Instant::now();
+    let recording = control.recording();
     channel.call(path, body).await?;
     in_flight.set(in_flight.get() - 1);
     if recording {

@@ -119,7 +119,8 @@ fn caption(table: &Table, reports: &[Result<Report, String>], options: &Options)
     let model = processors.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(": ")?.1));
     let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get());
     let (seconds, runs, _) = options.scaled(table);
-    let (build, date) = (&options.build, &utc_text(SystemTime::now())[..10]);
+    let build = &options.build;
+    let date = &utc_text(SystemTime::now())[..10];
     let model = model.unwrap_or("an unknown processor");
     let mut text = format!("{build}, {date}, {cores} cores of {model}, `--runs {runs} --seconds {seconds}`");
     let rows = reports.iter().flatten().flat_map(|report| report.runs.iter().flatten().flatten().flatten());
@@ -141,8 +142,12 @@ fn replace(page: &str, name: &str, text: &str) -> Result<String, String> {
 }
 
 fn parse(arguments: &[String]) -> Result<Options, String> {
-    let (mut page, mut build, mut etcd, mut others) = (None, None, None, Vec::new());
-    let (mut tables, mut scale) = (tables::ALL.iter().collect(), 1.0);
+    let mut page = None;
+    let mut build = None;
+    let mut etcd = None;
+    let mut others = Vec::new();
+    let mut tables = tables::ALL.iter().collect();
+    let mut scale = 1.0;
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
         let value = rest.next().ok_or_else(|| format!("{flag} needs a value"))?;
@@ -156,7 +161,8 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
             _ => return Err(format!("unknown option {flag}\n{}", crate::USAGE)),
         }
     }
-    let (page, build) = (page.ok_or("--page PATH is needed")?, build.ok_or("--build NAME is needed")?);
+    let page = page.ok_or("--page PATH is needed")?;
+    let build = build.ok_or("--build NAME is needed")?;
     let options = Options { page, build, etcd: etcd.ok_or("--etcd PATH is needed")?, others, tables, scale };
     if !(scale > 0.0 && scale.is_finite()) {
         return Err("--scale must be above 0".to_owned());

@@ -105,9 +105,11 @@ pub fn repeat(path: &'static str, body: Bytes, connections: usize, streams: usiz
 
 /// Sends `count` requests once each; `body` creates them from their number.
 pub fn each(path: &'static str, count: u64, body: impl Fn(u64) -> Bytes + Send + Sync + 'static) -> Load {
-    let (next, body) = (Arc::new(AtomicU64::new(0)), Arc::new(body));
+    let next = Arc::new(AtomicU64::new(0));
+    let body = Arc::new(body);
     let source = move |_| -> Box<dyn Source> {
-        let (next, body) = (next.clone(), body.clone());
+        let next = next.clone();
+        let body = body.clone();
         Box::new(Each { next, count, body: Box::new(move |number| body(number)) })
     };
     Load {
@@ -142,7 +144,8 @@ pub fn fill_in_transactions(name: &'static str, count: u64, value_bytes: usize) 
 
 /// A linearizable read of the number of keys that begin with `name`.
 pub fn count_body(name: &str) -> Bytes {
-    let (key, range_end) = (name.to_owned().into(), format!("{name}~").into());
+    let key = name.to_owned().into();
+    let range_end = format!("{name}~").into();
     wire::frame(&RangeRequest { key, range_end, count_only: true, ..Default::default() })
 }
 

@@ -88,7 +88,8 @@ impl Server {
         program: &Program,
         parent: &Path,
     ) -> Result<(Server, SocketAddr, TlsConnector), String> {
-        let (authority, secured) = (Authority::new(), free_address());
+        let authority = Authority::new();
+        let secured = free_address();
         let mut flags = Vec::new();
         let mut server = Server::prepare_with(program, parent, |folder| {
             flags = authority.server_flags(folder);

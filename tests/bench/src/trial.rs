@@ -195,7 +195,8 @@ pub fn call_over(
     body: Bytes,
     token: Option<&str>,
 ) -> Result<Bytes, String> {
-    let (tls, token) = (tls.cloned(), token.map(str::to_owned));
+    let tls = tls.cloned();
+    let token = token.map(str::to_owned);
     run_task(move || async move {
         let mut channel = Channel::open_over(address, tls.as_ref()).await?;
         channel.token = token.as_deref().map(Rc::from);
@@ -238,7 +239,8 @@ struct Used {
 impl Used {
     fn now(server: &dyn Processes) -> Result<Used, String> {
         let cpu = server.pids().into_iter().map(usage::cpu_time).sum::<Result<Duration, String>>()?;
-        let (client, machine) = (usage::own_cpu_time()?, usage::machine_cpu_time()?);
+        let client = usage::own_cpu_time()?;
+        let machine = usage::machine_cpu_time()?;
         Ok(Used { server: cpu, client, machine })
     }
 }

@@ -84,7 +84,8 @@ fn check_any(disk: &MemoryFile) {
     if let Some(copy) = rewrite(&found) {
         let again = BoltFile::open(&copy, Path::new(COPY)).expect("what was written can be opened");
         assert!(walk(&again, true).expect("what was written can be read") == found);
-        let (before, after) = (status(&file), status(&again));
+        let before = status(&file);
+        let after = status(&again);
         assert_eq!(before.is_ok(), after.is_ok());
         if let (Ok(before), Ok(mut after)) = (before, after) {
             after.total_bytes = before.total_bytes;
@@ -238,7 +239,9 @@ fn check_written(input: &mut Input<'_>) {
 
     append_digest(&disk, path).expect("the memory disk never fails");
     verify_digest(&disk, path).expect("the digest was just written");
-    let (position, mask, cut) = (input.long() as usize, input.byte(), input.byte());
+    let position = input.long() as usize;
+    let mask = input.byte();
+    let cut = input.byte();
     let mut contents = disk.contents(path);
     let position = position % contents.len();
     if cut == 1 {

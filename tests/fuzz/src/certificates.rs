@@ -24,7 +24,8 @@ const NOW: u32 = 1_900_000_000;
 
 pub fn run(bytes: &[u8]) {
     let mut input = Input::new(bytes);
-    let (switches, bit) = (input.byte(), usize::from(input.short()));
+    let switches = input.byte();
+    let bit = usize::from(input.short());
     let mut values = split(input.rest());
     let [key, chain @ ..] = &mut values[..] else { return };
     if switches & 1 != 0 {
@@ -89,13 +90,15 @@ pub fn authority_key() -> Ed25519KeyPair {
 /// A signature of Ed25519 is the last 64 bytes.
 fn sign_again(certificate: &mut [u8]) {
     if let Some(signed) = signed_part(certificate).filter(|signed| signed.end + 64 <= certificate.len()) {
-        let (signature, start) = (authority_key().sign(&certificate[signed]), certificate.len() - 64);
+        let signature = authority_key().sign(&certificate[signed]);
+        let start = certificate.len() - 64;
         certificate[start..].copy_from_slice(signature.as_ref());
     }
 }
 
 fn check_key(key: &[u8], certificate: &[u8]) {
-    let (key, certificate) = (pem("PRIVATE KEY", key), pem("CERTIFICATE", certificate));
+    let key = pem("PRIVATE KEY", key);
+    let certificate = pem("CERTIFICATE", certificate);
     if certified_key(&certificate, &key).map_err(|error| error.to_string()).is_err() {
         return;
     }

@@ -62,7 +62,8 @@ fn framed(input: &mut Input<'_>) -> Vec<u8> {
     let mut stream = 1u32;
     while !input.is_empty() {
         let shape = input.byte();
-        let (kind, payload) = (if shape & 7 == 7 { shape >> 3 } else { 1 }, input.piece());
+        let kind = if shape & 7 == 7 { shape >> 3 } else { 1 };
+        let payload = input.piece();
         let (first, second) = payload.split_at(if shape & 8 == 0 { payload.len() } else { payload.len() / 2 });
         let mut frame = |kind: u8, flags: u8, payload: &[u8]| {
             connection.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);

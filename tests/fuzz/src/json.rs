@@ -28,7 +28,8 @@ type Messages = Vec<Result<Vec<u8>, JsonError>>;
 
 pub fn run(bytes: &[u8]) {
     let mut input = Input::new(bytes);
-    let (selector, length) = (input.byte(), usize::from(input.byte()).max(1));
+    let selector = input.byte();
+    let length = usize::from(input.byte()).max(1);
     let rest = input.rest();
     let path = METHODS[usize::from(selector) % METHODS.len()];
     let method = descriptors::method(path).expect("the method exists");
@@ -85,7 +86,8 @@ fn written(method: &MethodDescriptor, message: &[u8]) -> String {
 fn reply(fields: descriptors::Fields, frames: &[u8], length: usize, is_stream: bool) -> String {
     let mut latest = LatestConversions::default();
     let mut convert = || {
-        let (mut writer, mut json) = (ReplyWriter::new(fields, is_stream), Json::default());
+        let mut writer = ReplyWriter::new(fields, is_stream);
+        let mut json = Json::default();
         for piece in frames.chunks(length) {
             writer.write(Bytes::copy_from_slice(piece), &mut latest, &mut json);
         }

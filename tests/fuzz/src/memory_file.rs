@@ -112,7 +112,8 @@ impl OpenFile {
 impl File for OpenFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         self.with(|contents| {
-            let (begin, end) = (offset as usize, offset as usize + bytes.len());
+            let begin = offset as usize;
+            let end = offset as usize + bytes.len();
             if contents.len() < end {
                 contents.resize(end, 0);
             }

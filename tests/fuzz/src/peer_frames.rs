@@ -40,7 +40,8 @@ fn read(
     mut piece_length: impl FnMut() -> usize,
 ) -> (Vec<Message>, Option<FramingError>) {
     let mut decoder = Decoder::new(kind, MemberId(LOCAL), MemberId(REMOTE));
-    let (mut rest, mut messages) = (bytes, Vec::new());
+    let mut rest = bytes;
+    let mut messages = Vec::new();
     while !rest.is_empty() {
         let (piece, after) = rest.split_at(piece_length().clamp(1, rest.len()));
         rest = after;
@@ -153,7 +154,8 @@ fn posted(body: &[u8]) {
 
 /// Encodes and decodes messages as a member sends them: appends that follow from each other, with others in between.
 fn check_written(kind: StreamKind, input: &mut Input<'_>) {
-    let (mut term, mut index) = (1, 0);
+    let mut term = 1;
+    let mut index = 0;
     let mut messages = Vec::new();
     while !input.is_empty() && messages.len() < MESSAGES_MAX {
         let shape = input.byte();

@@ -161,7 +161,8 @@ fn message(input: &mut Input<'_>) {
 
 /// For requests whose bytes go into the log unchanged.
 fn proposal(input: &mut Input<'_>) {
-    let (choice, shape) = (input.byte(), input.byte());
+    let choice = input.byte();
+    let shape = input.byte();
     let identity = Identity { user: "u".repeat(usize::from(shape & 3)).into(), revision: u64::from(shape >> 2) };
     let id = input.long();
     let message = Bytes::copy_from_slice(input.rest());

@@ -89,8 +89,10 @@ fn check_saved_again(snapshot: &SnapshotFile) {
 
 fn saved(input: &mut Input<'_>) {
     let voters = (0..input.byte() % 4).map(u64::from).collect();
-    let (index, term) = (input.long().max(1), input.long());
-    let (position, mask) = (usize::from(input.short()), input.byte());
+    let index = input.long().max(1);
+    let term = input.long();
+    let position = usize::from(input.short());
+    let mask = input.byte();
     let conf_state = ConfState { voters, auto_leave: Some(false), ..ConfState::default() };
     let snapshot =
         SnapshotFile { index: LogIndex(index), term: Term(term), conf_state, data: input.rest().to_vec().into() };

@@ -87,7 +87,9 @@ fn files(disk: &SimulatedFileSystem) -> BTreeMap<String, Vec<u8>> {
 /// Segments of records with valid length words and checksums.
 fn composed(input: &mut Input<'_>) -> SimulatedFileSystem {
     let disk = empty_disk();
-    let (mut segment, mut chain, mut sequence) = (Vec::new(), 0, 0);
+    let mut segment = Vec::new();
+    let mut chain = 0;
+    let mut sequence = 0;
     push(&mut segment, &mut chain, 4, &[]);
     push(&mut segment, &mut chain, 1, &[0x08, 1, 0x10, 2]);
     if input.byte() & 1 == 0 {
@@ -191,7 +193,8 @@ fn check_changes(before: &BTreeMap<String, Vec<u8>>, after: &BTreeMap<String, Ve
     for (name, contents) in before.iter().filter(|(name, _)| *name != last) {
         assert!(after.get(name) == Some(contents), "{name} is not the last segment");
     }
-    let (old, new) = (&before[last], &after[last]);
+    let old = &before[last];
+    let new = &after[last];
     assert!(old.starts_with(new), "the last segment is only cut");
     let cut = &old[new.len()..];
     match &recovered.repair {
@@ -419,7 +422,8 @@ fn damaged(input: &mut Input<'_>) {
 
 /// The number of entries whose records are completely in these bytes, which begin like a segment.
 fn entries_in(contents: &[u8]) -> usize {
-    let (mut rest, mut entries) = (contents, 0);
+    let mut rest = contents;
+    let mut entries = 0;
     while let Some((word, after)) = rest.split_first_chunk::<8>() {
         let length = (u64::from_le_bytes(*word) & (u64::MAX >> 8)) as usize;
         let Some(end) = after.get(length.next_multiple_of(8)..).filter(|_| length > 0) else { break };

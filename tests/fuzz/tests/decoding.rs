@@ -126,7 +126,8 @@ fn both_decoders_read_the_same() {
         })
         .collect();
     let answers = run_etcd_decoder(&decoder, &messages);
-    let (mut accepted, mut odd) = (0, 0);
+    let mut accepted = 0;
+    let mut odd = 0;
     for ((kind, message), theirs) in messages.iter().zip(answers) {
         let theirs = theirs.map(|encoded| (kind.reencode)(&encoded));
         let ours = (kind.read)(message.clone());
@@ -161,7 +162,8 @@ fn both_decoders_have_the_same_limits() {
         reversed.reverse();
         Bytes::from(reversed)
     };
-    let (put, entry) = (of("PutRequest"), of("InternalRaftRequest"));
+    let put = of("PutRequest");
+    let entry = of("InternalRaftRequest");
     let messages = [(put, groups(10_001)), (put, groups(10_002)), (entry, txns(4_999, 6)), (entry, txns(5_000, 6))];
     let theirs: Vec<bool> = run_etcd_decoder(&decoder, &messages).iter().map(Option::is_some).collect();
     let ours = messages.map(|(kind, message)| match kind.name {

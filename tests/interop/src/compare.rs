@@ -78,7 +78,8 @@ pub fn anonymous(mut outcome: Outcome, identity: Identity) -> Outcome {
 /// Removes the identifiers from a header, as [`anonymous`] does.
 pub fn anonymous_header(header: &mut pb::ResponseHeader, identity: Identity) {
     if (header.cluster_id, header.member_id) == (identity.cluster_id, identity.member_id) {
-        (header.cluster_id, header.member_id) = (0, 0);
+        header.cluster_id = 0;
+        header.member_id = 0;
     }
     header.raft_term = header.raft_term.wrapping_sub(identity.raft_term);
 }

@@ -113,7 +113,8 @@ pub struct ExpectedState {
 
 impl Default for ExpectedState {
     fn default() -> Self {
-        let (recorder, history) = (Recorder::new(Interval::all(), Writers::OnlyRecorded), History::default());
+        let recorder = Recorder::new(Interval::all(), Writers::OnlyRecorded);
+        let history = History::default();
         ExpectedState { recorder, history, leases: BTreeSet::new(), compacted: -1, compaction: None, rounds: 0 }
     }
 }
@@ -147,17 +148,20 @@ impl ExpectedState {
     /// after `acknowledgements` acknowledged writes.
     pub fn work(&mut self, url: &str, random: &mut Random, acknowledgements: usize) -> Work {
         let trigger = Trigger { wanted: acknowledgements, acknowledged: AtomicUsize::new(0), reached: Notify::new() };
-        let (trigger, mut workload) = (Arc::new(trigger), Workload::new(&self.recorder));
+        let trigger = Arc::new(trigger);
+        let mut workload = Workload::new(&self.recorder);
         for writer in 0..WRITERS as u32 {
-            let (route, random) = (Route::Member(Client::new(url).channel()), Random::new(random.bits()));
+            let route = Route::Member(Client::new(url).channel());
+            let random = Random::new(random.bits());
             workload
                 .add_client(|recorder, _| write(route, random, writer, self.rounds, recorder, Arc::clone(&trigger)));
         }
         self.rounds += 1;
         let low = self.compacted.max(0) + 1;
         if random.chance(COMPACTION_PERCENT) && low <= self.revision() {
-            let (client, revision, physical) =
-                (Client::new(url), random.between(low, self.revision()), random.chance(30));
+            let client = Client::new(url);
+            let revision = random.between(low, self.revision());
+            let physical = random.chance(30);
             let (acknowledge, acknowledged) = oneshot::channel();
             workload.add_client(|_, _| async move {
                 _ = acknowledge.send(client.compact(revision, physical).await.is_ok())

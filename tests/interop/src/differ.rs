@@ -130,7 +130,8 @@ impl Differ {
     async fn call(&mut self, call: &Call) -> Result<Outcome, String> {
         let (left, right) = tokio::join!(self.left.send(call), self.right.send(call));
         if let Some(difference) = difference(call, &left, &right) {
-            let (left_name, right_name) = (&self.left.name, &self.right.name);
+            let left_name = &self.left.name;
+            let right_name = &self.right.name;
             return Err(format!("{difference}\n{left_name}: {}\n{right_name}: {}", shown(&left), shown(&right)));
         }
         if let Err(failure) = &left
@@ -160,7 +161,8 @@ impl Differ {
             Ok(Reply::LeaseGrant(granted)) => Call::LeaseRevoke(pb::LeaseRevokeRequest { id: granted.id }),
             other => unreachable!("a grant was answered by {other:?}"),
         };
-        let (left_call, right_call) = (revoke(left), revoke(right));
+        let left_call = revoke(left);
+        let right_call = revoke(right);
         let (left, right) = tokio::join!(self.left.send(&left_call), self.right.send(&right_call));
         match difference(&left_call, &left, &right) {
             None => Ok(()),
@@ -181,7 +183,8 @@ impl Differ {
             }
         }
         let created = |side: &Side| side.streams[stream].seen().created[count - 1].clone();
-        let (left, right) = (created(&self.left), created(&self.right));
+        let left = created(&self.left);
+        let right = created(&self.right);
         if left != right {
             return Err(format!(
                 "the created answers differ\n{}: {left:?}\n{}: {right:?}",
@@ -264,7 +267,8 @@ impl Differ {
                 self.cancel_watch(stream, watch).await?;
             }
             if tokio::time::Instant::now() > deadline {
-                let (left, right) = (self.left.streams[stream].seen(), self.right.streams[stream].seen());
+                let left = self.left.streams[stream].seen();
+                let right = self.right.streams[stream].seen();
                 return Err(format!(
                     "stream {stream} never reached revision {revision}\n{}: {:?} {}\n{}: {:?} {}",
                     self.left.name,
@@ -310,7 +314,8 @@ impl Differ {
     async fn await_equality(&mut self, stream: usize) -> Result<(), String> {
         let deadline = tokio::time::Instant::now() + ARRIVAL;
         loop {
-            let (left, right) = (self.left.streams[stream].seen(), self.right.streams[stream].seen());
+            let left = self.left.streams[stream].seen();
+            let right = self.right.streams[stream].seen();
             let Some(difference) = left.difference(&right, stream == FUTURE_STREAM) else {
                 return self.forget_equal(stream, &left);
             };

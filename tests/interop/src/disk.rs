@@ -332,7 +332,8 @@ fn parse_name_changes(bytes: &[u8]) -> Vec<NameChange> {
             5 => NameChangeKind::Synced,
             _ => panic!("the shim wrote a record of kind {kind}"),
         };
-        let (name, new_name) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
+        let name = names.next().unwrap_or_default();
+        let new_name = names.next().unwrap_or_default();
         Some(NameChange { kind, folder, new_folder, kept, name, new_name })
     })
     .collect()

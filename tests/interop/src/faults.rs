@@ -264,7 +264,8 @@ async fn run_cluster(
     }
     let leases = Arc::new(AtomicUsize::new(0));
     let workload = start_clients(&cluster, round, recorder, &leases, &mut random);
-    let (urls, mut harmless) = (cluster.urls(), 0);
+    let urls = cluster.urls();
+    let mut harmless = 0;
     let mut schedule = Schedule::new(&mut cluster, Random::new(random.bits()), Arc::clone(recorder), &round.faults);
     schedule.why = Some((kvorumctl.clone(), round.why_percent));
     let ended = tokio::select! {

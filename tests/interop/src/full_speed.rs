@@ -100,7 +100,8 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Counts { writes, reads, in_doubt, .. }, failed) = (self.counts.clone(), self.counts.failures());
+        let Counts { writes, reads, in_doubt, .. } = self.counts.clone();
+        let failed = self.counts.failures();
         let rate = (writes + reads) as f64 / self.length.as_secs_f64();
         write!(formatter, "{writes} writes, {reads} reads ({rate:.0}/s), ")?;
         write!(formatter, "{failed} failed ({in_doubt} writes in doubt); ")?;
@@ -120,7 +121,8 @@ pub async fn run(programs: [&Program; 3], length: Duration, seed: u64) -> (Repor
     let (stop, stopped) = oneshot::channel();
     // The clients have their own thread, so that this one can block on processes.
     let clients = std::thread::spawn({
-        let (urls, recorder) = (cluster.urls(), Arc::clone(&recorder));
+        let urls = cluster.urls();
+        let recorder = Arc::clone(&recorder);
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be made");
         move || runtime.block_on(run_clients(&urls, &recorder, stopped))

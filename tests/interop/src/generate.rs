@@ -445,7 +445,8 @@ impl Generator {
             6 => self.random.pick(&[-7, i64::MAX, i64::MIN]),
             _ => self.random.between(1, 9),
         };
-        let (progress_notify, prev_kv) = (self.random.chance(20), self.random.chance(40));
+        let progress_notify = self.random.chance(20);
+        let prev_kv = self.random.chance(40);
         let request = pb::WatchCreateRequest {
             key,
             range_end,

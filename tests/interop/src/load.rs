@@ -82,14 +82,17 @@ impl Load {
             }
             failed => panic!("the first read: {failed:?}"),
         }
-        let (members, begun, compacted) = (Mutex::new(members), AtomicU64::new(0), AtomicI64::new(0));
+        let members = Mutex::new(members);
+        let begun = AtomicU64::new(0);
+        let compacted = AtomicI64::new(0);
         let shared = Arc::new(Shared { members, pace, begun, compacted, short: Mutex::default() });
         let watcher = kvorum_client::Client::lazy(Config::new(urls.to_vec())).expect("members have valid URLs");
         let mut workload = Workload::new(&recorder);
         workload.add_watcher(|recorder, last| clients::watch(watcher.clone(), WatchEnd::Expected, recorder, last));
         for number in 0..TASKS {
             let random = Random::new(seed.wrapping_mul(1_000).wrapping_add(number.into()));
-            let (load, values) = (Arc::clone(&shared), vec![Bytes::new(); KEYS]);
+            let load = Arc::clone(&shared);
+            let values = vec![Bytes::new(); KEYS];
             workload.add_client(|recorder, stop| {
                 Task { load, recorder, number, random, values, long: Vec::new(), short: None }.run(stop)
             });
@@ -220,7 +223,8 @@ impl Task {
     /// If the key still has its last value, writes it and another key, deletes a third, and reads its own write.
     async fn transact(&mut self, index: usize) {
         let [key, other, third] = [0, 1, 2].map(|offset| self.key((index + offset) % KEYS));
-        let (first, second) = (self.next_value(), self.next_value());
+        let first = self.next_value();
+        let second = self.next_value();
         let target = Target::Value(self.values[index].clone());
         let compares = vec![Compare { key: key.clone(), relation: Relation::Equal, target }];
         let success = vec![
@@ -231,7 +235,8 @@ impl Task {
         ];
         let answer = self.ask(Request::Txn { compares, success, failure: Vec::new() }).await;
         if let Outcome::Done { reply: Reply::Txn { succeeded: true, .. }, .. } = answer.outcome {
-            (self.values[index], self.values[(index + 1) % KEYS]) = (first, second);
+            self.values[index] = first;
+            self.values[(index + 1) % KEYS] = second;
         }
     }
 

@@ -170,7 +170,8 @@ pub async fn run(migration: &Migration) -> Result<Reports, String> {
     tokio::time::sleep(pace.calm).await;
     let mut steps = Vec::new();
     for &step in &migration.steps {
-        let (began, first) = (Instant::now(), recorder.now());
+        let began = Instant::now();
+        let first = recorder.now();
         let databases_received = go(&mut site, programs, step, pace.calm).await;
         let report = Report { step, counts: Counts::default(), took: began.elapsed(), databases_received };
         let held = control.get(format!("{PREFIX}held/")).prefix().await.map(|answer| answer.kvs.len());
@@ -205,7 +206,8 @@ pub async fn run(migration: &Migration) -> Result<Reports, String> {
 async fn lease_key(client: &Client, recorder: &Recorder, name: &str, ttl_seconds: i64) -> LeaseGuard {
     let grant = recorder.call(CONTROL, Request::LeaseGrant { id: 0, ttl_seconds });
     let guard = client.lease().hold(ttl_seconds).await.expect("a lease is granted before the migration");
-    let (lease, granted) = (guard.id().0, Outcome::Done { revision: 0, reply: Reply::LeaseGrant { ttl_seconds } });
+    let lease = guard.id().0;
+    let granted = Outcome::Done { revision: 0, reply: Reply::LeaseGrant { ttl_seconds } };
     recorder.answer(grant, Answer { lease: Some(lease), ..granted.into() });
     let put = Request::Put { key: format!("{PREFIX}{name}").into(), value: "here".into(), lease };
     let answer = recorder.ask(CONTROL, &Route::Library(client.clone()), put).await;

@@ -84,7 +84,8 @@ impl Step {
 pub fn parse(text: &str) -> Result<Vec<Step>, String> {
     let mut steps = Vec::new();
     let mut numbered = text.lines().enumerate();
-    let (mut rule, mut lines) = (Rule::Exact, None);
+    let mut rule = Rule::Exact;
+    let mut lines = None;
     while let Some((index, line)) = numbered.next() {
         let wrong = |what: &str| format!("line {}: {what}: {line}", index + 1);
         let line = line.trim();
@@ -543,7 +544,8 @@ fn collect(
     lines: Option<usize>,
 ) -> Result<(Vec<u8>, Vec<u8>), String> {
     let deadline = Instant::now() + COMMAND_TIME_MAX;
-    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
     let mut is_interrupted = false;
     loop {
         let printed = stdout.iter().filter(|&&byte| byte == b'\n').count();
@@ -604,7 +606,8 @@ pub fn difference(step: &Step, expected: &Outcome, found: &Outcome) -> Option<St
             Ok(text) => text.lines().map(|line| format!("      {line}\n")).collect(),
             Err(_) => format!("      {}\n", bytes.escape_ascii()),
         };
-        let (stdout, stderr) = (text(&outcome.stdout), text(&outcome.stderr));
+        let stdout = text(&outcome.stdout);
+        let stderr = text(&outcome.stderr);
         format!("    exit code {:?}\n    stdout:\n{stdout}    stderr:\n{stderr}", outcome.exit_code)
     };
     (!is_equal)

@@ -169,8 +169,10 @@ impl Seen {
             let other = other.events.get(id).map_or(&[][..], Vec::as_slice);
             if one != other {
                 let equal = one.iter().zip(other).take_while(|(one, other)| one == other).count();
-                let (one_left, other_left) = (one.len() - equal, other.len() - equal);
-                let (one, other) = (one.get(equal), other.get(equal));
+                let one_left = one.len() - equal;
+                let other_left = other.len() - equal;
+                let one = one.get(equal);
+                let other = other.get(equal);
                 return Some(format!(
                     "watch {id} after {equal} equal events\n{one_left} more: {one:?}\n{other_left} more: {other:?}"
                 ));

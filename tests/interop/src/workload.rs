@@ -43,7 +43,9 @@ pub struct Workload {
 
 impl Workload {
     pub fn new(recorder: &Arc<Recorder>) -> Workload {
-        let (stop, last, recorder) = (watch::Sender::new(false), watch::Sender::new(None), Arc::clone(recorder));
+        let stop = watch::Sender::new(false);
+        let last = watch::Sender::new(None);
+        let recorder = Arc::clone(recorder);
         Workload { recorder, stop, last, clients: JoinSet::new(), watchers: JoinSet::new() }
     }
 

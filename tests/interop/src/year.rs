@@ -100,7 +100,8 @@ async fn live_through(
     clients: &[Client],
     recorder: &Arc<Recorder>,
 ) -> (Report, Operator) {
-    let (mut workload, first) = (Workload::new(recorder), recorder.now());
+    let mut workload = Workload::new(recorder);
+    let first = recorder.now();
     let writer = Writer { pause: year.pause, reads_first: true, delete_every: usize::MAX, patience: PATIENCE };
     for (number, client) in (0..).zip(clients) {
         workload.add_client(|recorder, stop| writer.run(number, client.clone(), recorder, stop));

@@ -115,7 +115,8 @@ fn run_one(command: &Command, seed: u64) -> bool {
 fn run_seeds(command: &Command) -> bool {
     let began = Instant::now();
     let first = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64);
-    let (next, totals) = (AtomicU64::new(first), Mutex::new(Totals::default()));
+    let next = AtomicU64::new(first);
+    let totals = Mutex::new(Totals::default());
     let work = || loop {
         let options = command.options(next.fetch_add(1, Ordering::Relaxed));
         if command.theme.is_some_and(|theme| theme != options.theme) {

@@ -258,7 +258,8 @@ impl World {
             return Ok(());
         }
         let seed = self.random.number();
-        let (now, id) = (self.now, self.machines[machine].id);
+        let now = self.now;
+        let id = self.machines[machine].id;
         if let Err(reason) = self.machines[machine].boot(now, seed, &self.options) {
             if !reason.contains("simulated failure") {
                 let text = format!("member {id:x}: {reason}");
@@ -285,7 +286,8 @@ impl World {
         self.compare_start_state(machine)?;
         let running = self.running(machine);
         let consensus = running.raft.consensus();
-        let (found, commit_index) = (running.written, consensus.commit_index());
+        let found = running.written;
+        let commit_index = consensus.commit_index();
         let ballot = Ballot { term: consensus.term(), vote: consensus.vote() };
         self.invariants.durable_first.check_ballot(id, ballot)?;
         self.invariants.durable_first.note_synced(id, found);
@@ -322,7 +324,8 @@ impl World {
         let now = self.machines[machine].local_time(self.now);
         let id = self.machines[machine].id;
         let Some(running) = self.machines[machine].running.as_mut() else { return Ok(()) };
-        let (mut output, led) = (RaftOutput::default(), running.leads());
+        let mut output = RaftOutput::default();
+        let led = running.leads();
         running.raft.note_database_backlog(running.store.writer().pending_bytes());
         running.raft.note_database_commit(running.is_committing.then_some(running.commits));
         let stepped = running.raft.step(now, &running.shared, &mut output, |raft, output| action(raft, now, output));
@@ -333,7 +336,8 @@ impl World {
             running.raft.consensus_mut().handle_applied(committed);
         }
         // The step may have confirmed reads before it changed the voters or ended the leadership, or afterwards.
-        let (leads, term) = (running.leads(), running.raft.consensus().term());
+        let leads = running.leads();
+        let term = running.raft.consensus().term();
         if led {
             self.note_leading(machine);
         }
@@ -357,7 +361,8 @@ impl World {
     }
 
     fn note_leading(&mut self, machine: usize) {
-        let (id, now) = (self.machines[machine].id, self.last_stamp);
+        let id = self.machines[machine].id;
+        let now = self.last_stamp;
         let running = self.running(machine);
         running.evidence.note_leading(id, &running.voters, now);
     }
@@ -432,10 +437,13 @@ impl World {
 
     /// Checks a member's present state against the invariants.
     fn check_invariants(&mut self, machine: usize) -> Result<(), Violation> {
-        let (id, start) = (self.machines[machine].id, self.machines[machine].start);
+        let id = self.machines[machine].id;
+        let start = self.machines[machine].start;
         let Some(running) = self.machines[machine].running.as_mut() else { return Ok(()) };
         let consensus = running.raft.consensus();
-        let (term, commit, applied) = (consensus.term(), consensus.commit_index(), running.reader.applied_index());
+        let term = consensus.term();
+        let commit = consensus.commit_index();
+        let applied = running.reader.applied_index();
         // A sole voter wins before its term is durable, but nobody learns of that.
         if running.leads() && self.invariants.durable_first.synced(id).term >= term {
             if consensus.term_of_entry(commit) == Some(term) {
@@ -466,7 +474,8 @@ impl World {
     fn check_end(&mut self) -> Result<(), Violation> {
         let mut hashes = BTreeMap::new();
         for machine in self.members() {
-            let (id, running) = (self.machines[machine].id, self.running(machine));
+            let id = self.machines[machine].id;
+            let running = self.running(machine);
             let hash = running.reader.hash_kv(0).map_err(|error| Violation::new("same state", error.to_string()))?;
             hashes.insert((hash.compact_revision, hash.hash), id);
         }
@@ -489,7 +498,8 @@ impl World {
             let is_open = operation.outcome == Outcome::Unknown;
             match self.proposed.get(&position).and_then(|id| self.invariants.applied_once.applied_at(*id)) {
                 Some(at) if is_open || at < operation.end => {
-                    (operation.call, operation.end) = (at, at);
+                    operation.call = at;
+                    operation.end = at;
                     if let (true, Request::LeaseGrant { ttl_seconds, .. }) = (is_open, &operation.request) {
                         let reply = Reply::LeaseGrant { ttl_seconds: *ttl_seconds };
                         operation.outcome = Outcome::Done { revision: 1, reply };

@@ -65,7 +65,8 @@ impl Authority {
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (parameters.not_before, parameters.not_after) = (date_time_ymd(2000, 1, 1), date_time_ymd(2999, 1, 1));
+        parameters.not_before = date_time_ymd(2000, 1, 1);
+        parameters.not_after = date_time_ymd(2999, 1, 1);
         let key = KeyPair::generate().expect("a key");
         let pem = parameters.self_signed(&key).expect("an authority").pem();
         Self { issuer: Issuer::new(parameters, key), pem }

@@ -185,7 +185,8 @@ impl Cluster {
     /// starts.
     pub fn prepare_joining_member(&mut self, change: impl Fn(&mut Config)) -> &mut Member {
         let mut member = prepare(self.members.len(), change);
-        let (others, url) = (&self.members[0].config.cluster.initial_cluster, member.peer_url());
+        let others = &self.members[0].config.cluster.initial_cluster;
+        let url = member.peer_url();
         member.config.cluster.initial_cluster = format!("{others},{}={url}", member.config.name);
         member.config.listen.initial_advertise_peer_urls.clone_from(&member.config.listen.listen_peer_urls);
         member.config.cluster.initial_cluster_state = ClusterState::Existing;

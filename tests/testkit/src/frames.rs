@@ -35,7 +35,8 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 #[inline]
 pub fn put_frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-    let (length, stream) = ((payload.len() as u32).to_be_bytes(), stream.to_be_bytes());
+    let length = (payload.len() as u32).to_be_bytes();
+    let stream = stream.to_be_bytes();
     output
         .extend_from_slice(&[length[1], length[2], length[3], kind, flags, stream[0], stream[1], stream[2], stream[3]]);
     output.extend_from_slice(payload);

@@ -35,7 +35,8 @@ impl NameServer {
     pub fn answer_with(respond: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + 'static) -> NameServer {
         let (datagrams, streams) = bind();
         let address = datagrams.local_addr().expect("the socket is bound");
-        let (is_stopping, respond) = (Arc::new(AtomicBool::new(false)), Arc::new(respond));
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let respond = Arc::new(respond);
         let by_udp = (Arc::clone(&is_stopping), Arc::clone(&respond));
         let by_tcp = (Arc::clone(&is_stopping), respond);
         let threads = vec![

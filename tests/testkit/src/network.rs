@@ -107,7 +107,8 @@ impl Network {
         for (index, member) in members.into_iter().enumerate() {
             let listener = TcpListener::bind(member.peer_url().rsplit('/').next().unwrap_or_default())?;
             network.listeners.push(listener.try_clone()?);
-            let (shared, target) = (Arc::clone(&network.shared), member.listen_behind_relay());
+            let shared = Arc::clone(&network.shared);
+            let target = member.listen_behind_relay();
             std::thread::spawn(move || accept(&listener, index, target, &shared));
         }
         Ok(network)
@@ -228,11 +229,13 @@ impl Connection {
 
     /// Reads one direction until it ends, and tells its writer when each piece is due.
     fn read(self: Arc<Self>, direction: usize) {
-        let ((sender, pieces), writer) = (sync_channel(PIECES_BOUND), Arc::clone(&self));
+        let (sender, pieces) = sync_channel(PIECES_BOUND);
+        let writer = Arc::clone(&self);
         std::thread::spawn(move || writer.write(direction, pieces));
         let mut buffer = vec![0; PIECE_BYTES_MAX];
         while let Ok(length @ 1..) = (&self.sockets[direction]).read(&mut buffer) {
-            let (piece, mut rules) = (buffer[..length].to_vec(), lock(&self.shared.rules));
+            let piece = buffer[..length].to_vec();
+            let mut rules = lock(&self.shared.rules);
             if direction == REQUESTS {
                 self.identify(&piece, &mut rules);
                 if self.is_cut(&rules) {
@@ -269,7 +272,8 @@ impl Connection {
         let [mut requests, mut responses] = self.pipes();
         let is_found = |marker: &mut &str| piece.windows(marker.len()).any(|part| part == marker.as_bytes());
         if rules.marker.take_if(is_found).is_some() {
-            (requests.is_marked, responses.is_marked) = (true, true);
+            requests.is_marked = true;
+            responses.is_marked = true;
         }
         if piece.starts_with(b"GET /") || piece.starts_with(b"POST /") {
             let head = String::from_utf8_lossy(&piece[..piece.len().min(HEAD_BYTES_MAX)]).to_ascii_lowercase();

@@ -222,7 +222,8 @@ impl Member {
             Box::new(child.stderr.take().expect("stderr was piped")),
         ];
         let readers = outputs.map(|output| {
-            let (log, ready) = (log.try_clone(), ready.clone());
+            let log = log.try_clone();
+            let ready = ready.clone();
             std::thread::spawn(move || copy_output(output, log.ok(), &ready))
         });
         self.process = Some(Process { child, started, ready: Mutex::new(is_ready), readers: readers.into() });

@@ -48,7 +48,8 @@ impl S3 {
         command.args(["-s3.port.iceberg=0", "-s3.iam=false"]);
         let mut sockets = Vec::new();
         let [_, _, filer, port] = ["master", "volume", "filer", "s3"].map(|part| {
-            let (port, grpc_port) = (free_port(), free_port());
+            let port = free_port();
+            let grpc_port = free_port();
             command.args([format!("-{part}.port={port}"), format!("-{part}.port.grpc={grpc_port}")]);
             sockets.push(format!("/tmp/seaweedfs-{part}-grpc-{grpc_port}.sock"));
             port

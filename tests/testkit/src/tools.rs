@@ -222,8 +222,10 @@ pub fn kubernetes_program(name: &str) -> Result<PathBuf, String> {
 
 fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> {
     let go = on_path("go").ok_or_else(|| "go not installed".to_owned())?;
-    let (source, folder) = (workspace_root().join(module), target_folder().join(module.replace("tests/clients/", "")));
-    let (binary, stamp) = (folder.join(name), folder.join(format!("{name}.built")));
+    let source = workspace_root().join(module);
+    let folder = target_folder().join(module.replace("tests/clients/", ""));
+    let binary = folder.join(name);
+    let stamp = folder.join(format!("{name}.built"));
     // Go needs a second to find out that nothing has changed, and hundreds of tests ask.
     let is_built = || binary.exists() && last_change(&stamp) > last_change(&source);
     if is_built() {
@@ -277,10 +279,12 @@ pub struct Browser {
 /// Chromium from `PATH` or `$CHROMIUM`, and Node.js. npm downloads the packages, once.
 pub fn browser() -> Result<Browser, String> {
     let chromium = path_from_env("CHROMIUM").map_or_else(|| program("chromium"), Ok)?;
-    let (node, npm) = (program("node")?, program("npm")?);
+    let node = program("node")?;
+    let npm = program("npm")?;
     let modules = target_folder().join("browser");
     let packages = std::fs::read(workspace_root().join("tests/clients/browser/package.json")).expect("it is committed");
-    let (installed, _turn) = (modules.join("installed.json"), take_turn("browser.lock"));
+    let installed = modules.join("installed.json");
+    let _turn = take_turn("browser.lock");
     if std::fs::read(&installed).ok().as_deref() != Some(&packages[..]) {
         let copied =
             std::fs::create_dir_all(&modules).and_then(|()| std::fs::write(modules.join("package.json"), &packages));

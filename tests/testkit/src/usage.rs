@@ -6,7 +6,8 @@ use std::time::Duration;
 /// CPU time, user and system, of the process and all its threads. The ticks in `/proc` are too coarse for an idle one.
 #[allow(unsafe_code)] // rustix has no clocks of other processes.
 pub fn cpu_time(pid: u32) -> Result<Duration, String> {
-    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let mut clock = 0;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: each call only writes to the variable that it is given.
     let is_read = unsafe {
         libc::clock_getcpuclockid(pid.cast_signed(), &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0

@@ -49,7 +49,8 @@ pub fn make(release: &Release) -> io::Result<(String, Vec<u8>)> {
     let layer_hash = sha256(&layer);
     let mut blobs = Blobs::default();
     let layer = blobs.add("application/vnd.oci.image.layer.v1.tar+gzip", gzip(&layer)?);
-    let (mut for_oci, mut for_docker) = (Vec::new(), Vec::new());
+    let mut for_oci = Vec::new();
+    let mut for_docker = Vec::new();
     for (suffix, user) in VARIANTS {
         let tag = format!("{}{suffix}", release.version);
         let configuration = configuration(release, &layer_hash, user).to_string();

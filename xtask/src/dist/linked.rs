@@ -43,7 +43,8 @@ pub fn libraries(metadata: &Value, platform: &Platform) -> Result<Vec<Library>, 
     let mut libraries = Vec::new();
     for package in packages.iter().filter(|package| package["source"].is_string()) {
         let text = |key: &str| package[key].as_str().unwrap_or_default().to_owned();
-        let (name, version) = (text("name"), text("version"));
+        let name = text("name");
+        let version = text("version");
         if linked.contains(&(name.as_str(), version.as_str())) {
             let folder = Path::new(package["manifest_path"].as_str().unwrap_or_default()).parent();
             let mut texts = texts_below(folder.ok_or("a package has no folder")?)?;
@@ -99,7 +100,8 @@ fn texts_below(package: &Path) -> Result<BTreeMap<String, String>, String> {
         let failed = |error| format!("{}: {error}", folder.display());
         for entry in fs::read_dir(&folder).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().to_lowercase());
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().to_lowercase();
             if entry.file_type().map_err(failed)?.is_dir() {
                 folders.push(path);
             } else if LICENCE_FILES.iter().any(|beginning| name.starts_with(beginning)) {

@@ -111,12 +111,14 @@ fn both_formats_of_the_image_lead_to_the_same_files() {
         );
         path
     };
-    let (index, for_docker) = (json("index.json"), json("manifest.json"));
+    let index = json("index.json");
+    let for_docker = json("manifest.json");
     for (number, (tag, user)) in [("1.2.3", "65532:65532"), ("1.2.3-root", "0:0")].into_iter().enumerate() {
         let reference = &index["manifests"][number];
         assert_eq!(reference["annotations"]["org.opencontainers.image.ref.name"], tag);
         let manifest = json(&follow(reference));
-        let (configuration, layer) = (follow(&manifest["config"]), follow(&manifest["layers"][0]));
+        let configuration = follow(&manifest["config"]);
+        let layer = follow(&manifest["layers"][0]);
         assert_eq!(for_docker[number]["RepoTags"][0], format!("kvorum:{tag}"));
         assert_eq!(
             (&for_docker[number]["Config"], &for_docker[number]["Layers"][0]),

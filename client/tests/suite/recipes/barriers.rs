@@ -17,7 +17,8 @@ tests_on!(crate::world::ALL_SERVERS =>
 
 async fn a_missed_release_counts(world: World) {
     let direct = Client::connect(world.direct_url()).await.unwrap();
-    let (holder, waiter) = (Barrier::new(&direct, "barrier"), Barrier::new(&world.client, "barrier"));
+    let holder = Barrier::new(&direct, "barrier");
+    let waiter = Barrier::new(&world.client, "barrier");
     waiter.wait().await.unwrap();
     assert!(holder.hold().await.unwrap() && !holder.hold().await.unwrap());
     let mut waiting = pin!(waiter.wait());
@@ -42,7 +43,8 @@ async fn a_missed_release_counts(world: World) {
 async fn a_double_barrier_admits_its_count(world: World) {
     let direct = &world.client;
     let (tamperer, client) = Tamperer::start(&world);
-    let (session, other) = (lasting(&client).await, lasting(direct).await);
+    let session = lasting(&client).await;
+    let other = lasting(direct).await;
     let barrier = DoubleBarrier::new(&session, "double", 2);
     let refusal = async |count| DoubleBarrier::new(&other, "double", count).enter().await.err().unwrap().kind();
     assert_eq!(refusal(0).await, ErrorKind::Configuration);
@@ -70,7 +72,8 @@ async fn a_double_barrier_separates_rounds(world: World) {
     const COUNT: usize = 3;
     let session = lasting(&world.client).await;
     let barrier = DoubleBarrier::new(&session, "double", COUNT);
-    let (arrived, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let arrived = AtomicUsize::new(0);
+    let finished = AtomicUsize::new(0);
     let participate = async || {
         for round in 1..=4 {
             arrived.fetch_add(1, Ordering::SeqCst);

@@ -77,7 +77,8 @@ impl Drop for Go {
 }
 
 async fn locks(go: &mut Go, session: &Session) {
-    let (client, lock) = (session.client(), RwLock::new(session, "lock"));
+    let client = session.client();
+    let lock = RwLock::new(session, "lock");
     let acquire = async |kind| if kind == "read" { lock.read().await } else { lock.write().await };
     for (ours, theirs) in [("write", "write"), ("write", "read"), ("read", "write")] {
         let held = acquire(ours).await.unwrap();
@@ -108,7 +109,8 @@ async fn barriers(go: &mut Go, client: &Client) {
 }
 
 async fn double_barriers(go: &mut Go, session: &Session) {
-    let (client, barrier) = (session.client(), DoubleBarrier::new(session, "double", 2));
+    let client = session.client();
+    let barrier = DoubleBarrier::new(session, "double", 2);
     for (go_enters_first, go_leaves_first) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut entering = pin!(barrier.enter());
         let participant = if go_enters_first {
@@ -137,7 +139,8 @@ async fn double_barriers(go: &mut Go, session: &Session) {
 }
 
 async fn queues(go: &mut Go, client: &Client) {
-    let (queue, priorities) = (Queue::new(client, "queue"), PriorityQueue::new(client, "priorities"));
+    let queue = Queue::new(client, "queue");
+    let priorities = PriorityQueue::new(client, "priorities");
     queue.push("a").await.unwrap();
     assert_eq!([go.call("push b").await, go.call("push c").await], ["ok"; 2]);
     queue.push("d").await.unwrap();

@@ -40,8 +40,11 @@ async fn nothing_stays_and_nothing_is_doubled(server: &Path) {
     let backoff = Duration::from_millis(10);
     let config = Config::new(proxy.url()).backoff(backoff, backoff * 10).request_timeout(LONG);
     let client = &Client::connect_with(config).await.unwrap();
-    let (session, queue) = (&lasting(client).await, Queue::new(client, "queue"));
-    let (is_over, writes, token) = (Cell::new(false), Cell::new(0), Cell::new(0));
+    let session = &lasting(client).await;
+    let queue = Queue::new(client, "queue");
+    let is_over = Cell::new(false);
+    let writes = Cell::new(0);
+    let token = Cell::new(0);
     let popped = RefCell::new(BTreeSet::new());
 
     let droppers = RECIPES.map(async |recipe| {

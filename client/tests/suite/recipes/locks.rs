@@ -67,7 +67,8 @@ pub async fn until_no_keys(client: &Client, session: &Session) {
 
 /// Runs `call` while another holder has the lock, who unlocks once the call has joined the queue.
 async fn behind_a_holder<T>(client: &Client, name: &str, call: impl Future<Output = T>) -> T {
-    let (holder, prefix) = (format!("{name}/write/0"), format!("{name}/"));
+    let holder = format!("{name}/write/0");
+    let prefix = format!("{name}/");
     let revision = client.put(&holder, "").await.unwrap().revision();
     let mut joins = client.watch(prefix).prefix().from_revision(revision).await.unwrap();
     let client = client.clone();
@@ -89,7 +90,9 @@ async fn readers_and_writers_go_in_order(world: World) {
     let session = lasting(client).await;
     let lock = RwLock::new(&session, "lock");
     let (one, two) = tokio::try_join!(lock.read(), lock.read()).unwrap();
-    let (mut writer, mut reader, mut last) = (pin!(lock.write()), pin!(lock.read()), pin!(lock.write()));
+    let mut writer = pin!(lock.write());
+    let mut reader = pin!(lock.read());
+    let mut last = pin!(lock.write());
     assert_waits(client, &mut writer, until_keys(client, "lock/", 3)).await;
     assert_waits(client, &mut reader, until_keys(client, "lock/", 4)).await;
     assert_waits(client, &mut last, until_keys(client, "lock/", 5)).await;
@@ -115,7 +118,8 @@ async fn holders_learn_of_a_loss(world: World) {
     let mutex = Mutex::new(&session, "a").lock().await.unwrap();
     let leader = Election::new(&world.client, "b").campaign(&session, "").await.unwrap();
     let reader = RwLock::new(&session, "c").read().await.unwrap();
-    let (mut mutex_lost, mut reader_lost) = (pin!(mutex.lost()), pin!(reader.lost()));
+    let mut mutex_lost = pin!(mutex.lost());
+    let mut reader_lost = pin!(reader.lost());
     assert_waits(&world.client, &mut mutex_lost, async {}).await;
     // The holder misses the deletion, and finds another key in place of its own.
     world.proxy.set(Mode::Cut);
@@ -202,7 +206,8 @@ async fn calls_that_share_a_key_keep_each_others_place(world: World) {
     let session = lasting(client).await;
     client.put("lock/0", "").await.unwrap();
     let mutex = Mutex::new(&session, "lock");
-    let (mut first, mut second) = (Box::pin(mutex.lock()), pin!(mutex.lock()));
+    let mut first = Box::pin(mutex.lock());
+    let mut second = pin!(mutex.lock());
     assert_waits(client, &mut first, until_keys(client, "lock/", 2)).await;
     assert_waits(client, &mut second, async {}).await;
     drop(first);
@@ -211,7 +216,8 @@ async fn calls_that_share_a_key_keep_each_others_place(world: World) {
     second.await.unwrap().unlock().await.unwrap();
 
     // A detached leader outlasts a failed campaign. The same name in another namespace is another election.
-    let (here, there) = (Election::new(client, "election"), Election::new(&client.in_namespace("there/"), "election"));
+    let here = Election::new(client, "election");
+    let there = Election::new(&client.in_namespace("there/"), "election");
     here.campaign(&session, "me").await.unwrap().detach();
     tamperer.plan(0, Fault::LoseAnswer);
     assert!(here.campaign(&session, "me").await.is_err());

@@ -33,7 +33,8 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
         context.is_probed.store(true, Ordering::Relaxed);
     }
     let listings = Listing::of_all(context).await?;
-    let (mut heads, mut is_any_unsound) = (Vec::new(), false);
+    let mut heads = Vec::new();
+    let mut is_any_unsound = false;
     for listing in listings.iter().rev() {
         let Some(sequence) = listing.last_sequence() else { continue };
         match Unreadable::split(read_segment(context, listing, sequence).await)? {
@@ -95,7 +96,8 @@ fn announce(context: &Context, identity: &Identity, end: Point) {
 
 /// The member has applied `index`, which the cluster reached after the head was written.
 async fn judge(context: &Context, head: &Segment, index: LogIndex) -> Result<Verdict, Stop> {
-    let (end, origin) = (&head.end, context.config.origin);
+    let end = &head.end;
+    let origin = context.config.origin;
     let has_other_origin = origin.is_some() && origin != head.timeline.origin;
     // A forced new cluster keeps its log, so entries prove nothing against its mark.
     if end.index > index || (has_other_origin && matches!(origin, Some(Origin::Forced { .. }))) {
@@ -103,7 +105,8 @@ async fn judge(context: &Context, head: &Segment, index: LogIndex) -> Result<Ver
     }
     // An entry with the same request id, index and term is the same entry, and raft's logs agree up to it. Equal
     // records would prove nothing about those that a compaction has removed, nor about leases and users.
-    let (term, witness) = (context.entry(end.index).map(|(term, _)| term), context.witness(end.index).entry);
+    let term = context.entry(end.index).map(|(term, _)| term);
+    let witness = context.witness(end.index).entry;
     let is_same = term.zip(witness).zip(head.witness.entry).map(|(own, archived)| own == (end.term, archived));
     if is_same == Some(false) || (is_same.is_none() && has_other_origin) {
         return Ok(Verdict::Different);

@@ -83,7 +83,8 @@ pub(super) async fn record_hashes(context: &Context, session: &Session, index: L
     let hashes = hash(context, &view).await;
     {
         let mut exchange = session.exchange.lock();
-        (exchange.hashes, exchange.wanted_index) = (hashes, view.index);
+        exchange.hashes = hashes;
+        exchange.wanted_index = view.index;
     }
     context.nudge();
     loop {

@@ -13,7 +13,8 @@ use crate::point::Point;
 pub(super) async fn run(context: &Context) {
     let mut found_index = LogIndex::default();
     loop {
-        let (change, since) = (context.tail.summary().last_change, context.now());
+        let change = context.tail.summary().last_change;
+        let since = context.now();
         context.member.sleep(context.config.look_interval).await;
         if change.index <= found_index {
             continue;
@@ -36,7 +37,8 @@ async fn find_end(context: &Context, accept: impl Fn(&Point) -> bool) -> Result<
     for listing in Listing::of_all(context).await?.iter().rev() {
         let Some(sequence) = listing.last_sequence() else { continue };
         let Ok(head) = Unreadable::split(read_segment(context, listing, sequence).await)? else { continue };
-        let (identity, end) = (&head.header.timeline, head.header.end);
+        let identity = &head.header.timeline;
+        let end = head.header.end;
         let is_own = identity.cluster_id == context.config.cluster_id
             && (context.config.origin.is_none() || context.config.origin == identity.origin);
         if is_own && accept(&end) {

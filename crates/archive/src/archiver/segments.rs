@@ -42,8 +42,11 @@ impl<'a> SegmentWriter<'a> {
         timeline: Identity,
         witness: Witness,
     ) -> Result<Self, Stop> {
-        let (end, previous) = (timeline.began, String::new());
-        let (resumes, is_sealed, hashes) = (false, false, None);
+        let end = timeline.began;
+        let previous = String::new();
+        let resumes = false;
+        let is_sealed = false;
+        let hashes = None;
         let first =
             Segment { timeline, sequence: 0, previous, resumes, is_sealed, end, witness, total_bytes: 0, hashes };
         let mut writer = Self::new(context, term, first);
@@ -57,8 +60,12 @@ impl<'a> SegmentWriter<'a> {
 
     fn new(context: &'a Context, term: Term, next: Segment) -> Self {
         let session = Arc::new(Session { identity: next.timeline.clone(), term, exchange: Default::default() });
-        let (witness, exact_index, written_at) = (next.witness, next.end.index, context.now());
-        let (body, looked_at, looked_sequence) = (Vec::new(), None, next.sequence);
+        let witness = next.witness;
+        let exact_index = next.end.index;
+        let written_at = context.now();
+        let body = Vec::new();
+        let looked_at = None;
+        let looked_sequence = next.sequence;
         Self { context, session, next, body, witness, exact_index, written_at, looked_at, looked_sequence }
     }
 
@@ -102,7 +109,8 @@ impl<'a> SegmentWriter<'a> {
                 for operation in changes.operations() {
                     self.add(&operation).await?;
                 }
-                let (index, term) = (applied.position.index, applied.position.term);
+                let index = applied.position.index;
+                let term = applied.position.term;
                 if applied.fingerprint != 0 {
                     self.witness.entry = Some((index, applied.fingerprint));
                 }
@@ -121,7 +129,8 @@ impl<'a> SegmentWriter<'a> {
         let view = context.view(index).await?;
         let before = self.next.end;
         let inexact = Point { time: context.now(), is_exact: false, ..before };
-        let (mut from, mut main) = (Some(Revision::after(before.revision)), before.revision);
+        let mut from = Some(Revision::after(before.revision));
+        let mut main = before.revision;
         while let Some(first) = from.filter(|first| first.main <= view.revision) {
             let mut records = Vec::new();
             let keep = |revision, tombstone, value: &[u8]| records.push((revision, tombstone, value.into()));
@@ -146,7 +155,8 @@ impl<'a> SegmentWriter<'a> {
         for record in &view.records {
             self.add(record).await?;
         }
-        (self.witness, self.exact_index) = (context.witness(view.index), view.index);
+        self.witness = context.witness(view.index);
+        self.exact_index = view.index;
         let end = Point { index: view.index, term: view.term, revision: view.revision, is_exact: true, ..inexact };
         self.end_entry(end, true, true).await?;
         context.member.report(Event::CaughtUp { from_revision: before.revision, to_revision: view.revision });
@@ -169,7 +179,8 @@ impl<'a> SegmentWriter<'a> {
     async fn end_entry(&mut self, point: Point, is_late: bool, replaces_buckets: bool) -> Result<(), Stop> {
         let point = Point { time: point.time.max(self.next.end.time), ..point };
         put_end(&End { point, is_late, replaces_buckets }, &mut self.body);
-        (self.next.end, self.next.witness) = (point, self.witness);
+        self.next.end = point;
+        self.next.witness = self.witness;
         // Most segments end with a whole entry, so that a full copy finds an anchor.
         if self.next.resumes || self.body.len() >= self.context.config.object_bytes / 4 * 3 {
             self.write(true).await?;
@@ -179,7 +190,8 @@ impl<'a> SegmentWriter<'a> {
 
     /// Stores the body as the next segment. `is_whole`: it ends with a complete entry.
     async fn write(&mut self, is_whole: bool) -> Result<(), Stop> {
-        let (context, next) = (self.context, &mut self.next);
+        let context = self.context;
+        let next = &mut self.next;
         let (is_first, is_due) = {
             let exchange = self.session.exchange.lock();
             let is_reached = |index| is_whole && index <= next.end.index;
@@ -199,10 +211,14 @@ impl<'a> SegmentWriter<'a> {
             self.check_not_overtaken().await?;
             let next = &mut self.next;
             if is_whole {
-                let (sequence, end, total_bytes) = (next.sequence, next.end, next.total_bytes);
+                let sequence = next.sequence;
+                let end = next.end;
+                let total_bytes = next.total_bytes;
                 self.session.exchange.lock().link = Some(Link { sequence, hash: hash.clone(), end, total_bytes });
             }
-            (next.sequence, next.previous, next.resumes) = (next.sequence + 1, hash, !is_whole);
+            next.sequence = next.sequence + 1;
+            next.previous = hash;
+            next.resumes = !is_whole;
             self.written_at = context.now();
             context.note_archived(next.end);
         }
@@ -235,7 +251,8 @@ impl<'a> SegmentWriter<'a> {
         if listing.first_hole(self.looked_sequence.saturating_sub(1), self.next.sequence).is_some() {
             self.session.exchange.lock().has_hole = true;
         }
-        (self.looked_at, self.looked_sequence) = (Some(now), self.next.sequence);
+        self.looked_at = Some(now);
+        self.looked_sequence = self.next.sequence;
         Ok(())
     }
 }

@@ -50,7 +50,8 @@ struct Upkeep<'a> {
 
 impl Upkeep<'_> {
     async fn step(&mut self, link: Link) -> Result<(), Stop> {
-        let (context, config) = (self.context, &self.context.config);
+        let context = self.context;
+        let config = &self.context.config;
         if std::mem::take(&mut self.session.exchange.lock().has_hole) {
             self.tidied_at = None;
         }
@@ -80,7 +81,8 @@ impl Upkeep<'_> {
     async fn copy(&mut self, anchor: Link, view: View) -> Result<(), Stop> {
         let previous = self.newest.as_ref().map(|copy| copy.copy.clone());
         let manifest = write_copy(self.context, self.session, previous, anchor, view).await?;
-        (self.hashed, self.tidied_at) = ((self.context.now(), manifest.first.index), None);
+        self.hashed = (self.context.now(), manifest.first.index);
+        self.tidied_at = None;
         self.set_newest(Some(manifest));
         Ok(())
     }
@@ -91,7 +93,8 @@ impl Upkeep<'_> {
     }
 
     async fn tidy(&mut self, link: &Link) -> Result<(), Stop> {
-        let (context, identity) = (self.context, &self.session.identity);
+        let context = self.context;
+        let identity = &self.session.identity;
         let mut copies = Copies::read(context, Listing::of(context, link.end.timeline).await?).await?;
         copies.manifests.retain(|copy| copy.timeline == *identity);
         let newest = copies.manifests.last();

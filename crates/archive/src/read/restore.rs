@@ -154,7 +154,8 @@ impl Archive {
         let name = names::part(&copy.copy, number);
         let frame = read_part(&*self.objects, copy, number).await?;
         let body = frame.unpack(frame.header.is_sealed, self.cipher.as_deref()).map_err(|fault| fault.of(&name))?;
-        let (mut rest, mut operations) = (&body[..], Vec::new());
+        let mut rest = &body[..];
+        let mut operations = Vec::new();
         while !rest.is_empty() {
             let Some(Record::Operation(operation)) = take_record(&mut rest, copy.first.timeline) else {
                 return Err(Fault::damaged("a record is malformed").of(&name).into());

@@ -50,7 +50,8 @@ impl Archive {
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Verified, Error> {
         let described = self.describe(timeline).await?;
-        let (objects, bytes) = (described.timeline.objects, described.timeline.bytes);
+        let objects = described.timeline.objects;
+        let bytes = described.timeline.bytes;
         let problems = described.timeline.problems.clone();
         let mut verified = Verified { objects, bytes, last: None, compared: None, problems };
         if described.copies.listing.copies.is_empty() {
@@ -63,7 +64,8 @@ impl Archive {
         };
         if let Some((hashes, name, point)) = self.read_all(&described, &mut verified, &mut advance).await? {
             let usable = described.copies.manifests.iter().rev().filter(|copy| copy.usable_index <= point.index);
-            let (mut equal, mut different) = (0, 0);
+            let mut equal = 0;
+            let mut different = 0;
             for copy in usable.take(COPIES_COMPARED).collect::<Vec<_>>() {
                 let backend = scratch().map_err(Error::Receiver)?;
                 let mut commit = |step| match step {
@@ -97,7 +99,8 @@ impl Archive {
         verified: &mut Verified,
         advance: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Option<(Hashes, String, Point)>, Error> {
-        let (listing, copies) = (&described.copies.listing, &described.copies.manifests);
+        let listing = &described.copies.listing;
+        let copies = &described.copies.manifests;
         let Some(oldest) = copies.first() else { return Ok(None) };
         // A late write of an earlier leader may have taken the name of a segment that was merged. No restore reads it.
         let unmerged = listing.singles.iter().filter(|span| listing.merged_of(span.first).is_none());

@@ -44,7 +44,8 @@ fn the_standard_tool_and_kvorum_open_each_others_files() {
 #[test]
 fn a_wrong_key_and_damage_are_told_apart() {
     let folder = Folder::new();
-    let ((right, public), (wrong, _)) = (key_pair(&folder, "right"), key_pair(&folder, "wrong"));
+    let (right, public) = key_pair(&folder, "right");
+    let (wrong, _) = key_pair(&folder, "wrong");
     let sealed = Recipients::load(&[public]).unwrap().encrypt(b"value");
     assert_eq!(Identities::default().decrypt(&sealed), Err(DecryptError::NoIdentity));
     let error = Identities::load(&[&wrong]).unwrap().decrypt(&sealed).unwrap_err();
@@ -53,7 +54,8 @@ fn a_wrong_key_and_damage_are_told_apart() {
     let both = Identities::load(&[&wrong, &right]).unwrap();
     assert_eq!(both.decrypt(&sealed), Ok(b"value".to_vec()));
     assert!(!format!("{both:?}").contains("SECRET"));
-    let (end, mut changed) = (sealed.len() - 1, sealed.clone());
+    let end = sealed.len() - 1;
+    let mut changed = sealed.clone();
     changed[end] ^= 1;
     for damaged in [&changed, &sealed[..end], &sealed[..end - 20], &sealed[..30], &[&sealed[..], b"x"].concat(), b""] {
         assert!(matches!(both.decrypt(damaged), Err(DecryptError::Damaged(_))), "{} bytes", damaged.len());
@@ -62,7 +64,8 @@ fn a_wrong_key_and_damage_are_told_apart() {
 
 #[test]
 fn post_quantum_keys_work_but_not_beside_others() {
-    let (folder, key) = (Folder::new(), age::pq::Identity::generate());
+    let folder = Folder::new();
+    let key = age::pq::Identity::generate();
     let public = key.to_public().to_string();
     let identities = Identities::load(&[file(&folder, "key", key.to_string().expose_secret())]).unwrap();
     assert_eq!(identities.decrypt(&Recipients::load(&[&public]).unwrap().encrypt(b"value")), Ok(b"value".to_vec()));

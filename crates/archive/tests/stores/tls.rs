@@ -47,7 +47,8 @@ async fn serve(listener: TcpListener, authority: &Authority, name: &'static [&'s
 #[test]
 fn a_private_authority_is_trusted_only_if_it_is_named() {
     run(async {
-        let (folder, authority) = (Folder::new(), Authority::new("private"));
+        let folder = Folder::new();
+        let authority = Authority::new("private");
         let ca = write(folder.path(), "ca.pem", authority.pem());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("s3://b?endpoint=https://{}", listener.local_addr().unwrap());
@@ -72,7 +73,8 @@ fn the_store_is_reached_through_https_proxy() {
         return;
     }
     run(async {
-        let (folder, authority) = (Folder::new(), Authority::new("private"));
+        let folder = Folder::new();
+        let authority = Authority::new("private");
         let ca = write(folder.path(), "ca.pem", authority.pem());
         let listener = TcpListener::bind(std::env::var("HTTPS_PROXY").unwrap()).await.unwrap();
         serve(listener, &authority, &["store.invalid"], true).await;

@@ -63,10 +63,12 @@ fn with(cluster: &Cluster, name: &str, content: impl Into<Bytes>) -> Contents {
 #[test]
 #[ignore = "long"]
 fn every_object_damaged() {
-    let (cluster, mut random) = (archived(1), Random::new(1));
+    let cluster = archived(1);
+    let mut random = Random::new(1);
     for name in &cluster.names("/") {
         let content = cluster.objects.contents()[name].to_vec();
-        let (mut flipped, position) = (content.clone(), random.between(20, content.len() as u64) as usize);
+        let mut flipped = content.clone();
+        let position = random.between(20, content.len() as u64) as usize;
         flipped[position] ^= 1 << random.below(8);
         for damaged in [flipped, content[..position].to_vec(), [&content[..], b"\n"].concat()] {
             let faults = check(&cluster, with(&cluster, name, damaged), &[name]);
@@ -80,7 +82,8 @@ fn every_object_damaged() {
 #[test]
 fn every_object_removed() {
     let cluster = archived(2);
-    let (newest_copy, head) = (cluster.names("manifest").remove(1), cluster.names("segments").pop());
+    let newest_copy = cluster.names("manifest").remove(1);
+    let head = cluster.names("segments").pop();
     for name in &cluster.names("/") {
         let mut contents = cluster.objects.contents();
         contents.remove(name);
@@ -99,8 +102,10 @@ fn every_object_removed() {
 
 #[test]
 fn every_object_swapped_or_replaced_by_a_foreign_one() {
-    let (cluster, foreign) = (archived(3), archived(4));
-    let (names, original) = (cluster.names("/"), cluster.objects.contents());
+    let cluster = archived(3);
+    let foreign = archived(4);
+    let names = cluster.names("/");
+    let original = cluster.objects.contents();
     for (name, next) in names.iter().zip(names.iter().cycle().skip(1)) {
         let mut swapped = with(&cluster, name, original[next].clone());
         swapped.insert(next.clone(), original[name].clone());
@@ -124,7 +129,8 @@ fn forge(object: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 /// Nothing follows the last segment or a manifest that could show the change.
 #[test]
 fn forged_objects_with_right_checksums_cause_no_panic() {
-    let (cluster, mut random) = (archived(5), Random::new(5));
+    let cluster = archived(5);
+    let mut random = Random::new(5);
     let numbers = ["0", "1", "-1", "9223372036854775807", "18446744073709551615"];
     let mut refused = 0;
     for round in 0..150 {

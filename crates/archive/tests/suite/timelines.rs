@@ -68,12 +68,14 @@ fn a_marked_cluster_begins_a_timeline_and_leaves_the_old_one_alone() {
         let mut old = Cluster::new(4).start(1);
         old.work(3);
         old.check_latest(1);
-        let (written, time) = (old.objects.contents(), old.now());
+        let written = old.objects.contents();
+        let time = old.now();
 
         // Its history is the same, so only the mark tells.
         let mut new = old.fork(5);
         new.config.origin = Some(origin);
-        (new.config.retention, new.config.copy_interval) = (Some(Duration::ZERO), Duration::from_secs(3));
+        new.config.retention = Some(Duration::ZERO);
+        new.config.copy_interval = Duration::from_secs(3);
         let has_log = beginning == Beginning::Forced;
         new.add(if has_log { Arc::default() } else { Arc::new(old.nodes[0].host.backend.snapshot()) });
         new.elect(0);

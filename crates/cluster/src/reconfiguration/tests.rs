@@ -26,7 +26,8 @@ fn connections(links: &str) -> Connections<impl Fn(MemberId) -> Option<u64>> {
 
 #[test]
 fn additions() {
-    let (unstarted, unhealthy) = (Err(EtcdError::MemberNotEnoughStarted), Err(EtcdError::Unhealthy));
+    let unstarted = Err(EtcdError::MemberNotEnoughStarted);
+    let unhealthy = Err(EtcdError::Unhealthy);
     for (members, links, voter, learner) in [
         ("s", "", Ok(()), Ok(())),
         ("u", "", unstarted, Ok(())),
@@ -54,7 +55,8 @@ fn additions() {
 
 #[test]
 fn removals() {
-    let (unstarted, unhealthy) = (Err(EtcdError::MemberNotEnoughStarted), Err(EtcdError::Unhealthy));
+    let unstarted = Err(EtcdError::MemberNotEnoughStarted);
+    let unhealthy = Err(EtcdError::Unhealthy);
     for (members, links, id, expected) in [
         ("s", "", 1, unstarted),
         ("ss", "+", 2, Ok(())),

@@ -14,7 +14,8 @@ impl PageSet {
 
     /// Adds a page. Returns false if it was already in the set.
     pub fn insert(&mut self, page: u64) -> bool {
-        let (word, bit) = (&mut self.bits[(page / 64) as usize], 1 << (page % 64));
+        let word = &mut self.bits[(page / 64) as usize];
+        let bit = 1 << (page % 64);
         let absent = *word & bit == 0;
         *word |= bit;
         absent

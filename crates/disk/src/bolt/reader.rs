@@ -494,7 +494,8 @@ impl BoltCursor<'_> {
 
     /// The current entry as a bucket, if it is one.
     pub fn bucket(&mut self) -> Result<Option<BoltBucket>, BoltError> {
-        let (file, depth) = (self.file, self.bucket.depth + 1);
+        let file = self.file;
+        let depth = self.bucket.depth + 1;
         let Some(within) = self.stack.last().map(|node| node.page) else { return Ok(None) };
         let inline = self.stack.last().is_some_and(|node| node.offset.is_none());
         let node = self.stack.last().expect("the stack was checked above");
@@ -508,7 +509,8 @@ impl BoltCursor<'_> {
         if value.len() < format::BUCKET_HEADER_BYTES {
             return Err(file.malformed(within, "a bucket's header is cut off"));
         }
-        let (root, sequence) = (format::u64_at(value, 0), format::u64_at(value, 8));
+        let root = format::u64_at(value, 0);
+        let sequence = format::u64_at(value, 8);
         let root = match root {
             0 if value.len() - format::BUCKET_HEADER_BYTES > NODE_BYTES_KEPT => {
                 return Err(file.malformed(within, "a nested bucket is too long"));
@@ -575,7 +577,8 @@ impl BoltCursor<'_> {
 
 /// Finds the first element whose key is not below `target`.
 fn lower_bound(file: &BoltFile, node: &Node, target: &[u8]) -> Result<usize, BoltError> {
-    let (mut begin, mut end) = (0, node.count);
+    let mut begin = 0;
+    let mut end = node.count;
     while begin < end {
         let middle = begin + (end - begin) / 2;
         if *file.key(node, &node.element(middle))? < *target {

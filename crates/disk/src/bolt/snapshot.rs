@@ -158,7 +158,9 @@ fn canonical_version(text: &str) -> Option<String> {
     let (text, metadata) = text.split_once('+').map_or((text, None), |(text, rest)| (text, Some(rest)));
     let (text, release) = text.split_once('-').map_or((text, None), |(text, rest)| (text, Some(rest)));
     let mut numbers = text.splitn(3, '.').map(|number| number.parse::<i64>().ok());
-    let (major, minor, patch) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let major = numbers.next()??;
+    let minor = numbers.next()??;
+    let patch = numbers.next()??;
     let mut version = format!("{major}.{minor}.{patch}");
     for (sign, part) in [('-', release), ('+', metadata)] {
         let Some(part) = part.filter(|part| !part.is_empty()) else { continue };

@@ -92,7 +92,8 @@ impl<'s> BoltWriter<'s> {
             return Err(BoltError::unwritable(&self.output.path, "no bucket is open"));
         }
         let tree = self.trees.pop().expect("the number of open buckets was checked");
-        let (name, sequence) = (tree.name.clone(), tree.sequence);
+        let name = tree.name.clone();
+        let sequence = tree.sequence;
         let root = tree.finish(&mut self.output)?;
         let parent = self.trees.last_mut().expect("the root bucket stays open");
         parent.add_leaf(&mut self.output, format::BUCKET_FLAG, &name, &format::bucket_header(root, sequence))
@@ -195,7 +196,8 @@ impl Output<'_> {
         let overflow = size.div_ceil(PAGE_BYTES).max(1) - 1;
         let fit = "the size of a page is limited while it is filled";
         let mut header = Vec::with_capacity(HEADER_BYTES);
-        let (count, overflow) = (u16::try_from(count).expect(fit), u32::try_from(overflow).expect(fit));
+        let count = u16::try_from(count).expect(fit);
+        let overflow = u32::try_from(overflow).expect(fit);
         Header { id, flags, count, overflow }.write(&mut header);
         self.write(&header)?;
         Ok(id)

@@ -64,7 +64,8 @@ fn commit_log(target: &MemberPaths, exported: &Exported) -> Result<(), Directory
     let (mut log, recovered) = Wal::open(file_system, &target.wal, &from, WalOptions::default())?;
     let HardState { term, vote, commit } = recovered.hard_state;
     if exported.consistent_index > log.last_index() {
-        let (index, last) = (exported.consistent_index, log.last_index());
+        let index = exported.consistent_index;
+        let last = log.last_index();
         let reason =
             format!("log and database do not belong together: the log ends at entry {last}, the database at {index}");
         return Err(DirectoryError::refused(&target.wal, reason));
@@ -87,7 +88,8 @@ fn copy_files(source: &Path, target: &Path, is_wanted: impl Fn(&str) -> bool) ->
 fn copy(source: &Path, target: &Path) -> Result<(), DiskError> {
     let from = RealFileSystem.open(source, OpenMode::Read).map_err(DiskError::at("open", source))?;
     let to = RealFileSystem.open(target, OpenMode::CreateEmpty).map_err(DiskError::at("create", target))?;
-    let (mut buffer, mut offset) = (vec![0; COPY_BYTES], 0);
+    let mut buffer = vec![0; COPY_BYTES];
+    let mut offset = 0;
     loop {
         let read = from.read_at(offset, &mut buffer).map_err(DiskError::at("read", source))?;
         if read == 0 {

@@ -44,7 +44,8 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
             "its database came from another member just before the stop. Start Kvorum on it once, and stop it again";
         return Err(DirectoryError::refused(&places.backend(), reason));
     }
-    let (folder, database) = (places.snapshots(), places.database());
+    let folder = places.snapshots();
+    let database = places.database();
     remove_empty_database(file_system, places)?;
     if file_system.exists(&database).map_err(DiskError::at("look for", &database))? {
         return Err(DirectoryError::refused(&database, "it would be overwritten: move this file away"));
@@ -71,7 +72,8 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
 /// # Errors
 /// If etcd's database does not continue the backend, so that either could be the current one.
 pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
-    let (first, database) = (places.backend(), places.database());
+    let first = places.backend();
+    let database = places.database();
     let Some(marked) = (Obsolete { file_system, first: &first }).marked_index()? else { return Ok(false) };
     if !file_system.exists(&database).map_err(DiskError::at("look for", &database))? {
         return Ok(false);
@@ -107,7 +109,8 @@ pub fn settle(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Sett
 
 /// Removes etcd's database if no entry of the log was ever applied to it. Returns whether there was one.
 fn remove_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
-    let (folder, database) = (places.snapshots(), places.database());
+    let folder = places.snapshots();
+    let database = places.database();
     let is_there = file_system.exists(&database).map_err(DiskError::at("look for", &database))?;
     let index = || super::take_over::consistent_index(&BoltFile::open(file_system, &database)?);
     // A damaged file is left for an operator to see.

@@ -21,7 +21,8 @@ pub enum StorageVersion<'a> {
 
 /// Returns the size of the new file. The caller holds the lock of the old one.
 pub fn rewrite(places: &MemberPaths, version: StorageVersion<'_>) -> Result<u64, BoltError> {
-    let (folder, database) = (places.snapshots(), places.database());
+    let folder = places.snapshots();
+    let database = places.database();
     // Both programs remove this file when they start.
     let temporary = folder.join("tmp-db");
     let file_bytes =
@@ -38,7 +39,8 @@ fn copy(source: &Path, target: &Path, version: StorageVersion<'_>) -> Result<u64
     // Only root can do this, and only root needs it: etcd's user must be able to open the new file.
     drop(std::os::unix::fs::chown(target, Some(owner.uid()), Some(owner.gid())));
     let mut unwritten = if let StorageVersion::Set(version) = version { version } else { None };
-    let (mut depth, mut is_meta) = (0, false);
+    let mut depth = 0;
+    let mut is_meta = false;
     file.walk(true, |step| {
         let next_key = match step {
             Walk::Begin { name: key, .. } | Walk::Entry { key, .. } => Some(key),

@@ -99,7 +99,8 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
     progress(TakeOverStep::Begun { database: file.path().to_owned(), bytes: file.size_bytes() });
     let complete = |generation: &Generation| {
         if let Some(conf_state) = &missing {
-            let (key, value) = (meta::CONF_STATE.into(), conf_state_json(conf_state).into());
+            let key = meta::CONF_STATE.into();
+            let value = conf_state_json(conf_state).into();
             let operations = vec![Operation::Put { bucket: Bucket::Meta, key, value }];
             let committed = generation.commit(&CommitBatch { sequence: 1, operations });
             committed.map_err(|error| error.to_string())?;
@@ -146,7 +147,8 @@ pub fn examine(
     let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
     let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(LogIndex(0));
     let file = open_database(places, newest)?;
-    let (release, index) = (release_of(&file)?, consistent_index(&file)?);
+    let release = release_of(&file)?;
+    let index = consistent_index(&file)?;
     let read = |from, until, bytes| wal::read_entries(&RealFileSystem, &places.wal, from, until, bytes);
     if index > newest && read(index, index + 1, 1)?.is_empty() {
         let reason = format!(

@@ -186,7 +186,8 @@ fn refused(damage: impl FnOnce(&MemberPaths)) -> String {
         .unwrap_err();
     assert!(!Path::new(&places.backend()).exists());
     for folder in ["wal", "snap"] {
-        let (now, then) = (data.join("member").join(folder), before.join("member").join(folder));
+        let now = data.join("member").join(folder);
+        let then = before.join("member").join(folder);
         if !then.exists() {
             continue;
         }
@@ -384,7 +385,8 @@ fn a_give_back_survives_a_power_failure_at_every_call() {
     let real = member(&folder.path().join("ours"), LogIndex(7));
     let backend = LmdbBackend::open(&real.backend(), LmdbOptions::default()).unwrap();
     let expected = content(&backend);
-    let (mut undone, mut completed) = (0, 0);
+    let mut undone = 0;
+    let mut completed = 0;
     for call in 0.. {
         let disk = SimulatedFileSystem::new();
         let places = simulated_member(&disk, &backend);

@@ -234,7 +234,8 @@ impl TreeChecker<'_> {
         if u64_at(page, 0) != Some(number) || flags & PAGE_KINDS != if is_leaf { IS_LEAF } else { IS_BRANCH } {
             return damaged(number, "is not the expected page");
         }
-        let (end, begin) = (usize::from(end), usize::from(begin));
+        let end = usize::from(end);
+        let begin = usize::from(begin);
         if end <= PAGE_HEADER_BYTES || end > begin || begin > self.page_bytes || !end.is_multiple_of(2) {
             return damaged(number, "has an invalid number of nodes");
         }
@@ -321,7 +322,8 @@ impl TreeChecker<'_> {
 
     /// Checks the list of pages that a commit freed: their count, then their numbers in descending order.
     fn check_free_list(&mut self, number: u64, list: &[u8]) -> CheckResult {
-        let (count, numbers) = (u64_at(list, 0), list.get(PAGE_NUMBER_BYTES..).unwrap_or_default());
+        let count = u64_at(list, 0);
+        let numbers = list.get(PAGE_NUMBER_BYTES..).unwrap_or_default();
         let count = count
             .and_then(|count| usize::try_from(count).ok())
             .filter(|count| *count <= numbers.len() / PAGE_NUMBER_BYTES);
@@ -352,7 +354,8 @@ impl TreeChecker<'_> {
         if !(META_PAGES..self.pages).contains(&page) {
             return damaged(referrer, "points to a page that does not exist");
         }
-        let (word, bit) = (&mut self.seen[(page / 64) as usize], 1 << (page % 64));
+        let word = &mut self.seen[(page / 64) as usize];
+        let bit = 1 << (page % 64);
         if *word & bit != 0 {
             return damaged(page, "is used twice, or both used and free");
         }

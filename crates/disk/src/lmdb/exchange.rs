@@ -90,7 +90,8 @@ impl Generation {
     ) -> Result<Exported, ExchangeError> {
         let writer = BoltWriter::create(file_system, target)?;
         let in_use_bytes = self.page_bytes();
-        let (mut written, mut read_back) = (Digest::default(), Digest::default());
+        let mut written = Digest::default();
+        let mut read_back = Digest::default();
         let mut meter = Meter { total_bytes: in_use_bytes.saturating_mul(2), ..Meter::default() };
         let (_, exported) = self.write_into(&self.reader()?, writer, true, &mut |step| {
             written.add(step);
@@ -121,7 +122,8 @@ impl Generation {
         begin: &mut dyn FnMut(Exported),
         stream: &mut dyn Write,
     ) -> Result<(), ExchangeError> {
-        let (reader, name) = (self.reader()?, Path::new("the snapshot"));
+        let reader = self.reader()?;
+        let name = Path::new("the snapshot");
         let check = &mut |_: Walk<'_>| if cancelled() { Err(ExchangeError::Cancelled) } else { Ok(()) };
         let (layout, exported) = self.write_into(&reader, BoltWriter::measure(name), false, check)?;
         begin(exported);
@@ -304,7 +306,8 @@ pub(super) fn import_with_progress(
         other_records_written: 0,
         digest: Digest::default(),
     };
-    let (mut bytes, mut reported) = (0, 0);
+    let mut bytes = 0;
+    let mut reported = 0;
     file.visit(&mut |step| {
         if let Walk::Entry { key, value } = step {
             bytes += (key.len() + value.len()) as u64;
@@ -522,7 +525,8 @@ impl MappedRange {
         if bytes.is_empty() {
             return;
         }
-        let (begin, end) = (bytes.as_ptr() as usize, bytes.as_ptr() as usize + bytes.len());
+        let begin = bytes.as_ptr() as usize;
+        let end = bytes.as_ptr() as usize + bytes.len();
         self.lowest = if self.bytes == 0 { begin } else { self.lowest.min(begin) };
         self.highest = self.highest.max(end);
         self.bytes += bytes.len();
@@ -539,7 +543,9 @@ impl MappedRange {
         let result = unsafe { libc::madvise(begin as *mut libc::c_void, self.highest - begin, libc::MADV_DONTNEED) };
         // Errors are ignored: without the release the process only appears larger.
         let _ = result;
-        (self.bytes, self.lowest, self.highest) = (0, 0, 0);
+        self.bytes = 0;
+        self.lowest = 0;
+        self.highest = 0;
     }
 }
 

@@ -391,7 +391,8 @@ fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), Ba
     let index = |number| Generation::open_read_only(&file(number)).and_then(|generation| generation.consistent_index());
     for &older in numbers.iter().filter(|number| **number != newest && file(**number).exists()) {
         // An older one that cannot be read holds nothing to lose.
-        let (older_index, newest_index) = (index(older).unwrap_or(LogIndex(0)), index(newest)?);
+        let older_index = index(older).unwrap_or(LogIndex(0));
+        let newest_index = index(newest)?;
         if older_index > newest_index || (older_index == newest_index && !numbers.contains(&(older + 1))) {
             return Err(BackendError(format!(
                 "{} is not the successor of {}, and only one can be current. Nothing was removed: move the copy out of that \

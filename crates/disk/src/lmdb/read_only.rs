@@ -18,7 +18,8 @@ impl Generation {
     pub(crate) fn open_read_only(file: &Path) -> Result<Self, BackendError> {
         let path = file.display();
         if let Some(truncation) = truncation_of(file.to_owned())? {
-            let (has, needs) = (truncation.file_bytes, truncation.pages_bytes);
+            let has = truncation.file_bytes;
+            let needs = truncation.pages_bytes;
             return Err(BackendError(format!(
                 "{path} was cut off: it has {has} bytes, but should have at least {needs}"
             )));

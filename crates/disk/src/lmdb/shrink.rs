@@ -148,7 +148,8 @@ impl Mirror {
     }
 
     fn copy_slice(&self, progress: &mut Progress, bytes: usize) -> Result<bool, heed::Error> {
-        let (sources, targets) = (Self::databases(&self.source), Self::databases(&self.target));
+        let sources = Self::databases(&self.source);
+        let targets = Self::databases(&self.target);
         let reading = self.source.begin_read()?;
         let mut writing = self.target.environment.write_txn()?;
         let mut copied = 0;
@@ -169,7 +170,8 @@ impl Mirror {
             }
             let newest = newest.map(<[u8]>::to_vec);
             if copied < bytes {
-                (database, last) = (database + 1, None);
+                database = database + 1;
+                last = None;
             } else {
                 last = newest;
             }
@@ -183,13 +185,14 @@ impl Mirror {
     /// Checks that source and copy have the same number of records in each database, and the same consistent index.
     fn compare(&self) -> Result<(), BackendError> {
         let fail = |error| self.target.error("compare", error);
-        let (reading, copied) =
-            (self.source.begin_read().map_err(fail)?, self.target.environment.read_txn().map_err(fail)?);
+        let reading = self.source.begin_read().map_err(fail)?;
+        let copied = self.target.environment.read_txn().map_err(fail)?;
         let pairs = Self::databases(&self.source).into_iter().zip(Self::databases(&self.target));
         for (source, target) in pairs {
             let counts = (source.len(&reading).map_err(fail)?, target.len(&copied).map_err(fail)?);
             if counts.0 != counts.1 {
-                let (path, (source, target)) = (self.target.directory().display(), counts);
+                let path = self.target.directory().display();
+                let (source, target) = counts;
                 return Err(BackendError(format!(
                     "the copy {path} is incomplete: it holds {target} of {source} records"
                 )));

@@ -35,7 +35,8 @@ impl Generation {
     pub(super) fn count_record_bytes(&self) -> Result<u64, BackendError> {
         let fail = |error| self.error("read", error);
         let transaction = self.begin_read().map_err(fail)?;
-        let (mut bytes, mut mapped) = (0, MappedRange::default());
+        let mut bytes = 0;
+        let mut mapped = MappedRange::default();
         for database in self.databases.iter().chain([&self.other]) {
             for record in database.iter(&transaction).map_err(fail)? {
                 let (key, value) = record.map_err(fail)?;

@@ -43,8 +43,9 @@ fn encoding_matches_etcd() {
 fn loads_the_newest_snapshot_that_the_log_records() {
     let disk = SimulatedFileSystem::new();
     let files = directory(&disk);
-    let (first, second, third) =
-        (snapshot(Term(1), LogIndex(100)), snapshot(Term(2), LogIndex(50)), snapshot(Term(2), LogIndex(200)));
+    let first = snapshot(Term(1), LogIndex(100));
+    let second = snapshot(Term(2), LogIndex(50));
+    let third = snapshot(Term(2), LogIndex(200));
     for snapshot in [&first, &third, &second] {
         files.save(snapshot).unwrap();
     }

@@ -404,7 +404,10 @@ fn decode_state(mut data: &[u8]) -> Option<HardState> {
 /// zero. Returns `None` also for entries that no member writes: without term or index, of an unknown type, or a
 /// membership change without content.
 pub(super) fn decode_entry(mut data: &[u8]) -> Option<StoredEntry<'_>> {
-    let (mut entry_type, mut term, mut index, mut content) = (0, 0, 0, &[][..]);
+    let mut entry_type = 0;
+    let mut term = 0;
+    let mut index = 0;
+    let mut content = &[][..];
     while let [tag, rest @ ..] = data {
         data = rest;
         let value = decode_varint(&mut data).ok()?;

@@ -190,7 +190,8 @@ fn only_what_raft_needs_must_be_synced() {
 fn no_space_is_zeroed_ahead_while_batches_are_large() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
-    let (small, large) = (vec![1; 1000], vec![2; 100_000]);
+    let small = vec![1; 1000];
+    let large = vec![2; 100_000];
     let mut index = 0;
     let mut append = |wal: &mut Wal, data: &[u8]| {
         index += 1;

@@ -264,7 +264,8 @@ impl Wal {
 
     fn check_order(&self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
-        let (first, last) = (first.index, self.last_index);
+        let first = first.index;
+        let last = self.last_index;
         assert!(first > LogIndex(0) && first <= last + 1, "entry {first} does not continue a log that ends at {last}");
         let is_consecutive = entries.windows(2).all(|pair| pair[1].index == pair[0].index + 1);
         assert!(is_consecutive, "the indexes of the entries from {first} on are not consecutive");

@@ -76,7 +76,9 @@ fn frames(output: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
     while !rest.is_empty() {
         let length = u32::from_be_bytes([0, rest[0], rest[1], rest[2]]) as usize;
         assert!(length <= PAYLOAD_BYTES_MAX);
-        let (kind, flags, payload) = (rest[3], rest[4], &rest[HEAD_LENGTH..HEAD_LENGTH + length]);
+        let kind = rest[3];
+        let flags = rest[4];
+        let payload = &rest[HEAD_LENGTH..HEAD_LENGTH + length];
         if kind == KIND_CONTINUATION {
             let block = frames.last_mut().expect("after HEADERS");
             assert_eq!((block.0, block.1 & FLAG_END_HEADERS), (KIND_HEADERS, 0));

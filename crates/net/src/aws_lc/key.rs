@@ -90,7 +90,9 @@ impl Key {
         let is_pkcs1 = |der: &&[u8]| nested(der, &[0, 0]) == Some(MULTI_PRIME_VERSION);
         let pkcs1 = [Some(der), nested(der, &[0, 2])].into_iter().flatten().find(is_pkcs1)?;
         let [modulus, public, private] = [1, 2, 3].map(|index| number(nested(pkcs1, &[0, index])?));
-        let (modulus, public, private) = (modulus?, public?, private?);
+        let modulus = modulus?;
+        let public = public?;
+        let private = private?;
         // SAFETY: all objects are live; the functions copy the numbers and take a reference to the RSA key.
         let key = unsafe {
             let rsa = sys::RSA_new_private_key_no_crt(modulus.as_ptr(), public.as_ptr(), private.as_ptr());
@@ -258,7 +260,8 @@ impl Key {
     fn der_signature(&self, fixed: &[u8]) -> Option<Vec<u8>> {
         let length = self.bits().div_ceil(8);
         let (r, s) = fixed.split_at_checked(length).filter(|(_, s)| s.len() == length)?;
-        let (r, s) = (number(r)?, number(s)?);
+        let r = number(r)?;
+        let s = number(s)?;
         // SAFETY: the signature takes both numbers. `out` has the length that the first call of `i2d` asked for.
         unsafe {
             let signature = Owned::new(sys::ECDSA_SIG_new(), sys::ECDSA_SIG_free)?;

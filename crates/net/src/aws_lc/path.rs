@@ -63,7 +63,8 @@ pub fn verify_path(path: &[PathEntry<'_>], unix_seconds: i64) -> Result<(), Path
 
 /// Returns AWS-LC's result code, and the position that it is about.
 fn verify_copies(copies: &[Owned<sys::X509>], unix_seconds: i64) -> Option<(c_int, usize)> {
-    let (leaf, root) = (copies.first()?, copies.last()?);
+    let leaf = copies.first()?;
+    let root = copies.last()?;
     // SAFETY: the stacks borrow the copies. The context, which is dropped first, borrows the store and the stacks.
     unsafe {
         let stack = |copies: &[Owned<sys::X509>]| {
@@ -142,7 +143,8 @@ fn position_name(position: usize) -> Option<Owned<sys::X509_NAME>> {
     // SAFETY: the name is live, and the length is that of the text, which is copied.
     unsafe {
         let name = Owned::new(sys::X509_NAME_new(), sys::X509_NAME_free)?;
-        let (id, length) = (sys::NID_organizationName, text.len().try_into().ok()?);
+        let id = sys::NID_organizationName;
+        let length = text.len().try_into().ok()?;
         succeeded(sys::X509_NAME_add_entry_by_NID(name.as_ptr(), id, sys::MBSTRING_ASC, text.as_ptr(), length, -1, 0))?;
         Some(name)
     }

@@ -113,7 +113,8 @@ impl X509 {
 
     /// Start and end of the validity in seconds since 1970.
     pub fn validity(&self) -> Option<(i64, i64)> {
-        let (mut start, mut end) = (0, 0);
+        let mut start = 0;
+        let mut end = 0;
         // SAFETY: both times are parts of the live certificate.
         unsafe {
             succeeded(sys::ASN1_TIME_to_posix(sys::X509_get0_notBefore(self.0.as_ptr()), &raw mut start))?;
@@ -136,7 +137,10 @@ impl X509 {
         const UNCOMPRESSED: u8 = 4;
         // SAFETY: all results but the key, which is a new reference, are parts of the live certificate.
         unsafe {
-            let (mut id, mut start, mut length, mut algorithm) = (null_mut(), null(), 0, null_mut());
+            let mut id = null_mut();
+            let mut start = null();
+            let mut length = 0;
+            let mut algorithm = null_mut();
             let info = sys::X509_get_X509_PUBKEY(self.0.as_ptr());
             succeeded(sys::X509_PUBKEY_get0_param(
                 &raw mut id,
@@ -215,7 +219,8 @@ pub fn revoked_serials(der: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// When a revocation list was issued and when the next one is due, in seconds since 1970. `None` if it does not say.
 #[cfg(feature = "member")]
 pub fn revocation_list_validity(der: &[u8]) -> Option<(i64, i64)> {
-    let (mut start, mut end) = (0, 0);
+    let mut start = 0;
+    let mut end = 0;
     // SAFETY: it is a `d2i` function. Both times are parts of the live list, and only the second may be null.
     unsafe {
         let (list, _) =
@@ -376,7 +381,8 @@ unsafe fn general_name(name: *const sys::GENERAL_NAME) -> GeneralName {
 unsafe fn name(name: *mut sys::X509_NAME) -> Option<Name> {
     // SAFETY: the indexes are in range; the encoding and the entries are parts of the name.
     unsafe {
-        let (mut start, mut length) = (null(), 0);
+        let mut start = null();
+        let mut length = 0;
         succeeded(sys::X509_NAME_get0_der(name, &raw mut start, &raw mut length))?;
         let attributes = (0..sys::X509_NAME_entry_count(name)).map(|index| {
             let entry = sys::X509_NAME_get_entry(name, index);

@@ -27,7 +27,8 @@ pub fn self_signed(folder: &Path, urls: &[Url], years: u64, options: &TlsOptions
     let failed = |path: &Path, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| failed(folder, &error))?;
     let folder = absolute(folder).map_err(|error| failed(folder, &error))?;
-    let (certificate_file, key_file) = (folder.join("cert.pem"), folder.join("key.pem"));
+    let certificate_file = folder.join("cert.pem");
+    let key_file = folder.join("key.pem");
     if !(certificate_file.exists() && key_file.exists()) {
         let (certificate, key) = generate(urls, years)?;
         write(&certificate_file, &certificate).map_err(|error| failed(&certificate_file, &error))?;
@@ -61,7 +62,8 @@ fn generate(urls: &[Url], years: u64) -> Result<(String, String), String> {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::OrganizationName, "etcd");
-    (parameters.not_before, parameters.not_after) = (now.into(), end.into());
+    parameters.not_before = now.into();
+    parameters.not_after = end.into();
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages =
         vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::CrlSign];

@@ -100,7 +100,8 @@ impl Versions {
     }
 
     pub(super) fn protocols(&self) -> Vec<&'static SupportedProtocolVersion> {
-        let (min, max) = (self.min.unwrap_or(TlsVersion::Tls12), self.max.unwrap_or(TlsVersion::Tls13));
+        let min = self.min.unwrap_or(TlsVersion::Tls12);
+        let max = self.max.unwrap_or(TlsVersion::Tls13);
         [(TlsVersion::Tls13, &version::TLS13), (TlsVersion::Tls12, &version::TLS12)]
             .into_iter()
             .filter(|(version, _)| (min..=max).contains(version))

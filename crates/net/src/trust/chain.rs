@@ -144,9 +144,10 @@ impl<'a> Search<'a> {
             PathFault::OutsideValidity(position) => {
                 let time =
                     |seconds| UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
-                let (not_before, not_after) =
-                    (time(path[position].fields.valid.0), time(path[position].fields.valid.1));
-                let (now, is_early) = (self.now, self.now < not_before);
+                let not_before = time(path[position].fields.valid.0);
+                let not_after = time(path[position].fields.valid.1);
+                let now = self.now;
+                let is_early = self.now < not_before;
                 match position {
                     0 if is_early => return CertificateError::NotValidYetContext { time: now, not_before },
                     0 => return CertificateError::ExpiredContext { time: now, not_after },

@@ -209,7 +209,8 @@ fn check_append(message: &raftpb::Message) -> Result<(), InvalidMessage> {
         return Err(InvalidMessage::AppendStart { index, term });
     }
     for entry in &message.entries {
-        let (entry_index, entry_term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
+        let entry_index = entry.index.unwrap_or(0);
+        let entry_term = entry.term.unwrap_or(0);
         if Some(entry_index) != index.checked_add(1)
             || entry_term < term.max(1)
             || entry_term > message.term.unwrap_or(0)
@@ -219,7 +220,8 @@ fn check_append(message: &raftpb::Message) -> Result<(), InvalidMessage> {
         if raftpb::EntryType::try_from(entry.r#type.unwrap_or(0)).is_err() {
             return Err(InvalidMessage::EntryKind(entry_index));
         }
-        (index, term) = (entry_index, entry_term);
+        index = entry_index;
+        term = entry_term;
     }
     Ok(())
 }

@@ -21,7 +21,8 @@ fn bootstrap() -> Start {
 
 /// Persists and applies all output; returns what was persisted and what was applied.
 fn settle(consensus: &mut Consensus) -> (Vec<LogEntry>, Vec<LogEntry>) {
-    let (mut persisted, mut applied) = (Vec::new(), Vec::new());
+    let mut persisted = Vec::new();
+    let mut applied = Vec::new();
     loop {
         let persist = consensus.poll_persist();
         while let Some(entry) = consensus.next_committed() {
@@ -207,7 +208,8 @@ impl Cluster {
                 return;
             }
             for message in messages {
-                let (from, to) = (message.from.unwrap_or(0), message.to.unwrap_or(0));
+                let from = message.from.unwrap_or(0);
+                let to = message.to.unwrap_or(0);
                 if message.snapshot.is_some() {
                     self.snapshot_messages.push(message);
                 } else if !self.isolated.contains(&from) && !self.isolated.contains(&to) {
@@ -330,7 +332,8 @@ fn the_commit_index_is_sent_separately_once_nothing_is_in_flight() {
         index: Some(index),
         ..raftpb::Message::default()
     };
-    let (a, b) = (first.entries[0].index, second.entries[0].index);
+    let a = first.entries[0].index;
+    let b = second.entries[0].index;
     let term = leader.term();
     for (index, expected) in [(a, vec![]), (b, vec![(2, b.0), (3, b.0)]), (b, vec![])] {
         let acknowledgement = raftpb::Message { term: Some(term.0), ..acknowledge(index.0) };
@@ -353,7 +356,8 @@ fn a_new_commit_index_alone_is_answered_only_if_it_is_repeated() {
         settle(follower);
         (follower.take_messages().iter().map(raftpb::Message::index).collect::<Vec<_>>(), follower.commit_index().0)
     };
-    let (term, last) = (2, 4);
+    let term = 2;
+    let last = 4;
     let empty = |index, commit| raftpb::Message {
         r#type: Some(raftpb::MessageType::MsgApp as i32),
         from: Some(1),
@@ -612,7 +616,8 @@ fn the_only_voter_sends_nothing_before_its_term_is_durable() {
 fn no_member_campaigns_while_it_writes_a_snapshot() {
     let mut cluster = Cluster::new();
     cluster.propose(1, 3);
-    let (last, term) = (cluster.member(2).last_index(), cluster.member(2).term());
+    let last = cluster.member(2).last_index();
+    let term = cluster.member(2).term();
     let state = raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() };
     let metadata = raftpb::SnapshotMetadata { conf_state: Some(state), index: Some((last + 20).0), term: Some(term.0) };
     let snapshot = raftpb::Message {

@@ -39,8 +39,10 @@ fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
     let mut etcd = Member::prepare(&binary, &["--initial-cluster-token", TOKEN]);
     etcd.name = "theirs".to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let (ours, theirs) = (format!("http://{}", listener.local_addr().expect("an address")), etcd.peer_url().to_owned());
-    let (our_id, their_id) = (member_id(&[&ours], TOKEN, None), member_id(&[&theirs], TOKEN, None));
+    let ours = format!("http://{}", listener.local_addr().expect("an address"));
+    let theirs = etcd.peer_url().to_owned();
+    let our_id = member_id(&[&ours], TOKEN, None);
+    let their_id = member_id(&[&theirs], TOKEN, None);
     let cluster = cluster_id(&[our_id, their_id]);
     let node = Node::start_on(cluster, our_id, listener);
     etcd.set_initial_cluster(format!("ours={ours},theirs={theirs}"), false);
@@ -51,7 +53,9 @@ fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
     let done = AtomicBool::new(false);
     let (commits, committed) = mpsc::channel();
     std::thread::scope(|scope| {
-        let (done, follower, node) = (&done, &follower, &node);
+        let done = &done;
+        let follower = &follower;
+        let node = &node;
         scope.spawn(move || {
             while !done.load(Ordering::Relaxed) {
                 let received = node.recorder.wait_for(Duration::from_millis(50), |notes| {
@@ -125,7 +129,8 @@ fn send_all_requests(url: &Url, cluster: u64, our_id: u64, their_id: u64) {
 fn lead(node: &Node, follower: &Follower) {
     const APPENDS: u64 = 50;
     let term = follower.term + 5;
-    let (from, to) = (follower.id, follower.leader);
+    let from = follower.id;
+    let to = follower.leader;
     let vote = Message {
         r#type: Some(MessageType::MsgVote.into()),
         from: Some(from),

@@ -17,7 +17,8 @@ fn connect(one: &Node, two: &Node) {
 
 #[test]
 fn messages_arrive_complete_and_in_order_over_the_streams() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     connect(&one, &two);
     one.wait_for_streams(2);
     let mut sent = vec![append(1, 2, 3, (2, 10), 9, vec![entry(3, 11, b"a"), entry(3, 12, b"")])];
@@ -41,7 +42,8 @@ fn messages_arrive_complete_and_in_order_over_the_streams() {
 
 #[test]
 fn large_and_many_messages_pass_in_both_directions() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     connect(&one, &two);
     one.wait_for_streams(2);
     two.wait_for_streams(1);
@@ -70,7 +72,8 @@ fn large_and_many_messages_pass_in_both_directions() {
 
 #[test]
 fn idle_streams_outlive_the_timeouts() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     connect(&one, &two);
     one.wait_for_streams(2);
     two.wait_for_streams(1);
@@ -106,9 +109,11 @@ fn time_until_a_silent_member_is_disconnected() -> Duration {
 
 #[test]
 fn a_disconnected_member_is_reported_and_reconnects() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     // The receiver dials, so each member needs a cable to the other.
-    let (to_one, to_two) = (Cable::to(one.address), Cable::to(two.address));
+    let to_one = Cable::to(one.address);
+    let to_two = Cable::to(two.address);
     one.transport.add_peer(2, &to_two.urls()).expect("a URL");
     two.transport.add_peer(1, &to_one.urls()).expect("a URL");
     one.wait_for_streams(2);
@@ -138,7 +143,8 @@ fn a_disconnected_member_is_reported_and_reconnects() {
 
 #[test]
 fn a_member_whose_process_ended_is_reported() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     connect(&one, &two);
     one.wait_for_streams(2);
     two.wait_for_streams(1);
@@ -149,7 +155,8 @@ fn a_member_whose_process_ended_is_reported() {
 
 #[test]
 fn without_streams_messages_are_posted() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     one.transport.add_remote(2, &two.urls()).expect("a URL");
     let sent: Vec<Message> = (0..20).map(|commit| heartbeat(1, 2, commit)).collect();
     one.transport.send(sent);
@@ -161,7 +168,8 @@ fn without_streams_messages_are_posted() {
 
 #[test]
 fn the_pipeline_tries_the_next_url_and_is_bounded() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     // A port where nothing listens may sort first or second: both orders must work.
     let dead = kvorum_testkit::ports::free_address();
     let urls = vec![format!("http://{dead}"), two.urls().remove(0)];
@@ -185,7 +193,8 @@ fn the_pipeline_tries_the_next_url_and_is_bounded() {
 
 #[test]
 fn a_member_that_never_reads_fills_a_bounded_queue_and_delays_no_other() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     connect(&one, &two);
     one.wait_for_streams(2);
     let unused = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -263,7 +272,8 @@ fn a_newer_stream_replaces_the_older() {
 #[test]
 fn a_backlog_of_messages_is_passed_on_together() {
     const MESSAGES: usize = 200;
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     connect(&one, &two);
     one.wait_for_streams(2);
     let metrics = one.transport.metrics().pop().expect("one peer");
@@ -284,7 +294,8 @@ fn a_backlog_of_messages_is_passed_on_together() {
 
 #[test]
 fn a_removed_member_is_notified() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     two.recorder.change(|notes| notes.removed.push(1));
     one.transport.add_peer(2, &two.urls()).expect("a URL");
     assert_eq!(one.recorder.wait("a report that this member was removed", |notes| notes.removed_by_peer), 1);
@@ -293,7 +304,8 @@ fn a_removed_member_is_notified() {
 
 #[test]
 fn the_refusal_of_a_message_that_was_passed_on_names_its_sender() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     two.recorder.change(|notes| notes.removed.push(3));
     one.transport.add_peer(2, &two.urls()).expect("a URL");
     one.transport.send(vec![heartbeat(3, 2, 0)]);
@@ -302,7 +314,8 @@ fn the_refusal_of_a_message_that_was_passed_on_names_its_sender() {
 
 #[test]
 fn bad_urls_are_refused_and_updates_are_followed() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     assert!(one.transport.add_peer(2, &[]).is_err());
     assert!(one.transport.add_peer(2, &["ftp://x:1".to_owned()]).is_err());
     assert!(one.transport.add_remote(2, &["x".to_owned()]).is_err());

@@ -82,7 +82,8 @@ fn both_streams_have_etcds_bytes() {
     assert_eq!(frames, APPEND_FRAMES);
 
     let mut encoder = Encoder::new(StreamKind::Message);
-    let (mut first, mut second) = (BytesMut::new(), BytesMut::new());
+    let mut first = BytesMut::new();
+    let mut second = BytesMut::new();
     encoder.heartbeat(&mut first);
     encoder.encode(&vote(), &mut second);
     assert_eq!([hex_of(&first), hex_of(&second)], MESSAGE_FRAMES);
@@ -115,7 +116,8 @@ fn etcd_3_6_writes_every_field() {
 #[test]
 fn malformed_streams_are_errors() {
     let decode = |kind, bytes: &[u8]| decode_all(&mut Decoder::new(kind, 2, 1), bytes, bytes.len());
-    let (app, message) = (StreamKind::Append, StreamKind::Message);
+    let app = StreamKind::Append;
+    let message = StreamKind::Message;
     assert_eq!(decode(app, &[3]), Err(FramingError::UnknownFrame(3)));
     assert_eq!(decode(message, &[0xff; 8]), Err(FramingError::TooLong));
     assert_eq!(decode(message, &(512_u64 << 20).to_be_bytes()), Ok(vec![]), "the longest message may follow");

@@ -87,7 +87,8 @@ async fn etcd_3_5_11_questions_follow_no_redirect() {
     let target = RedirectTarget::new();
     for status in REDIRECTS {
         let (url, requests) = redirecting(status, &target, "Content-Length: 0\r\n\r\n").await;
-        let (dialer, urls) = (dialer(), [url.clone()]);
+        let dialer = dialer();
+        let urls = [url.clone()];
         let unclear =
             |answer: Result<(), Unanswered>| assert!(matches!(answer, Err(Unanswered::Unclear(_))), "{answer:?}");
         unclear(members_of(&dialer, &url, DEADLINE).await.map(drop));

@@ -27,7 +27,8 @@ fn streams_are_refused_with_etcds_texts() {
     node.transport.add_peer(2, &["http://127.0.0.1:1".to_owned()]).expect("a URL");
     let cluster = cluster_header();
     let good = [cluster.as_str(), "X-Server-Version: 3.6.4", "X-Min-Cluster-Version: 3.0.0"];
-    let (app, message) = ("/raft/stream/msgapp/2", "/raft/stream/message/2");
+    let app = "/raft/stream/msgapp/2";
+    let message = "/raft/stream/message/2";
     let to = "X-Raft-To: 1";
 
     let wrong_method = ask(node.address, "POST", app, &good, b"");
@@ -145,7 +146,8 @@ fn all_ports_share_the_limit_of_connections() {
     let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let addresses = listeners.each_ref().map(|listener| listener.local_addr().expect("an address"));
     let _node = Node::start_on_all(CLUSTER, 1, listeners.into(), |config| {
-        (config.connections_max, config.head_time) = (3, std::time::Duration::from_secs(3600));
+        config.connections_max = 3;
+        config.head_time = std::time::Duration::from_secs(3600);
     });
     let open = [0, 1, 0, 1, 0].map(|port| {
         let mut socket = std::net::TcpStream::connect(addresses[port]).expect("connected");

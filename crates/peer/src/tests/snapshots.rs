@@ -35,7 +35,8 @@ fn names(node: &Node) -> Vec<String> {
 
 #[test]
 fn a_database_arrives_complete_with_its_message() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     one.transport.add_peer(2, &two.urls()).expect("a URL");
     for (index, length) in [(0x1f, 5_000_003), (0x20, 0), (0x21, 1)] {
         let contents = database(length);
@@ -56,7 +57,8 @@ fn a_database_arrives_complete_with_its_message() {
 
 #[test]
 fn failed_transfers_are_reported() {
-    let (one, two) = (Node::start(1), Node::start(2));
+    let one = Node::start(1);
+    let two = Node::start(2);
     one.transport.send_snapshot(snapshot(1, 9, 1), SnapshotSource::new(&b""[..], 0));
     assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (9, false));
     one.transport.add_peer(2, &two.urls()).expect("a URL");

@@ -63,7 +63,9 @@ struct Queue {
 
 impl Outbox {
     pub fn new(all_bytes: &Arc<AtomicUsize>, unread: &Arc<Unread>) -> Self {
-        let (queue, filled, drained) = (Mutex::default(), Notify::new(), Notify::new());
+        let queue = Mutex::default();
+        let filled = Notify::new();
+        let drained = Notify::new();
         Self { queue, all_bytes: Arc::clone(all_bytes), unread: Arc::clone(unread), filled, drained }
     }
 
@@ -164,7 +166,8 @@ mod tests {
     #[test]
     fn a_greedy_client_leaves_room_for_the_others() {
         let all = Arc::default();
-        let (greedy, modest) = (outbox(&all), outbox(&all));
+        let greedy = outbox(&all);
+        let modest = outbox(&all);
         let body = |length| Bytes::from(vec![0; length]);
         greedy.push(0, body(WATCH_QUEUES_BYTES_MAX), 0);
         modest.push(0, body(WATCH_QUEUE_BYTES_FLOOR - 1), 0);
@@ -199,7 +202,8 @@ mod tests {
     #[test]
     fn an_outbox_is_limited_in_responses_and_in_bytes() {
         for (bytes, count) in [(1, 1024), (1 << 20, 4), ((1 << 20) - 1, 5)] {
-            let (outbox, body) = (outbox(&Arc::default()), Bytes::from(vec![0; bytes]));
+            let outbox = outbox(&Arc::default());
+            let body = Bytes::from(vec![0; bytes]);
             assert_eq!(
                 (1..2000).find(|_| {
                     outbox.push(0, body.clone(), 0);

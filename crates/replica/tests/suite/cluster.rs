@@ -179,7 +179,8 @@ impl Cluster {
         member: u64,
         act: impl FnOnce(&mut Raft<usize>, MemberTime, usize, &mut RaftOutput<usize>),
     ) -> usize {
-        let (now, waiter) = (self.now, self.answers.len());
+        let now = self.now;
+        let waiter = self.answers.len();
         self.answers.push(None);
         self.act(member, |raft, output| act(raft, now, waiter, output));
         waiter

@@ -12,7 +12,9 @@ use kvorum_replica::{RaftOutput, SharedReplica};
 const INDEX: u64 = 50;
 
 fn from_leader(kind: MessageType, index: u64) -> raftpb::Message {
-    let (from, to, term) = (Some(2), Some(1), Some(2));
+    let from = Some(2);
+    let to = Some(1);
+    let term = Some(2);
     raftpb::Message { r#type: Some(kind.into()), from, to, term, index: Some(index), ..raftpb::Message::default() }
 }
 

@@ -78,7 +78,8 @@ fn a_committed_grant_is_renewed_before_the_leader_has_stored_it() {
 fn a_deposed_leader_acknowledges_no_renewal() {
     let mut cluster = Cluster::new(3);
     cluster.grant(1, 7, 10);
-    (cluster.holds, cluster.paused) = (isolates::<1>, vec![1]);
+    cluster.holds = isolates::<1>;
+    cluster.paused = vec![1];
     cluster.pass(3_000);
     let renewal = cluster.renew(1, &[7]);
     cluster.heal();

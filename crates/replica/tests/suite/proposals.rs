@@ -18,7 +18,8 @@ fn a_write_that_waited_too_long_for_a_leader_is_never_applied() {
     cluster.pass(100);
     let between_ticks = cluster.put(2);
     cluster.pass(6_900);
-    let (abandoned, in_time) = (cluster.put(2), cluster.put(2));
+    let abandoned = cluster.put(2);
+    let in_time = cluster.put(2);
     cluster.act(2, |raft, output| raft.withdraw(|waiter| *waiter == abandoned, output));
     assert_eq!(cluster.answer(between_ticks), None);
     cluster.now += Duration::from_millis(100);
@@ -32,7 +33,8 @@ fn a_write_that_waited_too_long_for_a_leader_is_never_applied() {
 #[test]
 fn a_forwarded_write_times_out_in_doubt_and_leaves_no_waiter() {
     let mut cluster = Cluster::new(3);
-    (cluster.holds, cluster.stalled_stores) = (isolates::<2>, vec![2]);
+    cluster.holds = isolates::<2>;
+    cluster.stalled_stores = vec![2];
     let put = cluster.put(2);
     cluster.pass(7_000);
     assert_eq!(cluster.answer(put), Some(Answer::InDoubt(InDoubt::TimedOut)));

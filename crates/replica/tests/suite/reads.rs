@@ -19,7 +19,8 @@ fn late_messages_confirm_no_later_read() {
         cluster.heal();
         assert_eq!(cluster.answer(first), Some(Answer::Read(Ok(()))));
 
-        (cluster.holds, cluster.paused) = (isolates::<2>, vec![2]);
+        cluster.holds = isolates::<2>;
+        cluster.paused = vec![2];
         cluster.pass(4_000);
         let put = cluster.put(3);
         assert_eq!((cluster.answer(put), cluster.leader(2)), (Some(Answer::Applied), 2));

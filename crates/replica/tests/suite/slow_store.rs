@@ -131,7 +131,8 @@ fn a_follower_drops_appends_while_its_backlog_is_full() {
 /// The limits are checked before each batch, so the one that passes a limit is the last.
 #[test]
 fn proposals_that_wait_for_a_leader_or_for_the_disk_are_limited() {
-    let (small, large) = (Bytes::from_static(b"x"), Bytes::from(vec![0; 1 << 20]));
+    let small = Bytes::from_static(b"x");
+    let large = Bytes::from(vec![0; 1 << 20]);
     for (voters, data, accepted) in [(3, &small, 5_000), (3, &large, 257), (1, &small, 100_001), (1, &large, 257)] {
         let conf_state = raftpb::ConfState { voters: (1..=voters).collect(), ..raftpb::ConfState::default() };
         let hard_state = HardState { term: Term(2), vote: None, commit: LogIndex(0) };

@@ -283,7 +283,8 @@ impl Writer {
             Some(old) if old.key == new.key && old.range_end == new.range_end => old.perm_type = new.perm_type,
             _ => {
                 // Copied, since the request shares its memory with other entries of the log.
-                let (key, range_end) = (new.key.to_vec().into(), new.range_end.to_vec().into());
+                let key = new.key.to_vec().into();
+                let range_end = new.range_end.to_vec().into();
                 permissions.push(kvorum_api::authpb::Permission { perm_type: new.perm_type, key, range_end });
                 go_sort(permissions, |left, right| left.key < right.key);
             }

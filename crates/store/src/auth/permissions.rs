@@ -123,7 +123,8 @@ pub(super) struct Permissions {
 
 impl Permissions {
     pub(super) fn merge<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        let (mut read, mut write) = (Vec::new(), Vec::new());
+        let mut read = Vec::new();
+        let mut write = Vec::new();
         for permission in permissions {
             let key = &permission.key[..];
             let end = match &permission.range_end[..] {
@@ -229,7 +230,8 @@ mod tests {
             };
             (0..count).map(ask).max().expect("at least one key was checked")
         };
-        let (few, many) = (most(10), most(10_000));
+        let few = most(10);
+        let many = most(10_000);
         assert!(few >= 4 && many <= few + 11, "{few} comparisons for 10, {many} for 10,000");
     }
 

@@ -116,7 +116,8 @@ fn skip(rest: &mut &[u8], mut number: u64, mut wire_type: u64, rules: Rules) -> 
 /// Reads a tag: field number and wire type.
 fn read_tag(rest: &mut &[u8], number_max: u64, rules: Rules) -> Option<(u64, u64)> {
     let tag = read_varint(rest, rules)?;
-    let (number, wire_type) = (tag >> 3, tag & 7);
+    let number = tag >> 3;
+    let wire_type = tag & 7;
     (rules == Rules::Lenient || (1..=number_max).contains(&number)).then_some((number, wire_type))
 }
 

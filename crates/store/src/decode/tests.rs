@@ -52,7 +52,8 @@ fn all_levels_that_etcd_accepts_are_decoded_with_enough_stack() {
         let mut levels = 0;
         let mut txn = request.txn.as_ref().expect("a transaction");
         while let Some(Request::RequestTxn(nested)) = txn.success.first().and_then(|op| op.request.as_ref()) {
-            (txn, levels) = (nested, levels + 1);
+            txn = nested;
+            levels = levels + 1;
         }
         levels
     };

@@ -52,7 +52,8 @@ impl CompareWalk {
             let index = shared.index.read();
             let mut interval = Interval::new(&compare.key, &compare.range_end);
             interval.from = self.next_key.as_deref().unwrap_or(interval.from);
-            let (mut seen, mut bytes) = (0, 0);
+            let mut seen = 0;
+            let mut bytes = 0;
             for entry in index.range(&interval) {
                 if seen == STEP_KEYS || bytes >= STEP_BYTES {
                     resume = Some(entry.key().to_vec());

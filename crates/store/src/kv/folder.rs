@@ -42,7 +42,8 @@ pub(crate) fn list_folder(index: &Index, query: FolderQuery<'_>, revision: i64) 
     let mut found = Folder::default();
     let end = prefix_end(query.prefix);
     let mut from = query.start.max(query.prefix).to_vec();
-    let (mut visits, mut key_bytes) = (0, 0);
+    let mut visits = 0;
+    let mut key_bytes = 0;
     // Each round begins behind a folder.
     loop {
         let mut skipped = None;

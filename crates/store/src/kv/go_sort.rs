@@ -76,7 +76,8 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
             }
             let (middle, was_partitioned) = self.partition(begin, end, pivot);
             partitioned = was_partitioned;
-            let (left, right) = (middle - begin, end - middle);
+            let left = middle - begin;
+            let right = end - middle;
             balanced = left.min(right) >= length / 8;
             if left < right {
                 self.sort(begin, middle, bad_pivots_left);
@@ -129,7 +130,8 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
     /// Partitions around the pivot; returns its final position and whether no swap was needed.
     fn partition(&mut self, begin: usize, end: usize, pivot: usize) -> (usize, bool) {
         self.swap(begin, pivot);
-        let (mut low, mut high) = (begin + 1, end - 1);
+        let mut low = begin + 1;
+        let mut high = end - 1;
         let mut exchanged = false;
         loop {
             while low <= high && self.less(low, begin) {
@@ -153,7 +155,8 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
     /// start.
     fn partition_equal(&mut self, begin: usize, end: usize, pivot: usize) -> usize {
         self.swap(begin, pivot);
-        let (mut low, mut high) = (begin + 1, end - 1);
+        let mut low = begin + 1;
+        let mut high = end - 1;
         loop {
             while low <= high && !self.less(begin, low) {
                 low += 1;

@@ -225,7 +225,8 @@ impl KeyEntry {
     fn deleted_put(&self) -> Option<Stamp> {
         let unpack = |packed: i64| (i64::from((packed >> 32) as u32), i64::from(packed as u32));
         self.is_deleted_in_place().then(|| {
-            let ((distance, sub), (age, version)) = (unpack(self.create_revision), unpack(self.version));
+            let (distance, sub) = unpack(self.create_revision);
+            let (age, version) = unpack(self.version);
             let main = self.main.wrapping_sub(distance);
             Stamp { revision: Revision::new(main, sub), create_revision: main.wrapping_sub(age), version }
         })
@@ -248,7 +249,8 @@ impl KeyEntry {
 
     /// Adds a later revision of the same key, given as an entry of its own.
     pub(crate) fn append(&mut self, next: Self) {
-        let (stamp, lease) = (next.latest(), next.lease());
+        let stamp = next.latest();
+        let lease = next.lease();
         let holds_value = next.holds_value();
         self.push(stamp, next.kv, holds_value);
         self.set_lease(lease);
@@ -263,7 +265,8 @@ impl KeyEntry {
         if latest_is_past {
             self.unpack_deleted_put();
         }
-        let (mut dropped, mut is_partial) = (0, false);
+        let mut dropped = 0;
+        let mut is_partial = false;
         if let Some(cold) = &mut self.cold {
             let mut stamps = cold.stamps.oldest_first().peekable();
             while let (Some(stamp), Some(next)) = (stamps.next(), stamps.peek())

@@ -400,7 +400,8 @@ mod tests {
                 assert_eq!(entry.head(), head_of(entry.key(), *shared));
             }
         }
-        let (from, end) = (key(from), key(end));
+        let from = key(from);
+        let end = key(end);
         for bound in [Bound::Unbounded, Bound::Excluded(&*end), Bound::Included(&*end)] {
             let within = |key: &&Vec<u8>| match bound {
                 Bound::Unbounded => true,
@@ -421,7 +422,8 @@ mod tests {
     }
 
     fn run(steps: Vec<Step>) {
-        let (mut table, mut model) = (KeyTable::new(), BTreeSet::new());
+        let mut table = KeyTable::new();
+        let mut model = BTreeSet::new();
         for step in steps {
             match step {
                 Step::Insert(number) => {
@@ -435,7 +437,8 @@ mod tests {
                     }
                 }
                 Step::Remove(from, keep, until) => {
-                    let (from, until) = (key(from), key(until));
+                    let from = key(from);
+                    let until = key(until);
                     let is_removed =
                         |key: &[u8]| !key.iter().map(|byte| u16::from(*byte)).sum::<u16>().is_multiple_of(keep);
                     let stopped = table.retain_from(&from, |entry| {

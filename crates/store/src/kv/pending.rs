@@ -278,7 +278,10 @@ impl PendingReply {
     /// Completes all reads, using the backend, and returns the whole reply: for callers that inspect it instead of
     /// sending it.
     pub fn into_reply(mut self) -> Result<Reply, ReadError> {
-        (self.done, self.cursor, self.found_bytes, self.kept_bytes) = (0, None, 0, 0);
+        self.done = 0;
+        self.cursor = None;
+        self.found_bytes = 0;
+        self.kept_bytes = 0;
         self.kept_bytes_max = usize::MAX;
         while self.advance_with_backend(usize::MAX)? != Progress::Done {}
         fill_in_reads(&mut self.reply, &mut self.reads);
@@ -404,7 +407,8 @@ impl PendingReply {
 
 impl std::fmt::Debug for PendingReply {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (reads, done) = (self.reads.len(), self.done);
+        let reads = self.reads.len();
+        let done = self.done;
         formatter.debug_struct("PendingReply").field("reads", &reads).field("done", &done).finish_non_exhaustive()
     }
 }

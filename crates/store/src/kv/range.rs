@@ -463,7 +463,9 @@ impl Walk {
     }
 
     fn finish(self) -> RangeReply {
-        let (more, count, revision) = (self.more, self.count as i64, self.view.revision);
+        let more = self.more;
+        let count = self.count as i64;
+        let revision = self.view.revision;
         RangeReply { kvs: self.kvs.into_bytes(), more, count, revision }
     }
 

@@ -82,7 +82,8 @@ impl Stamps {
 
     /// The last stamp before `revision`.
     pub(crate) fn before(&self, revision: Revision) -> Option<Stamp> {
-        let (mut low, mut high) = (0, self.bytes.len().div_ceil(BLOCK_BYTES));
+        let mut low = 0;
+        let mut high = self.bytes.len().div_ceil(BLOCK_BYTES);
         while high - low > 1 {
             let middle = low.midpoint(high);
             let first = Stamp::take_full(&mut &self.bytes[middle * BLOCK_BYTES + 1..])?;
@@ -109,7 +110,8 @@ impl Stamps {
         let mut start = 0;
         for block in self.bytes.chunks(BLOCK_BYTES) {
             let Some(rest) = count.checked_sub(stamps_of(block).count()) else { break };
-            (count, start) = (rest, start + BLOCK_BYTES);
+            count = rest;
+            start = start + BLOCK_BYTES;
         }
         self.bytes.drain(..start);
         self.bytes[0] += u8::try_from(count).expect("a block has fewer stamps than bytes");
@@ -119,7 +121,8 @@ impl Stamps {
     }
 
     fn start_block(&mut self, first: &Stamp) {
-        let (start, numbers) = (self.bytes.len().next_multiple_of(BLOCK_BYTES), first.full(0));
+        let start = self.bytes.len().next_multiple_of(BLOCK_BYTES);
+        let numbers = first.full(0);
         let length = encoded_len(&numbers);
         self.reserve(start + length);
         self.bytes.resize(start, TAG_PADDING as u8);
@@ -145,7 +148,8 @@ fn encoded_len(numbers: &[u64]) -> usize {
 
 /// The stamps of a block that are not dropped.
 fn stamps_of(block: &[u8]) -> impl Iterator<Item = Stamp> {
-    let (dropped, mut rest) = (usize::from(block[0]), &block[1..]);
+    let dropped = usize::from(block[0]);
+    let mut rest = &block[1..];
     let stamps = std::iter::successors(Stamp::take_full(&mut rest), move |last| match take_varint(&mut rest)? {
         TAG_PADDING => None,
         TAG_FULL => Stamp::take_full(&mut rest),
@@ -197,7 +201,8 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
         #[test]
         fn behaves_like_a_vector(steps in prop::collection::vec(step(), 1..300)) {
-            let (mut stamps, mut model) = (Stamps::default(), vec![FIRST]);
+            let mut stamps = Stamps::default();
+            let mut model = vec![FIRST];
             for step in steps {
                 let last = model[model.len() - 1];
                 match step {
@@ -223,7 +228,8 @@ mod tests {
 
     #[test]
     fn an_update_takes_less_than_six_bytes_with_spare_capacity() {
-        let (mut stamps, mut last) = (Stamps::default(), FIRST);
+        let mut stamps = Stamps::default();
+        let mut last = FIRST;
         for _ in 0..10_000 {
             let next = after(&last, 10_000, 0, false);
             stamps.push(&last, &next);

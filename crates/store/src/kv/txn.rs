@@ -210,7 +210,8 @@ impl WriteSession<'_> {
         match previous.filter(|previous| previous.len() as i64 == deleted) {
             Some(previous) => Reply::DeleteRange { deleted, previous },
             None => {
-                let (key, range_end) = (request.key.clone(), request.range_end.clone());
+                let key = request.key.clone();
+                let range_end = request.range_end.clone();
                 let read = RangeRequest { key, range_end, ..RangeRequest::default() };
                 self.reads.defer(read, view, ReplyField::DeleteRange { deleted })
             }

@@ -76,7 +76,8 @@ fn sample(shared: &SharedStore) -> Result<Vec<Sample>, BackendError> {
             ControlFlow::Continue(())
         })?;
         if let Some(next) = resume {
-            let (all, looked_at) = (last - first + 1, (next.main - first).max(1));
+            let all = last - first + 1;
+            let looked_at = (next.main - first).max(1);
             let weigh = |bytes: u64| bytes.saturating_mul(all.unsigned_abs()) / looked_at.unsigned_abs();
             seen.iter_mut().for_each(|(_, bytes)| *bytes = weigh(*bytes));
         }

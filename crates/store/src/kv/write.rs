@@ -271,7 +271,8 @@ impl<'a> WriteSession<'a> {
         match entry.value() {
             Some(value) => Ok(Some(value.clone())),
             None => {
-                let (shared, revision) = (self.shared, entry.latest().revision);
+                let shared = self.shared;
+                let revision = entry.latest().revision;
                 RwLockWriteGuard::unlocked(&mut self.index, || shared.fetch_known(revision)).map(Some)
             }
         }

@@ -129,7 +129,8 @@ impl Intervals {
 
     /// Recomputes the greatest end after the children changed.
     fn refresh(&mut self, index: u32) {
-        let (left, right) = (self.nodes[index as usize].left, self.nodes[index as usize].right);
+        let left = self.nodes[index as usize].left;
+        let right = self.nodes[index as usize].right;
         let mut greatest = index;
         for child in [left, right] {
             if child == NIL {
@@ -187,7 +188,8 @@ impl Intervals {
     fn remove_below(&mut self, root: u32, target: u32) -> u32 {
         assert_ne!(root, NIL, "the range to remove must be in the tree");
         if root == target {
-            let (left, right) = (self.nodes[root as usize].left, self.nodes[root as usize].right);
+            let left = self.nodes[root as usize].left;
+            let right = self.nodes[root as usize].right;
             return self.join(left, right);
         }
         if self.compare_nodes(target, root) == Ordering::Less {

@@ -15,7 +15,8 @@ fn put(key: &str) -> RequestOp {
 }
 
 fn delete(key: &str, range_end: &str) -> RequestOp {
-    let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
+    let key = key.to_owned().into();
+    let range_end = range_end.to_owned().into();
     op(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
 }
 
@@ -86,7 +87,8 @@ fn check_pairwise(ops: &[RequestOp]) -> Option<Written> {
     }
     for op in ops {
         if let Some(Request::RequestTxn(txn)) = &op.request {
-            let (success, failure) = (check_pairwise(&txn.success)?, check_pairwise(&txn.failure)?);
+            let success = check_pairwise(&txn.success)?;
+            let failure = check_pairwise(&txn.failure)?;
             let nested = || success.0.iter().chain(&failure.0);
             if nested().any(|key| puts.contains(key) || deletes.iter().any(|range| covers(range, key))) {
                 return None;

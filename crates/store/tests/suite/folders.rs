@@ -51,7 +51,9 @@ fn a_list_continues_after_its_limit_and_after_many_deleted_keys() {
     let first = list(&store, "", b"", 1);
     assert_eq!((names(&first), first.next.as_deref()), (vec!["dead/"], Some(&b"x/1"[..])));
     delete(&mut store, "dead/");
-    let (mut next, mut found, mut calls) = (Vec::new(), Vec::new(), 0);
+    let mut next = Vec::new();
+    let mut found = Vec::new();
+    let mut calls = 0;
     loop {
         let part = list(&store, "", &next, 100);
         found.extend(names(&part).into_iter().map(str::to_owned));

@@ -56,8 +56,8 @@ impl Session {
         let mut lines = Vec::new();
         for bucket in [Bucket::Members, Bucket::MembersRemoved, Bucket::Cluster] {
             for (key, value) in self.0.backend.records(bucket) {
-                let (key, value) =
-                    (String::from_utf8_lossy(&key).into_owned(), String::from_utf8_lossy(&value).into_owned());
+                let key = String::from_utf8_lossy(&key).into_owned();
+                let value = String::from_utf8_lossy(&value).into_owned();
                 lines.push(format!("{} {key} {value}", bucket.name()));
             }
         }

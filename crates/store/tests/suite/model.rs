@@ -276,7 +276,8 @@ impl Model {
         let mut kvs = Vec::new();
         for mut kv in found {
             if request.keys_only {
-                (kv.value, kv.lease) = (Default::default(), 0);
+                kv.value = Default::default();
+                kv.lease = 0;
             }
             let kv = kv.encode_to_vec();
             kvs.push(0x12);

@@ -139,7 +139,8 @@ fn a_slice_of_large_values_stays_small() {
                 store.apply(put(format!("k{number:03}"), "new")).expect("applied");
             }
         }
-        let (mut whole, mut slices) = (Vec::new(), 0);
+        let mut whole = Vec::new();
+        let mut slices = 0;
         loop {
             let progress = cursor.advance(SLICE_BYTES).expect("nothing compacted");
             let piece = cursor.take_encoded();
@@ -211,7 +212,8 @@ fn no_reader_sees_half_a_transaction() {
         let reads: usize = std::thread::scope(|scope| {
             let readers: Vec<_> = (0..2)
                 .map(|_| {
-                    let (reader, stop) = (store.reader.clone(), &stop);
+                    let reader = store.reader.clone();
+                    let stop = &stop;
                     scope.spawn(move || read_until(stop, &reader))
                 })
                 .collect();

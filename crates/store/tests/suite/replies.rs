@@ -168,7 +168,8 @@ fn overwrite(store: &mut Harness, value: &str) {
 /// An entry with reads before, between and after its writes, each too long to be made while the entry is applied.
 fn mixed() -> InternalRaftRequest {
     let range = |count_only| {
-        let (key, range_end) = (vec![0].into(), vec![0].into());
+        let key = vec![0].into();
+        let range_end = vec![0].into();
         Request::RequestRange(RangeRequest { key, range_end, count_only, ..RangeRequest::default() })
     };
     let new = PutRequest { key: key(0).into(), value: "new".into(), prev_kv: true, ..PutRequest::default() };

@@ -98,7 +98,8 @@ fn compact(revision: i64) -> InternalRaftRequest {
 
 /// A leader that applied everything and compacted to `compact_revision`, and a follower that applied the first half.
 fn leader_and_follower(budget: u64, compact_revision: i64) -> (Member, Member, u64) {
-    let (mut leader, mut follower) = (Member::new(budget), Member::new(budget));
+    let mut leader = Member::new(budget);
+    let mut follower = Member::new(budget);
     for index in 1..=450 {
         leader.apply(index, &entry(index));
         if index <= 301 {

@@ -166,7 +166,8 @@ impl Scenario {
                 InternalRaftRequest { cluster_member_attr_set, ..Default::default() }
             }
             "downgrade" => {
-                let (enabled, ver) = (words[1] == "on", words.get(2).copied().unwrap_or_default().to_owned());
+                let enabled = words[1] == "on";
+                let ver = words.get(2).copied().unwrap_or_default().to_owned();
                 let downgrade_info_set = Some(kvorum_api::membershippb::DowngradeInfoSetRequest { enabled, ver });
                 InternalRaftRequest { downgrade_info_set, ..Default::default() }
             }
@@ -177,7 +178,8 @@ impl Scenario {
                 for id in reader.lease_ids() {
                     let lease = reader.lease(id).expect("it was listed");
                     let keys: Vec<String> = reader.lease_keys(id).iter().map(|key| text::show(key)).collect();
-                    let (ttl, left) = (lease.ttl_seconds, lease.remaining_ttl_seconds);
+                    let ttl = lease.ttl_seconds;
+                    let left = lease.remaining_ttl_seconds;
                     writeln!(text, "{id} ttl={ttl} remaining={left} keys={}", keys.join(",")).expect("a string");
                 }
                 return text.trim_end().to_owned();
@@ -244,7 +246,8 @@ impl Scenario {
         let auth = self.store.reader.auth();
         let (user, revision) = self.caller.clone().unwrap_or_default();
         let revision = revision.unwrap_or(if user.is_empty() { 0 } else { auth.revision() });
-        let (key, end) = (text::bytes(words[1]), words.get(2).map(|end| text::bytes(end)).unwrap_or_default());
+        let key = text::bytes(words[1]);
+        let end = words.get(2).map(|end| text::bytes(end)).unwrap_or_default();
         auth.check_keys(Caller { user: &user, revision }, access, &key, &end).map_or_else(etcd, |()| "yes".to_owned())
     }
 
@@ -296,7 +299,8 @@ impl Scenario {
                     format!(" was {}", text::show_kv(&kv))
                 }
             };
-            let (main, sub) = (event.revision.main, event.revision.sub);
+            let main = event.revision.main;
+            let sub = event.revision.sub;
             writeln!(text, "{main}_{sub} {kind} {}{previous}", text::show_kv(&event.kv)).expect("a string");
         }
         text + &format!("next={}", history.next)

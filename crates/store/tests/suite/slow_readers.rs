@@ -342,7 +342,8 @@ fn a_reader_that_trickles_delays_a_compaction_for_an_hour_unless_space_is_short(
 /// A watcher's read may run between the switch of the backend and the publication of the new compact revision.
 #[test]
 fn history_that_is_read_while_a_state_is_received_is_complete_or_compacted() {
-    let (mut leader, mut member) = (Member::new(config(0)), Member::new(config(0)));
+    let mut leader = Member::new(config(0));
+    let mut member = Member::new(config(0));
     for value in ["one", "two"] {
         leader.apply(&put_all(value.into()));
         member.apply(&put_all(value.into()));

@@ -66,7 +66,8 @@ struct Observation {
 
 impl PauseObserver {
     fn attach(&self, writer: &mut Writer) {
-        let (reader, seen) = (writer.reader(), self.seen.clone());
+        let reader = writer.reader();
+        let seen = self.seen.clone();
         writer.pause_every(self.slice_keys, Box::new(move || observe(&reader, &seen)));
         writer.set_bulk_limits(self.bulk);
     }
@@ -81,7 +82,8 @@ fn observe(reader: &Reader, seen: &Mutex<BTreeMap<i64, Observation>>) {
         cursor.advance_with_backend().expect("the revision is not compacted");
         Some(cursor.finish())
     };
-    let (compare, range) = (unchanged_since(revision), RequestOp { request: Some(Request::RequestRange(all(0))) });
+    let compare = unchanged_since(revision);
+    let range = RequestOp { request: Some(Request::RequestRange(all(0))) };
     let txn = TxnRequest { compare: vec![compare], success: vec![range], failure: Vec::new() };
     let leases = reader.lease_ids().into_iter().map(|id| (id, reader.lease(id), reader.lease_keys(id)));
     let history = reader.history(reader.compact_revision().max(1), usize::MAX).expect("the history is not compacted");
@@ -223,7 +225,8 @@ impl Harness {
     fn apply_last(&mut self, request: &InternalRaftRequest) -> Result<Applied, EtcdError> {
         let position = self.position();
         let (error, effects) = self.other_member.apply(position, request);
-        let (events_before, revision) = (self.effects.events.len(), self.reader.revision());
+        let events_before = self.effects.events.len();
+        let revision = self.reader.revision();
         if let Some(observer) = &self.observer {
             observer.seen.lock().expect("no observation has failed").clear();
             observe(&self.reader, &observer.seen);
@@ -239,7 +242,8 @@ impl Harness {
     }
 
     fn change_last(&mut self, change: MemberChange) -> Result<(), EtcdError> {
-        let (position, conf_state) = (self.position(), b"{\"voters\":[1]}".to_vec());
+        let position = self.position();
+        let conf_state = b"{\"voters\":[1]}".to_vec();
         let other_member = self.other_member.writer.apply_member_change(position, change.clone(), conf_state.clone());
         let result = self.writer.apply_member_change(position, change, conf_state);
         assert_eq!(result, other_member);

@@ -220,7 +220,8 @@ mod tests {
 
     #[test]
     fn lists_are_added_up_by_name_and_weighted() {
-        let (mut left, mut right) = (TopNames::<String>::default(), TopNames::<String>::default());
+        let mut left = TopNames::<String>::default();
+        let mut right = TopNames::<String>::default();
         left.add("a", &load(5), 1);
         left.add("b", &load(7), 1);
         right.add("a", &load(5), 3);

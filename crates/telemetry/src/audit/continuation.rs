@@ -43,7 +43,8 @@ fn find_in(path: &Path, committed: LogIndex) -> io::Result<Option<Last>> {
     if !metadata.is_file() {
         return Ok(None);
     }
-    let (length, mut tail_bytes) = (metadata.len(), TAIL_BYTES);
+    let length = metadata.len();
+    let mut tail_bytes = TAIL_BYTES;
     loop {
         let start = length.saturating_sub(tail_bytes);
         let tail = Tail::read(&file, start, committed)?;
@@ -90,7 +91,8 @@ impl Tail {
         if start > 0 {
             tail.end += lines.skip_until(b'\n')? as u64;
         }
-        let (mut line, mut position) = (Vec::new(), tail.end);
+        let mut line = Vec::new();
+        let mut position = tail.end;
         loop {
             line.clear();
             let is_intact = position == tail.end;

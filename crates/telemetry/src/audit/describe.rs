@@ -141,7 +141,8 @@ fn write_range(key: &[u8], range_end: &[u8], line: &mut Object<'_>) {
 
 /// The deletes in all branches of a transaction.
 fn deletes(txn: &TxnRequest) -> Vec<&DeleteRangeRequest> {
-    let (mut deletes, mut unread) = (Vec::new(), vec![txn]);
+    let mut deletes = Vec::new();
+    let mut unread = vec![txn];
     while let Some(txn) = unread.pop() {
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {

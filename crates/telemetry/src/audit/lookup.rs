@@ -41,7 +41,8 @@ struct Line {
 /// The file is searched like a book: the revisions in it are ascending.
 fn find_in(file: &File, length: u64, revision: i64) -> io::Result<Option<Value>> {
     // The line begins in this part, if there is one.
-    let (mut low, mut high) = (0, length);
+    let mut low = 0;
+    let mut high = length;
     while high - low > PART_BYTES {
         let middle = low + (high - low) / 2;
         match next_change(file, middle, high)? {

@@ -103,7 +103,8 @@ impl SharedOutput {
                 }
                 self.write(&line);
             });
-            (queue.is_writing, queue.is_stalled) = (false, false);
+            queue.is_writing = false;
+            queue.is_stalled = false;
         }
     }
 
@@ -130,7 +131,8 @@ mod tests {
         output.flush(Instant::now());
 
         let mut lines = BufReader::new(reader).lines();
-        let (mut next, mut written) = (0, 0);
+        let mut next = 0;
+        let mut written = 0;
         while next < LINES {
             let line = lines.next().expect("a line").expect("text");
             if let Some(count) = line.strip_prefix("dropped ") {
@@ -138,7 +140,8 @@ mod tests {
                 assert!(next < LINES, "the last line is kept");
             } else {
                 assert_eq!(line.parse(), Ok(next));
-                (next, written) = (next + 1, written + 1);
+                next = next + 1;
+                written = written + 1;
             }
         }
         assert!((LINES / 3..LINES / 2).contains(&written), "{written} of {LINES}");

@@ -215,6 +215,7 @@ fn messages_and_lists_are_escaped_too() {
 
 #[test]
 fn a_place_has_ten_different_warnings_a_minute() {
-    let (mut filter, now) = (kvorum_base::repeats::RepeatFilter::default(), std::time::Instant::now());
+    let mut filter = kvorum_base::repeats::RepeatFilter::default();
+    let now = std::time::Instant::now();
     assert_eq!((0..11).position(|hash| filter.admit(("a.rs", 1), hash, now).is_none()), Some(10));
 }

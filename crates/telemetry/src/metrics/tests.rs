@@ -21,7 +21,8 @@ fn facts() -> Labels {
 fn parse(text: &str) -> HashMap<String, f64> {
     let mut samples = HashMap::new();
     let mut families = HashSet::new();
-    let (mut family, mut kind) = (String::new(), String::new());
+    let mut family = String::new();
+    let mut kind = String::new();
     assert!(text.ends_with('\n'));
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {

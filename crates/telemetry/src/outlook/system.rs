@@ -103,7 +103,8 @@ impl System {
 
     fn machine_memory(&self) -> Option<Reserve> {
         let text = fs::read_to_string(self.processes.join("meminfo")).ok()?;
-        let (total, available) = (kilobytes(&text, "MemTotal:")?, kilobytes(&text, "MemAvailable:")?);
+        let total = kilobytes(&text, "MemTotal:")?;
+        let available = kilobytes(&text, "MemAvailable:")?;
         let memory = reserve(Kind::Memory, "machine", total.saturating_sub(available), total);
         Some(with_margin(memory, MACHINE_MEMORY_MARGIN_BYTES))
     }

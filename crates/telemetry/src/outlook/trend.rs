@@ -52,7 +52,8 @@ impl Trend {
     fn growth_per_second(&self, window: i64) -> Option<f64> {
         let samples = if window <= MINUTE { &self.last_minute } else { &self.history };
         let (now, used) = *self.last_minute.back()?;
-        let (start, part) = (now - window, window / PARTS as i64);
+        let start = now - window;
+        let part = window / PARTS as i64;
         if samples.front()?.0 > start {
             return None;
         }

@@ -46,7 +46,8 @@ fn other_watchers_are_served_meanwhile_and_read_no_history() {
         let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
         let names: Vec<String> = (0..200).map(|number| format!("{number:04}")).collect();
         world.apply(&names.iter().map(|key| (&key[..], Some("v"))).collect::<Vec<_>>());
-        let (mut all, mut other) = (world.client(), world.client());
+        let mut all = world.client();
+        let mut other = world.client();
         all.watch(all_keys());
         other.watch(create("other"));
         assert!(all.next().await.created && other.next().await.created);

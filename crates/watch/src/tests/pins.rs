@@ -50,7 +50,8 @@ impl Member {
     }
 
     pub(super) fn apply(&mut self, request: &InternalRaftRequest) {
-        let (reader, mut effects) = (self.writer.reader(), Effects::default());
+        let reader = self.writer.reader();
+        let mut effects = Effects::default();
         let position = Position { index: reader.applied_index() + 1, term: Term(1) };
         self.writer.apply(position, request, ReplyTo::Nobody, &mut effects).unwrap().unwrap();
         self.world.publisher.publish_pinned(effects.events.into(), &reader);
@@ -102,7 +103,8 @@ fn delete_all() -> InternalRaftRequest {
 }
 
 async fn synced_watchers_lose_nothing(mut member: Member, deletion: &InternalRaftRequest, puts: usize) {
-    let (mut synced, mut late) = (member.world.client(), member.world.client());
+    let mut synced = member.world.client();
+    let mut late = member.world.client();
     synced.watched(WatchCreateRequest { prev_kv: true, ..all_keys() }).await;
     member.apply(deletion);
     let start_revision = member.writer.reader().revision();

@@ -424,7 +424,8 @@ fn watches_of_a_stream_and_of_a_thread_are_bounded() {
     run(|| async {
         let limits = WatchLimits { stream_watches: 3, thread_watchers: 5, ..WatchLimits::default() };
         let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
-        let (mut first, mut second) = (world.client(), world.client());
+        let mut first = world.client();
+        let mut second = world.client();
         for _ in 0..3 {
             assert!(!first.watched(create("a")).await.canceled);
         }
@@ -455,7 +456,8 @@ fn long_keys_of_a_thread_are_bounded() {
         for _ in 0..2 {
             let mut client = world.client();
             for (bytes, is_refused) in [(600, false), (401, true), (400, false), (257, true), (256, false)] {
-                let (key, range_end) = (vec![1; bytes - 100].into(), vec![2; 100].into());
+                let key = vec![1; bytes - 100].into();
+                let range_end = vec![2; 100].into();
                 client.watch(WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() });
                 assert_eq!(client.next().await.canceled, is_refused, "{bytes} bytes");
             }

@@ -40,12 +40,15 @@ pub const COMMAND: Command = Command {
 };
 
 fn run(parsed: &Parsed) -> Result<(), Failure> {
-    let (printer, selection) = (Settings::read(parsed)?.printer, Selection::read(parsed)?);
+    let printer = Settings::read(parsed)?.printer;
+    let selection = Selection::read(parsed)?;
     let to_timeline = if parsed.is_given(&TO_TIMELINE) { &TO_TIMELINE } else { &TIMELINE };
     let source = Source::open(parsed)?;
-    let (first, second) = (Wanted::read(parsed, &FROM, &TIMELINE)?, Wanted::read(parsed, &TO, to_timeline)?);
+    let first = Wanted::read(parsed, &FROM, &TIMELINE)?;
+    let second = Wanted::read(parsed, &TO, to_timeline)?;
     block_on(async {
-        let (from, to) = (source.choose(&first).await?, source.choose(&second).await?);
+        let from = source.choose(&first).await?;
+        let to = source.choose(&second).await?;
         let is_selected = |key: &[u8]| selection.contains(key);
         let is_forward = from.timeline == to.timeline && (from.index, from.revision) <= (to.index, to.revision);
         let second_side = match is_forward {
@@ -68,7 +71,8 @@ async fn written_between(
     to: &Point,
     selection: &Selection,
 ) -> Result<(Keys, BTreeMap<Bytes, Point>), Error> {
-    let (mut keys, mut written) = (Keys::default(), BTreeMap::new());
+    let mut keys = Keys::default();
+    let mut written = BTreeMap::new();
     let mut receive = |entry: Entry| {
         for operation in &entry.operations {
             written.extend(keys.apply(operation, |key| selection.contains(key))?.map(|key| (key, entry.point)));
@@ -100,12 +104,14 @@ struct Change<'a> {
 impl Diff {
     /// Ordered by key.
     fn changes(&self) -> Vec<Change<'_>> {
-        let (before, after) = (&self.before.by_name, &self.after.by_name);
+        let before = &self.before.by_name;
+        let after = &self.after.by_name;
         let mut keys: Vec<&Bytes> =
             before.keys().chain(after.keys().filter(|key| !before.contains_key(*key))).collect();
         keys.sort();
         let change = |key| {
-            let (before, after) = (before.get::<Bytes>(key), after.get::<Bytes>(key));
+            let before = before.get::<Bytes>(key);
+            let after = after.get::<Bytes>(key);
             let kind = if before.is_none() {
                 "added"
             } else if after.is_none() {

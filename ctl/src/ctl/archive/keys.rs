@@ -70,7 +70,8 @@ pub struct Keys {
 
 impl Keys {
     pub async fn at(source: &Source, point: &Point, is_wanted: impl Fn(&[u8]) -> bool + Sync) -> Result<Self, Error> {
-        let (mut keys, mut progress) = (Self::default(), Progress::new(units::size).with_lines());
+        let mut keys = Self::default();
+        let mut progress = Progress::new(units::size).with_lines();
         let mut receive = |step| {
             match step {
                 Step::Operations(operations) => {

@@ -53,7 +53,8 @@ impl Planned {
     }
 
     pub fn lose_lease(&mut self, options: Options) {
-        (self.lease, self.has_lost_lease) = (0, true);
+        self.lease = 0;
+        self.has_lost_lease = true;
         if !options.drops_leases {
             self.step = Step::SkipEndedLease;
         }
@@ -72,7 +73,8 @@ impl Plan {
     pub async fn make(client: &Client, selection: &Selection, archived: Keys, options: Options) -> Result<Self, Error> {
         let ended = ended_leases(client, archived.by_name.values().map(|key| key.lease)).await?;
         let planned = |(key, archived): (Bytes, Archived)| {
-            let (value, lease) = (archived.value, archived.lease);
+            let value = archived.value;
+            let lease = archived.lease;
             let mut planned =
                 Planned { step: Step::Create, key, value, lease, has_lost_lease: false, seen_revision: 0 };
             if ended.contains(&lease) {
@@ -81,7 +83,8 @@ impl Plan {
             planned
         };
         let mut keys: Vec<Planned> = archived.by_name.into_iter().map(planned).collect();
-        let (mut unchanged, mut newer_count) = (HashSet::new(), 0);
+        let mut unchanged = HashSet::new();
+        let mut newer_count = 0;
         let mut pages = selection.get(client).pages(PAGE_KEYS);
         while let Some(page) = pages.next().await {
             for current in page?.kvs {

@@ -47,7 +47,8 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         return Err(Failure::usage("archive restore-keys needs a prefix; '' stands for all keys"));
     }
     let selection = Selection::read(parsed)?;
-    let (source, wanted) = (Source::open(parsed)?, Wanted::read(parsed, &AT, &TIMELINE)?);
+    let source = Source::open(parsed)?;
+    let wanted = Wanted::read(parsed, &AT, &TIMELINE)?;
     let options = Options { overwrites: parsed.is_set(&OVERWRITE), drops_leases: parsed.is_set(&WITHOUT_LEASE) };
     session::run(parsed, async |session| {
         let cluster_id = selection.get(&session.client).limit(1).keys_only().await?.header().cluster_id;
@@ -92,8 +93,8 @@ fn check_cluster(timelines: &[Timeline], number: u32, cluster_id: u64) -> Result
     if family.iter().any(|timeline| timeline.cluster_id == cluster_id) {
         return Ok(());
     }
-    let (theirs, ours) =
-        (ids::to_hex(family.first().map_or(0, |timeline| timeline.cluster_id)), ids::to_hex(cluster_id));
+    let theirs = ids::to_hex(family.first().map_or(0, |timeline| timeline.cluster_id));
+    let ours = ids::to_hex(cluster_id);
     let text =
         format!("timeline {number} of the archive is of cluster {theirs}, but --endpoints are of cluster {ours}");
     Err(Failure::new(EXIT_ERROR, text).with_detail("If that is what you want, add --other-cluster."))
@@ -114,7 +115,8 @@ async fn ask(cluster_id: u64) -> Result<(), Failure> {
 
 async fn carry_out(session: &Session, plan: Plan, options: Options, again: &str) -> Result<(), Failure> {
     let mut writer = Writer::new(&session.client, plan.keys, options);
-    let (total, interrupted) = (writer.waiting.len() as u64, session::interrupted()?);
+    let total = writer.waiting.len() as u64;
+    let interrupted = session::interrupted()?;
     let write = async {
         let mut progress = Progress::new(units::count).with_lines();
         while !writer.waiting.is_empty() {
@@ -164,13 +166,15 @@ impl Answer for ShownPlan<'_> {
         }
         let steps = [Step::Create, Step::Overwrite, Step::KeepChanged, Step::SkipEndedLease];
         let counts = steps.map(|step| format!("{} {}", step_text(step).0, plan.count(step))).join(", ");
-        let (unchanged, newer) = (plan.unchanged_count, plan.newer_count);
+        let unchanged = plan.unchanged_count;
+        let newer = plan.newer_count;
         text.line(format!("Plan: {counts}. Left alone: {unchanged} unchanged, {newer} added since."));
     }
 
     fn json(&self, _: Style) -> Option<String> {
         let key = |planned: &Planned| {
-            let (key, action) = (BASE64_STANDARD.encode(&planned.key), step_text(planned.step).0);
+            let key = BASE64_STANDARD.encode(&planned.key);
+            let action = step_text(planned.step).0;
             json!({ "key": key, "action": action, "leaseEnded": planned.has_lost_lease })
         };
         let plan = json!({

@@ -51,7 +51,8 @@ impl<'a> Writer<'a> {
 
     /// Settles at least one of the waiting keys. After an error, those of one transaction may have been written.
     pub async fn write_next(&mut self) -> Result<(), Error> {
-        let (began, waiting_count) = (Instant::now(), self.waiting.len());
+        let began = Instant::now();
+        let waiting_count = self.waiting.len();
         // The keys of the last transaction without an answer. A later one has the same keys, or the first of them.
         let mut in_doubt_count = 0;
         while self.waiting.len() == waiting_count {
@@ -104,13 +105,15 @@ impl<'a> Writer<'a> {
 
     /// The keys of the next transaction, at least one, and their bytes.
     fn next_size(&self) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for key in self.waiting.iter().take(self.operations_max) {
             let with_key = bytes + 2 * key.key.len() + key.value.len() + KEY_OVERHEAD_BYTES;
             if count > 0 && with_key > self.bytes_max {
                 break;
             }
-            (count, bytes) = (count + 1, with_key);
+            count = count + 1;
+            bytes = with_key;
         }
         (count, bytes)
     }

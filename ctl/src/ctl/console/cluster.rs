@@ -36,7 +36,8 @@ impl Cluster {
     pub fn new(config: Config, has_password: bool) -> Result<Self> {
         let transport = Http2::start(&config)?;
         let over = |needs_leader| Connection::over(transport.clone(), config.clone().require_leader(needs_leader));
-        let (led, local) = (over(true), over(false));
+        let led = over(true);
+        let local = over(false);
         let home = Rc::new(RefCell::new(led.endpoints().into_iter().next().unwrap_or_default()));
         Ok(Self { led, local, has_password, home })
     }

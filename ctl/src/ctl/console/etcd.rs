@@ -90,7 +90,8 @@ async fn list_folder(etcd: &Connection, request: ListFolderRequest) -> Result<Li
     let range_end = Bytes::from(prefix_end(&prefix));
     let next = start.max(prefix.clone()).max(Bytes::from_static(&[0]));
     let mut list = ListFolderResponse { next, ..ListFolderResponse::default() };
-    let (began, mut found) = (Instant::now(), 2);
+    let began = Instant::now();
+    let mut found = 2;
     for _ in 0..FOLDER_READS_MAX {
         let listed = list.entries.len();
         let request = RangeRequest {

@@ -34,7 +34,8 @@ async fn contents(member: &Member) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
 /// Starts `restore-keys`, and returns when it has made its plan and asks.
 fn start_until_question(site: &Site, arguments: &str) -> Child {
     let mut child = site.spawn(&format!("kvorumctl archive restore-keys {arguments}"));
-    let (errors, mut seen) = (child.stderr.as_mut().expect("a pipe"), Vec::new());
+    let errors = child.stderr.as_mut().expect("a pipe");
+    let mut seen = Vec::new();
     while !seen.ends_with(b"[y/N] ") {
         let mut byte = [0];
         errors.read_exact(&mut byte).unwrap_or_else(|_| panic!("no question: {}", String::from_utf8_lossy(&seen)));
@@ -85,7 +86,8 @@ fn changes_are_shown_and_only_what_was_asked_for_is_undone() {
         );
         assert_eq!(lines.join("\n"), expected);
         let backward = site.run(&format!("kvorumctl archive diff --from latest --to {at} -w json /app/")).json();
-        let (first, binary) = (&backward["changes"][0], BASE64_STANDARD.encode(BINARY));
+        let first = &backward["changes"][0];
+        let binary = BASE64_STANDARD.encode(BINARY);
         assert!(first["change"] == "added" && first["key"] == binary && first["after"]["value"] == binary, "{first}");
         let one = site.output(&format!("kvorumctl archive diff --from {at} --exact /app/"));
         assert_eq!(one, "0 added, 0 changed, 0 deleted\n");
@@ -180,12 +182,14 @@ fn another_cluster_is_written_only_on_request_and_within_its_limits() {
 /// sender; to drop that closes the connection.
 async fn lose_reply(member: &Member, marker: &'static [u8]) -> (String, mpsc::Receiver<oneshot::Sender<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (address, target) = (listener.local_addr().expect("an address"), member.url().replace("http://", ""));
+    let address = listener.local_addr().expect("an address");
+    let target = member.url().replace("http://", "");
     let (notify, notified) = mpsc::channel(1);
     tokio::spawn(async move {
         let (mut client, _) = listener.accept().await.expect("a connection");
         let mut server = TcpStream::connect(&target).await.expect("the member listens");
-        let (mut sent, mut answer) = (Vec::new(), [0; 4096]);
+        let mut sent = Vec::new();
+        let mut answer = [0; 4096];
         while !sent.windows(marker.len()).any(|bytes| bytes == marker) {
             let known = sent.len();
             tokio::select! {

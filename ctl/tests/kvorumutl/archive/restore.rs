@@ -47,7 +47,9 @@ fn a_point_comes_back_with_its_history_leases_and_users() {
         let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
         let Some(etcd) = tools::or_skip(tools::released("etcd")) else { return };
         let mut member = Member::prepare(&etcd, &[]);
-        let (file, data, url) = (site.folder.file("backup.db"), member.folder().file("data"), member.peer_url());
+        let file = site.folder.file("backup.db");
+        let data = member.folder().file("data");
+        let url = member.peer_url();
         let cluster = ["--initial-cluster", &format!("default={url}"), "--initial-advertise-peer-urls", url];
         succeed(&etcdutl, &[&["snapshot", "restore", &file, "--data-dir", &data][..], &cluster].concat());
         member.restart().expect("etcd must start");

@@ -54,7 +54,8 @@ impl HttpContext {
 
 /// Counts a failure of this connection for the diagnosis. Calls count their own.
 pub fn count_failure(context: &HttpContext, error: &'static str) {
-    let (core, client) = (&context.dispatcher.context.core, context.info.remote.map(|remote| remote.ip()));
+    let core = &context.dispatcher.context.core;
+    let client = context.info.remote.map(|remote| remote.ip());
     core.count_failures(error, failures::Caller::of_address(client), 1);
 }
 

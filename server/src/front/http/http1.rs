@@ -28,7 +28,8 @@ pub async fn serve(context: HttpContext, stream: Stream) {
     let context = Rc::new(HttpContext { client: Some(stream.clone()), ..context });
     let upgraded = Rc::new(RefCell::new(None));
     let service = service_fn(|request: Request<Incoming>| {
-        let (context, upgraded) = (Rc::clone(&context), Rc::clone(&upgraded));
+        let context = Rc::clone(&context);
+        let upgraded = Rc::clone(&upgraded);
         let open = stream.begin_request();
         async move {
             let (head, body) = request.into_parts();

@@ -28,7 +28,8 @@ pub async fn list_folder(core: &Core, callers: &Callers, call: &Call, message: B
     let first = if request.prefix.is_empty() { &[0] } else { &request.prefix[..] };
     callers.check_keys(call, Access::Read, first, &prefix_end(&request.prefix))?;
     let limit = if request.limit == 0 { ENTRIES_DEFAULT } else { request.limit as usize };
-    let (prefix, start) = (&request.prefix[..], &request.start[..]);
+    let prefix = &request.prefix[..];
+    let start = &request.start[..];
     let limit = limit.min(FOLDER_ENTRIES_MAX);
     let folder = core.reader.list_folder(FolderQuery { prefix, separator, start, limit });
     let entry = |item| match item {

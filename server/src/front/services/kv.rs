@@ -157,7 +157,8 @@ impl Kv {
 
     /// Wraps an encoded request in an `InternalRaftRequest` and proposes it.
     fn propose(&self, call: &Call, message: &Bytes, is_physical: bool, mut respond: Responder) {
-        let (core, method) = (&self.context.core, call.method);
+        let core = &self.context.core;
+        let method = call.method;
         let (tag, kind) = match method {
             GrpcMethod::Put => (PUT_TAG, RequestKind::Put),
             GrpcMethod::DeleteRange => (DELETE_RANGE_TAG, RequestKind::DeleteRange),

@@ -88,7 +88,8 @@ pub fn leases(core: &Core, callers: &Callers, call: &Call) -> Result<Bytes, Stat
 pub async fn first_leases(core: &Core, callers: &Callers, call: &Call) -> Result<Bytes, Status> {
     linearize(core).await?;
     let leases = readable(callers, call, core.reader.first_lease_ids(FIRST_LEASES_MAX))?;
-    let (header, count) = (core.current_header(), core.reader.lease_count() as u64);
+    let header = core.current_header();
+    let count = core.reader.lease_count() as u64;
     Ok(frame_of(&FirstLeasesResponse { header, leases, count }))
 }
 

@@ -69,7 +69,8 @@ fn alarm_text(alarm: &AlarmMember) -> String {
 }
 
 pub async fn hash(core: &Core, turns: &HashTurns) -> Result<Bytes, Status> {
-    let (reader, metrics) = (core.reader.clone(), Arc::clone(&core.metrics));
+    let reader = core.reader.clone();
+    let metrics = Arc::clone(&core.metrics);
     let hashed = turns.run(move |is_wanted| timed(&metrics.hash_seconds, || reader.hash_while(is_wanted)));
     let hash = hashed.await?.map_err(|error| read_status(&error))?;
     Ok(frame_of(&HashResponse { header: core.current_header(), hash }))
@@ -77,7 +78,8 @@ pub async fn hash(core: &Core, turns: &HashTurns) -> Result<Bytes, Status> {
 
 pub async fn hash_kv(core: &Core, turns: &HashTurns, message: Bytes) -> Result<Bytes, Status> {
     let HashKvRequest { revision } = decode(&message)?;
-    let (reader, metrics) = (core.reader.clone(), Arc::clone(&core.metrics));
+    let reader = core.reader.clone();
+    let metrics = Arc::clone(&core.metrics);
     let hashed =
         turns.run(move |is_wanted| timed(&metrics.hash_revision_seconds, || reader.hash_kv_while(revision, is_wanted)));
     let hashed = hashed.await?.map_err(|error| read_status(&error))?;

@@ -87,7 +87,8 @@ pub async fn wait_for_turn(
     respond: &mut Responder,
 ) -> Result<bool, Status> {
     let lifecycle = &parts.core.lifecycle;
-    let (_delay, mut leaving) = (lifecycle.delay_stop(), lifecycle.watch_leaving());
+    let _delay = lifecycle.delay_stop();
+    let mut leaving = lifecycle.watch_leaving();
     let waiting = async {
         tokio::select! {
             is_first = wait_until_first(parts, name, place) => is_first,

@@ -67,7 +67,8 @@ async fn send(
             Progress::NeedsBackend => {
                 let read = on_reader_pool(move || (cursor.advance_slice_with_backend(RANGE_SLICE_BYTES), cursor));
                 let (advanced, rest) = stream.unless_aborted(read).await??;
-                (progress, cursor) = (advanced.map_err(|error| read_status(&error))?, rest);
+                progress = advanced.map_err(|error| read_status(&error))?;
+                cursor = rest;
                 continue;
             }
         };

@@ -98,7 +98,8 @@ struct Sending {
 
 impl Sending {
     fn frame(&self, blob: Bytes) -> Bytes {
-        let (remaining_bytes, version) = (self.remaining_bytes, self.version.clone());
+        let remaining_bytes = self.remaining_bytes;
+        let version = self.version.clone();
         frame_of(&SnapshotResponse { header: None, remaining_bytes, blob, version })
     }
 }

@@ -78,7 +78,8 @@ impl Requests {
             *self.caller_identity.borrow_mut() = Ok(None);
             return None;
         }
-        let (context, credentials) = (Rc::clone(&self.context), self.credentials.clone());
+        let context = Rc::clone(&self.context);
+        let credentials = self.credentials.clone();
         Some(Box::pin(async move { context.callers.identify(&credentials).await }))
     }
 }

@@ -60,7 +60,8 @@ impl<T> Reads<T> {
 
     /// Takes the reads whose deadline has passed, each with the time that it waited.
     pub fn take_late(&self) -> Vec<(T, Duration)> {
-        let (now, mut late) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut late = Vec::new();
         for (_, (began, reads)) in &mut *self.waiting.borrow_mut() {
             let found = reads.extract_if(.., |(deadline, _)| deadline.is_some_and(|deadline| deadline <= now));
             late.extend(found.map(|(_, read)| (read, now.duration_since(*began))));

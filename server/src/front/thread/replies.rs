@@ -100,7 +100,8 @@ impl Replies {
             ended.observe(&self.durations);
             ended.log_if_slow();
         }
-        let (replies, buffered) = (Rc::clone(self), Rc::clone(respond.buffered()));
+        let replies = Rc::clone(self);
+        let buffered = Rc::clone(respond.buffered());
         StreamedCall { replies, method, record, bytes, left: HEAD_BYTES + bytes, buffered, slice: None }
     }
 

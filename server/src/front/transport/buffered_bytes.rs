@@ -33,7 +33,9 @@ impl BufferedBytes {
 
     /// Whether the connection has reached its limit.
     pub fn is_full(&self) -> bool {
-        let (own, thread, limits) = (self.own.get(), self.thread.get(), &self.limits);
+        let own = self.own.get();
+        let thread = self.thread.get();
+        let limits = &self.limits;
         let share = match thread / limits.thread_bytes.max(1) {
             0 => limits.connection_bytes,
             1 => limits.connection_bytes_floor,
@@ -161,7 +163,8 @@ mod tests {
     #[test]
     fn a_connection_is_full_by_itself_or_with_its_thread() {
         let thread = Rc::default();
-        let (first, second) = (BufferedBytes::new(&thread, LIMITS), BufferedBytes::new(&thread, LIMITS));
+        let first = BufferedBytes::new(&thread, LIMITS);
+        let second = BufferedBytes::new(&thread, LIMITS);
         let mut large = BufferedBytesGuard::new(&first, 99);
         assert!(!first.is_full());
         large.set(100);

@@ -70,7 +70,8 @@ pub struct Counts {
 
 impl CallRecord {
     pub fn new(connection: Option<Rc<ConnectionInfo>>) -> Self {
-        let (request, counts) = (Bytes::new(), Counts::default());
+        let request = Bytes::new();
+        let counts = Counts::default();
         Self {
             began: Instant::now(),
             measured_as: None,
@@ -112,7 +113,8 @@ impl CallRecord {
     pub fn note_task(&mut self, waits: TaskWaits) {
         add_wait(&mut self.waited.confirmation, waits.confirmation);
         if let Some(index) = waits.entry {
-            (self.entry_index, self.is_in_log) = (index, true);
+            self.entry_index = index;
+            self.is_in_log = true;
         }
     }
 

@@ -103,7 +103,8 @@ impl Responder {
     /// For a call that is part of another one, as those that take a lock. The metrics count only the whole.
     pub fn for_part(buffered: &Rc<BufferedBytes>) -> (Self, ReplyReceiver) {
         let (sender, replies) = reply_channel(buffered);
-        let (receiver, buffered) = (Receiver::Member(sender), Rc::clone(buffered));
+        let receiver = Receiver::Member(sender);
+        let buffered = Rc::clone(buffered);
         (Self { receiver, buffered, record: None, meter: None, request: None }, replies)
     }
 

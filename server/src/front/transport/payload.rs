@@ -89,7 +89,8 @@ pub fn claim(bytes: &[u8]) -> Option<Bytes> {
         return None;
     }
     let offered = OFFERED.take();
-    let (outer, inner) = (offered.as_ptr_range(), bytes.as_ptr_range());
+    let outer = offered.as_ptr_range();
+    let inner = bytes.as_ptr_range();
     (outer.start <= inner.start && inner.end <= outer.end).then(|| offered.slice_ref(bytes))
 }
 

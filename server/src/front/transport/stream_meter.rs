@@ -19,7 +19,8 @@ pub struct StreamMeter {
 impl StreamMeter {
     pub fn begin(metrics: &Arc<Metrics>, durations: &Arc<RequestDurations>, method: GrpcMethod) -> Self {
         metrics.grpc.started(method);
-        let (metrics, durations) = (Arc::clone(metrics), Arc::clone(durations));
+        let metrics = Arc::clone(metrics);
+        let durations = Arc::clone(durations);
         Self { metrics, durations, method, began: Instant::now(), code: GrpcCode::CANCELED }
     }
 

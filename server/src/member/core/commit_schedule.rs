@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn the_first_limit_that_is_reached_decides() {
-        let (now, hour) = (Instant::now(), Duration::from_secs(3_600));
+        let now = Instant::now();
+        let hour = Duration::from_secs(3_600);
         let small = AppliedWork { bytes: 1, time: Duration::from_nanos(1), operations: 1, is_urgent: false };
         // The second piece of work, and the delay by default and with an interval of one hour.
         for (work, by_default, configured) in [

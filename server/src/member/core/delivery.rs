@@ -83,7 +83,8 @@ impl Core {
 
     /// Gives each failed proposal the error for its client, and counts those that timed out.
     fn take_failed_proposals(&self, raft: &mut RaftOutput<Waiter>) -> Vec<(Waiter, EtcdError)> {
-        let (mut failed, mut timeout_error) = (Vec::new(), None);
+        let mut failed = Vec::new();
+        let mut timeout_error = None;
         for (waiter, reason) in raft.not_executed.drain(..) {
             self.metrics.proposals_failed_total.add(u64::from(reason == NotExecuted::Expired));
             failed.push((waiter, reason.into()));

@@ -164,10 +164,13 @@ impl Core {
         if self.lifecycle.failure().is_some() {
             return Ok(());
         }
-        let (now, output) = (self.now(), &mut outputs.machine);
+        let now = self.now();
+        let output = &mut outputs.machine;
         let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
         let mut fingerprints = Vec::new();
-        let (began, bytes_before, mut is_urgent) = (timing.last(), machine.writer().pending_bytes(), false);
+        let began = timing.last();
+        let bytes_before = machine.writer().pending_bytes();
+        let mut is_urgent = false;
         let applied = machine.apply_each(
             || self.now(),
             &self.shared,
@@ -199,8 +202,8 @@ impl Core {
         if !output.events.is_empty() {
             self.publisher.publish_pinned(Arc::from(std::mem::take(&mut output.events)), &self.reader);
         }
-        let (operations, bytes) =
-            (machine.writer().pending_operations(), machine.writer().pending_bytes() - bytes_before);
+        let operations = machine.writer().pending_operations();
+        let bytes = machine.writer().pending_bytes() - bytes_before;
         // Updated before the next commit can begin, because that one takes the whole backlog.
         self.backend.note_backlog(operations, machine.writer().pending_bytes());
         drop(machine);
@@ -244,7 +247,8 @@ impl Core {
     /// Writes everything that raft wants persisted, with a single fsync.
     fn write(&self, log: &mut Wal, writes: Vec<Write>) -> Result<Option<Synced>, Fatal> {
         let mut appended: Option<Appended> = None;
-        let (began, before) = (Instant::now(), log.statistics().record_bytes);
+        let began = Instant::now();
+        let before = log.statistics().record_bytes;
         for write in writes {
             let bytes: usize = write.persist().entries.iter().map(|entry| entry.data.len()).sum();
             self.backend.add_log_bytes(bytes as u64);

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn locks_are_taken_in_their_order() {
-        let (log, raft) = (Ranked::new(Rank::Log, ()), Ranked::new(Rank::Raft, ()));
+        let log = Ranked::new(Rank::Log, ());
+        let raft = Ranked::new(Rank::Raft, ());
         drop((log.lock(), raft.lock()));
         drop((raft.lock(), log.try_lock().expect("the lock is free")));
         let backwards = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

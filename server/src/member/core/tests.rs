@@ -42,7 +42,8 @@ fn raft_is_held_for_a_moment_while_entries_of_any_size_are_applied() {
     propose(InternalRaftRequest { delete_range: Some(everything), ..Default::default() });
 
     assert_eq!(core.reader.revision(), 1_003, "each request has a revision");
-    let (raft, machine) = (core.locks.raft.held_longest(), core.locks.machine.held_longest());
+    let raft = core.locks.raft.held_longest();
+    let machine = core.locks.machine.held_longest();
     assert!(machine > RAFT_HELD_MAX, "the requests are large enough to be noticed: {machine:?}");
     assert!(raft < RAFT_HELD_MAX, "a thread held raft's lock for {raft:?} of processor time");
 }

@@ -40,8 +40,10 @@ impl SecuredMember {
         client.put("k", "1").await;
         client.enable_auth().await;
         let login = async |user| client.login(user).await.expect("a login");
-        let (root, reader) = (login("root").await, login("reader").await);
-        let (writer, nobody) = (login("writer").await, login("nobody").await);
+        let root = login("root").await;
+        let reader = login("reader").await;
+        let writer = login("writer").await;
+        let nobody = login("nobody").await;
         Self { client, root, reader, writer, nobody, _member: member }
     }
 
@@ -59,7 +61,8 @@ fn denied() -> &'static str {
 }
 
 fn branch(success: bool, op: Op) -> pb::TxnRequest {
-    let (op, mut txn) = (pb::RequestOp { request: Some(op) }, pb::TxnRequest::default());
+    let op = pb::RequestOp { request: Some(op) };
+    let mut txn = pb::TxnRequest::default();
     if success {
         txn.success.push(op)
     } else {
@@ -102,7 +105,8 @@ fn ghsa_xg4h_6gfc_h4m8_watch_of_an_open_range() {
             (b"k", b"", true),
             (b"kz", b"l", true),
         ] {
-            let (key, range_end) = (key.to_vec().into(), range_end.to_vec().into());
+            let key = key.to_vec().into();
+            let range_end = range_end.to_vec().into();
             let request = pb::WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
             watch.create(request.clone());
             let answer = watch.next().await;
@@ -264,7 +268,8 @@ fn etcd_3_5_8_tokens_without_claims_and_empty_permissions() {
                 (Code::Unauthenticated, EtcdError::InvalidAuthToken.text())
             );
         }
-        let (no_permission, no_key) = ("etcdserver: permission not given", "etcdserver: invalid auth management");
+        let no_permission = "etcdserver: permission not given";
+        let no_key = "etcdserver: invalid auth management";
         for (perm, expected) in [(None, no_permission), (Some(Default::default()), no_key)] {
             let request = pb::AuthRoleGrantPermissionRequest { name: "reading".to_owned(), perm };
             let answer = client.auth().role_grant_permission(with_token(request, &root)).await.map(drop);

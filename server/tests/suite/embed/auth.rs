@@ -58,7 +58,8 @@ impl Users for Client {
     }
 
     async fn add_user(&self, user: &str, roles: &[&str]) {
-        let (name, password) = (user.to_owned(), format!("{user}'s"));
+        let name = user.to_owned();
+        let password = format!("{user}'s");
         let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
         self.auth().user_add(request).await.expect("a user");
         for role in roles {
@@ -69,7 +70,8 @@ impl Users for Client {
 
     async fn add_role(&self, role: &str, kind: permission::Type, key: &str, range_end: &str) {
         self.auth().role_add(pb::AuthRoleAddRequest { name: role.to_owned() }).await.expect("a role");
-        let (key, range_end) = (key.as_bytes().to_vec().into(), range_end.as_bytes().to_vec().into());
+        let key = key.as_bytes().to_vec().into();
+        let range_end = range_end.as_bytes().to_vec().into();
         let perm = Some(Permission { perm_type: kind as i32, key, range_end });
         let request = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm };
         self.auth().role_grant_permission(request).await.expect("a permission");
@@ -364,7 +366,8 @@ fn every_method_of_the_protocol_is_listed() {
         include_str!("../../../../crates/api/proto/lock.proto"),
         include_str!("../../../../crates/api/proto/election.proto"),
     ];
-    let (mut package, mut service) = ("", "");
+    let mut package = "";
+    let mut service = "";
     let mut count = 0;
     for line in texts.iter().flat_map(|text| text.lines()).map(str::trim) {
         if let Some(rest) = line.strip_prefix("package ") {
@@ -399,7 +402,8 @@ fn logins_and_invalidated_tokens() {
         // Tokens are ignored while authentication is disabled.
         client.put_as("nonsense", "k").await.expect("authentication is off");
         client.enable_auth().await;
-        let (root, writer) = (client.login("root").await.expect("root"), client.login("writer").await.expect("writer"));
+        let root = client.login("root").await.expect("root");
+        let writer = client.login("writer").await.expect("writer");
         let (prefix, index) = writer.split_once('.').expect("a simple token");
         assert!(prefix.len() == 16 && index.bytes().all(|byte| byte.is_ascii_digit()), "{writer}");
         client.put_as(&writer, "k").await.expect("the writer may write");
@@ -416,7 +420,8 @@ fn logins_and_invalidated_tokens() {
             );
         }
         // A password change invalidates tokens issued before it.
-        let (name, password) = ("writer".to_owned(), "other".to_owned());
+        let name = "writer".to_owned();
+        let password = "other".to_owned();
         let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
         client.auth().user_change_password(with_token(change, &root)).await.expect("root may change passwords");
         let refused = client.put_as(&writer, "k").await.expect_err("the token is invalid");
@@ -469,7 +474,8 @@ fn a_watch_is_canceled_when_the_permission_is_revoked() {
         let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
         let ended = anonymous.next().await;
         assert_eq!((ended.canceled, ended.created, ended.cancel_reason.as_str()), (true, false, denied));
-        let (root, reader) = (client.login("root").await.expect("root"), client.login("reader").await.expect("reader"));
+        let root = client.login("root").await.expect("root");
+        let reader = client.login("reader").await.expect("reader");
         let (requests, receiver) = mpsc::unbounded_channel();
         let requests_of_reader = with_token(UnboundedReceiverStream::new(receiver), &reader);
         let responses = WatchClient::new(client.channel()).watch(requests_of_reader).await;
@@ -533,7 +539,8 @@ fn a_flood_of_logins_is_refused_in_part() {
             })
             .collect();
         client.put_as(&root, "k").await.expect("root may write");
-        let (mut accepted, mut refused) = (0, 0);
+        let mut accepted = 0;
+        let mut refused = 0;
         for login in logins {
             match login.await.expect("the login task finishes") {
                 Ok(_) => accepted += 1,

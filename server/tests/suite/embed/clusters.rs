@@ -305,8 +305,10 @@ fn a_lagging_follower_hides_lease_keys_that_the_caller_may_not_read() {
         cluster.client(leader).add_test_users().await;
         let lease = cluster.client(leader).grant(600).await;
         cluster.client(leader).enable_auth().await;
-        let (root, reader) = (cluster.client(leader).login("root").await, cluster.client(leader).login("reader").await);
-        let (root, reader) = (root.expect("root"), reader.expect("a reader"));
+        let root = cluster.client(leader).login("root").await;
+        let reader = cluster.client(leader).login("reader").await;
+        let root = root.expect("root");
+        let reader = reader.expect("a reader");
         let ask = |client: Client| {
             let request = with_token(pb::LeaseTimeToLiveRequest { id: lease, keys: true }, &reader);
             tokio::spawn(async move { client.lease().lease_time_to_live(request).await })
@@ -343,7 +345,8 @@ fn a_stop_answers_every_proposal() {
                 let prefix = format!("{round}/{index}/");
                 let writers: Vec<_> = (0..WRITERS)
                     .map(|writer| {
-                        let (client, acknowledge) = (cluster.client(index), acknowledge.clone());
+                        let client = cluster.client(index);
+                        let acknowledge = acknowledge.clone();
                         tokio::spawn(put_until_refused(client, format!("{prefix}{writer}/"), acknowledge))
                     })
                     .collect();

@@ -10,9 +10,11 @@ use super::*;
 fn small_writes_share_a_commit_that_nobody_has_to_ask_for() {
     run(async {
         let member = start();
-        let (client, backend) = (member.client(), &member.core().backend);
+        let client = member.client();
+        let backend = &member.core().backend;
         backend.wait_for_commit(|| false).await.expect("the member runs");
-        let (began, before) = (Instant::now(), backend.in_use_bytes());
+        let began = Instant::now();
+        let before = backend.in_use_bytes();
         client.put("first", [0; 1_000]).await;
         client.put("second", [0; 1_000]).await;
         eventually(|| backend.in_use_bytes() >= before + 2_000).await;

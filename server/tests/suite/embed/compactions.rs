@@ -64,7 +64,8 @@ fn what_a_compaction_removes_and_keeps() {
         let member = start();
         let client = member.client();
         let last = write(&client, 300).await;
-        let (at, now) = (contents(&client, 200).await, contents(&client, 0).await);
+        let at = contents(&client, 200).await;
+        let now = contents(&client, 0).await;
         for (revision, physical) in [(100, false), (150, true), (200, true)] {
             client.compact(revision, physical).await.expect("the compaction succeeds");
             check_compacted(&client.compact(revision, physical).await.expect_err("it was compacted"));

@@ -41,7 +41,8 @@ fn members_find_each_other_in_srv_records() {
 /// Each text is etcd's, apart from the reason why a host has no address.
 #[test]
 fn srv_records_that_do_not_fit_stop_the_start() {
-    let (own, other) = (free_port(), free_port());
+    let own = free_port();
+    let other = free_port();
     let records = |port: u16| vec![(0, 0, port, "localhost".to_owned())];
     let server = NameServer::start([
         ("_etcd-server._tcp.others", records(other)),

@@ -41,7 +41,8 @@ fn snapshots_are_written_and_old_files_purged() {
         );
         let before = client.fingerprint().await;
         member.stop();
-        let (newest, kept) = (names(&snapshots, ".snap").pop(), names(&snapshots, ".snap").len());
+        let newest = names(&snapshots, ".snap").pop();
+        let kept = names(&snapshots, ".snap").len();
         assert!((3..=4).contains(&kept), "{kept} snapshot files");
         member.restart();
         let client = member.client();
@@ -117,7 +118,8 @@ fn cve_2020_15113_files_are_private() {
             config.files.wal_dir = Some(config.files.data_dir.with_file_name("new/wal"));
             config.files.data_dir = config.files.data_dir.with_file_name("new/data");
         });
-        let (client, data) = (member.client(), member.data_dir().to_owned());
+        let client = member.client();
+        let data = member.data_dir().to_owned();
         let wal = data.with_file_name("wal");
         for number in 0..20 {
             client.put(&format!("key-{number}"), "1").await;
@@ -125,7 +127,8 @@ fn cve_2020_15113_files_are_private() {
         eventually(|| !names(&data.join("member/snap"), ".snap").is_empty()).await;
         client.maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
         member.stop();
-        let (mut folders, mut files) = (0, 0);
+        let mut folders = 0;
+        let mut files = 0;
         check_private(&data, &mut folders, &mut files);
         check_private(&wal, &mut folders, &mut files);
         assert!(folders >= 5 && files >= 3, "{folders} folders, {files} files");

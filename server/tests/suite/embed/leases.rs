@@ -71,9 +71,11 @@ fn a_revocation_ends_renewals_but_not_keep_alive_streams() {
     run(async {
         let member = start_with(with_short_timeouts);
         let client = member.client();
-        let (lease, other) = (client.grant(100).await, client.grant(200).await);
+        let lease = client.grant(100).await;
+        let other = client.grant(200).await;
         client.try_put(leased("a", lease)).await.expect("a put succeeds");
-        let (mut one, mut two) = (client.keep_alive().await, client.keep_alive().await);
+        let mut one = client.keep_alive().await;
+        let mut two = client.keep_alive().await;
         assert_eq!((one.renew(lease).await, two.renew(lease).await), (100, 100));
         let request = pb::LeaseRevokeRequest { id: lease };
         client.lease().lease_revoke(request).await.expect("the lease is revoked");

@@ -21,7 +21,8 @@ fn waiting_proposals_are_bounded_in_bytes() {
         let mut waiting = Vec::new();
         // The fourth proposal exceeds the limit and is the last to be accepted.
         for number in 0..4 {
-            let (client, request) = (client.clone(), put(&format!("key-{number}"), &value));
+            let client = client.clone();
+            let request = put(&format!("key-{number}"), &value);
             waiting.push(tokio::spawn(async move { client.try_put(request).await }));
             eventually(|| member.core().pending_proposals() == number + 1).await;
         }

@@ -108,7 +108,8 @@ fn a_start_defragments_when_enough_space_can_be_freed() {
         let client = member.client();
         let revision = fill(&client).await;
         client.compact(revision, true).await.expect("a compaction succeeds");
-        let (large, fingerprint) = (client.status().await.db_size, client.fingerprint().await);
+        let large = client.status().await.db_size;
+        let fingerprint = client.fingerprint().await;
         member.stop();
         for (threshold, is_shrunk) in [(0, false), (1_000, false), (1, true)] {
             member.config.files.bootstrap_defrag_threshold_megabytes = threshold;

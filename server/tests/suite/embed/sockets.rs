@@ -10,7 +10,9 @@ fn clients_and_members_use_unix_sockets() {
         let mut cluster = Cluster::prepare(3, with_value_budget);
         for Member { config, .. } in &mut cluster.members {
             let socket = |name: &str| vec![url(&format!("unix://{}.{name}", config.files.data_dir.display()))];
-            let (clients, metrics, peers) = (socket("clients"), socket("metrics"), socket("peers"));
+            let clients = socket("clients");
+            let metrics = socket("metrics");
+            let peers = socket("peers");
             config.listen.advertise_client_urls.clone_from(&clients);
             config.listen.listen_client_urls = clients;
             config.listen.listen_metrics_urls = metrics;

@@ -101,7 +101,8 @@ fn who_may_not_write_raises_no_alarm() {
         let client = member.client();
         client.add_test_users().await;
         client.enable_auth().await;
-        let (root, reader) = (client.login("root").await.expect("root"), client.login("reader").await.expect("reader"));
+        let root = client.login("root").await.expect("root");
+        let reader = client.login("reader").await.expect("reader");
         let large = || put("k", "v".repeat(QUOTA_BYTES as usize));
         let many = || pb::TxnRequest {
             success: (0..3_000).flat_map(|key| txn(Request::RequestPut(put(&key.to_string(), ""))).success).collect(),
@@ -248,7 +249,8 @@ fn the_alarm_of_a_member_that_is_gone_is_disarmed() {
 fn an_alarm_from_an_earlier_cluster_is_disarmed() {
     run(async {
         let mut member = start();
-        let (action, alarm) = (AlarmAction::Activate as i32, pb::AlarmType::Nospace as i32);
+        let action = AlarmAction::Activate as i32;
+        let alarm = pb::AlarmType::Nospace as i32;
         let request = pb::AlarmRequest { action, member_id: !member.id(), alarm };
         member.client().maintenance().alarm(request).await.expect("an alarm");
         check_no_space(&member.client().try_put(put("a", "1")).await.expect_err("no space"));

@@ -55,7 +55,8 @@ fn acknowledged_writes_survive_a_restart() {
 #[test]
 fn two_members_in_one_process_are_independent() {
     run(async {
-        let (one, other) = (start(), start());
+        let one = start();
+        let other = start();
         assert_ne!(one.client().address, other.client().address);
         one.client().put("a", "one").await;
         other.client().put("a", "other").await;
@@ -68,7 +69,8 @@ fn two_members_in_one_process_are_independent() {
 #[test]
 fn a_data_folder_serves_one_member_at_a_time() {
     run(async {
-        let (mut first, mut second) = (start(), prepare(|_| {}));
+        let mut first = start();
+        let mut second = prepare(|_| {});
         second.config.files.data_dir.clone_from(&first.config.files.data_dir);
         let error = second.begin().expect_err("the folder is in use");
         let text = error.to_string();

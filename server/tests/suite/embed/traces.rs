@@ -195,13 +195,15 @@ fn a_call_begins_when_its_request_has_arrived() {
         let mut collector = Collector::start().await;
         let member = start_traced(collector.address(), 1_000_000);
         let connection = Http2::connect(&member.client().address).await;
-        let (path, body) = (format!("/{PUT}"), frame(&put("key", "").encode_to_vec()));
+        let path = format!("/{PUT}");
+        let body = frame(&put("key", "").encode_to_vec());
         let late = async {
             connection.call(&path, body.clone(), |_| {}).await.expect("an answer");
             body.clone()
         };
         connection.call_with_late_body(&path, late, |_| {}).await.expect("an answer");
-        let (first, second) = (collector.next().await, collector.next().await);
+        let first = collector.next().await;
+        let second = collector.next().await;
         assert!(second.spans[0].start_time_unix_nano > first.spans[0].end_time_unix_nano, "{first:?} {second:?}");
     });
 }

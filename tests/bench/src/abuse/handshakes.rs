@@ -42,7 +42,8 @@ pub fn dropped(assault: &Assault) {
 /// Completes handshakes, without session resumption, and closes the connections at once.
 pub fn whole(assault: &Assault) {
     on_threads(assault, |address, config| {
-        let (mut client, mut socket) = (client(config, address)?, connect(address)?);
+        let mut client = client(config, address)?;
+        let mut socket = connect(address)?;
         while client.is_handshaking() {
             client.complete_io(&mut socket)?;
         }

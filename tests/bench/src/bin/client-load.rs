@@ -31,7 +31,8 @@ async fn main() -> Outcome {
     let [endpoints, case, seconds, concurrency] = arguments.as_slice() else {
         return Err("usage: client-load ENDPOINTS CASE SECONDS CONCURRENCY".into());
     };
-    let (time, concurrency) = (Duration::from_secs_f64(seconds.parse()?), concurrency.parse()?);
+    let time = Duration::from_secs_f64(seconds.parse()?);
+    let concurrency = concurrency.parse()?;
     let config = Config::new(endpoints).dial_timeout(CALL_TIMEOUT).request_timeout(CALL_TIMEOUT);
     let client = Client::connect_with(config).await?;
     match case.as_str() {
@@ -75,7 +76,9 @@ async fn closed_loop(client: &Client, call: Call, time: Duration, concurrency: u
     let stopping = Arc::new(AtomicBool::new(false));
     let mut workers = Vec::new();
     for worker in 0..concurrency {
-        let (client, recording, stopping) = (client.clone(), Arc::clone(&recording), Arc::clone(&stopping));
+        let client = client.clone();
+        let recording = Arc::clone(&recording);
+        let stopping = Arc::clone(&stopping);
         workers.push(tokio::spawn(async move {
             let mut latencies: Vec<u32> = Vec::new();
             let mut number = worker;
@@ -104,7 +107,8 @@ async fn closed_loop(client: &Client, call: Call, time: Duration, concurrency: u
     }
     all.sort_unstable();
     let share = |percent: usize| all.get(all.len() * percent / 100).ok_or("nothing was answered");
-    let (p50, p99) = (share(50)?, share(99)?);
+    let p50 = share(50)?;
+    let p99 = share(99)?;
     println!("end count={} seconds={} p50_us={p50} p99_us={p99}", all.len(), elapsed.as_secs_f64());
     Ok(())
 }
@@ -124,9 +128,11 @@ async fn watch(client: &Client, time: Duration, watches: usize) -> Outcome {
     println!("ready");
     tokio::time::sleep(warm_up(time)).await;
     println!("begin");
-    let (before, began) = (events.load(Ordering::Relaxed), Instant::now());
+    let before = events.load(Ordering::Relaxed);
+    let began = Instant::now();
     tokio::time::sleep(time).await;
-    let (count, elapsed) = (events.load(Ordering::Relaxed) - before, began.elapsed());
+    let count = events.load(Ordering::Relaxed) - before;
+    let elapsed = began.elapsed();
     println!("end count={count} seconds={}", elapsed.as_secs_f64());
     Ok(())
 }
@@ -137,13 +143,15 @@ async fn cache(client: &Client, time: Duration, threads: usize) -> Outcome {
     let cache = Cache::of(&client.with_timeout(CACHE_TIMEOUT), "cache/").await?;
     let keys = cache.view()?.len();
     let read_for = |time: Duration, mut number: usize| {
-        let (began, mut count) = (Instant::now(), 0_u64);
+        let began = Instant::now();
+        let mut count = 0_u64;
         let mut key = format!("cache/{:037}", 0).into_bytes();
         while count % 1_000 != 0 || began.elapsed() < time {
             number = (number + CACHE_KEY_STEP) % keys;
             let mut rest = number;
             for digit in key.iter_mut().rev().take(7) {
-                (*digit, rest) = (b'0' + (rest % 10) as u8, rest / 10);
+                *digit = b'0' + (rest % 10) as u8;
+                rest = rest / 10;
             }
             std::hint::black_box(cache.view()?.get(&key)?.ok_or("a key is missing")?.value[0]);
             count += 1;
@@ -172,7 +180,10 @@ async fn failover(client: &Client, call: Call, time: Duration) -> Outcome {
     }
     println!("ready\nbegin");
     let began = Instant::now();
-    let (mut last, mut longest, mut count, mut failed) = (began, Duration::ZERO, 0_u64, 0_u64);
+    let mut last = began;
+    let mut longest = Duration::ZERO;
+    let mut count = 0_u64;
+    let mut failed = 0_u64;
     for number in 0.. {
         if began.elapsed() >= time {
             break;

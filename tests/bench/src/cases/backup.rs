@@ -87,7 +87,8 @@ fn restore(trial: &Trial) -> Result<Vec<Row>, String> {
         .map_err(|error| error.to_string())?;
 
     let mut restored = Server::prepare(&Program { extras: Extras::default(), ..trial.program.clone() }, &trial.folder)?;
-    let (member, url) = (&restored.member, restored.member.peer_url());
+    let member = &restored.member;
+    let url = restored.member.peer_url();
     command.args(["--data-dir", &member.folder().file("data"), "--name", &member.name]);
     command.args(["--initial-advertise-peer-urls", url, "--initial-cluster", &format!("{}={url}", member.name)]);
     let label =
@@ -104,7 +105,8 @@ fn restore(trial: &Trial) -> Result<Vec<Row>, String> {
 /// Adds the time and the memory that a program takes. The peak that `wait4` reports would include this process's.
 fn run_tool(mut row: Row, command: &mut Command, log: PathBuf) -> Result<Row, String> {
     let errors = File::create(&log).map_err(|error| error.to_string())?;
-    let (began, mut anonymous_bytes) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut anonymous_bytes = 0;
     let mut child =
         command.stdout(Stdio::null()).stderr(errors).spawn().map_err(|error| format!("{command:?}: {error}"))?;
     loop {
@@ -127,7 +129,8 @@ fn run_tool(mut row: Row, command: &mut Command, log: PathBuf) -> Result<Row, St
 }
 
 fn save_snapshot(server: &Server) -> Result<PathBuf, String> {
-    let (address, path) = (server.address(), server.member.folder().join("snapshot.db"));
+    let address = server.address();
+    let path = server.member.folder().join("snapshot.db");
     trial::run_task(move || async move {
         let mut file = File::create(&path).map_err(|error| error.to_string())?;
         let mut stream = Channel::open(address).await?.duplex(SNAPSHOT).await?;
@@ -141,7 +144,8 @@ fn save_snapshot(server: &Server) -> Result<PathBuf, String> {
 }
 
 fn wait_for_archive(trial: &Trial, server: &Server) -> Result<(), String> {
-    let (revision, began) = (beside::revision(trial, server)?, Instant::now());
+    let revision = beside::revision(trial, server)?;
+    let began = Instant::now();
     while metric(server, "kvorum_archive_revision")? < revision as f64 {
         if began.elapsed() > ARCHIVING_TIME_MAX {
             return Err(format!("the archive lacks revision {revision} after {ARCHIVING_TIME_MAX:?}"));

@@ -62,7 +62,8 @@ fn run(trial: &Trial, label: &str, kill: bool) -> Result<Vec<Row>, String> {
 fn lose_leader(cluster: &mut Cluster, kill: bool) -> Result<Duration, String> {
     let leader = cluster.leader()?;
     let survivors = cluster.followers(leader);
-    let (control, ended) = (Arc::new(Control::default()), Arc::new(Mutex::new(None)));
+    let control = Arc::new(Control::default());
+    let ended = Arc::new(Mutex::new(None));
     let (sender, receiver) = mpsc::channel();
     let seen = ended.clone();
     let attempts = load::spawn_thread(&control, move |_, _| async move {
@@ -104,7 +105,8 @@ async fn put_until(survivors: Vec<SocketAddr>, ended: &Mutex<Option<Instant>>) -
                 }
             }
             _ = ticks.tick() => {
-                let (channel, sender) = (next.next().expect("there are survivors").clone(), sender.clone());
+                let channel = next.next().expect("there are survivors").clone();
+                let sender = sender.clone();
                 tokio::task::spawn_local(async move {
                     let body = requests::put_body(requests::key("failover/", 0), requests::value(VALUE_BYTES, 0));
                     let sent = Instant::now();

@@ -47,7 +47,8 @@ fn through_follower(trial: &Trial) -> Result<Vec<Row>, String> {
 fn under_write(trial: &Trial) -> Result<Vec<Row>, String> {
     let cluster = start(trial)?;
     let place = cluster.leader()?;
-    let (leader, follower) = (cluster.members[place].address(), cluster.followers(place)[0]);
+    let leader = cluster.members[place].address();
+    let follower = cluster.followers(place)[0];
     let control = Arc::new(Control::default());
     let running = vec![
         reads(1, 1).spawn(leader, &control),

@@ -84,7 +84,8 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let control = Arc::new(Control::default());
     let counts = ROLES.map(|_| Arc::new(Counts::default()));
     let spawn = |role: usize| {
-        let (address, counts) = (addresses[role], Arc::clone(&counts[role]));
+        let address = addresses[role];
+        let counts = Arc::clone(&counts[role]);
         load::spawn_thread(&control, move |control, tally| async move {
             let channel = Channel::open(address).await?;
             tokio::select! {
@@ -117,9 +118,12 @@ async fn put(channel: &Channel, prefix: &str, control: &Control, tally: Rc<RefCe
     for number in (0..KEYS).cycle() {
         ticks.tick().await;
         let body = requests::put_body(requests::key(prefix, number), requests::value(VALUE_BYTES, number));
-        let (began, is_recorded) = (Instant::now(), control.recording());
+        let began = Instant::now();
+        let is_recorded = control.recording();
         counts.unanswered.fetch_add(is_recorded.into(), Ordering::Relaxed);
-        let (channel, tally, counts) = (channel.clone(), Rc::clone(&tally), Arc::clone(&counts));
+        let channel = channel.clone();
+        let tally = Rc::clone(&tally);
+        let counts = Arc::clone(&counts);
         tokio::task::spawn_local(async move {
             let reply = tokio::time::timeout(PUT_TIME_MAX, channel.call(PUT, body)).await;
             if is_recorded {

@@ -42,7 +42,8 @@ fn hundred(trial: &Trial) -> Result<Vec<Row>, String> {
     let quiet = Trial { time: CHART_TIME, ..trial.clone() };
     let without = quiet.record(&cluster, &control, vec![write_slowly(&cluster, &control)])?;
 
-    let (address, control) = (cluster.members[0].address(), Arc::new(Control::default()));
+    let address = cluster.members[0].address();
+    let control = Arc::new(Control::default());
     let consoles = load::spawn_thread(&control, move |_, _| async move {
         let open = async |number| {
             tokio::time::sleep(POLL_INTERVAL * number / CONSOLES).await;
@@ -79,7 +80,8 @@ fn large_store(trial: &Trial) -> Result<Vec<Row>, String> {
 }
 
 fn open_repeatedly(trial: &Trial, server: &Server, keys: u64) -> Result<Row, String> {
-    let (address, control) = (server.address(), Arc::new(Control::default()));
+    let address = server.address();
+    let control = Arc::new(Control::default());
     let running = load::spawn_thread(&control, move |control, tally| async move {
         loop {
             let started = Instant::now();

@@ -69,7 +69,9 @@ struct Measurement<'a> {
 
 impl Measurement<'_> {
     fn row(&self, label: &str, loads: impl FnOnce(&Arc<Control>) -> Vec<Running>) -> Result<Row, String> {
-        let (revision, written, began) = (self.cluster.revision()?, self.device.counter(), Instant::now());
+        let revision = self.cluster.revision()?;
+        let written = self.device.counter();
+        let began = Instant::now();
         let (seconds_before, requests_before) = self.store_requests()?;
         let control = Arc::default();
         let measured = self.trial.record(self.cluster, &control, loads(&control))?;
@@ -77,7 +79,8 @@ impl Measurement<'_> {
         let row = measured.cost_row(label, self.cluster)?.without(Figure::ForeignCpu);
         let (seconds, requests) = self.store_requests()?;
         self.cluster.commit_backends()?;
-        let (bytes, writes) = (written.bytes(), self.cluster.revision()? - revision);
+        let bytes = written.bytes();
+        let writes = self.cluster.revision()? - revision;
         let elapsed = began.elapsed().as_secs_f64();
         let median = measured.tallies.first().and_then(|tally| tally.latency.percentile(0.5));
         Ok(row
@@ -96,14 +99,16 @@ impl Measurement<'_> {
 }
 
 fn scale(plane: &ControlPlane, control: &Arc<Control>) -> Running {
-    let (address, tls) = (plane.address, plane.tls.clone());
+    let address = plane.address;
+    let tls = plane.tls.clone();
     load::spawn_thread(control, move |control, tally| async move {
         let api = Api::open(address, &tls).await?;
         let mut ticks = tokio::time::interval(SCALING_INTERVAL);
         for step in 0.. {
             ticks.tick().await;
             let path = format!("{DEPLOYMENTS_PATH}/app-{}/scale", step % DEPLOYMENTS);
-            let (replicas, began) = ([3, 1][step / DEPLOYMENTS % 2], Instant::now());
+            let replicas = [3, 1][step / DEPLOYMENTS % 2];
+            let began = Instant::now();
             api.call(Method::PATCH, &path, format!(r#"{{"spec": {{"replicas": {replicas}}}}}"#)).await?;
             if control.recording() {
                 tally.borrow_mut().record(began.elapsed());
@@ -144,6 +149,7 @@ fn wait_until(plane: &mut ControlPlane, path: &'static str, is_done: fn(&str) ->
 
 /// Sends one request on a new connection.
 fn call(plane: &ControlPlane, method: Method, path: &'static str, json: String) -> Result<String, String> {
-    let (address, tls) = (plane.address, plane.tls.clone());
+    let address = plane.address;
+    let tls = plane.tls.clone();
     trial::run_task(move || async move { Api::open(address, &tls).await?.call(method, path, json).await })
 }

@@ -38,7 +38,8 @@ pub const RANGE: Case = Case {
 fn run(trial: &Trial, label: &str, path: &'static str, body: fn(String) -> String) -> Result<Vec<Row>, String> {
     let server = trial.start()?;
     trial.fill(&server, requests::fill(NAME, CONNECTIONS, VALUE_BYTES))?;
-    let (address, control) = (server.address(), Arc::new(Control::default()));
+    let address = server.address();
+    let control = Arc::new(Control::default());
     let running = load::spawn_thread(&control, move |control, tally| async move {
         let repeat = async |number| -> Result<(), String> {
             let mut client = JsonClient::open(address).await?;

@@ -22,7 +22,8 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     h2load.arg(certificates::write(server.member.folder(), "request", body));
     h2load.arg(format!("--duration={}ms", trial.time.as_millis())).arg(format!("{}{PUT}", server.member.url()));
     trial.wait_for_others();
-    let (revision, cpu_before) = (beside::revision(trial, &server)?, usage::cpu_time(server.pid())?);
+    let revision = beside::revision(trial, &server)?;
+    let cpu_before = usage::cpu_time(server.pid())?;
     let printed = tools::run(&mut h2load)?;
     let cpu = usage::cpu_time(server.pid())? - cpu_before;
     let replies = successes(&printed).ok_or_else(|| format!("h2load had failures or no replies:\n{printed}"))?;

@@ -30,8 +30,11 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let server = trial.start()?;
     trial.fill(&server, requests::fill_in_transactions(NAME, keys, DELETED_VALUE_BYTES))?;
     beside::settle();
-    let (control, is_over) = (Arc::new(Control::default()), Arc::new(AtomicBool::new(false)));
-    let (address, seen, (sender, waits)) = (server.address(), Arc::clone(&is_over), mpsc::channel());
+    let control = Arc::new(Control::default());
+    let is_over = Arc::new(AtomicBool::new(false));
+    let address = server.address();
+    let seen = Arc::clone(&is_over);
+    let (sender, waits) = mpsc::channel();
     let puts = load::spawn_thread(&control, move |_, _| async move {
         sender.send(put_until(Channel::open(address).await?, &seen).await).map_err(|error| error.to_string())
     });
@@ -62,7 +65,9 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
 /// Returns the longest wait and the number of errors, with the first success after the end.
 async fn put_until(channel: Channel, is_over: &AtomicBool) -> (Duration, u32) {
     let body = requests::put_body(requests::key(beside::PUT_NAME, 0), requests::value(VALUE_BYTES, 0));
-    let (mut longest, mut errors, mut acknowledged) = (Duration::ZERO, 0, Instant::now());
+    let mut longest = Duration::ZERO;
+    let mut errors = 0;
+    let mut acknowledged = Instant::now();
     loop {
         if channel.call(PUT, body.clone()).await.is_ok() {
             longest = longest.max(acknowledged.elapsed());

@@ -49,10 +49,13 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let token = auth::log_in(&server, USER)?;
     let period = Trial { time: trial.time / ROUNDS, ..trial.clone() };
     let measure = || beside::with_reads(&period, &server, Some(&token), |control| control.wait(period.time));
-    let (mut quiet, mut during) = (measure()?, None::<Measured>);
-    let (mut outcomes, mut took) = (LoginOutcomes::default(), Duration::ZERO);
+    let mut quiet = measure()?;
+    let mut during = None::<Measured>;
+    let mut outcomes = LoginOutcomes::default();
+    let mut took = Duration::ZERO;
     for round in 0..ROUNDS {
-        let (control, began) = (Arc::new(Control::default()), Instant::now());
+        let control = Arc::new(Control::default());
+        let began = Instant::now();
         let (sender, receiver) = mpsc::channel();
         let flood = spawn(&server, &control, sender);
         let measured = measure();
@@ -113,7 +116,8 @@ fn spawn(server: &Server, control: &Arc<Control>, sender: mpsc::Sender<LoginOutc
             while let Some(ended) = attempts.try_join_next() {
                 ended.map_err(|error| error.to_string())??;
             }
-            let (channel, body) = (channels[number / 2 % CONNECTIONS].clone(), bodies[number % 2].clone());
+            let channel = channels[number / 2 % CONNECTIONS].clone();
+            let body = bodies[number % 2].clone();
             attempts.spawn_local(attempt(channel, body, Rc::clone(&outcomes)));
             if number % (ATTEMPTS_PER_SECOND as usize / 10) == 0 {
                 sender.send(*outcomes.borrow()).map_err(|error| error.to_string())?;

@@ -22,7 +22,8 @@ pub const CASE: Case =
 
 fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let mut server = trial.start()?;
-    let (written, cpu_before) = (Counter::start(&trial.folder), usage::cpu_time(server.pid())?);
+    let written = Counter::start(&trial.folder);
+    let cpu_before = usage::cpu_time(server.pid())?;
     let started = Instant::now();
     trial.fill(&server, requests::fill(NAME, trial.keys, VALUE_BYTES))?;
     let elapsed = started.elapsed();

@@ -32,13 +32,15 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     cluster.commit_backends()?;
     beside::settle();
 
-    let (written, began) = (device.counter(), Instant::now());
+    let written = device.counter();
+    let began = Instant::now();
     let idle = Trial { time: trial.time / 2, ..trial.clone() }.record(&cluster, &Arc::default(), Vec::new())?;
     let seconds = began.elapsed().as_secs_f64();
     let idle = idle.cost_row("idle", &cluster)?;
     let idle = idle.with_known(Figure::WrittenPerSecond, written.bytes().map(|bytes| bytes / seconds));
 
-    let (revision, written) = (cluster.revision()?, device.counter());
+    let revision = cluster.revision()?;
+    let written = device.counter();
     let control = Arc::new(Control::default());
     let puts = paced::spawn_at(leader, &control, PUTS_PER_SECOND, NAME, KEYS, VALUE_BYTES);
     let measured = trial.record(&cluster, &control, vec![puts])?;

@@ -15,7 +15,8 @@ pub const CASE: Case = Case {
     about: "three members: 10,000 puts of 256 B a second",
     floor: false,
     run: |trial| {
-        let (cluster, control) = (Cluster::start(trial)?, Arc::default());
+        let cluster = Cluster::start(trial)?;
+        let control = Arc::default();
         let leader = &cluster.members[cluster.leader()?];
         let puts = paced::spawn_at(leader, &control, PUTS_PER_SECOND, "put/", PUT_KEYS, VALUE_BYTES);
         Ok(vec![trial.record(&cluster, &control, vec![puts])?.row(CASE.about, 0)])

@@ -37,7 +37,9 @@ fn run(trial: &Trial, label: &str, mut load: Load) -> Result<Vec<Row>, String> {
     let leader = cluster.leader()?;
     load.tls = cluster.tls.clone();
     beside::settle();
-    let (revision, log_before, written) = (cluster.revision()?, log_records::bytes(&cluster)?, device.counter());
+    let revision = cluster.revision()?;
+    let log_before = log_records::bytes(&cluster)?;
+    let written = device.counter();
     let control = Arc::new(Control::default());
     let writes = load.spawn(cluster.members[leader].address(), &control);
     let row = trial.record(&cluster, &control, vec![writes])?.row(label, 0);
@@ -45,7 +47,8 @@ fn run(trial: &Trial, label: &str, mut load: Load) -> Result<Vec<Row>, String> {
     cluster.settle()?;
     let puts = (cluster.revision()? - revision) as f64;
     cluster.stop()?;
-    let (written, log) = (written.bytes(), (log_records::bytes(&cluster)? - log_before) as f64);
+    let written = written.bytes();
+    let log = (log_records::bytes(&cluster)? - log_before) as f64;
     let row = row.with_known(Figure::WrittenPerPut, written.map(|bytes| bytes / puts));
     let row = row.with_known(Figure::RestPerPut, written.map(|bytes| (bytes - log) / puts));
     Ok(vec![row.with(Figure::LogPerPut, log / puts)])

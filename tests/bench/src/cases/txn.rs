@@ -60,7 +60,8 @@ impl CompareAndPut {
 
 impl Source for CompareAndPut {
     fn request(&mut self, stream: usize) -> Option<Bytes> {
-        let (key, revision) = (self.keys[stream].clone(), self.revisions[stream]);
+        let key = self.keys[stream].clone();
+        let revision = self.revisions[stream];
         Some(compare_and_put(key, CompareResult::Equal, revision, self.value.clone()))
     }
 

@@ -39,7 +39,8 @@ pub const CASE: Case = Case {
             ready.send(started.elapsed()).ok();
             let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
             for mut stream in streams {
-                let (control, tally) = (control.clone(), tally.clone());
+                let control = control.clone();
+                let tally = tally.clone();
                 tasks.spawn_local(async move {
                     loop {
                         let events = watching::next_events(&mut stream).await?;

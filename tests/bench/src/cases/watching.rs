@@ -19,7 +19,8 @@ pub async fn watch(address: SocketAddr, keys: impl Iterator<Item = Bytes>) -> Re
 /// Opens a connection with one watch stream and creates these watchers; returns when all are confirmed.
 pub async fn create(address: SocketAddr, creates: impl Iterator<Item = WatchCreateRequest>) -> Result<Duplex, String> {
     let mut stream = Channel::open(address).await?.duplex(WATCH).await?;
-    let (mut requests, mut missing) = (BytesMut::new(), 0_u64);
+    let mut requests = BytesMut::new();
+    let mut missing = 0_u64;
     for create in creates {
         let create = RequestUnion::CreateRequest(create);
         requests.extend_from_slice(&wire::frame(&WatchRequest { request_union: Some(create) }));

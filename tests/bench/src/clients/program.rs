@@ -95,7 +95,8 @@ impl Running {
         others.insert("ready_bytes".to_owned(), self.bytes_when_ready as f64);
         others.insert("end_bytes".to_owned(), usage::memory(self.child.id())?.resident_bytes as f64);
         let mut take = |name: &str| others.remove(name).ok_or_else(|| format!("no {name} in {text:?}"));
-        let (count, seconds) = (take("count")?, take("seconds")?);
+        let count = take("count")?;
+        let seconds = take("seconds")?;
         Ok(Counted { count, seconds, cpu_seconds, others })
     }
 

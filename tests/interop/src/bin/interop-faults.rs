@@ -29,8 +29,14 @@ fn main() -> ExitCode {
 }
 
 fn run_all(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
-    let (mut minutes, mut seed, mut members, mut round_seconds, mut rounds) = (5, 1, None, 30, u64::MAX);
-    let (mut profile, mut server, mut why_percent) = (Profile::LOCAL, None, WHY_PERCENT);
+    let mut minutes = 5;
+    let mut seed = 1;
+    let mut members = None;
+    let mut round_seconds = 30;
+    let mut rounds = u64::MAX;
+    let mut profile = Profile::LOCAL;
+    let mut server = None;
+    let mut why_percent = WHY_PERCENT;
     while let Some(flag) = arguments.next() {
         let value = arguments.next().ok_or(USAGE)?;
         match (flag.as_str(), value.parse::<u64>().ok()) {

@@ -23,8 +23,11 @@ async fn main() -> ExitCode {
 }
 
 async fn migrate(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
-    let (mut rounds, mut calm, mut steps) = (1, 2, Step::ALL.to_vec());
-    let (mut kvorum, mut etcd) = (None, None);
+    let mut rounds = 1;
+    let mut calm = 2;
+    let mut steps = Step::ALL.to_vec();
+    let mut kvorum = None;
+    let mut etcd = None;
     while let Some(flag) = arguments.next() {
         let mut value = || arguments.next().ok_or_else(|| USAGE.to_owned());
         let number = |text: String| text.parse::<u64>().map_err(|_| USAGE.to_owned());
@@ -49,14 +52,17 @@ async fn migrate(mut arguments: impl Iterator<Item = String>) -> Result<(), Stri
         calm: Duration::from_secs(calm),
     };
     let mut sums = BTreeMap::<Step, Vec<Report>>::new();
-    let (mut events, mut watchers, mut leases) = (0, 0, 0);
+    let mut events = 0;
+    let mut watchers = 0;
+    let mut leases = 0;
     for round in 0..rounds {
         let migration =
             Migration { programs: programs.clone(), steps: steps.clone(), pace: pace.clone(), flags: Vec::new() };
         let reports = run(&migration).await?;
         println!("round {}: {reports}", round + 1);
         events += reports.events;
-        (watchers, leases) = (reports.watchers, reports.leases);
+        watchers = reports.watchers;
+        leases = reports.leases;
         for report in reports.steps {
             sums.entry(report.step).or_default().push(report);
         }
@@ -76,7 +82,8 @@ fn print_table(sums: &BTreeMap<Step, Vec<Report>>) {
     for (step, reports) in sums {
         let sum = |of: &dyn Fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
         let requests = sum(&|report| report.counts.writes + report.counts.reads);
-        let (failed, in_doubt) = (sum(&|report| report.counts.failures()), sum(&|report| report.counts.in_doubt));
+        let failed = sum(&|report| report.counts.failures());
+        let in_doubt = sum(&|report| report.counts.in_doubt);
         let pause = reports.iter().map(|report| report.counts.longest_pause).max().unwrap_or_default();
         let slowest = reports.iter().map(|report| report.counts.slowest).max().unwrap_or_default();
         let changed = reports.len() * 3;

@@ -17,7 +17,9 @@ fn main() -> ExitCode {
 }
 
 fn compile(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
-    let (mut includes, mut files, mut output) = (Vec::new(), Vec::new(), None);
+    let mut includes = Vec::new();
+    let mut files = Vec::new();
+    let mut output = None;
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--version" => {

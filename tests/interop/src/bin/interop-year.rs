@@ -38,7 +38,10 @@ async fn main() -> ExitCode {
 }
 
 async fn years(mut arguments: impl Iterator<Item = String>) -> Result<(), String> {
-    let (mut programs, mut before, mut etcd, mut is_typed) = (None, None, None, false);
+    let mut programs = None;
+    let mut before = None;
+    let mut etcd = None;
+    let mut is_typed = false;
     while let Some(flag) = arguments.next() {
         let folder = match flag.as_str() {
             "--programs" => &mut programs,

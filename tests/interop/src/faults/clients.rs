@@ -157,8 +157,10 @@ impl Client {
         let counter = self.counter;
         let first = self.random.below(KEYS);
         let second = (first + 1 + self.random.below(KEYS - 1)) % KEYS;
-        let (low, high) = (key(first.min(second)), key(first.max(second)));
-        let (first, second) = (key(first), key(second));
+        let low = key(first.min(second));
+        let high = key(first.max(second));
+        let first = key(first);
+        let second = key(second);
         let lease = if self.leases.is_empty() { None } else { Some(self.random.pick(&self.leases)) };
         let read = |interval, revision, serializable| Request::Range { interval, revision, serializable };
         match self.random.below(100) {
@@ -248,7 +250,9 @@ impl Client {
 /// Grants this many leases, or until `stop` is set, at all members in turn, and adds them to `count`. They are not
 /// recorded in the history: they have no keys and do not expire within a round.
 pub async fn grant_leases(channels: Vec<Connection>, leases: usize, count: Arc<AtomicUsize>, stop: Stop) {
-    let (stop, channels, count) = (&stop, &channels, &count);
+    let stop = &stop;
+    let channels = &channels;
+    let count = &count;
     let grants = futures_util::stream::iter(0..leases).take_while(|_| std::future::ready(!*stop.borrow()));
     let grant = |number: usize| async move {
         let mut client = LeaseClient::new(channels[number % channels.len()].clone());

@@ -265,7 +265,8 @@ impl<'c> Schedule<'c> {
                 self.cluster.members[member].full_disk(true)?;
             }
             Fault::MoveLeader => {
-                let (leader, target) = (self.leader_or_any_member().await, self.any_member());
+                let leader = self.leader_or_any_member().await;
+                let target = self.any_member();
                 self.cluster.move_leader(leader, target).await;
                 self.has_faults = had_faults;
             }

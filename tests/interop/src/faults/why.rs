@@ -60,7 +60,8 @@ pub struct Grades {
 
 impl Grades {
     pub fn add(&mut self, other: &Grades) {
-        (self.right, self.harmless) = (self.right + other.right, self.harmless + other.harmless);
+        self.right = self.right + other.right;
+        self.harmless = self.harmless + other.harmless;
         self.missed.extend_from_slice(&other.missed);
         self.wrong.extend_from_slice(&other.wrong);
     }
@@ -68,7 +69,10 @@ impl Grades {
 
 impl fmt::Display for Grades {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (right, missed, wrong, harmless) = (self.right, self.missed.len(), self.wrong.len(), self.harmless);
+        let right = self.right;
+        let missed = self.missed.len();
+        let wrong = self.wrong.len();
+        let harmless = self.harmless;
         // A round with a harmful answer has no report.
         write!(formatter, "why: {right} right, {missed} missed, {wrong} wrong, 0 harmful, {harmless} more without harm")
     }
@@ -220,7 +224,8 @@ pub async fn compare(kvorumctl: &Tool, cluster: &mut Cluster, first: usize, grad
     // A full disk has ended its member by now.
     cluster.check_alive()?;
     let injected = Injected::of(cluster);
-    let (mut all, mut one) = (cluster.urls(), Vec::new());
+    let mut all = cluster.urls();
+    let mut one = Vec::new();
     all.rotate_left(first);
     for member in (0..cluster.size()).map(|offset| (first + offset) % cluster.size()) {
         if one.is_empty() && cluster.status(member).await.is_some() {

@@ -93,7 +93,8 @@ impl Site {
             let peer_url = slot.with(|member| member.peer_url().to_owned()).await;
             initial.push(format!("{}={peer_url}", slot.name));
         }
-        let (etcd, initial) = (site.programs.etcd.clone(), initial.join(","));
+        let etcd = site.programs.etcd.clone();
+        let initial = initial.join(",");
         let starts = slots.iter().map(|slot| start(slot, &etcd, Some((initial.clone(), false))));
         for started in futures_util::future::join_all(starts).await {
             started.expect("an initial member starts");
@@ -172,7 +173,8 @@ impl Site {
         };
         let mut arguments = vec!["in-place".to_owned(), self.hook("stop"), prepare + &self.hook("start")];
         if !is_way_back {
-            let (client, peer) = (slot.url().await, slot.with(|member| member.peer_url().to_owned()).await);
+            let client = slot.url().await;
+            let peer = slot.with(|member| member.peer_url().to_owned()).await;
             arguments.push(format!(
                 "'{}' --check --data-dir '{data}' --listen-client-urls {client} --advertise-client-urls {client} \
                  --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} '{}'",

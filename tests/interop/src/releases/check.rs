@@ -55,7 +55,8 @@ pub async fn assert_snapshot_restores(stored: &Path, programs: &Programs) {
 /// The database serves as a backup. With the log it gives the last revision. Alone it holds as much as the snapshot, which
 /// shows that only the log has the rest.
 pub async fn assert_database_restores(stored: &Path, programs: &Programs) {
-    let (files, arguments) = (unpack(&stored.join(FILES)), ["data/member/snap/db", "--skip-hash-check"]);
+    let files = unpack(&stored.join(FILES));
+    let arguments = ["data/member/snap/db", "--skip-hash-check"];
     let with_log = contents::of_snapshot(&restore(programs, &files, &arguments)).await;
     let whole = fs::read_to_string(stored.join(DIRECTORY_CONTENTS)).expect("the description exists");
     assert!(whole.contains(&with_log), "{with_log}\nis no part of\n{whole}");

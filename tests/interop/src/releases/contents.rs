@@ -119,7 +119,8 @@ async fn keys(root: &Session) -> Vec<String> {
         let changes = events.iter().filter(|(_, stored)| stored.mod_revision == revision);
         lines.extend(changes.map(|(kind, stored)| format!("{kind} {}", record(stored))));
         let all: Vec<String> = answer(at(revision).await).kvs.iter().map(record).collect();
-        let (count, checksum) = (all.len(), crc32c::crc32c(all.join("\n").as_bytes()));
+        let count = all.len();
+        let checksum = crc32c::crc32c(all.join("\n").as_bytes());
         let hash = answer(MaintenanceClient::new(root.clone()).hash_kv(pb::HashKvRequest { revision }).await).hash;
         lines.push(format!("revision {revision}: {count} keys with checksum {checksum:08x}, hash {hash}"));
     }
@@ -149,7 +150,9 @@ async fn leases(root: &Session) -> Vec<String> {
     for id in listed.iter().map(|lease| lease.id).collect::<BTreeSet<_>>() {
         let lease = answer(client.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true }).await);
         let keys: BTreeSet<String> = lease.keys.iter().map(|key| shown(key)).collect();
-        let (granted, hours, keys) = (lease.granted_ttl, (lease.ttl + 1_800) / 3_600, Vec::from_iter(keys).join(" "));
+        let granted = lease.granted_ttl;
+        let hours = (lease.ttl + 1_800) / 3_600;
+        let keys = Vec::from_iter(keys).join(" ");
         lines.push(format!("lease {id}: {granted} seconds, about {hours} hours left, keys [{keys}]"));
     }
     lines
@@ -162,7 +165,8 @@ async fn accounts(member: &Member, root: &Session) -> Vec<String> {
     for role in answer(auth.role_list(pb::AuthRoleListRequest {}).await).roles {
         lines.push(format!("role {role}"));
         for permission in answer(auth.role_get(pb::AuthRoleGetRequest { role }).await).perm {
-            let (from, until) = (shown(&permission.key), shown(&permission.range_end));
+            let from = shown(&permission.key);
+            let until = shown(&permission.range_end);
             lines.push(format!("  {} {from} until {until}", permission.perm_type().as_str_name()));
         }
     }

@@ -36,7 +36,8 @@ impl Release {
     /// If the build fails.
     pub fn programs(&self) -> Result<Programs, String> {
         let folder = tools::target_folder().join("releases").join(&self.commit);
-        let (built, work) = (folder.join(PROFILE.1), folder.join("incomplete"));
+        let built = folder.join(PROFILE.1);
+        let work = folder.join("incomplete");
         // The lock ends with the file.
         let lock = fs::create_dir_all(&folder).and_then(|()| File::create(folder.join("lock")));
         let lock = lock.expect("the target folder is writable");
@@ -78,7 +79,8 @@ impl Release {
 
 /// The release's lock file still decides the versions of all libraries.
 fn add_features_package(work: &Path) -> io::Result<()> {
-    let (manifest, package) = (work.join("Cargo.toml"), work.join("features"));
+    let manifest = work.join("Cargo.toml");
+    let package = work.join("features");
     fs::write(&manifest, fs::read_to_string(&manifest)?.replacen("\nmembers = [", "\nmembers = [\"features\", ", 1))?;
     fs::create_dir(&package)?;
     fs::write(package.join("empty.rs"), "")?;

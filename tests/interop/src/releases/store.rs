@@ -133,7 +133,8 @@ fn new_user(name: &str) -> pb::AuthUserAddRequest {
 
 async fn write_history(member: &Member) {
     let root = log_in(member, "root").await;
-    let (mut kv, mut writer) = (KvClient::new(root.clone()), KvClient::new(log_in(member, "writer").await));
+    let mut kv = KvClient::new(root.clone());
+    let mut writer = KvClient::new(log_in(member, "writer").await);
     for number in 0..12 {
         answer(writer.put(put(&format!("app/{}", number % 8), format!("value {number}"))).await);
     }

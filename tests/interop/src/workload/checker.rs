@@ -42,7 +42,8 @@ pub fn check(history: &mut History, keys: &Interval, writers: Writers) -> Result
 }
 
 fn unclaimed_revisions(history: &History) -> usize {
-    let (mut last, mut claimed) = (0, 0);
+    let mut last = 0;
+    let mut claimed = 0;
     for operation in &history.operations {
         if let Outcome::Done { revision, reply } = &operation.outcome {
             last = last.max(*revision);

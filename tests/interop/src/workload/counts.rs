@@ -30,10 +30,12 @@ impl Counts {
     /// A request counts in the period in which it began, even if it fails seconds later. `errors` has the time of each call.
     pub fn of(operations: &[Operation], errors: &[(Time, String)], period: Range<Time>) -> Counts {
         let mut counts = Counts::default();
-        let (mut write_times, mut read_times, mut written) = (Vec::new(), Vec::new(), Vec::new());
+        let mut write_times = Vec::new();
+        let mut read_times = Vec::new();
+        let mut written = Vec::new();
         for Operation { call, end, request, outcome, .. } in operations {
-            let (is_read, is_done) =
-                (matches!(request, Request::Range { .. }), matches!(outcome, Outcome::Done { .. }));
+            let is_read = matches!(request, Request::Range { .. });
+            let is_done = matches!(outcome, Outcome::Done { .. });
             written.extend((is_done && !is_read && *end < period.end).then_some(*end));
             if period.contains(call) {
                 let (count, times) =

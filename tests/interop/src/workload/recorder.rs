@@ -47,7 +47,8 @@ impl Recorder {
     /// Begins a new history in a store that holds this. No earlier request may still be executed.
     pub fn begin_at(&self, start: Model) {
         let mut recording = self.lock();
-        (recording.newest, recording.watched) = (start.revision, start.revision);
+        recording.newest = start.revision;
+        recording.watched = start.revision;
         recording.history = History { start, ..History::default() };
     }
 
@@ -95,10 +96,12 @@ impl Recorder {
 
     /// Records the outcome of a request.
     pub fn answer(&self, operation: usize, answer: impl Into<Answer>) {
-        let (answer, recording) = (answer.into(), &mut *self.lock());
+        let answer = answer.into();
+        let recording = &mut *self.lock();
         recording.newest = recording.newest.max(answer.revision().unwrap_or(0));
         let operation = &mut recording.history.operations[operation];
-        (operation.end, operation.outcome) = (recording.now, answer.outcome);
+        operation.end = recording.now;
+        operation.outcome = answer.outcome;
         recording.errors.extend(answer.error.map(|error| (operation.call, error)));
         if let Request::LeaseGrant { id: id @ 0, .. } = &mut operation.request {
             match answer.lease {
@@ -124,7 +127,8 @@ impl Recorder {
     /// The record of a watch of all keys from a revision on. It has no headers: those of a watch that the client library
     /// resumes at another member may go back.
     pub fn begin_watch(&self, start_revision: i64) -> WatchRecord {
-        let (interval, messages) = (self.keys.clone(), vec![(self.now(), WatchMessage::Created { revision: 0 })]);
+        let interval = self.keys.clone();
+        let messages = vec![(self.now(), WatchMessage::Created { revision: 0 })];
         WatchRecord { client: 0, interval, start_revision, previous: false, messages, complete_until: 0 }
     }
 

@@ -82,7 +82,8 @@ impl Route {
 pub fn events(events: Vec<mvccpb::Event>) -> Vec<WatchEvent> {
     let convert = |event: mvccpb::Event| {
         let is_put = event.r#type() == mvccpb::event::EventType::Put;
-        let (kv, previous) = (convert::from_kv(event.kv.unwrap_or_default()), event.prev_kv.map(convert::from_kv));
+        let kv = convert::from_kv(event.kv.unwrap_or_default());
+        let previous = event.prev_kv.map(convert::from_kv);
         let event = if is_put { Event::Put(kv) } else { Event::Delete { key: kv.key, mod_revision: kv.mod_revision } };
         WatchEvent { event, previous }
     };

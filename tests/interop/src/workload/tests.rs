@@ -20,7 +20,8 @@ use super::{prefix, put, read};
 fn kv(text: &str) -> mvccpb::KeyValue {
     let (value, revisions) = text.split_once('@').unwrap_or((text, "0"));
     let (modified, created) = revisions.split_once('/').unwrap_or((revisions, revisions));
-    let (key, value) = (format!("k/{}", &value[..1]).into(), value.to_owned().into());
+    let key = format!("k/{}", &value[..1]).into();
+    let value = value.to_owned().into();
     let version = if modified == created { 1 } else { 2 };
     mvccpb::KeyValue { key, value, create_revision: number(created), mod_revision: number(modified), version, lease: 0 }
 }

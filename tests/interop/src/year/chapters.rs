@@ -113,7 +113,8 @@ impl Operator {
 
     /// Adds a machine to the cluster as a learner, starts it with the settings that `member add` prints, and promotes it.
     fn join(&mut self, mut machine: Member) {
-        let (name, urls) = (machine.name.clone(), format!("--peer-urls={}", machine.peer_url()));
+        let name = machine.name.clone();
+        let urls = format!("--peer-urls={}", machine.peer_url());
         let add = ["member", "add", name.as_str(), "--learner", urls.as_str()];
         let added = self.ctl_until(&add, "Peer URLs already exists");
         self.members.push(machine);
@@ -222,7 +223,8 @@ impl Operator {
     /// A program writes until the database is full. The operator deletes its keys and frees the space.
     fn fill_and_recover(&mut self) {
         let value = write(&self.file(""), "value", vec![b'x'; FILLING_BYTES]);
-        let (ctl, mut count) = (self.programs.ctl.clone(), 0);
+        let ctl = self.programs.ctl.clone();
+        let mut count = 0;
         let refusal = loop {
             count += 1;
             assert!(count < FILLINGS_MAX, "the quota is reached");
@@ -260,7 +262,8 @@ impl Operator {
         let status = self.ctl_until_done(&["endpoint", "status", "-w", "fields"]);
         let leader = format!("{:x}", field(&status, "Leader").parse::<u64>().expect("an id"));
         let names: Vec<String> = self.members.iter().map(|member| member.name.clone()).collect();
-        let (mut leading, mut following) = (Vec::new(), Vec::new());
+        let mut leading = Vec::new();
+        let mut following = Vec::new();
         for name in names {
             if self.id(&name) == leader { &mut leading } else { &mut following }.push(name);
         }

@@ -121,7 +121,8 @@ impl Operator {
     ) -> Result<String, String> {
         let words: Vec<String> = arguments.iter().map(|word| quote(word)).collect();
         let command = self.readable(&format!("{} {}", name(program), words.join(" ")));
-        let (mut repeated, mut refused) = (0, None);
+        let mut repeated = 0;
+        let mut refused = None;
         let result = loop {
             match self.run(program, arguments, None) {
                 Err(output) if !is_final(&output) => refused = refused.or(Some(output)),
@@ -184,7 +185,8 @@ impl Operator {
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let mut member = Member::prepare_in(folder, &self.programs.server, &flags);
         member.name = name.to_owned();
-        let (url, peer_url) = (member.url().to_owned(), member.peer_url().to_owned());
+        let url = member.url().to_owned();
+        let peer_url = member.peer_url().to_owned();
         self.call(&url, &format!("https://{name}:2379"));
         self.call(&peer_url, &format!("https://{name}:2380"));
         member

@@ -35,7 +35,8 @@ async fn no_write_is_lost_and_no_read_is_stale_under_either_leader() {
     let server = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     use_memory();
-    let (kvorum, etcd) = (Program::new("kvorum", &server), Program::new("etcd", &etcd));
+    let kvorum = Program::new("kvorum", &server);
+    let etcd = Program::new("etcd", &etcd);
     let length = Duration::from_secs(tools::number("KVORUM_FULL_SPEED_SECONDS").unwrap_or(0));
     let first = tools::number("KVORUM_FULL_SPEED_SEED").unwrap_or(1);
     let began = Instant::now();

@@ -115,7 +115,8 @@ fn flood(address: &str, call: impl Fn(usize) -> (&'static str, Vec<u8>) + Sync) 
         for burst in 0..BURSTS {
             for number in burst * BURST_CALLS..(burst + 1) * BURST_CALLS {
                 let (method, message) = call(connection * BURSTS * BURST_CALLS + number);
-                let (path, stream) = (format!("/etcdserverpb.KV/{method}"), 2 * number as u32 + 1);
+                let path = format!("/etcdserverpb.KV/{method}");
+                let stream = 2 * number as u32 + 1;
                 // HPACK: POST, http, the path, the content type.
                 let head = [&[0x83, 0x86, 0x04, path.len() as u8], path.as_bytes(), b"\x0f\x10\x10application/grpc"];
                 put_frame(&mut output, HEADERS, END_HEADERS, stream, &head.concat());
@@ -128,7 +129,8 @@ fn flood(address: &str, call: impl Fn(usize) -> (&'static str, Vec<u8>) + Sync) 
                 );
             }
             socket.write_all(&std::mem::take(&mut output)).expect("the member reads");
-            let (mut ended, mut answered) = (0, 0);
+            let mut ended = 0;
+            let mut answered = 0;
             while ended < BURST_CALLS {
                 let reply = read_frame(&mut replies).expect("the member answers");
                 ended += usize::from(reply.kind == HEADERS && reply.flags & END_STREAM != 0);
@@ -311,7 +313,8 @@ async fn a_slow_compaction() {
             fill(&member.client(), "/logs/", 10_000, b"1").await;
         }
         let revision = member.client().put("last", b"1").await;
-        let (client, writer) = (member.client(), member.client());
+        let client = member.client();
+        let writer = member.client();
         let (compacted, ()) = tokio::join!(client.compact(revision, true), async {
             for _ in 0..100 {
                 writer.put("meanwhile", b"1").await;

@@ -71,7 +71,9 @@ macro_rules! shown {
     ($answer:expr) => {{
         let mut message = $answer.await?.into_inner();
         if let Some(header) = &mut message.header {
-            (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+            header.cluster_id = 0;
+            header.member_id = 0;
+            header.raft_term = 0;
         }
         Ok(format!("{message:?}"))
     }};
@@ -117,7 +119,8 @@ fn choose(chance: &mut Chance) -> Step {
     match chance.below(40) {
         0..2 => {
             let options = chance.once_in(4).then_some(UserAddOptions { no_password: true });
-            let (name, password) = (chance.of(&USERS).to_owned(), chance.of(&["x", "y"]).to_owned());
+            let name = chance.of(&USERS).to_owned();
+            let password = chance.of(&["x", "y"]).to_owned();
             Step::UserAdd(pb::AuthUserAddRequest { name, password, options, ..Default::default() })
         }
         2 => Step::UserDelete(chance.of(&USERS)),
@@ -242,7 +245,8 @@ async fn answer(channel: Channel, token: Option<&str>, step: &Step) -> Result<St
         Step::UserAdd(add) => shown_as!(auth.user_add(add)),
         Step::UserDelete(user) => shown_as!(auth.user_delete(pb::AuthUserDeleteRequest { name: name(user) })),
         Step::Password(user, password) => {
-            let (name, password) = (name(user), password.to_owned());
+            let name = name(user);
+            let password = password.to_owned();
             shown_as!(auth.user_change_password(pb::AuthUserChangePasswordRequest {
                 name,
                 password,
@@ -334,7 +338,8 @@ fn with_token<T>(message: T, token: Option<&str>) -> Request<T> {
 /// Creates root with its role and enables authentication; otherwise most of the requests would be refused.
 fn beginning() -> Vec<Step> {
     let add = |name: &str| {
-        let (name, password) = (name.to_owned(), "x".to_owned());
+        let name = name.to_owned();
+        let password = "x".to_owned();
         Step::UserAdd(pb::AuthUserAddRequest { name, password, ..Default::default() })
     };
     let everything = Permission { perm_type: 2, key: "a".into(), range_end: "d".into() };
@@ -382,7 +387,8 @@ async fn random_auth_requests_get_etcds_responses() {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for (number, (turn, caller, step)) in history(seed(), steps()).into_iter().enumerate() {
         let [left, right] = &mut sides;
-        let (one, other) = (left.ask(turn, caller, &step).await, right.ask(turn, caller, &step).await);
+        let one = left.ask(turn, caller, &step).await;
+        let other = right.ask(turn, caller, &step).await;
         assert_eq!(one, other, "seed {}, step {number}: {caller:?} asks {step:?}", seed());
         let kind = if one.contains("etcdserver:") { one } else { "answered".to_owned() };
         *kinds.entry(kind).or_default() += 1;
@@ -402,7 +408,8 @@ async fn random_auth_requests_get_etcds_responses() {
 async fn kvorum_and_etcd_members_have_the_same_users_roles_and_permissions() {
     let kvorum = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let (kvorum, etcd) = (Program::new("kvorum", &kvorum), Program::new("etcd", &etcd));
+    let kvorum = Program::new("kvorum", &kvorum);
+    let etcd = Program::new("etcd", &etcd);
     let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], FLAGS).await;
     let mut side = Side::new(cluster.members.iter().map(|member| member.client().channel()).collect());
     for (turn, caller, step) in history(seed(), steps() / 4) {

@@ -45,14 +45,16 @@ struct Page {
 fn every_command_works_as_shown() {
     kvorum_testkit::process::let_children_be_interrupted();
     let only = std::env::var(ONLY).unwrap_or_default();
-    let (mut pages, mut errors) = (Vec::new(), Vec::new());
+    let mut pages = Vec::new();
+    let mut errors = Vec::new();
     read_pages(&tools::workspace_root(), Path::new(BOOK), &mut pages, &mut errors);
     pages.retain(|page| page.path.contains(&only));
     let not_run: usize = pages.iter().map(report_not_run).sum();
     assert!(not_run <= NOT_RUN_MAX, "{not_run} blocks of the book are not run");
 
     let programs = programs(&pages);
-    let (queue, failed) = (Mutex::new(VecDeque::from(pages)), Mutex::new(Vec::new()));
+    let queue = Mutex::new(VecDeque::from(pages));
+    let failed = Mutex::new(Vec::new());
     let next = || queue.lock().expect("no thread panics").pop_front();
     std::thread::scope(|scope| {
         for _ in 0..PAGES_AT_ONCE {

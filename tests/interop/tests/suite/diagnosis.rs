@@ -66,7 +66,8 @@ async fn an_isolated_member_is_seen_from_everywhere() {
     let urls = cluster.urls();
     let [m0, m1, m2] = [&*urls[0], &urls[1], &urls[2]];
     let proxy = |kind| Proxy::start(&tools::kvorum(), kind, &[m2, m1, m0], &[]).expect("the proxy starts");
-    let (grpc, tcp) = (proxy("grpc-proxy"), proxy("gateway"));
+    let grpc = proxy("grpc-proxy");
+    let tcp = proxy("gateway");
     cluster.network.set_boundary(&[2], Flow::Cut, Flow::Cut);
     let words = ["m2 has had no leader", "m0 cannot reach m2", "m2 cannot reach m0"];
     for endpoints in [&[m2, m1, m0][..], &[m0], &[m2], &[grpc.address()], &[tcp.address()]] {
@@ -218,7 +219,8 @@ async fn a_member_that_missed_the_start_of_authentication_shows_nothing_of_the_o
 
 #[tokio::test]
 async fn a_member_with_tls_at_its_limit_of_connections() {
-    let (folder, authority) = (Folder::new(), Authority::new("authority"));
+    let folder = Folder::new();
+    let authority = Authority::new("authority");
     let issued = authority.issue(CertificateSpec { names: &["127.0.0.1"], ..CertificateSpec::default() });
     let (certificate, key) = write_pair(folder.path(), "server", &issued);
     let trust = format!("--cacert={}", write(folder.path(), "ca.crt", authority.pem()).display());
@@ -278,12 +280,14 @@ async fn a_wrong_client_url_a_wiped_member_and_a_forced_one() {
 #[tokio::test]
 async fn a_member_that_was_restored_alone_has_different_data() {
     let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[QUICK_ELECTIONS]).await;
-    let (urls, folder) = (cluster.urls(), Folder::new());
+    let urls = cluster.urls();
+    let folder = Folder::new();
     cluster.client(0).put("a", b"1").await;
     let backup = folder.join("backup.db").display().to_string();
     assert!(kvorumctl(&[&urls[0]], &["snapshot", "save", &backup]).await.status.success());
     cluster.members.iter_mut().for_each(Member::kill);
-    let (restored, data) = (&cluster.members[2], cluster.members[2].folder().join("data"));
+    let restored = &cluster.members[2];
+    let data = cluster.members[2].folder().join("data");
     std::fs::remove_dir_all(&data).expect("it exists");
     let all: Vec<String> = cluster.members.iter().map(|one| format!("{}={}", one.name, one.peer_url())).collect();
     let mut restore = command::kvorumutl();

@@ -157,7 +157,10 @@ async fn health() {
 async fn no_space() {
     let Some((left, right)) = start().await else { return };
     both(&left, &right, &Call::Put(put("a", "1"))).await.expect("a put succeeds");
-    let (activate, deactivate, no_space, corrupt) = (1, 2, 1, 2);
+    let activate = 1;
+    let deactivate = 2;
+    let no_space = 1;
+    let corrupt = 2;
     let alarm = |half: &Half, action, alarm| {
         Call::Alarm(pb::AlarmRequest { action, member_id: half.identity.member_id, alarm })
     };
@@ -169,8 +172,8 @@ async fn no_space() {
         (deactivate, corrupt),
     ];
     for (action, kind) in steps {
-        let (one, other) =
-            (left.send(&alarm(&left, action, kind)).await, right.send(&alarm(&right, action, kind)).await);
+        let one = left.send(&alarm(&left, action, kind)).await;
+        let other = right.send(&alarm(&right, action, kind)).await;
         assert_eq!(one, other, "action {action} for alarm {kind}");
         let delete = pb::DeleteRangeRequest { key: "b".into(), ..Default::default() };
         let requests = [
@@ -313,7 +316,8 @@ async fn periodic_progress() {
 async fn pages() {
     let Some((left, right)) = start().await else { return };
     for path in ["/health", "/health?serializable=true", "/readyz", "/livez", "/nothing"] {
-        let (one, other) = (http::get(left.member.url(), path), http::get(right.member.url(), path));
+        let one = http::get(left.member.url(), path);
+        let other = http::get(right.member.url(), path);
         assert_eq!(one, other, "{path}");
     }
     let versions = [&left, &right].map(|half| {
@@ -340,7 +344,9 @@ async fn alarms_and_the_status_of_them() {
     let Ok(Reply::Status(status)) = both(&left, &right, &Call::Status).await else { panic!("a status") };
     assert_eq!(status.db_size_quota, -5);
     assert!(http::get(right.member.url(), "/metrics").1.contains("\netcd_server_quota_backend_bytes -5\n"));
-    let (get, activate, deactivate) = (0, 1, 2);
+    let get = 0;
+    let activate = 1;
+    let deactivate = 2;
     for action in [activate, get, deactivate, get] {
         for alarm in 0..=3 {
             for member_id in [0, 7] {
@@ -366,7 +372,9 @@ async fn alarms_and_the_status_of_them() {
 #[tokio::test]
 async fn downgrades() {
     let Some((left, right)) = start().await else { return };
-    let (validate, enable, cancel) = (0, 1, 2);
+    let validate = 0;
+    let enable = 1;
+    let cancel = 2;
     let steps = [
         (validate, "3.6"),
         (validate, "3.6.0"),

@@ -213,11 +213,13 @@ fn every_route_answers_like_etcds() {
     let server = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let start = |program| Member::start(program, &[]).expect("the member starts");
-    let (etcd, member) = (start(&etcd), start(&server));
+    let etcd = start(&etcd);
+    let member = start(&server);
     let mut differences = Vec::new();
     for (route, body, lines) in REQUESTS {
         let path = format!("{}{route}", routes::PREFIX);
-        let (expected, found) = (post(&etcd, &path, body, *lines), post(&member, &path, body, *lines));
+        let expected = post(&etcd, &path, body, *lines);
+        let found = post(&member, &path, body, *lines);
         if expected != found {
             differences.push(format!("{path} {body}\n  etcd: {expected:?}\n  here: {found:?}"));
         }

@@ -96,7 +96,8 @@ async fn hashes_match_etcd() {
     let first_seed = number("KVORUM_DIFF_SEED").unwrap_or(1);
     let left = Half::start(&etcd, FLAGS).await;
     let mut right = Half::start(&server, FLAGS).await;
-    let (mut history, mut compactions) = (History::default(), Vec::new());
+    let mut history = History::default();
+    let mut compactions = Vec::new();
 
     for seed in first_seed..first_seed + number("KVORUM_HASH_HISTORIES").unwrap_or(HISTORIES) {
         println!("history of seed {seed} from revision {}", history.revision());

@@ -258,7 +258,8 @@ async fn long_names(cluster: &mut Cluster) {
 async fn calls_without_a_user(cluster: &Cluster, random: &mut Random) {
     let member = &cluster.members[0];
     let mut auth = AuthClient::new(member.client().channel());
-    let (name, password) = ("root".to_owned(), "secret".to_owned());
+    let name = "root".to_owned();
+    let password = "secret".to_owned();
     let root = pb::AuthUserAddRequest { name: name.clone(), password: password.clone(), ..Default::default() };
     auth.user_add(root).await.expect("a user");
     let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() };

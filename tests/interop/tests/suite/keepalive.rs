@@ -144,7 +144,8 @@ async fn both(flags: &[&str], script: fn(Connection) -> Vec<Frame>) -> Option<Ve
     let right = Half::start(&server, flags).await;
     let (one, other) = std::thread::scope(|scope| {
         let run = |half| scope.spawn(move || script(Connection::open(half)));
-        let (one, other) = (run(&left), run(&right));
+        let one = run(&left);
+        let other = run(&right);
         (one.join().expect("etcd's script"), other.join().expect("our script"))
     });
     assert_eq!(one, other);

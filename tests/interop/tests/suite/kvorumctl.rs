@@ -126,7 +126,8 @@ fn defragmentation() {
 #[test]
 fn certificates() {
     let folder = Folder::new();
-    let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
+    let authority = Authority::new("authority");
+    let stranger = Authority::new("stranger");
     write(folder.path(), "ca.crt", authority.pem());
     write(folder.path(), "stranger-ca.crt", stranger.pem());
     let client = || CertificateSpec { common_name: "client", ..CertificateSpec::default() };
@@ -192,7 +193,8 @@ async fn clusters() {
         session.set("target", &id(followers[1]));
         session
     };
-    let (mut theirs, mut ours) = (session(&etcdctl), session(&kvorumctl));
+    let mut theirs = session(&etcdctl);
+    let mut ours = session(&kvorumctl);
     run_steps(&mut theirs, "put a 1\nput b 2\nput a 3");
     cluster.agree().await;
     let steps = parse(include_str!("kvorumctl/cluster.txt")).expect("the script must be valid");
@@ -210,7 +212,8 @@ async fn clusters() {
 /// The keys in the destination after a program has mirrored to it.
 fn mirrored(program: &Path, etcdctl: &Path, binary: &Path, flags: &[&str]) -> Vec<Outcome> {
     let start = || Member::start(binary, &[]).expect("the server must start");
-    let (source, destination) = (start(), start());
+    let source = start();
+    let destination = start();
     let mut at_source = Session::new(etcdctl, source.url());
     let mut at_destination = Session::new(etcdctl, destination.url());
     run_steps(&mut at_source, "put a/1 one\nput a/2 two\nput b other");

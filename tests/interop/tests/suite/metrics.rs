@@ -96,7 +96,8 @@ fn changes(program: &std::path::Path) -> BTreeMap<String, f64> {
 fn the_same_operations_change_the_same_metrics() {
     let server = tools::server_under_test();
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let (expected, found) = (changes(&etcd), changes(&server));
+    let expected = changes(&etcd);
+    let found = changes(&server);
     let names: std::collections::BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
     let differences: Vec<String> = names
         .into_iter()
@@ -137,7 +138,8 @@ const DASHBOARD_SERIES: &[&str] = &[
 fn dashboards_of_etcd_find_every_series() {
     let server = tools::server_under_test();
     let [mut first, mut second] = [(); 2].map(|()| Member::prepare(&server, &["--metrics=extensive"]));
-    (first.name, second.name) = ("first".to_owned(), "second".to_owned());
+    first.name = "first".to_owned();
+    second.name = "second".to_owned();
     start_together(&mut [&mut first, &mut second]).expect("the members start");
     post(first.url(), "/v3/kv/put", r#"{"key":"YQ=="}"#);
     let page = get(first.url(), "/metrics").1;

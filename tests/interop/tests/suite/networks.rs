@@ -68,7 +68,8 @@ fn wildcard_addresses_serve_both_families() {
 #[test]
 fn a_client_of_ipv4_keeps_its_address_on_a_wildcard_port() {
     let Some(server) = server_with_ipv6() else { return };
-    let (folder, port) = (Folder::new(), free_port());
+    let folder = Folder::new();
+    let port = free_port();
     let flags = [format!("--listen-client-urls=http://[::]:{port}"), format!("--audit-log={}", folder.file("audit"))];
     let mut member = Member::start(&server, &flags.each_ref().map(String::as_str)).expect("the member starts");
     put(kvorumctl(), &format!("127.0.0.1:{port}"), &[]).expect("a put");
@@ -168,7 +169,8 @@ fn members_and_tools_fall_back_from_a_silent_address() {
 /// requests.
 fn http_proxy(answer: &'static str, member: &Member) -> (SocketAddr, Receiver<String>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let (address, port) = (listener.local_addr().expect("an address"), port_of(member.url()));
+    let address = listener.local_addr().expect("an address");
+    let port = port_of(member.url());
     let (sender, requests) = channel();
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
@@ -201,7 +203,8 @@ fn tools_connect_through_the_proxy_of_the_environment() {
     assert!(request.contains("Proxy-Authorization: Basic bWU6c0BjcmV0"), "{request}");
 
     // The certificate is that of the member, not of the proxy.
-    let (folder, authority) = (Folder::new(), Authority::new("authority"));
+    let folder = Folder::new();
+    let authority = Authority::new("authority");
     let issued = authority.issue(CertificateSpec { names: &["db.test"], ..CertificateSpec::default() });
     let (certificate, key) = certificates::write_pair(folder.path(), "member", &issued);
     certificates::write(folder.path(), "ca.crt", authority.pem());

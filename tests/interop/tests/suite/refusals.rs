@@ -262,10 +262,12 @@ async fn refusals_match_etcd() {
     let etcd = Program::new("etcd", &etcd);
     let kvorum = Program::new("kvorum", &kvorum);
     let (theirs, ours) = tokio::join!(script(&etcd), script(&kvorum));
-    let (mut differences, mut late) = (Vec::new(), Vec::new());
+    let mut differences = Vec::new();
+    let mut late = Vec::new();
     for (theirs, ours) in theirs.0.iter().zip(&ours.0) {
         assert_eq!(theirs.request, ours.request);
-        let (same, in_time) = (theirs.answer == ours.answer, ours.took < theirs.took + SLACK);
+        let same = theirs.answer == ours.answer;
+        let in_time = ours.took < theirs.took + SLACK;
         let mark = if same && in_time { "" } else { "   <-- differs" };
         println!(
             "{:45} {:70} {:>7.2?} {:>7.2?}{mark}",

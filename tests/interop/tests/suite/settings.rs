@@ -16,7 +16,8 @@ fn programs() -> Vec<PathBuf> {
 
 /// Starts a member with a file that has its addresses and then `text`, in which `@` is the member's folder.
 fn start_with_file(mut member: Member, text: &str, encode: fn(&str) -> Vec<u8>) -> Result<Member, String> {
-    let (client, peer) = (member.url(), member.peer_url());
+    let client = member.url();
+    let peer = member.peer_url();
     let text = format!(
         "name: m\nlisten-client-urls: {client}\nadvertise-client-urls: {client}\nlisten-peer-urls: {peer}\n\
          initial-advertise-peer-urls: {peer}\n{}",

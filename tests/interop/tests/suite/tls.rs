@@ -14,7 +14,8 @@ const OPERATIONS: u64 = 200;
 /// unknown authority.
 fn folder() -> Folder {
     let folder = Folder::new();
-    let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
+    let authority = Authority::new("authority");
+    let stranger = Authority::new("stranger");
     write(folder.path(), "ca.crt", authority.pem());
     let names = &["127.0.0.1", "localhost"];
     let member = CertificateSpec { common_name: "member", names, ..CertificateSpec::p521() };

@@ -510,7 +510,9 @@ impl<'h> Search<'h> {
 
     /// The choices for the next place when nothing is forced, the likeliest last.
     fn choices(&self, position: &Position) -> Vec<Choice> {
-        let (mut likely, mut silent, mut offered) = (Vec::new(), Vec::new(), Vec::new());
+        let mut likely = Vec::new();
+        let mut silent = Vec::new();
+        let mut offered = Vec::new();
         for operation in &position.window {
             let Operation { request, call, .. } = &self.history.operations[*operation];
             if matches!(request, Request::LeaseGrant { .. } | Request::LeaseRevoke { .. }) {

@@ -58,7 +58,8 @@ impl DurableFirst {
     }
 
     pub fn check_sent(&self, member: MemberId, message: &Message) -> Checked {
-        let (kind, synced) = (message.r#type(), self.synced(member));
+        let kind = message.r#type();
+        let synced = self.synced(member);
         if message.term() > synced.term.0 && !matches!(kind, MessageType::MsgPreVote | MessageType::MsgPreVoteResp) {
             let text = format!("member {member:x} sends {kind:?} in term {}, and synced {synced:?}", message.term());
             return Err(Violation::new("terms are durable", text));

@@ -39,13 +39,18 @@ impl World {
 
     pub(super) fn apply(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.machines[machine].local_time(self.now);
-        let (id, initial_members) = (self.machines[machine].id, self.options.voters as u64);
+        let id = self.machines[machine].id;
+        let initial_members = self.options.voters as u64;
         let effort = ApplyBudget::Entries(self.random.between(1, ENTRIES_MAX) as usize);
         let running = self.machines[machine].running.as_mut().expect("the caller checked that it runs");
         running.is_applying = false;
-        let (same_state, reader) = (&mut self.invariants.same_state, &running.reader);
-        let (mut output, mut compared, mut batches) = (MachineOutput::default(), Ok(()), Vec::new());
-        let (mut entries, mut fingerprints) = (Vec::new(), Vec::new());
+        let same_state = &mut self.invariants.same_state;
+        let reader = &running.reader;
+        let mut output = MachineOutput::default();
+        let mut compared = Ok(());
+        let mut batches = Vec::new();
+        let mut entries = Vec::new();
+        let mut fingerprints = Vec::new();
         let applied = running.store.apply_each(
             || now,
             &running.shared,
@@ -55,7 +60,8 @@ impl World {
                 fingerprints.push(kvorum_archive::fingerprint(&entry.data));
                 let first = batches.len();
                 batches.extend(output.events[first..].iter().map(|batch| state::complete(reader, batch)));
-                let (events, members) = (Some(&batches[first..]), store.conf_state());
+                let events = Some(&batches[first..]);
+                let members = store.conf_state();
                 if compared.is_ok() {
                     compared = state::compare(same_state, id, entry.index, reader, members, initial_members, events);
                 }

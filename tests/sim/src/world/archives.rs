@@ -73,7 +73,9 @@ impl Archives {
     pub(super) fn new(seed: u64) -> Self {
         let mut random = Random::new(mix(seed ^ 0xa2c1));
         let has_faults = !seed.is_multiple_of(4);
-        let (mut config, mut tail_bytes, mut fault_chance) = (Config::new(CLUSTER_ID), 1 << 20, 0);
+        let mut config = Config::new(CLUSTER_ID);
+        let mut tail_bytes = 1 << 20;
+        let mut fault_chance = 0;
         if has_faults {
             let mut between = |low, high| Duration::from_millis(random.between(low, high));
             config = Config {
@@ -89,7 +91,8 @@ impl Archives {
                 merged_segments: random.between(2, 8) as usize,
                 ..config
             };
-            (tail_bytes, fault_chance) = (1 << random.between(11, 20), random.below(40));
+            tail_bytes = 1 << random.between(11, 20);
+            fault_chance = random.below(40);
         }
         let store = Arc::new(Store::new(random.number(), fault_chance));
         let (processes, revisions) = Default::default();
@@ -253,7 +256,8 @@ impl World {
         if !point.is_exact {
             return Ok(());
         }
-        let (members, voters) = (stored_conf_state(&restored.backend).unwrap_or_default(), self.options.voters as u64);
+        let members = stored_conf_state(&restored.backend).unwrap_or_default();
+        let voters = self.options.voters as u64;
         let compared =
             state::compare(&mut self.invariants.same_state, MemberId(0), point.index, &reader, &members, voters, None);
         compared.map_err(|found| Violation::new(EXACT, found.text))

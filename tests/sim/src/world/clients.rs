@@ -64,7 +64,8 @@ impl World {
 
     /// Sends a request, and returns its position in the history.
     pub(super) fn call(&mut self, client: u32, machine: usize, request: Request) -> usize {
-        let (call, operation) = (self.stamp(), self.history.operations.len());
+        let call = self.stamp();
+        let operation = self.history.operations.len();
         self.trace("call", machine, operation as u64);
         if let Some(line) = self.report.trace.last_mut() {
             line.push_str(&format!(" {request:?}"));
@@ -210,7 +211,8 @@ impl World {
     }
 
     pub(super) fn reply_arrived(&mut self, operation: usize, outcome: Outcome) {
-        let (end, has_failed) = (self.stamp(), matches!(outcome, Outcome::NotTaken | Outcome::Unknown));
+        let end = self.stamp();
+        let has_failed = matches!(outcome, Outcome::NotTaken | Outcome::Unknown);
         let recorded = &mut self.history.operations[operation];
         if outcome == Outcome::Refused(Refusal::LeaseNotFound)
             && let Request::LeaseKeepAlive { id } | Request::Put { lease: id, .. } = recorded.request
@@ -218,7 +220,8 @@ impl World {
         {
             client.leases.retain(|lease| *lease != id);
         }
-        (recorded.end, recorded.outcome) = (end, outcome);
+        recorded.end = end;
+        recorded.outcome = outcome;
         self.report.answered += usize::from(!has_failed);
         let now = self.now;
         if let Some(lines) = self.trace_lines() {

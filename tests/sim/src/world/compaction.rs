@@ -23,7 +23,8 @@ impl World {
     pub(super) fn auto_compaction_due(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.machines[machine].local_time(self.now) - MemberTime::START;
         let running = self.running(machine);
-        let (leads, current) = (running.leads(), running.reader.revision());
+        let leads = running.leads();
+        let current = running.reader.revision();
         let Some(compactor) = &mut running.compactor else { return Ok(()) };
         if !leads {
             compactor.sample(current);

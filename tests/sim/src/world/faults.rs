@@ -334,8 +334,10 @@ impl World {
     /// leader comes back with requests of a removed member, and has to post them.
     fn remove_during_isolation(&mut self) {
         let Some(machine) = self.leader() else { return };
-        let (length, asks_successor) = (self.random.between(2_500, 3_500), self.random.chance(600));
-        let (until, reconnected) = (self.now + length, self.now + length + RECONNECT_MILLISECONDS_MAX);
+        let length = self.random.between(2_500, 3_500);
+        let asks_successor = self.random.chance(600);
+        let until = self.now + length;
+        let reconnected = self.now + length + RECONNECT_MILLISECONDS_MAX;
         let faults = self.impair(machine, reconnected);
         extend(&mut faults.isolated_until, until);
         for (from, to) in self.links_of(machine) {

@@ -107,7 +107,8 @@ impl World {
     fn check_holders_are_answered(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader() else { return Ok(()) };
         let consensus = self.running(leader).raft.consensus();
-        let (term, has_committed) = (consensus.term(), consensus.has_committed_in_term());
+        let term = consensus.term();
+        let has_committed = consensus.has_committed_in_term();
         if self.leases.established.0 != term || !has_committed {
             self.leases.established = (term, self.now);
         }

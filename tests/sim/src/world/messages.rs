@@ -38,7 +38,8 @@ impl World {
 
     /// Checks a message that leaves a member against the invariants.
     pub(super) fn check_sent(&mut self, machine: usize, message: Message) -> Result<Envelope, Violation> {
-        let (sent, id) = (self.stamp(), self.machines[machine].id);
+        let sent = self.stamp();
+        let id = self.machines[machine].id;
         let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
         self.invariants.durable_first.check_sent(id, &message)?;
         let term = running.raft.consensus().term();
@@ -47,7 +48,8 @@ impl World {
     }
 
     fn transmit(&mut self, from: usize, to: usize, envelope: Envelope) {
-        let (weather, kind) = (self.network.weather(self.now), envelope.message.r#type());
+        let weather = self.network.weather(self.now);
+        let kind = envelope.message.r#type();
         let is_cut = self.network.link(from, to).cut_until > self.now;
         if is_cut || self.machines[to].running.is_none() || self.random.chance(weather.loss) {
             if self.random.chance(200) {
@@ -75,7 +77,8 @@ impl World {
     }
 
     pub(super) fn post(&mut self, from: usize, to: usize, envelope: Envelope, delay: u64, jitter_max: u64) {
-        let (start, jitter) = (self.machines[from].start, self.random.below(jitter_max + 1));
+        let start = self.machines[from].start;
+        let jitter = self.random.below(jitter_max + 1);
         self.after(delay + jitter, Event::Posted { from, start, to, envelope: Box::new(envelope) });
     }
 
@@ -158,8 +161,10 @@ impl World {
     fn trace_message(&mut self, machine: usize, message: &Message) {
         self.trace(message.r#type().as_str_name(), machine, message.index());
         if let Some(line) = self.report.trace.last_mut() {
-            let (from, term, commit, entries) =
-                (message.from(), message.term(), message.commit(), message.entries.len());
+            let from = message.from();
+            let term = message.term();
+            let commit = message.commit();
+            let entries = message.entries.len();
             let rejected = if message.reject() { ", rejected" } else { "" };
             line.push_str(&format!(" from m{from}, term {term}, commit {commit}, {entries} entries{rejected}"));
         }

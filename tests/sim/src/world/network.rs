@@ -75,7 +75,8 @@ impl Network {
     }
 
     pub fn slow_down(&mut self, extra_delay: u64, until: u64) {
-        (self.extra_delay, self.slow_until) = (extra_delay, until);
+        self.extra_delay = extra_delay;
+        self.slow_until = until;
     }
 
     pub fn is_slow_since(&self, since: u64) -> bool {

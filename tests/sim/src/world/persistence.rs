@@ -38,7 +38,8 @@ impl World {
             return Ok(());
         }
         let writes = running.raft.take_writes();
-        let (is_leader, term_before) = (running.leads(), running.written.term);
+        let is_leader = running.leads();
+        let term_before = running.written.term;
         let (mut appended, mut last, mut has_installed): (Option<Appended>, u64, bool) = (None, 0, false);
         for write in writes {
             let persist = write.persist();
@@ -72,9 +73,11 @@ impl World {
         // A write that ends a segment has synced already, which takes as long.
         let delay = self.sync_delay(machine);
         self.step_after(delay, machine, Step::Synced);
-        let (now, bug) = (self.now, self.options.bug);
+        let now = self.now;
+        let bug = self.options.bug;
         let running = self.running(machine);
-        (running.writing, running.write_began) = (Some(appended), now);
+        running.writing = Some(appended);
+        running.write_began = now;
         let is_reported_early = match bug {
             Some(Bug::AckBeforeSync | Bug::ApplyOutrunsLog) => !is_leader && running.written.term == term_before,
             Some(Bug::LeaderCountsItself) => is_leader && running.written.term == term_before,
@@ -90,7 +93,8 @@ impl World {
     }
 
     fn sync_delay(&mut self, machine: usize) -> u64 {
-        let ((shortest, longest), faults) = (self.machines[machine].sync_delay, &self.machines[machine].faults);
+        let (shortest, longest) = self.machines[machine].sync_delay;
+        let faults = &self.machines[machine].faults;
         let extra = if faults.disk_slow_until > self.now { faults.extra_sync_delay } else { 0 };
         let pause = faults.pauses.map_or(0, |pauses| pauses.left_at(self.now));
         self.random.between(shortest, longest + 1) + extra + pause
@@ -161,7 +165,8 @@ impl World {
             self.machines[machine].has_received_mark = false;
         }
 
-        let (id, written) = (self.machines[machine].id, self.running(machine).written);
+        let id = self.machines[machine].id;
+        let written = self.running(machine).written;
         self.invariants.durable_first.note_synced(id, written);
         let state = self.running(machine).wal.hard_state();
         if self.invariants.durable_first.note_ballot(id, Ballot { term: state.term, vote: state.vote }) {
@@ -259,7 +264,8 @@ impl World {
 
     pub(super) fn purge(&mut self, machine: usize, purge: Purge) -> Result<(), Violation> {
         let index = purge.index();
-        let (disk, kept) = (self.machines[machine].disk.clone(), self.machines[machine].files_kept);
+        let disk = self.machines[machine].disk.clone();
+        let kept = self.machines[machine].files_kept;
         let running = self.running(machine);
         let needed = running.raft.consensus().first_entry_needed();
         let lagging = needed.map(|first_entry| Lagging { first_entry, database_bytes: 0, free_bytes: u64::MAX });

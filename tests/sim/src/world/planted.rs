@@ -132,7 +132,9 @@ impl World {
             _ => return,
         };
         if self.running(machine).planted.gone.contains(&request.recipient()) {
-            let (from, to, term) = (request.to, request.from, request.term);
+            let from = request.to;
+            let to = request.from;
+            let term = request.term;
             let message = Message { r#type: Some(kind as i32), from, to, term, ..Message::default() };
             self.post(machine, machine, Envelope { message, sent: 0 }, 1, 0);
         }

@@ -57,7 +57,8 @@ impl World {
     /// A fault or an operator's action begins, and lasts until `until`.
     pub(super) fn disturb(&mut self, until: u64) {
         self.progress.disturbed_until = self.progress.disturbed_until.max(until);
-        (self.progress.steady, self.progress.catch_up_index) = (None, None);
+        self.progress.steady = None;
+        self.progress.catch_up_index = None;
     }
 
     pub(super) fn has_healthy_majority_since(&self, since: u64) -> bool {
@@ -82,7 +83,8 @@ impl World {
         self.check_stalled_leader()?;
         self.check_health()?;
         let Some(steady) = self.update_steady()? else { return Ok(false) };
-        let (members, overdue) = (self.members(), self.now.saturating_sub(self.reply_milliseconds_max()));
+        let members = self.members();
+        let overdue = self.now.saturating_sub(self.reply_milliseconds_max());
         let mut is_idle = self.leases.have_all_ended();
         for &machine in &members {
             let running = self.machines[machine].running.as_ref().expect("the members of a steady cluster run");
@@ -151,7 +153,8 @@ impl World {
         }
         if let (None, Some((leader, term))) = (self.progress.steady, leadership) {
             let reader = &self.running(leader).reader;
-            let (revision, applied) = (reader.revision(), reader.applied_index());
+            let revision = reader.revision();
+            let applied = reader.applied_index();
             let wanted = *self.progress.catch_up_index.get_or_insert(applied);
             // A database that took long to arrive may reach `wanted`, and yet be too old for the leader's log.
             let leading = self.machines[leader].running.as_ref().expect("the leader runs").raft.consensus();
@@ -232,7 +235,8 @@ impl World {
         let running = self.running(leader);
         let is_stalled = running.writing.is_some() && running.write_began < since;
         if is_stalled && could_act && self.has_healthy_majority_since(since) {
-            let (id, began) = (self.machines[leader].id, self.running(leader).write_began);
+            let id = self.machines[leader].id;
+            let began = self.running(leader).write_began;
             let text = format!("member {id:x} still leads, and has waited for its disk since {began}");
             return Err(Violation::new("stalled leaders hand over", text));
         }

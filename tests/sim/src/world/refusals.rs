@@ -41,7 +41,8 @@ impl World {
 
     /// Dials a member until it accepts the streams.
     pub(super) fn dial(&mut self, machine: usize, peer: usize) {
-        let (member_id, start) = (self.machines[machine].id, self.machines[machine].start);
+        let member_id = self.machines[machine].id;
+        let start = self.machines[machine].start;
         if self.knows_as_removed(machine, self.machines[peer].id) {
             return;
         }

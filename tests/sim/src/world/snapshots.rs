@@ -81,8 +81,8 @@ impl World {
             Some(machine) => receive_database(&self.machines[machine].disk, LogIndex(index), database)?,
             None => None,
         };
-        let (step, delay) =
-            (Step::SnapshotReported { to: message.recipient(), arrived: received.is_some() }, self.random.below(20));
+        let step = Step::SnapshotReported { to: message.recipient(), arrived: received.is_some() };
+        let delay = self.random.below(20);
         self.after(delay, Event::Process { machine: sender, start, step });
         let (Some(machine), Some(contents)) = (target, received) else { return Ok(()) };
         let mut needed = None;

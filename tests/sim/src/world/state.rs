@@ -15,9 +15,11 @@ use crate::invariants::same_state::{HISTORY_ENTRIES, SameState, State};
 impl World {
     /// Compares the state that a member starts from, or has just received, with that of others after the same entry.
     pub(super) fn compare_start_state(&mut self, machine: usize) -> Result<(), Violation> {
-        let (id, initial_members) = (self.machines[machine].id, self.options.voters as u64);
+        let id = self.machines[machine].id;
+        let initial_members = self.options.voters as u64;
         let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
-        let (reader, index) = (&running.reader, running.reader.applied_index());
+        let reader = &running.reader;
+        let index = running.reader.applied_index();
         compare(&mut self.invariants.same_state, id, index, reader, running.store.conf_state(), initial_members, None)
     }
 }

@@ -81,7 +81,8 @@ impl World {
     /// After a tick, no waiter may be left whose deadline has passed.
     pub(super) fn check_deadlines(&self, machine: usize) -> Result<(), Violation> {
         let Some(running) = &self.machines[machine].running else { return Ok(()) };
-        let (id, now) = (self.machines[machine].id, self.machines[machine].local_time(self.now));
+        let id = self.machines[machine].id;
+        let now = self.machines[machine].local_time(self.now);
         let mut in_replica = running.waiters.values().filter(|waiting| !matches!(waiting.purpose, Purpose::LeaderCall));
         match in_replica.find(|waiting| waiting.deadline < now) {
             Some(late) => Err(Violation::new(GUARANTEE, format!("member {id:x} still has {late:?} at {now:?}"))),

@@ -74,7 +74,8 @@ impl World {
             messages: vec![(time, WatchMessage::Created { revision })],
             complete_until: 0,
         });
-        let (late, repeats) = (self.has(Bug::WatchResumesLate), self.has(Bug::WatchRepeats));
+        let late = self.has(Bug::WatchResumesLate);
+        let repeats = self.has(Bug::WatchRepeats);
         let state = &mut self.watchers[watcher];
         state.open = Some((machine, record));
         state.next = match start_revision {

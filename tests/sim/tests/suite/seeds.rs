@@ -11,7 +11,8 @@ const SEEDS: u64 = 60;
 fn a_seed_always_gives_the_same_run() {
     for seed in [1, 2, 3] {
         let options = Options { keeps_trace: true, ..Options::from_seed(seed) };
-        let (first, second) = (run(&options), run(&options));
+        let first = run(&options);
+        let second = run(&options);
         let difference = first.trace.iter().zip(&second.trace).find(|(one, other)| one != other);
         assert_eq!(difference, None, "seed {seed}");
         assert_eq!((first.trace_hash, first.trace.len()), (second.trace_hash, second.trace.len()), "seed {seed}");

@@ -220,7 +220,8 @@ impl Cluster {
         let holdings = join_all(voters.iter().map(|member| Holdings::of(member))).await;
         for (member, holding) in voters.iter().zip(&holdings) {
             if *holding != holdings[0] {
-                let (name, first) = (&member.name, &voters[0].name);
+                let name = &member.name;
+                let first = &voters[0].name;
                 return Err(format!(
                     "the data of {name} differ from those of {first}:\n{holding:?}\n{:?}",
                     holdings[0]

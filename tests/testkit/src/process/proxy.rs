@@ -29,7 +29,8 @@ impl Proxy {
     /// # Errors
     /// The output of a proxy that does not start.
     pub fn start(program: &Path, subcommand: &str, endpoints: &[&str], flags: &[&str]) -> Result<Proxy, String> {
-        let (folder, address) = (Folder::new(), free_address().to_string());
+        let folder = Folder::new();
+        let address = free_address().to_string();
         let mut command = Command::new(program);
         command.args([subcommand, "start"]);
         command.args([format!("--listen-addr={address}"), format!("--endpoints={}", endpoints.join(","))]);

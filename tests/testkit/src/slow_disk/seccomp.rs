@@ -42,7 +42,8 @@ fn supervise(listener: &OwnedFd, disk: &SlowDisk, mut random: Random) {
         let next = held.iter().map(|sync| sync.due).min();
         let events = poll(listener, next.map(|due| due.saturating_duration_since(Instant::now())));
         let call = (events & libc::POLLIN != 0).then(|| receive(listener)).flatten();
-        let (now, mut behaviour) = (Instant::now(), disk.behaviour());
+        let now = Instant::now();
+        let mut behaviour = disk.behaviour();
         behaviour.has_stalled_sync = false;
         if events & libc::POLLHUP != 0 {
             return;

@@ -143,7 +143,8 @@ struct Trickle(&'static str);
 impl Dial for Trickle {
     fn dial<'a>(&'a self, _origin: &'a Origin, _trust: &'a Trust) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>> {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-        let ((ours, mut theirs), mut next) = (tokio::io::duplex(1 << 16), self.0);
+        let (ours, mut theirs) = tokio::io::duplex(1 << 16);
+        let mut next = self.0;
         tokio::spawn(async move {
             theirs.read_u8().await.unwrap();
             while theirs.write_all(std::mem::replace(&mut next, "x").as_bytes()).await.is_ok() {

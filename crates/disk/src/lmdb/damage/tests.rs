@@ -124,7 +124,8 @@ fn files_written_by_lmdb_are_never_reported_as_damaged() {
     let directory = folder.path().join("backend");
     let backend = LmdbBackend::open(&directory, LmdbOptions { unsafe_no_fsync: true }).unwrap();
     let mut random = random();
-    let (mut newest, mut live) = (1_i64, Vec::new());
+    let mut newest = 1_i64;
+    let mut live = Vec::new();
     for round in 0..rounds {
         let mut operations = Vec::new();
         for _ in 0..random(400) {

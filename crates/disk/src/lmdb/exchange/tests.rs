@@ -142,7 +142,8 @@ fn exported_membership_matches_the_exported_database() {
         }
         false
     };
-    let (mut exported, mut streamed) = (Exported::default(), Vec::new());
+    let mut exported = Exported::default();
+    let mut streamed = Vec::new();
     backend.generation().stream_bolt(&change, &mut |begun| exported = begun, &mut streamed).unwrap();
     assert!(exported == expected && streamed == fs::read(before).unwrap(), "a stream has the same bytes as a file");
     assert!(changes.get() > 10 && mark(&backend) == "9");

@@ -145,7 +145,9 @@ fn a_shrink_removes_free_pages() {
     let folder = tempfile::tempdir().unwrap();
     let backend = open(folder.path());
     fill(&backend);
-    let (before, size, in_use) = (content(&backend), backend.size_bytes(), backend.size_in_use_bytes());
+    let before = content(&backend);
+    let size = backend.size_bytes();
+    let in_use = backend.size_in_use_bytes();
     run(Shrink::begin(&backend).unwrap(), &backend);
     assert!(content(&backend) == before, "the same records");
     assert!(backend.size_bytes() < size / 2, "{} of {size}", backend.size_bytes());

@@ -60,7 +60,8 @@ fn a_file_that_lacks_only_free_pages_is_complete() {
     let pages = |backend: &LmdbBackend| (backend.generation().environment.info().last_page_number as u64 + 1) * 4096;
     let mut shorter = 0;
     for round in 0..60_i64 {
-        let (begin, count) = (10_000 + round * 1_000, 40 + round * 9);
+        let begin = 10_000 + round * 1_000;
+        let count = 40 + round * 9;
         let mut operations: Vec<_> = (begin..begin + count).map(|main| append(main, 3_000)).collect();
         operations.extend((begin..begin + count - 3).map(remove));
         operations.extend((2 + round * 20..2 + round * 20 + 20).map(remove));

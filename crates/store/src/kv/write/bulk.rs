@@ -39,7 +39,8 @@ impl WriteSession<'_> {
     }
 
     pub(super) fn delete_in_bulk(&mut self, interval: &Interval<'_>) {
-        let (mut deleted, mut had_leases) = (DeletedKeys::default(), false);
+        let mut deleted = DeletedKeys::default();
+        let mut had_leases = false;
         let mut next_key: Option<Box<[u8]>> = Some(interval.from.into());
         while let Some(from) = next_key {
             next_key = self.delete_step(&Interval { from: &from, ..*interval }, &mut deleted);
@@ -73,7 +74,8 @@ impl WriteSession<'_> {
             self.uncommitted.lease_changes.moves.extend(moves);
             let tombstones = Tombstones::new(first, deleted.count, &deleted.records, deleted.last_record);
             self.omit_events(&tombstones);
-            let (leases, sequence) = (deleted.leases[..].into(), self.uncommitted.sequence);
+            let leases = deleted.leases[..].into();
+            let sequence = self.uncommitted.sequence;
             self.shared.overlay.write().push_bulk(BulkDeletion { tombstones: tombstones.clone(), leases, sequence });
             self.uncommitted.push(Operation::AppendTombstones(tombstones));
         }
@@ -82,10 +84,13 @@ impl WriteSession<'_> {
     }
 
     fn omit_events(&mut self, tombstones: &Tombstones) {
-        let (mut count, mut lowest, mut highest) = (tombstones.count(), tombstones.first_key(), tombstones.last_key());
+        let mut count = tombstones.count();
+        let mut lowest = tombstones.first_key();
+        let mut highest = tombstones.last_key();
         if let Some(before) = &self.omitted {
             count += before.count;
-            (lowest, highest) = (lowest.min(&before.lowest_key), highest.max(&before.highest_key));
+            lowest = lowest.min(&before.lowest_key);
+            highest = highest.max(&before.highest_key);
         }
         self.omitted =
             Some(Box::new(OmittedDeletions { count, lowest_key: lowest.into(), highest_key: highest.into() }));

@@ -71,8 +71,8 @@ fn failures_that_have_stopped_get_their_age_and_no_remedy() {
 fn a_member_that_does_not_answer_blocks_an_addition() {
     let refused = |is_down: bool| {
         findings_after(|reports| {
-            let (error, method) =
-                (EtcdError::Unhealthy.text().to_owned(), "/etcdserverpb.Cluster/MemberAdd".to_owned());
+            let error = EtcdError::Unhealthy.text().to_owned();
+            let method = "/etcdserverpb.Cluster/MemberAdd".to_owned();
             reports[0].failed_calls = vec![FailedCalls { error, method, calls: 1, ..FailedCalls::default() }];
             if is_down {
                 activity(&mut reports[2]).unavailable = "no answer in 2 s".to_owned();

@@ -70,7 +70,8 @@ impl StoreReply {
             return self.fail(status);
         }
         self.respond.note(|record| record.note_keys(last.count));
-        let (mut head, header) = (begin_frame(64), self.context.core.header(last.revision));
+        let mut head = begin_frame(64);
+        let header = self.context.core.header(last.revision);
         pieces.push(Bytes::from(last.split(&header, &mut head)));
         let message_bytes = head.len() - HEAD_BYTES + pieces.iter().map(Bytes::len).sum::<usize>();
         if let Err(status) = check_size(message_bytes) {

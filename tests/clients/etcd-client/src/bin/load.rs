@@ -28,7 +28,8 @@ async fn main() -> Outcome {
     let [endpoints, case, seconds, concurrency] = arguments.as_slice() else {
         return Err("usage: load ENDPOINTS CASE SECONDS CONCURRENCY".into());
     };
-    let (time, concurrency) = (Duration::from_secs_f64(seconds.parse()?), concurrency.parse()?);
+    let time = Duration::from_secs_f64(seconds.parse()?);
+    let concurrency = concurrency.parse()?;
     let endpoints: Vec<&str> = endpoints.split(',').collect();
     let options = ConnectOptions::new().with_connect_timeout(CALL_TIMEOUT).with_timeout(CALL_TIMEOUT);
     let client = Client::connect(&endpoints, Some(options)).await?;
@@ -72,7 +73,9 @@ async fn closed_loop(client: &Client, call: Call, time: Duration, concurrency: u
     let stopping = Arc::new(AtomicBool::new(false));
     let mut workers = Vec::new();
     for worker in 0..concurrency {
-        let (mut client, recording, stopping) = (client.clone(), Arc::clone(&recording), Arc::clone(&stopping));
+        let mut client = client.clone();
+        let recording = Arc::clone(&recording);
+        let stopping = Arc::clone(&stopping);
         workers.push(tokio::spawn(async move {
             let mut latencies: Vec<u32> = Vec::new();
             let mut number = worker;
@@ -101,7 +104,8 @@ async fn closed_loop(client: &Client, call: Call, time: Duration, concurrency: u
     }
     all.sort_unstable();
     let share = |percent: usize| all.get(all.len() * percent / 100).ok_or("no request succeeded");
-    let (p50, p99) = (share(50)?, share(99)?);
+    let p50 = share(50)?;
+    let p99 = share(99)?;
     println!("end count={} seconds={} p50_us={p50} p99_us={p99}", all.len(), elapsed.as_secs_f64());
     Ok(())
 }
@@ -124,9 +128,11 @@ async fn watch(mut client: Client, time: Duration, watches: usize) -> Outcome {
     println!("ready");
     tokio::time::sleep(warm_up(time)).await;
     println!("begin");
-    let (before, began) = (events.load(Ordering::Relaxed), Instant::now());
+    let before = events.load(Ordering::Relaxed);
+    let began = Instant::now();
     tokio::time::sleep(time).await;
-    let (count, elapsed) = (events.load(Ordering::Relaxed) - before, began.elapsed());
+    let count = events.load(Ordering::Relaxed) - before;
+    let elapsed = began.elapsed();
     println!("end count={count} seconds={}", elapsed.as_secs_f64());
     Ok(())
 }
@@ -138,7 +144,10 @@ async fn failover(mut client: Client, call: Call, time: Duration) -> Outcome {
     }
     println!("ready\nbegin");
     let began = Instant::now();
-    let (mut last, mut longest, mut count, mut failed) = (began, Duration::ZERO, 0_u64, 0_u64);
+    let mut last = began;
+    let mut longest = Duration::ZERO;
+    let mut count = 0_u64;
+    let mut failed = 0_u64;
     for number in 0.. {
         if began.elapsed() >= time {
             break;

@@ -113,7 +113,8 @@ fn certificates(names: &Value) -> Folder {
     // A certificate's names are static, because other tests need no others.
     let mut names: Vec<&'static str> = texts(names).into_iter().map(|name| &*name.leak()).collect();
     names.push("127.0.0.1");
-    let (folder, authority) = (Folder::new(), Authority::new("authority"));
+    let folder = Folder::new();
+    let authority = Authority::new("authority");
     write(folder.path(), "ca.crt", authority.pem());
     let spec = |common_name, names| CertificateSpec { common_name, names, ..CertificateSpec::default() };
     let issued = authority.issue(spec("kvorum-member", names.leak()));

@@ -34,7 +34,9 @@ struct Kubernetes {
 
 impl Kubernetes {
     fn start(api_server: PathBuf, kubectl: PathBuf, member: &Member) -> Kubernetes {
-        let (folder, port, authority) = (Folder::new(), free_port(), Authority::new("kubernetes"));
+        let folder = Folder::new();
+        let port = free_port();
+        let authority = Authority::new("kubernetes");
         let issued = authority.issue(CertificateSpec { names: &["127.0.0.1"], ..CertificateSpec::default() });
         let (certificate, key) = write_pair(folder.path(), "server", &issued);
         write(folder.path(), "ca.pem", authority.pem());

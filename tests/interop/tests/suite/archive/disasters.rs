@@ -27,7 +27,8 @@ const TROUBLES: [Trouble; 5] =
 
 #[test]
 fn a_cluster_that_is_destroyed_under_load_is_restored() {
-    let (rounds, first) = (tools::number("KVORUM_ARCHIVE_ROUNDS"), tools::number("KVORUM_ARCHIVE_SEED").unwrap_or(1));
+    let rounds = tools::number("KVORUM_ARCHIVE_ROUNDS");
+    let first = tools::number("KVORUM_ARCHIVE_SEED").unwrap_or(1);
     let mut steady_loss = Duration::ZERO;
     for seed in first..first + rounds.unwrap_or(4) {
         let trouble = TROUBLES[seed as usize % TROUBLES.len()];
@@ -129,7 +130,8 @@ async fn compare(restored: &Client, old: &Client) -> i64 {
     let (revision, found) = keys(restored, 0).await;
     assert!(found == keys(old, revision).await.1, "the keys differ at revision {revision}");
     check_leases_and_users(restored).await;
-    let (own, compacted) = (restored.fingerprint().await.compact_revision, old.fingerprint().await.compact_revision);
+    let own = restored.fingerprint().await.compact_revision;
+    let compacted = old.fingerprint().await.compact_revision;
     assert!(own <= compacted, "the restored member has compacted {own}, the cluster only {compacted}");
     if own < compacted {
         restored.compact(compacted, true).await.expect("the history is compacted");

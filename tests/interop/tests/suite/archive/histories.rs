@@ -77,7 +77,8 @@ fn a_member_that_received_a_database_continues_the_timeline() {
 fn restores_copies_and_forced_clusters_begin_timelines_and_leave_the_old_one() {
     run(async {
         let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
-        let (store, saved) = (Store::new(), Folder::new());
+        let store = Store::new();
+        let saved = Folder::new();
         let mut member = start(&[&store.flag()]);
         let data = member.folder().join("data");
         put_and_archive(&member, "common").await;
@@ -88,7 +89,8 @@ fn restores_copies_and_forced_clusters_begin_timelines_and_leave_the_old_one() {
         copy_folder(&data, &saved.join("data"));
         member.restart().expect("the member starts");
         put_and_archive(&member, "only in the first timeline").await;
-        let (first, expected) = (first_timeline(&member), keys(&member.client(), 0).await);
+        let first = first_timeline(&member);
+        let expected = keys(&member.client(), 0).await;
         member.stop();
 
         // The forced cluster has all archived entries, so only its mark tells it apart. That must outlast a restart.

@@ -35,7 +35,8 @@ struct Shared {
 
 impl Load {
     pub fn start(urls: &[String], random: &mut Random) -> Load {
-        let (mut clients, shared) = (JoinSet::new(), Arc::<Shared>::default());
+        let mut clients = JoinSet::new();
+        let shared = Arc::<Shared>::default();
         for url in urls.iter().cycle().take(urls.len() * WRITERS_PER_MEMBER) {
             clients.spawn(write(Client::new(url), Arc::clone(&shared), Random::new(random.bits())));
         }
@@ -127,7 +128,8 @@ enum Step {
 
 impl Step {
     fn of(step: i64) -> Step {
-        let (old, new) = (step / 6 + 1, step / 6 + 4);
+        let old = step / 6 + 1;
+        let new = step / 6 + 4;
         match step % 6 {
             0 => Step::GrantLease(new),
             1 => Step::AddUser(new),
@@ -139,7 +141,8 @@ impl Step {
     }
 
     async fn send(&self, client: &Client) -> Result<(), Status> {
-        let (mut lease, mut auth) = (client.lease(), client.auth());
+        let mut lease = client.lease();
+        let mut auth = client.auth();
         let sent = match *self {
             Step::GrantLease(id) => lease.lease_grant(pb::LeaseGrantRequest { id, ttl: ttl(id) }).await.map(drop),
             Step::AddUser(id) => {

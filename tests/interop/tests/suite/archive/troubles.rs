@@ -32,8 +32,8 @@ fn an_outage_and_the_gap_after_it_are_reported() {
         let summary = finding(&member, "archive-lags").await;
         assert!(summary.contains("mount: it is a link to missing"), "{summary}");
         assert!(metric(&member, "kvorum_archive_lag_seconds") >= 10);
-        let (failures, lines) =
-            (metric(&member, "kvorum_archive_failures_total"), member.log().matches(FAILURE).count());
+        let failures = metric(&member, "kvorum_archive_failures_total");
+        let lines = member.log().matches(FAILURE).count();
         assert!(lines > 0 && (lines as i64) < failures, "{lines} lines about {failures} failures");
 
         store.set_reachable(true);

@@ -21,11 +21,13 @@ const ANY: &str = "…";
 /// Whether `found` is what the page shows. `any_numbers` allows all numbers to differ. Names learned on the way are added to
 /// `names` if so.
 pub fn is_shown(shown: &str, found: &str, any_numbers: bool, names: &mut Names) -> bool {
-    let (shown, found) = (tokens(shown), tokens(found));
+    let shown = tokens(shown);
+    let found = tokens(found);
     let mut learned = names.clone();
     // The last `…` that was passed, what it has absorbed so far, and the names known then.
     let mut retry: Option<(usize, usize, Names)> = None;
-    let (mut at, mut next) = (0, 0);
+    let mut at = 0;
+    let mut next = 0;
     loop {
         if at < shown.len() && shown[at] == ANY {
             at += 1;
@@ -35,7 +37,8 @@ pub fn is_shown(shown: &str, found: &str, any_numbers: bool, names: &mut Names) 
             return true;
         } else if at < shown.len() && next < found.len() && is_same(&shown, at, found[next], any_numbers, &mut learned)
         {
-            (at, next) = (at + 1, next + 1);
+            at = at + 1;
+            next = next + 1;
         } else {
             // Let the last `…` absorb one token more. Within a line it does not go beyond that line.
             let Some((after, absorbed, known)) = &mut retry else { return false };
@@ -45,7 +48,9 @@ pub fn is_shown(shown: &str, found: &str, any_numbers: bool, names: &mut Names) 
                 return false;
             }
             *absorbed += 1;
-            (at, next, learned) = (*after, *absorbed, known.clone());
+            at = *after;
+            next = *absorbed;
+            learned = known.clone();
         }
     }
 }

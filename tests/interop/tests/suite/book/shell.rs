@@ -101,7 +101,8 @@ impl Shell {
             return self.serve(command, &script, output, shown, tolerance.numbers_vary);
         }
         self.await_servers()?;
-        let (script, path) = (script.display(), output.display());
+        let script = script.display();
+        let path = output.display();
         let began = Instant::now();
         loop {
             let status = self.ask(&format!("source {script} </dev/null >{path} 2>&1; echo $?"))?;

@@ -30,7 +30,8 @@ fn commands(server: &str) -> Vec<String> {
     let cluster = MEMBERS.map(|(name, _, peer)| format!("{name}=http://localhost:{peer}")).join(",");
     let endpoints = MEMBERS.map(|(_, client, _)| format!("localhost:{client}")).join(",");
     let starts = MEMBERS.map(|(name, client, peer)| {
-        let (client, peer) = (format!("http://localhost:{client}"), format!("http://localhost:{peer}"));
+        let client = format!("http://localhost:{client}");
+        let peer = format!("http://localhost:{peer}");
         format!(
             "{server} --name={name} --initial-cluster={cluster} --listen-client-urls={client} \
              --advertise-client-urls={client} --listen-peer-urls={peer} --initial-advertise-peer-urls={peer}"

@@ -98,7 +98,8 @@ fn no_damaged_certificate_that_go_refuses_is_accepted() {
 #[tokio::test]
 async fn unusual_certificates_complete_a_handshake_if_they_do_in_go() {
     let Some(cases) = chains() else { return };
-    let (folder, authority) = (Folder::new(), Authority::new("usual"));
+    let folder = Folder::new();
+    let authority = Authority::new("usual");
     let names = &["a.shop.test"];
     let usual =
         write_pair(folder.path(), "usual", &authority.issue(CertificateSpec { names, ..CertificateSpec::default() }));

@@ -188,7 +188,8 @@ fn it_uses_the_certificate_and_the_user_of_the_tool() {
 }
 
 fn uses_certificate_and_user(program: &Path, is_kvorum: bool) {
-    let (folder, authority) = (Folder::new(), Authority::new("etcd-ca"));
+    let folder = Folder::new();
+    let authority = Authority::new("etcd-ca");
     write(folder.path(), "ca.crt", authority.pem());
     for common_name in ["server", "root", "stranger"] {
         let spec = CertificateSpec { common_name, names: &["127.0.0.1"], ..CertificateSpec::default() };

@@ -97,7 +97,8 @@ async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
         cluster.move_leader(0).await;
         cluster.members[VICTIM].kill();
         for put in 0..PUTS {
-            let (key, value) = (format!("key/{:02}", put % 40), vec![(round * PUTS + put) as u8; VALUE_BYTES]);
+            let key = format!("key/{:02}", put % 40);
+            let value = vec![(round * PUTS + put) as u8; VALUE_BYTES];
             let request = client::put(&key, &value);
             until("two of three members accept a put", async || cluster.client(put % 2).try_put(request.clone()).await)
                 .await;

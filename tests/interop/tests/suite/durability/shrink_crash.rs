@@ -102,7 +102,8 @@ async fn a_member_is_killed_while_it_defragments() {
         cluster.agree().await;
 
         let member = &cluster.members[VICTIM];
-        let (acknowledged, end) = (Arc::new(Acknowledged::default()), Arc::new(AtomicBool::new(false)));
+        let acknowledged = Arc::new(Acknowledged::default());
+        let end = Arc::new(AtomicBool::new(false));
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 write(member.client().kv(), format!("small/{round}/{writer}/"), acknowledged.clone(), end.clone())

@@ -285,7 +285,8 @@ fn the_migration_script_runs_the_check_first() {
         assert!(shown.contains("Nothing was changed"), "{shown}");
         (succeeded, shown.contains("CHANGED"))
     };
-    let (in_place, own) = (["in-place", "echo CHANGED", "true"], flags(&member, &[]).join(" "));
+    let in_place = ["in-place", "echo CHANGED", "true"];
+    let own = flags(&member, &[]).join(" ");
     assert_eq!(run(&in_place, &format!("{own} --auth-token=unknown")), (false, false));
     assert_eq!(run(&in_place, &own), (true, true));
 

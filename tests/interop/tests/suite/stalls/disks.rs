@@ -39,7 +39,8 @@ struct StalledMember {
 impl StalledMember {
     async fn start(files: &'static str) -> Option<StalledMember> {
         let mut member = Member::prepare(&tools::server_under_test(), &[]);
-        let (disk, socket) = (tools::or_skip(SlowDisk::new())?, member.folder().join("notify"));
+        let disk = tools::or_skip(SlowDisk::new())?;
+        let socket = member.folder().join("notify");
         let systemd = UnixDatagram::bind(&socket).expect("the folder takes a socket");
         member
             .set_environment(vec![("NOTIFY_SOCKET".into(), socket.into()), ("WATCHDOG_USEC".into(), "2000000".into())]);

@@ -78,7 +78,8 @@ async fn a_lease_survives_round_trips_of_over_half_the_election_timeout() {
 #[tokio::test]
 async fn thousands_of_leases_on_one_stream_survive_at_a_distant_follower() {
     let Some(stage) = Stage::start(3, &[]).await else { return };
-    let (client, ttl_seconds) = (stage.cluster.client(FOLLOWER), 2 * TTL_SECONDS);
+    let client = stage.cluster.client(FOLLOWER);
+    let ttl_seconds = 2 * TTL_SECONDS;
     let mut leases = Vec::new();
     for _ in 0..10 {
         leases.extend(join_all((0..200).map(|_| client.grant(ttl_seconds))).await);

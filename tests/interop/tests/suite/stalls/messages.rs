@@ -53,8 +53,9 @@ async fn a_posted_write_is_applied_once() {
 async fn a_member_does_not_take_the_removal_of_another_for_its_own() {
     let flags = [ANY_REMOVAL, "--election-timeout=2000"];
     let Some(Stage { cluster, network, .. }) = &mut Stage::start(5, &flags).await else { return };
-    let (deposed, proposer, majority) =
-        (cluster.client(LEADER), cluster.client(FOLLOWER), cluster.client(OTHER_FOLLOWER));
+    let deposed = cluster.client(LEADER);
+    let proposer = cluster.client(FOLLOWER);
+    let majority = cluster.client(OTHER_FOLLOWER);
     wait_for_write(&proposer).await;
     network.set_boundary(&[LEADER, FOLLOWER], Flow::Cut, Flow::Cut);
     wait_for_no_leader(&deposed).await;

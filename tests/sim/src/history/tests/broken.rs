@@ -133,7 +133,8 @@ fn a_serializable_read_may_be_old_but_not_wrong_nor_early() {
             done(read_end - 1, read_end, read_any("a"), revision, found(shown)),
         ])
     };
-    let (first, second) = (kv("a", "1", 2), updated("a", "2", 2, 3, 2));
+    let first = kv("a", "1", 2);
+    let second = updated("a", "2", 2, 3, 2);
     check_twins(
         LINEARIZABLE,
         history(9, std::slice::from_ref(&second), 2),

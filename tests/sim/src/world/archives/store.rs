@@ -50,7 +50,8 @@ pub(super) fn ready<T>(future: impl Future<Output = T>) -> T {
 
 impl Store {
     pub(super) fn new(seed: u64, fault_chance: u64) -> Self {
-        let (random, late_writes) = (Random::new(seed), Vec::new());
+        let random = Random::new(seed);
+        let late_writes = Vec::new();
         let state = State { random, fault_chance, down_until: 0, late_writes, late_creations: 0, conflicts: 0 };
         Self { objects: Default::default(), now: AtomicU64::new(0), state: Mutex::new(state) }
     }
