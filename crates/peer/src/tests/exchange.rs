@@ -89,11 +89,6 @@ fn idle_streams_outlive_the_timeouts() {
 /// `--raft-read-timeout`
 #[test]
 fn a_member_that_sends_nothing_is_disconnected_after_the_read_timeout() {
-    // With the default timeout, no connection would end sooner. A busy machine only delays some.
-    assert!((0..3).any(|_| time_until_a_silent_member_is_disconnected() < READ_TIMEOUT_MIN));
-}
-
-fn time_until_a_silent_member_is_disconnected() -> Duration {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let node = Node::start_with(CLUSTER, 1, listener, Duration::from_millis(50));
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -104,7 +99,7 @@ fn time_until_a_silent_member_is_disconnected() -> Duration {
     let mut request = String::new();
     stream.read_to_string(&mut request).expect("the node closes the connection");
     assert!(request.starts_with("GET /raft/stream"), "{request}");
-    began.elapsed()
+    assert!(began.elapsed() < READ_TIMEOUT_MIN);
 }
 
 #[test]

@@ -167,12 +167,9 @@ fn a_member_needs_no_working_collector() {
         let silent = silent.local_addr().expect("a bound port").to_string();
         let other = start();
         for address in [silent.as_str(), "127.0.0.1:1", &other.client().address] {
-            // A stop that waits for the collector always takes 10 s. A busy machine only delays some stops.
-            let mut times = Vec::new();
-            while times.last().is_none_or(|time| *time >= Duration::from_secs(5)) {
-                assert!(times.len() < 3, "{address}: the stops took {times:?}");
-                times.push(time_to_stop(address).await);
-            }
+            // A stop that waits for the collector takes 10 s.
+            let took = time_to_stop(address).await;
+            assert!(took < Duration::from_secs(5), "{address}: {took:?}");
         }
     });
 }
