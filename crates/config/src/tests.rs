@@ -81,7 +81,7 @@ fn the_defaults_are_those_of_etcd() {
         }
     );
     let members = initial_members(&defaults).expect("one member");
-    assert_eq!((members.len(), members[0].id), (1, 10276657743932975437));
+    assert_eq!((members.len(), members[0].id.0), (1, 10276657743932975437));
     assert_eq!(members[0].peer_urls, ["http://localhost:2380"]);
 }
 
@@ -581,7 +581,7 @@ fn initial_cluster_errors() {
         assert_eq!(initial_members(&config(line)), Err(text.to_owned()), "{line}");
     }
     let other = initial_members(&config("--initial-cluster-token t")).expect("a valid configuration");
-    assert_ne!(other[0].id, 10276657743932975437);
+    assert_ne!(other[0].id.0, 10276657743932975437);
 }
 
 #[test]

@@ -277,7 +277,7 @@ mod tests {
         let mut page = Page::new();
         render(&mut page, "a", &[]);
         assert_eq!(page.into_text(), "");
-        let peer = PeerMetrics::new(0x1f);
+        let peer = PeerMetrics::new(MemberId(0x1f));
         peer.active.set(1);
         peer.sent_bytes.add(12);
         peer.round_trip_seconds.observe(0.0003);

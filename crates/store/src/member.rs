@@ -340,6 +340,7 @@ mod tests {
             let context = (!context.is_empty()).then(|| bytes::Bytes::from_static(context.as_bytes()));
             let r#type = Some(kind as i32);
             MemberChange::from_conf_change(&raftpb::ConfChange { id: None, r#type, node_id: Some(7), context })
+                .map_err(|error| error.to_string())
         };
         for (kind, context, expected) in [
             (

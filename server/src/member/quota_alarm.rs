@@ -129,33 +129,33 @@ mod tests {
     #[test]
     fn an_alarm_applied_before_clients_are_served_is_the_members_own() {
         let is_requested = |space: &QuotaAlarm| space.is_requested.load(Ordering::Acquire);
-        let own = own_alarm(1);
-        let foreign = own_alarm(2);
+        let own = own_alarm(MemberId(1));
+        let foreign = own_alarm(MemberId(2));
         let corrupt = AlarmMember { alarm: AlarmType::Corrupt as i32, ..own };
-        assert!(is_requested(&QuotaAlarm::from_opened(&[foreign, own], 1)), "the alarm was in the database");
-        let space = QuotaAlarm::from_opened(&[foreign, corrupt], 1);
+        assert!(is_requested(&QuotaAlarm::from_opened(&[foreign, own], MemberId(1))), "the alarm was in the database");
+        let space = QuotaAlarm::from_opened(&[foreign, corrupt], MemberId(1));
         for alarm in [foreign, corrupt] {
-            space.note_raised(&alarm, 1, MemberTime::from_millis(5));
+            space.note_raised(&alarm, MemberId(1), MemberTime::from_millis(5));
         }
         assert!(!is_requested(&space));
-        space.note_raised(&own, 1, MemberTime::from_millis(5));
+        space.note_raised(&own, MemberId(1), MemberTime::from_millis(5));
         assert!(is_requested(&space), "the alarm was applied from the log");
-        let space = QuotaAlarm::from_opened(&[], 1);
+        let space = QuotaAlarm::from_opened(&[], MemberId(1));
         space.set_serving();
-        space.note_raised(&own, 1, MemberTime::from_millis(5));
+        space.note_raised(&own, MemberId(1), MemberTime::from_millis(5));
         assert!(!is_requested(&space), "an operator activated it");
     }
 
     #[test]
     fn only_nospace_alarms_of_former_members_are_orphaned() {
         let [present, removed, restored, later] = [1, 2, 3, 4].map(|number| HASHED_ID_MIN + number);
-        let mut membership = Membership { removed: [removed].into(), ..Membership::default() };
-        membership.members.insert(present, kvorum_store::Member::default());
-        let space = QuotaAlarm::from_opened(&[present, restored, 0, 123].map(own_alarm), 1);
+        let mut membership = Membership { removed: [MemberId(removed)].into(), ..Membership::default() };
+        membership.members.insert(MemberId(present), kvorum_store::Member::default());
+        let space = QuotaAlarm::from_opened(&[present, restored, 0, 123].map(MemberId).map(own_alarm), MemberId(1));
         space.set_serving();
-        space.note_raised(&own_alarm(later), 1, MemberTime::from_millis(5));
+        space.note_raised(&own_alarm(MemberId(later)), MemberId(1), MemberTime::from_millis(5));
         let mut ids = vec![present, removed, restored, later, 0, 123];
-        ids.retain(|id| space.is_orphaned(&own_alarm(*id), &membership));
+        ids.retain(|id| space.is_orphaned(&own_alarm(MemberId(*id)), &membership));
         assert_eq!(ids, [removed, restored]);
         assert!(!space.is_orphaned(&AlarmMember { member_id: removed, alarm: AlarmType::Corrupt as i32 }, &membership));
     }

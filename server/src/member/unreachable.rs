@@ -21,10 +21,10 @@ mod tests {
         let mut membership = Membership::default();
         for (id, name) in [(0xa, "a"), (0xb, "b"), (0xc, "")] {
             let peer_urls = vec![format!("http://host-{id:x}:2380")];
-            let member = Member { id, name: name.to_owned(), peer_urls, ..Member::default() };
-            membership.members.insert(id, member);
+            let member = Member { id: MemberId(id), name: name.to_owned(), peer_urls, ..Member::default() };
+            membership.members.insert(MemberId(id), member);
         }
-        let unreachable = unreachable_members(&membership, |id| id == 0xa);
+        let unreachable = unreachable_members(&membership, |id| id == MemberId(0xa));
         assert_eq!(unreachable.as_deref(), Some("b (http://host-b:2380), c (http://host-c:2380)"));
         assert_eq!(unreachable_members(&membership, |_| true), None);
     }

@@ -10,10 +10,9 @@ use kvorum_testkit::process::Member;
 use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, run, tools};
-use tonic::Status;
 
 fn prepare(folder: Folder, flags: &[&str]) -> Member {
-    Member::prepare_in(folder, &tools::server_under_test().expect("a server"), flags)
+    Member::prepare_in(folder, &tools::server_under_test(), flags)
 }
 
 async fn start(mut member: Member) -> (Member, Client) {
@@ -25,11 +24,12 @@ async fn start(mut member: Member) -> (Member, Client) {
 /// Waits for a finding with one of these causes and these words.
 async fn expect(client: &Client, causes: &[&str], words: &str) {
     let is_expected = |finding: &Finding| causes.contains(&&*finding.cause) && finding.summary.contains(words);
-    let found = until(async || {
-        let answer = client.diagnostics().diagnose().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        if answer.findings.iter().any(is_expected) { Ok(()) } else { Err(Status::unavailable(format!("{answer:#?}"))) }
-    });
-    found.await.expect("the finding");
+    let what = format!("a finding of {causes:?} says {words:?}");
+    until(&what, async || {
+        let answer = client.diagnostics().diagnose().await.map_err(|error| error.to_string())?;
+        if answer.findings.iter().any(is_expected) { Ok(()) } else { Err(format!("{answer:#?}")) }
+    })
+    .await;
 }
 
 #[test]

@@ -736,7 +736,7 @@ async fn members_form_a_cluster_over_tls_and_reject_an_untrusted_member() {
     first.wait_until_ready().expect("two of three members are a quorum");
     third.wait_until_ready().expect("two of three members are a quorum");
     // The stranger has run from the beginning, but no member accepts a stream with it, so it learns of no leader.
-    assert_eq!(stranger.core().leader(), 0, "the stranger joined the cluster");
+    assert_eq!(stranger.core().leader(), None, "the stranger joined the cluster");
     stranger.stop();
     second.begin().expect("a member starts");
     second.wait_until_ready().expect("the member with the right certificate joins");

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::BytesMut;
-use kvorum_api::LogEntry;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
 use kvorum_api::mvccpb::KeyValue;
 use kvorum_api::raftpb::{ConfState, Entry, EntryType, Message, MessageType};
+use kvorum_api::{LogEntry, LogIndex, MemberId, Term};
 use kvorum_disk::bolt::BoltWriter;
 use kvorum_disk::file::{SimulatedFileSystem, read_whole};
 use kvorum_disk::{
@@ -135,16 +135,18 @@ fn chains() -> io::Result<()> {
 fn log() -> Vec<u8> {
     let disk = SimulatedFileSystem::new();
     let folder = Path::new("/wal");
-    let metadata = WalMetadata { node_id: 1, cluster_id: 2 };
+    let metadata = WalMetadata { node_id: MemberId(1), cluster_id: 2 };
     let mut wal = Wal::create(Arc::new(disk.clone()), folder, metadata, WalOptions::default())
         .expect("the simulated disk writes");
     for index in 1..4 {
-        let entry = LogEntry { kind: EntryType::EntryNormal, term: 1, index, data: "data".into() };
-        wal.append(&[entry], Some(&HardState { term: 1, vote: Some(MemberId(1)), commit: index }))
+        let entry =
+            LogEntry { kind: EntryType::EntryNormal, term: Term(1), index: LogIndex(index), data: "data".into() };
+        wal.append(&[entry], Some(&HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(index) }))
             .expect("the simulated disk writes");
     }
     let conf_state = Some(ConfState { voters: vec![1], ..ConfState::default() });
-    wal.save_snapshot(&WalSnapshot { index: 2, term: 1, conf_state }).expect("the simulated disk writes");
+    wal.save_snapshot(&WalSnapshot { index: LogIndex(2), term: Term(1), conf_state })
+        .expect("the simulated disk writes");
     let file = disk.open(wal.segment_path(), OpenMode::Read).expect("the file was written");
     let mut contents = read_whole(&*file).expect("the simulated disk reads");
     // The preallocated zeros after the records add nothing.
@@ -181,7 +183,7 @@ fn snapshot() -> Vec<u8> {
     let disk = SimulatedFileSystem::new();
     let folder = SnapDirectory::open(Arc::new(disk.clone()), Path::new("/snap")).expect("the simulated disk writes");
     let conf_state = ConfState { voters: vec![1, 2, 3], ..ConfState::default() };
-    let snapshot = SnapshotFile { index: 5, term: 2, conf_state, data: "members".into() };
+    let snapshot = SnapshotFile { index: LogIndex(5), term: Term(2), conf_state, data: "members".into() };
     let path = folder.save(&snapshot).expect("the simulated disk writes");
     read_whole(&*disk.open(&path, OpenMode::Read).expect("the file was written")).expect("the simulated disk reads")
 }

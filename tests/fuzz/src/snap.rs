@@ -42,7 +42,7 @@ fn load(bytes: &[u8]) -> Option<SnapshotFile> {
     // The log's known positions are taken from the file itself. They are read first, because loading sets a broken file
     // aside.
     let position = position_of(bytes);
-    let known = WalSnapshot { index: position, term: Term(position.1), conf_state: None };
+    let known = WalSnapshot { index: LogIndex(position.0), term: Term(position.1), conf_state: None };
     let loaded = folder.load_newest(&[known]).expect("the memory disk never fails");
     match (&loaded.snapshot, &loaded.broken[..]) {
         (Some(snapshot), []) => {

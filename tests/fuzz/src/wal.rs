@@ -173,7 +173,7 @@ fn check_opened(disk: &SimulatedFileSystem, from: &WalSnapshot) -> Option<Recove
     let last = recovered.entries.last().map_or(from.index, |entry| LogIndex(entry.index()));
     let term = recovered.entries.last().map_or(from.term, |entry| Term(entry.term())).max(Term(1));
     let Some(index) = last.0.checked_add(1).filter(|index| *index < u64::MAX / 2) else { return Some(recovered) };
-    let entry = LogEntry { kind: EntryType::EntryNormal, term, index, data: "appended".into() };
+    let entry = LogEntry { kind: EntryType::EntryNormal, term, index: LogIndex(index), data: "appended".into() };
     let state = HardState { term, vote: Some(MemberId(7)), commit: last };
     wal.append(&[entry], Some(&state)).expect("no disk fault is injected");
     wal.sync().expect("no disk fault is injected");

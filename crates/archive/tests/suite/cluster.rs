@@ -12,6 +12,7 @@ use kvorum_api::etcdserverpb::{
     AuthRoleAddRequest, AuthUserAddRequest, AuthUserDeleteRequest, CompactionRequest, DeleteRangeRequest,
     InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
 };
+use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_archive::{
     Archive, Archiver, At, Cipher, Config, Error, Event, Member, MemoryObjects, Point, Step, Tail, Verified,
     fingerprint,
@@ -75,7 +76,7 @@ impl VisibleState {
 
 fn open(backend: Arc<MemoryBackend>) -> (Writer, Reader) {
     let config = StoreConfig {
-        member_id: 1,
+        member_id: MemberId(1),
         value_budget_bytes: 0,
         quota_bytes: None,
         lease_ttl_seconds_min: 1,
@@ -124,17 +125,17 @@ pub struct Host {
 }
 
 impl Member for Host {
-    fn leading_term(&self) -> Option<u64> {
-        Some(self.term.load(Relaxed)).filter(|term| *term != 0)
+    fn leading_term(&self) -> Option<Term> {
+        Some(self.term.load(Relaxed)).filter(|term| *term != 0).map(Term)
     }
 
-    fn read_index(&self) -> BoxFuture<'_, Option<u64>> {
+    fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>> {
         let is_current = self.term.load(Relaxed) == self.shared.term.load(Relaxed);
-        std::future::ready(is_current.then(|| self.shared.index.load(Relaxed))).boxed()
+        std::future::ready(is_current.then(|| LogIndex(self.shared.index.load(Relaxed)))).boxed()
     }
 
-    fn logged(&self, index: u64) -> Option<(u64, u32)> {
-        self.log.lock().get(&index).copied()
+    fn logged(&self, index: LogIndex) -> Option<(Term, u32)> {
+        self.log.lock().get(&index.0).map(|(term, fingerprint)| (Term(*term), *fingerprint))
     }
 
     fn backend(&self) -> &dyn Backend {
@@ -367,7 +368,7 @@ impl Cluster {
     pub fn check_point(&self, archive: &Archive, point: &Point) -> Result<VisibleState, Error> {
         let restored = VisibleState::stored_in(restore(archive, point)?);
         if point.is_exact {
-            assert_eq!(restored, self.states[&point.index].0, "at {point:?}");
+            assert_eq!(restored, self.states[&point.index.0].0, "at {point:?}");
         } else {
             let (state, _) = self.states.values().find(|(state, _)| state.revision == point.revision).expect("known");
             assert_eq!((restored.revision, &restored.keys), (state.revision, &state.keys), "at {point:?}");
@@ -385,7 +386,7 @@ impl Cluster {
     pub fn check_latest(&mut self, timeline: u32) {
         self.run(4_000);
         let point = self.check(At::Latest, Some(timeline)).expect("the latest point");
-        assert_eq!(&self.states[&point.index].0, self.current());
+        assert_eq!(&self.states[&point.index.0].0, self.current());
     }
 
     fn append(&mut self, request: Option<InternalRaftRequest>) {
@@ -397,8 +398,8 @@ impl Cluster {
     fn apply(&mut self) {
         let now = self.now();
         for node in self.nodes.iter_mut().filter(|node| !node.is_paused) {
-            while let Some((term, request)) = self.log.get(node.writer.applied().index as usize) {
-                let position = Position { index: node.writer.applied().index + 1, term: *term };
+            while let Some((term, request)) = self.log.get(node.writer.applied().index.0 as usize) {
+                let position = Position { index: node.writer.applied().index + 1, term: Term(*term) };
                 match request {
                     None => node.writer.apply_empty(position),
                     Some(request) => {
@@ -407,12 +408,12 @@ impl Cluster {
                     }
                 }
                 let data = request.as_ref().map(Message::encode_to_vec).unwrap_or_default();
-                node.host.log.lock().insert(position.index, (*term, fingerprint(&data)));
+                node.host.log.lock().insert(position.index.0, (*term, fingerprint(&data)));
                 for change in node.writer.take_changes() {
                     let Change::Entry(changes) = change else { panic!("no database is received") };
                     node.tail.record(changes, fingerprint(&data), now);
                 }
-                self.states.entry(position.index).or_insert_with(|| (VisibleState::of(&node.host.reader), now));
+                self.states.entry(position.index.0).or_insert_with(|| (VisibleState::of(&node.host.reader), now));
             }
         }
     }

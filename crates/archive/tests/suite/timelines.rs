@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use kvorum_api::{LogIndex, Term};
 use kvorum_archive::{At, Beginning, Error, Origin};
 
 use crate::cluster::{Cluster, ready};
@@ -64,7 +65,7 @@ fn the_same_positions_do_not_prove_the_same_history() {
 fn a_marked_cluster_begins_a_timeline_and_leaves_the_old_one_alone() {
     let restored =
         (Origin::Restored { timeline: Some(1), revision: 9 }, Beginning::Restored { timeline: Some(1), revision: 9 });
-    for (origin, beginning) in [restored, (Origin::Forced { index: 9, term: 1 }, Beginning::Forced)] {
+    for (origin, beginning) in [restored, (Origin::Forced { index: LogIndex(9), term: Term(1) }, Beginning::Forced)] {
         let mut old = Cluster::new(4).start(1);
         old.work(3);
         old.check_latest(1);
@@ -141,7 +142,9 @@ fn a_deposed_leader_begins_no_timeline() {
 fn the_mark_is_kept_in_the_member_directory() {
     let folder = tempfile::tempdir().expect("a folder");
     assert_eq!(Origin::read(folder.path()).expect("no file"), None);
-    for origin in [Origin::Restored { timeline: None, revision: 5 }, Origin::Forced { index: 1, term: 2 }] {
+    for origin in
+        [Origin::Restored { timeline: None, revision: 5 }, Origin::Forced { index: LogIndex(1), term: Term(2) }]
+    {
         origin.write(folder.path()).expect("written");
         assert_eq!(Origin::read(folder.path()).expect("read"), Some(origin));
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use kvorum_archive::{Archive, At, Beginning, Config, Doubt, Error, Event, Fault, MemoryObjects, Objects, Step};
 use kvorum_store::Operation;
@@ -56,7 +57,7 @@ fn random_histories_are_restored_at_every_kind_of_point() {
         cluster.elect(0);
         cluster.run(6_000);
         let latest = cluster.check(At::Latest, None).expect("gaps need no choice of a timeline");
-        assert_eq!(&cluster.states[&latest.index].0, cluster.current());
+        assert_eq!(&cluster.states[&latest.index.0].0, cluster.current());
         let verified = verify(&cluster.archive(), latest.timeline);
         assert_eq!((verified.problems, verified.last), (Vec::new(), Some(latest)));
 
@@ -68,7 +69,7 @@ fn random_histories_are_restored_at_every_kind_of_point() {
                     Ok(point) => {
                         restored += 1;
                         inexact += usize::from(!point.is_exact);
-                        assert!(point.revision <= revision && cluster.states[&point.index].1 <= point.time);
+                        assert!(point.revision <= revision && cluster.states[&point.index.0].1 <= point.time);
                         assert!(at != At::Revision(revision) || point.revision == revision);
                     }
                     Err(Error::Gap(gap)) => assert!(gap.after.revision <= revision && revision <= gap.before.revision),
@@ -97,13 +98,13 @@ fn a_change_of_leader_loses_and_repeats_nothing() {
     let to = cluster.check(At::Latest, None).expect("one timeline");
     let mut indexes = Vec::new();
     let mut receive = |entry: kvorum_archive::Entry| {
-        indexes.push(entry.point.index);
+        indexes.push(entry.point.index.0);
         Ok(())
     };
     ready(cluster.archive().changes(&from, &to, &mut receive)).expect("the changes");
-    assert_eq!(indexes, Vec::from_iter(from.index + 1..=to.index));
-    for (index, (_, time)) in cluster.states.range(from.index..=to.index).step_by(5) {
-        assert_eq!(cluster.check(At::Entry(*index), None).map(|point| point.index), Ok(*index));
+    assert_eq!(indexes, Vec::from_iter(from.index.0 + 1..=to.index.0));
+    for (index, (_, time)) in cluster.states.range(from.index.0..=to.index.0).step_by(5) {
+        assert_eq!(cluster.check(At::Entry(LogIndex(*index)), None).map(|point| point.index.0), Ok(*index));
         assert!(*index == 1 || cluster.check(At::Time(*time), None).is_ok_and(|point| point.time == *time));
     }
     assert!(matches!(cluster.check(At::Revision(to.revision + 1), None), Err(Error::OutOfRange { .. })));
@@ -251,7 +252,11 @@ fn a_paused_writer_that_uses_a_freed_name_changes_nothing_and_notices() {
     cluster.run(2_000);
     assert_eq!(cluster.names("segments").len(), singles.len() + 1, "it writes one segment in vain");
     assert_eq!(cluster.nodes[0].archiver.status().timeline, None);
-    cluster.states.keys().step_by(9).for_each(|index| assert!(cluster.check(At::Entry(*index), None).is_ok()));
+    cluster
+        .states
+        .keys()
+        .step_by(9)
+        .for_each(|index| assert!(cluster.check(At::Entry(LogIndex(*index)), None).is_ok()));
     cluster.nodes[1].is_paused = false;
     cluster.work(4);
     cluster.check_latest(1);

@@ -142,9 +142,9 @@ fn changes() {
     for (change, context, kind) in &cases {
         assert_eq!(change.context.as_deref().unwrap_or_default(), context.as_bytes());
         assert_eq!((change.r#type, change.node_id), (Some(*kind), Some(7)));
-        assert_eq!(MemberChange::from_conf_change(change).map(|change| change.id()), Ok(MemberId(7)));
+        assert_eq!(MemberChange::from_conf_change(change).map(|change| change.id()).ok(), Some(MemberId(7)));
     }
-    assert_eq!(MemberChange::from_conf_change(&cases[2].0), Ok(MemberChange::Promote { id: MemberId(7) }));
+    assert_eq!(MemberChange::from_conf_change(&cases[2].0).ok(), Some(MemberChange::Promote { id: MemberId(7) }));
 }
 
 #[test]

@@ -568,7 +568,8 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
 #[test]
 fn the_only_voter_campaigns_once_its_log_is_on_disk() {
     let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
-    let joining = crate::restart(Default::default(), &Default::default(), || Ok(Vec::new())).expect("an empty log");
+    let joining = crate::restart::<crate::RecoveryError>(Default::default(), &Default::default(), || Ok(Vec::new()))
+        .expect("an empty log");
     let mut consensus = Consensus::new(&config, joining).expect("a valid start");
     let state = raftpb::ConfState { voters: vec![2], ..raftpb::ConfState::default() };
     let metadata = raftpb::SnapshotMetadata { conf_state: Some(state), index: Some(9), term: Some(3) };

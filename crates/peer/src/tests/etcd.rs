@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
@@ -47,7 +48,7 @@ fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
     let node = Node::start_on(cluster, our_id, listener);
     etcd.set_initial_cluster(format!("ours={ours},theirs={theirs}"), false);
     etcd.launch().expect("etcd starts");
-    node.transport.add_peer(their_id, std::slice::from_ref(&theirs)).expect("a URL");
+    node.transport.add_peer(MemberId(their_id), std::slice::from_ref(&theirs)).expect("a URL");
 
     let follower = Mutex::new(Follower::new(our_id, their_id));
     let done = AtomicBool::new(false);
@@ -80,11 +81,11 @@ fn a_real_etcd_wins_our_vote_and_replicates_to_us() {
     });
     let follower = follower.into_inner();
     println!("messages seen from etcd: {:?}", follower.seen);
-    let peer = node.transport.shared.peer(their_id).expect("added");
+    let peer = node.transport.shared.peer(MemberId(their_id)).expect("added");
     for kind in StreamKind::ALL {
         assert!(peer.outbox(kind).expect("it has streams").is_attached(), "etcd must read our {}", kind.name());
     }
-    assert!(follower.voted && node.transport.is_active(their_id));
+    assert!(follower.voted && node.transport.is_active(MemberId(their_id)));
     lead(&node, &follower);
     send_outdated_snapshot(&node, &follower, &etcd.folder().join("data/member/snap"));
 
@@ -99,7 +100,7 @@ fn send_all_requests(url: &Url, cluster: u64, our_id: u64, their_id: u64) {
     runtime.block_on(async {
         let members = members_of(&dialer(), url, DEADLINE).await.expect("answered");
         assert_eq!(members.cluster_id, cluster);
-        let mut ids: Vec<u64> = members.members.iter().map(|member| member.id).collect();
+        let mut ids: Vec<u64> = members.members.iter().map(|member| member.id.0).collect();
         ids.sort_unstable();
         let mut expected = [our_id, their_id];
         expected.sort_unstable();
@@ -190,8 +191,8 @@ fn send_outdated_snapshot(node: &Node, follower: &Follower, folder: &std::path::
 struct Follower {
     id: u64,
     leader: u64,
-    term: Term,
-    last_term: Term,
+    term: u64,
+    last_term: u64,
     last: u64,
     commit: u64,
     voted: bool,

@@ -3,6 +3,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType};
 
 use super::world::{CLUSTER, Cable, Node, PATIENCE, append, entry, heartbeat, joined};
@@ -11,8 +12,8 @@ use crate::limits::{PEER_PIPELINE_MESSAGES_MAX, PEER_QUEUE_BYTES_MAX};
 use kvorum_base::ids::to_hex;
 
 fn connect(one: &Node, two: &Node) {
-    one.transport.add_peer(two.id, &two.urls()).expect("a URL");
-    two.transport.add_peer(one.id, &one.urls()).expect("a URL");
+    one.transport.add_peer(MemberId(two.id), &two.urls()).expect("a URL");
+    two.transport.add_peer(MemberId(one.id), &one.urls()).expect("a URL");
 }
 
 #[test]
@@ -33,8 +34,8 @@ fn messages_arrive_complete_and_in_order_over_the_streams() {
     one.transport.send(vec![heartbeat(1, 2, 7), heartbeat(1, 0, 8), heartbeat(1, 99, 9)]);
     let received = two.recorder.wait("a heartbeat", |notes| notes.messages.pop());
     assert_eq!(received, heartbeat(1, 2, 7));
-    assert!(one.transport.is_active(2) && two.transport.is_active(1));
-    assert_eq!((one.transport.active_peers(), one.transport.active_since(99)), (1, None));
+    assert!(one.transport.is_active(MemberId(2)) && two.transport.is_active(MemberId(1)));
+    assert_eq!((one.transport.active_peers(), one.transport.active_since(MemberId(99))), (1, None));
     let metrics = one.transport.metrics();
     assert!(metrics[0].sent_bytes.value() > 0);
     assert_eq!(metrics[0].sent_failures.value(), 0);
@@ -77,12 +78,12 @@ fn idle_streams_outlive_the_timeouts() {
     connect(&one, &two);
     one.wait_for_streams(2);
     two.wait_for_streams(1);
-    let since = one.transport.active_since(2);
+    let since = one.transport.active_since(MemberId(2));
     let patience = READ_TIMEOUT_MIN + Duration::from_secs(1);
     assert_eq!(one.recorder.wait_for(patience, |notes| notes.unreachable.pop()), None);
     one.transport.send(vec![heartbeat(1, 2, 7)]);
     assert_eq!(two.recorder.wait("a heartbeat", |notes| notes.messages.pop()), heartbeat(1, 2, 7));
-    assert_eq!(one.transport.active_since(2), since);
+    assert_eq!(one.transport.active_since(MemberId(2)), since);
     assert!(one.transport.metrics()[0].round_trip_seconds.count() > 0, "the member was probed meanwhile");
 }
 
@@ -94,7 +95,7 @@ fn a_member_that_sends_nothing_is_disconnected_after_the_read_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", silent.local_addr().expect("an address"));
     let began = Instant::now();
-    node.transport.add_peer(2, &[url]).expect("a URL");
+    node.transport.add_peer(MemberId(2), &[url]).expect("a URL");
     let (mut stream, _) = silent.accept().expect("the node dials its streams");
     let mut request = String::new();
     stream.read_to_string(&mut request).expect("the node closes the connection");
@@ -109,8 +110,8 @@ fn a_disconnected_member_is_reported_and_reconnects() {
     // The receiver dials, so each member needs a cable to the other.
     let to_one = Cable::to(one.address);
     let to_two = Cable::to(two.address);
-    one.transport.add_peer(2, &to_two.urls()).expect("a URL");
-    two.transport.add_peer(1, &to_one.urls()).expect("a URL");
+    one.transport.add_peer(MemberId(2), &to_two.urls()).expect("a URL");
+    two.transport.add_peer(MemberId(1), &to_one.urls()).expect("a URL");
     one.wait_for_streams(2);
     one.transport.send(vec![heartbeat(1, 2, 1)]);
     two.recorder.wait("the first heartbeat", |notes| notes.messages.pop());
@@ -133,7 +134,7 @@ fn a_disconnected_member_is_reported_and_reconnects() {
             |kind: MessageType, commit| notes.messages.iter().any(|m| m.r#type() == kind && m.commit() == commit);
         (found(MessageType::MsgApp, 1) && found(MessageType::MsgHeartbeat, 3)).then_some(())
     });
-    assert!(two.recorder.wait_for(PATIENCE, |_| two.transport.is_active(1).then_some(())).is_some());
+    assert!(two.recorder.wait_for(PATIENCE, |_| two.transport.is_active(MemberId(1)).then_some(())).is_some());
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn a_member_whose_process_ended_is_reported() {
 fn without_streams_messages_are_posted() {
     let one = Node::start(1);
     let two = Node::start(2);
-    one.transport.add_remote(2, &two.urls()).expect("a URL");
+    one.transport.add_remote(MemberId(2), &two.urls()).expect("a URL");
     let sent: Vec<Message> = (0..20).map(|commit| heartbeat(1, 2, commit)).collect();
     one.transport.send(sent);
     two.recorder.wait("all messages", |notes| (notes.messages.len() == 20).then_some(()));
@@ -168,7 +169,7 @@ fn the_pipeline_tries_the_next_url_and_is_bounded() {
     // A port where nothing listens may sort first or second: both orders must work.
     let dead = kvorum_testkit::ports::free_address();
     let urls = vec![format!("http://{dead}"), two.urls().remove(0)];
-    one.transport.add_remote(2, &urls).expect("URLs");
+    one.transport.add_remote(MemberId(2), &urls).expect("URLs");
     let delivered = std::iter::repeat_with(|| {
         one.transport.send(vec![heartbeat(1, 2, 1)]);
         two.recorder.wait_for(Duration::from_millis(50), |notes| notes.messages.pop())
@@ -178,7 +179,9 @@ fn the_pipeline_tries_the_next_url_and_is_bounded() {
     // Connections reach only the kernel's accept queue: four posts are in progress, the queue fills, the rest is
     // dropped.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    one.transport.add_remote(3, &[format!("http://{}", silent.local_addr().expect("an address"))]).expect("a URL");
+    one.transport
+        .add_remote(MemberId(3), &[format!("http://{}", silent.local_addr().expect("an address"))])
+        .expect("a URL");
     one.transport.send((0..PEER_PIPELINE_MESSAGES_MAX as u64 + 10).map(|commit| heartbeat(1, 3, commit)).collect());
     assert_eq!(
         one.recorder.wait("a dropped message", |notes| notes.unreachable.iter().copied().find(|id| *id == 3)),
@@ -193,7 +196,9 @@ fn a_member_that_never_reads_fills_a_bounded_queue_and_delays_no_other() {
     connect(&one, &two);
     one.wait_for_streams(2);
     let unused = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    one.transport.add_peer(3, &[format!("http://{}", unused.local_addr().expect("an address"))]).expect("a URL");
+    one.transport
+        .add_peer(MemberId(3), &[format!("http://{}", unused.local_addr().expect("an address"))])
+        .expect("a URL");
     let mut slow = TcpStream::connect(one.address).expect("connected");
     let request = format!(
         "GET /raft/stream/msgapp/3 HTTP/1.1\r\nHost: x\r\nX-Server-From: 3\r\nX-Server-Version: 3.7.1\r\n\
@@ -215,11 +220,11 @@ fn a_member_that_never_reads_fills_a_bounded_queue_and_delays_no_other() {
         two.recorder.wait("a heartbeat to another member", |notes| notes.messages.pop());
     }
     assert_eq!(one.recorder.wait("a dropped message", |notes| notes.unreachable.pop()), 3);
-    let metrics = one.transport.metrics().into_iter().find(|peer| peer.member_id == 3);
+    let metrics = one.transport.metrics().into_iter().find(|peer| peer.member_id == MemberId(3));
     assert!(metrics.expect("added").sent_failures.value() > 0);
     // The socket accepts no data for five seconds: the stream is closed, and its queued messages are dropped.
     one.recorder.wait("the end of the stream", |_| {
-        let peer = one.transport.shared.peer(3).expect("added");
+        let peer = one.transport.shared.peer(MemberId(3)).expect("added");
         let attached = peer.outbox(crate::framing::StreamKind::Append).expect("it has streams").is_attached();
         (!attached).then_some(())
     });
@@ -229,7 +234,9 @@ fn a_member_that_never_reads_fills_a_bounded_queue_and_delays_no_other() {
 fn a_newer_stream_replaces_the_older() {
     let one = Node::start(1);
     let unused = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    one.transport.add_peer(3, &[format!("http://{}", unused.local_addr().expect("an address"))]).expect("a URL");
+    one.transport
+        .add_peer(MemberId(3), &[format!("http://{}", unused.local_addr().expect("an address"))])
+        .expect("a URL");
     let request = format!(
         "GET /raft/stream/message/3 HTTP/1.1\r\nHost: x\r\nX-Server-Version: 3.6.0\r\n\
          X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: {}\r\nX-Raft-To: 1\r\n\r\n",
@@ -260,7 +267,7 @@ fn a_newer_stream_replaces_the_older() {
     let mut found = Vec::new();
     read_until(&mut newer, &mut found, &[0x40, 77, b'\r', b'\n']);
     // After removal, the stream ends and the member is unknown.
-    one.transport.remove_peer(3);
+    one.transport.remove_peer(MemberId(3));
     read_until(&mut newer, &mut found, END_OF_BODY);
 }
 
@@ -292,9 +299,9 @@ fn a_removed_member_is_notified() {
     let one = Node::start(1);
     let two = Node::start(2);
     two.recorder.change(|notes| notes.removed.push(1));
-    one.transport.add_peer(2, &two.urls()).expect("a URL");
+    one.transport.add_peer(MemberId(2), &two.urls()).expect("a URL");
     assert_eq!(one.recorder.wait("a report that this member was removed", |notes| notes.removed_by_peer), 1);
-    assert!(!one.transport.is_active(2));
+    assert!(!one.transport.is_active(MemberId(2)));
 }
 
 #[test]
@@ -302,7 +309,7 @@ fn the_refusal_of_a_message_that_was_passed_on_names_its_sender() {
     let one = Node::start(1);
     let two = Node::start(2);
     two.recorder.change(|notes| notes.removed.push(3));
-    one.transport.add_peer(2, &two.urls()).expect("a URL");
+    one.transport.add_peer(MemberId(2), &two.urls()).expect("a URL");
     one.transport.send(vec![heartbeat(3, 2, 0)]);
     assert_eq!(one.recorder.wait("a report of a removal", |notes| notes.removed_by_peer), 3);
 }
@@ -311,14 +318,14 @@ fn the_refusal_of_a_message_that_was_passed_on_names_its_sender() {
 fn bad_urls_are_refused_and_updates_are_followed() {
     let one = Node::start(1);
     let two = Node::start(2);
-    assert!(one.transport.add_peer(2, &[]).is_err());
-    assert!(one.transport.add_peer(2, &["ftp://x:1".to_owned()]).is_err());
-    assert!(one.transport.add_remote(2, &["x".to_owned()]).is_err());
+    assert!(one.transport.add_peer(MemberId(2), &[]).is_err());
+    assert!(one.transport.add_peer(MemberId(2), &["ftp://x:1".to_owned()]).is_err());
+    assert!(one.transport.add_remote(MemberId(2), &["x".to_owned()]).is_err());
     let unused = kvorum_testkit::ports::free_address();
-    one.transport.add_peer(2, &[format!("http://{unused}")]).expect("a URL");
-    two.transport.add_peer(1, &one.urls()).expect("a URL");
-    one.transport.update_peer(2, &two.urls()).expect("a URL");
-    one.transport.update_peer(77, &two.urls()).expect("unknown members are ignored");
+    one.transport.add_peer(MemberId(2), &[format!("http://{unused}")]).expect("a URL");
+    two.transport.add_peer(MemberId(1), &one.urls()).expect("a URL");
+    one.transport.update_peer(MemberId(2), &two.urls()).expect("a URL");
+    one.transport.update_peer(MemberId(77), &two.urls()).expect("unknown members are ignored");
     two.wait_for_streams(1);
     two.transport.send(vec![heartbeat(2, 1, 6)]);
     assert_eq!(one.recorder.wait("a heartbeat", |notes| notes.messages.pop()), heartbeat(2, 1, 6));
@@ -332,8 +339,8 @@ fn bad_urls_are_refused_and_updates_are_followed() {
 fn a_stopped_transport_adds_no_members() {
     let node = Node::start(1);
     node.transport.stop();
-    node.transport.add_peer(2, &node.urls()).expect("a URL");
-    node.transport.add_remote(3, &node.urls()).expect("a URL");
+    node.transport.add_peer(MemberId(2), &node.urls()).expect("a URL");
+    node.transport.add_remote(MemberId(3), &node.urls()).expect("a URL");
     let members = node.transport.shared.members.read();
     assert!(members.peers.is_empty() && members.remotes.is_empty());
 }

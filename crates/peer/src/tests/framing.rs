@@ -1,4 +1,5 @@
 use bytes::{BufMut, Bytes, BytesMut};
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Entry, Message, MessageType};
 use kvorum_base::ids::bytes_to_hex;
 use proptest::prelude::*;
@@ -94,9 +95,9 @@ fn etcds_bytes_decode_in_any_pieces() {
     let app = bytes_of(&APPEND_FRAMES.concat());
     let message = bytes_of(&MESSAGE_FRAMES.concat());
     for piece in 1..=app.len() {
-        let mut decoder = Decoder::new(StreamKind::Append, 2, 1);
+        let mut decoder = Decoder::new(StreamKind::Append, MemberId(2), MemberId(1));
         assert_eq!(decode_all(&mut decoder, &app, piece), Ok(appends()), "pieces of {piece}");
-        let mut decoder = Decoder::new(StreamKind::Message, 2, 1);
+        let mut decoder = Decoder::new(StreamKind::Message, MemberId(2), MemberId(1));
         assert_eq!(decode_all(&mut decoder, &message, piece), Ok(vec![vote()]), "pieces of {piece}");
     }
 }
@@ -109,13 +110,13 @@ fn etcd_3_6_writes_every_field() {
     let mut frame = BytesMut::new();
     frame.put_u64(body.len() as u64);
     frame.extend_from_slice(&body);
-    let mut decoder = Decoder::new(StreamKind::Message, 2, 1);
+    let mut decoder = Decoder::new(StreamKind::Message, MemberId(2), MemberId(1));
     assert_eq!(decode_all(&mut decoder, &frame, 7), Ok(vec![]), "a heartbeat of the stream");
 }
 
 #[test]
 fn malformed_streams_are_errors() {
-    let decode = |kind, bytes: &[u8]| decode_all(&mut Decoder::new(kind, 2, 1), bytes, bytes.len());
+    let decode = |kind, bytes: &[u8]| decode_all(&mut Decoder::new(kind, MemberId(2), MemberId(1)), bytes, bytes.len());
     let app = StreamKind::Append;
     let message = StreamKind::Message;
     assert_eq!(decode(app, &[3]), Err(FramingError::UnknownFrame(3)));
@@ -193,7 +194,7 @@ proptest! {
                 encoder.encode(message, &mut bytes);
                 encoder.heartbeat(&mut bytes);
             }
-            let mut decoder = Decoder::new(kind, 2, 1);
+            let mut decoder = Decoder::new(kind, MemberId(2), MemberId(1));
             prop_assert_eq!(decode_all(&mut decoder, &bytes, piece), Ok(sent));
         }
     }
@@ -202,7 +203,7 @@ proptest! {
     fn random_bytes_never_panic(bytes in prop::collection::vec(0u8..4, 0..400), piece in 1usize..50) {
         for kind in StreamKind::ALL {
             // Errors are expected; decoding must only terminate without a panic.
-            drop(decode_all(&mut Decoder::new(kind, 2, 1), &bytes, piece));
+            drop(decode_all(&mut Decoder::new(kind, MemberId(2), MemberId(1)), &bytes, piece));
         }
         drop(EnvelopeDecoder::new(1000).push(&bytes));
     }

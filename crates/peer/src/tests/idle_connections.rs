@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_api::MemberId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -156,10 +157,10 @@ async fn a_request_that_must_not_repeat_gets_a_new_connection() {
     let (url, counts) = member(Behavior::ClosesUnansweredAfter(1)).await;
     let dialer = dialer();
     version_of(&dialer, &url, DEADLINE).await.expect("answered");
-    promote(&dialer, &url, 3, None, DEADLINE).await.expect("answered");
+    promote(&dialer, &url, MemberId(3), None, DEADLINE).await.expect("answered");
     assert_eq!(counts.totals(), (2, 2));
     let (url, counts) = member(Behavior::ClosesUnansweredAfter(0)).await;
-    promote(&dialer, &url, 3, None, DEADLINE).await.expect_err("not answered");
+    promote(&dialer, &url, MemberId(3), None, DEADLINE).await.expect_err("not answered");
     assert_eq!(counts.totals(), (1, 1));
 }
 

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::LeaseTimeToLiveRequest;
+use kvorum_api::{EtcdError, MemberId};
 
 use super::world::{CLUSTER, Node, ask, dialer, members};
 use crate::LeaseRefusal;
@@ -32,15 +32,15 @@ async fn requests_get_the_expected_responses() {
     assert_eq!(by_text.downgrade_enabled_of(url.as_str(), DEADLINE).await, Ok(true));
     assert!(by_text.versions_of("nonsense", DEADLINE).await.is_err());
 
-    assert_eq!(promote(&dialer(), &url, 3, Some("token"), DEADLINE).await, Ok(Promotion::Done(members())));
+    assert_eq!(promote(&dialer(), &url, MemberId(3), Some("token"), DEADLINE).await, Ok(Promotion::Done(members())));
     let refused = async |id| match promote(&dialer(), &url, id, None, DEADLINE).await {
         Ok(Promotion::Refused(error)) => error,
         other => panic!("{other:?}"),
     };
-    assert_eq!(refused(1).await, EtcdError::MemberNotLearner);
-    assert_eq!(refused(4).await, EtcdError::LearnerNotReady);
-    assert_eq!(refused(99).await, EtcdError::MemberNotFound);
-    let unknown = promote(&dialer(), &url, 3, None, DEADLINE).await.expect("answered");
+    assert_eq!(refused(MemberId(1)).await, EtcdError::MemberNotLearner);
+    assert_eq!(refused(MemberId(4)).await, EtcdError::LearnerNotReady);
+    assert_eq!(refused(MemberId(99)).await, EtcdError::MemberNotFound);
+    let unknown = promote(&dialer(), &url, MemberId(3), None, DEADLINE).await.expect("answered");
     assert!(matches!(unknown, Promotion::Unknown(text) if text.contains("Internal Server Error")));
 
     let hash = hash_kv(&dialer(), &url, CLUSTER, 5, DEADLINE).await.expect("answered");

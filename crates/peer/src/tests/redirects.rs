@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::LeaseTimeToLiveRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -100,7 +101,7 @@ async fn etcd_3_5_11_questions_follow_no_redirect() {
         assert_eq!(lease_times(&dialer, &urls, request, DEADLINE).await, Err(other()));
         let hash = hash_kv(&dialer, &url, CLUSTER, 5, DEADLINE).await;
         assert!(matches!(hash, Err(HashUnanswered::Unanswered(Unanswered::Unclear(_)))), "{hash:?}");
-        let promotion = promote(&dialer, &url, 3, Some("a token"), DEADLINE).await;
+        let promotion = promote(&dialer, &url, MemberId(3), Some("a token"), DEADLINE).await;
         assert!(matches!(promotion, Ok(Promotion::Unknown(_))), "{promotion:?}");
         assert_eq!(
             *requests.borrow(),
@@ -138,7 +139,7 @@ async fn etcd_3_5_11_the_log_follows_no_redirect() {
     let members = join_all(REDIRECTS.map(|status| redirecting(status, &target, "Content-Length: 0\r\n\r\n"))).await;
     let node = Node::start(1);
     for (id, (url, _)) in (2..).zip(&members) {
-        node.transport.add_peer(id, &[url.to_string()]).expect("a URL");
+        node.transport.add_peer(MemberId(id), &[url.to_string()]).expect("a URL");
         // No stream is open, so the message is posted.
         node.transport.send(vec![heartbeat(1, id, 1)]);
         node.recorder
@@ -155,7 +156,7 @@ async fn etcd_3_5_11_the_log_follows_no_redirect() {
     }
     assert!(!node.recorder.wait("the current notes", |notes| Some(notes.removed_by_peer.is_some())));
     for id in 2..7 {
-        assert!(!node.transport.is_active(id));
+        assert!(!node.transport.is_active(MemberId(id)));
     }
     target.assert_unvisited();
 }

@@ -1,3 +1,4 @@
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::MessageType;
 use prost::Message as _;
 
@@ -24,7 +25,7 @@ fn seen(answer: &RawAnswer) -> (u16, &str, bool, bool) {
 fn streams_are_refused_with_etcds_texts() {
     let node = Node::start(1);
     node.recorder.change(|notes| notes.removed.push(5));
-    node.transport.add_peer(2, &["http://127.0.0.1:1".to_owned()]).expect("a URL");
+    node.transport.add_peer(MemberId(2), &["http://127.0.0.1:1".to_owned()]).expect("a URL");
     let cluster = cluster_header();
     let good = [cluster.as_str(), "X-Server-Version: 3.6.4", "X-Min-Cluster-Version: 3.0.0"];
     let app = "/raft/stream/msgapp/2";
@@ -63,13 +64,13 @@ fn streams_are_refused_with_etcds_texts() {
     assert_eq!(seen(&with(message, &[])), (412, "to field mismatch\n", true, true));
     assert_eq!(seen(&with(app, &["X-Raft-To: 2"])), (412, "to field mismatch\n", true, true));
     assert_eq!(seen(&with("/raft/stream/message/9", &[to])), (404, "error sender not found\n", true, true));
-    assert!(!node.transport.shared.members.read().remotes.contains_key(&9));
+    assert!(!node.transport.shared.members.read().remotes.contains_key(&MemberId(9)));
     let urls = "X-PeerURLs: http://127.0.0.1:1,http://127.0.0.1:2";
     assert_eq!(seen(&with("/raft/stream/message/9", &[to, urls])), (404, "error sender not found\n", true, true));
-    assert!(node.transport.shared.members.read().remotes.contains_key(&9));
+    assert!(node.transport.shared.members.read().remotes.contains_key(&MemberId(9)));
     for bad in ["X-PeerURLs: nonsense", "X-PeerURLs: ,"] {
         assert_eq!(seen(&with("/raft/stream/message/a", &[to, bad])).0, 404);
-        assert!(!node.transport.shared.members.read().remotes.contains_key(&10));
+        assert!(!node.transport.shared.members.read().remotes.contains_key(&MemberId(10)));
     }
 }
 

@@ -2,6 +2,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use bytes::BytesMut;
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 
 use super::world::{CLUSTER, Node, ask};
@@ -9,7 +10,7 @@ use crate::SnapshotSource;
 use crate::framing::encode_message;
 use kvorum_base::ids::to_hex;
 
-pub fn snapshot(from: u64, to: u64, index: LogIndex) -> Message {
+pub fn snapshot(from: u64, to: u64, index: u64) -> Message {
     let metadata = SnapshotMetadata { conf_state: None, index: Some(index), term: Some(2) };
     Message {
         r#type: Some(MessageType::MsgSnap.into()),
@@ -37,7 +38,7 @@ fn names(node: &Node) -> Vec<String> {
 fn a_database_arrives_complete_with_its_message() {
     let one = Node::start(1);
     let two = Node::start(2);
-    one.transport.add_peer(2, &two.urls()).expect("a URL");
+    one.transport.add_peer(MemberId(2), &two.urls()).expect("a URL");
     for (index, length) in [(0x1f, 5_000_003), (0x20, 0), (0x21, 1)] {
         let contents = database(length);
         let file = tempfile::NamedTempFile::new().expect("a file");
@@ -61,12 +62,12 @@ fn failed_transfers_are_reported() {
     let two = Node::start(2);
     one.transport.send_snapshot(snapshot(1, 9, 1), SnapshotSource::new(&b""[..], 0));
     assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (9, false));
-    one.transport.add_peer(2, &two.urls()).expect("a URL");
+    one.transport.add_peer(MemberId(2), &two.urls()).expect("a URL");
     // Fewer bytes than announced.
     one.transport.send_snapshot(snapshot(1, 2, 1), SnapshotSource::new(&b"short"[..], 1_000_000));
     assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (2, false));
     // A message for another member.
-    one.transport.add_peer(3, &two.urls()).expect("a URL");
+    one.transport.add_peer(MemberId(3), &two.urls()).expect("a URL");
     one.transport.send_snapshot(snapshot(1, 3, 1), SnapshotSource::new(&b"x"[..], 1));
     assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (3, false));
     assert!(two.recorder.wait("the current notes", |notes| Some(notes.snapshots.is_empty())));

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader};
 use kvorum_api::raftpb::{Entry, Message, MessageType};
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_disk::RealFileSystem;
 use kvorum_store::Member;
 use parking_lot::{Condvar, Mutex};
@@ -97,25 +97,25 @@ impl PeerEvents for Recorder {
     }
 
     fn is_removed(&self, member_id: MemberId) -> bool {
-        self.notes.lock().removed.contains(&member_id)
+        self.notes.lock().removed.contains(&member_id.0)
     }
 
     fn unreachable(&self, member_id: MemberId) {
-        self.change(|notes| notes.unreachable.push(member_id));
+        self.change(|notes| notes.unreachable.push(member_id.0));
     }
 
     fn gone(&self, member_id: MemberId) {
-        self.change(|notes| notes.gone.push(member_id));
+        self.change(|notes| notes.gone.push(member_id.0));
     }
 
     fn database_saved(&self, _took: Duration, _synced_in: Duration) {}
 
     fn snapshot_sent(&self, member_id: MemberId, ok: bool) {
-        self.change(|notes| notes.snapshots_sent.push((member_id, ok)));
+        self.change(|notes| notes.snapshots_sent.push((member_id.0, ok)));
     }
 
     fn removed_by_peer(&self, sender: MemberId) {
-        self.change(|notes| notes.removed_by_peer = Some(sender));
+        self.change(|notes| notes.removed_by_peer = Some(sender.0));
     }
 }
 
@@ -125,13 +125,18 @@ pub struct Answers;
 pub fn members() -> Vec<Member> {
     vec![
         Member {
-            id: 1,
+            id: MemberId(1),
             name: "one".to_owned(),
             peer_urls: vec!["http://127.0.0.1:1".to_owned()],
             client_urls: vec!["http://127.0.0.1:2".to_owned()],
             is_learner: false,
         },
-        Member { id: 3, peer_urls: vec!["http://127.0.0.1:3".to_owned()], is_learner: true, ..Member::default() },
+        Member {
+            id: MemberId(3),
+            peer_urls: vec!["http://127.0.0.1:3".to_owned()],
+            is_learner: true,
+            ..Member::default()
+        },
     ]
 }
 
@@ -182,10 +187,10 @@ impl PeerAnswers for Answers {
     fn promote(&self, member_id: MemberId, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>> {
         Box::pin(async move {
             match member_id {
-                3 if token.as_deref() == Some("token") => Ok(members()),
-                3 => Err(EtcdError::PermissionDenied),
-                4 => Err(EtcdError::LearnerNotReady),
-                1 => Err(EtcdError::MemberNotLearner),
+                MemberId(3) if token.as_deref() == Some("token") => Ok(members()),
+                MemberId(3) => Err(EtcdError::PermissionDenied),
+                MemberId(4) => Err(EtcdError::LearnerNotReady),
+                MemberId(1) => Err(EtcdError::MemberNotLearner),
                 _ => Err(EtcdError::MemberNotFound),
             }
         })
@@ -248,7 +253,7 @@ impl Node {
         let folder = tempfile::tempdir().expect("a folder");
         let recorder = Arc::new(Recorder::default());
         let mut config = PeerConfig {
-            member_id: id,
+            member_id: MemberId(id),
             cluster_id,
             urls: vec![Url::parse(&format!("http://{address}")).expect("a URL")],
             snapshot_folder: folder.path().to_owned(),
@@ -278,7 +283,7 @@ impl Node {
 
     /// Waits until the other member reads both streams.
     pub fn wait_for_streams(&self, other: u64) {
-        let peer = self.transport.shared.peer(other).expect("added before");
+        let peer = self.transport.shared.peer(MemberId(other)).expect("added before");
         let until = Instant::now() + PATIENCE;
         let attached = |kind| peer.outbox(kind).expect("it has streams").is_attached();
         while !StreamKind::ALL.into_iter().all(attached) {
@@ -305,7 +310,7 @@ pub fn heartbeat(from: u64, to: u64, commit: u64) -> Message {
     }
 }
 
-pub fn entry(term: Term, index: LogIndex, data: &'static [u8]) -> Entry {
+pub fn entry(term: u64, index: u64, data: &'static [u8]) -> Entry {
     Entry { r#type: Some(0), term: Some(term), index: Some(index), data: Some(bytes::Bytes::from_static(data)) }
 }
 
@@ -324,7 +329,7 @@ pub fn joined(messages: Vec<Message>) -> Vec<Message> {
     joined
 }
 
-pub fn append(from: u64, to: u64, term: Term, previous: (u64, u64), commit: u64, entries: Vec<Entry>) -> Message {
+pub fn append(from: u64, to: u64, term: u64, previous: (u64, u64), commit: u64, entries: Vec<Entry>) -> Message {
     Message {
         r#type: Some(MessageType::MsgApp.into()),
         from: Some(from),

@@ -138,7 +138,9 @@ impl Cluster {
     /// Adds the next member, and starts it.
     pub fn add(&mut self, member: u64, is_learner: bool) -> usize {
         let id = self.members.len() as u64 + 1;
-        let start = kvorum_node::restart(Default::default(), &Default::default(), || Ok(Vec::new()));
+        let start = kvorum_node::restart::<kvorum_node::RecoveryError>(Default::default(), &Default::default(), || {
+            Ok(Vec::new())
+        });
         self.members.insert(id, Member::with_id(id, start.expect("an empty log"), *self.members[&1].raft.config()));
         let kind =
             if is_learner { ConfChangeType::ConfChangeAddLearnerNode } else { ConfChangeType::ConfChangeAddNode };
@@ -280,7 +282,8 @@ impl Cluster {
             }
             act(raft, output);
         });
-        assert_eq!((stepped, output.refused_messages, output.withheld_messages), (Ok(()), vec![], vec![]));
+        stepped.expect("raft continues");
+        assert_eq!((output.refused_messages, output.withheld_messages), (vec![], vec![]));
         for message in &output.messages {
             *self.sent_bytes.entry(message.to()).or_default() +=
                 message.entries.iter().map(|entry| entry.data().len()).sum::<usize>();

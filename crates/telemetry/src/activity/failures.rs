@@ -143,17 +143,17 @@ mod tests {
     fn failures_are_summed_bounded_and_forgotten() {
         let mut failures = Failures::default();
         let address = |number: u32| Caller::new(GrpcMethod::Put, Some(IpAddr::V4(number.into())), Some(b"app"));
-        failures.add(1_000, CANCELED, address(1), 1);
-        failures.add(9_000, CANCELED, address(2), 3);
-        (0..10_000).for_each(|number| failures.add(20_000, OTHER, address(number), 1));
+        failures.add(MemberTime::from_millis(1_000), CANCELED, address(1), 1);
+        failures.add(MemberTime::from_millis(9_000), CANCELED, address(2), 3);
+        (0..10_000).for_each(|number| failures.add(MemberTime::from_millis(20_000), OTHER, address(number), 1));
         assert_eq!(failures.0.len(), COUNTED_FAILURES_MAX + 1);
-        let failed = failures.of_last_minute(30_000);
+        let failed = failures.of_last_minute(MemberTime::from_millis(30_000));
         let FailedCalls { user, client_calls, method, method_calls, lasted_milliseconds, .. } = &failed[1];
         assert_eq!((&**user, *client_calls, *lasted_milliseconds), ("app", 3, 8_000));
         assert_eq!((&**method, *method_calls), ("/etcdserverpb.KV/Put", 4));
         let failed: Vec<_> = failed.iter().map(|f| (&*f.error, f.calls, &*f.client, f.age_milliseconds)).collect();
         assert_eq!(failed, [(OTHER, 10_000, "", 10_000), (CANCELED, 4, "0.0.0.2", 21_000)]);
-        assert_eq!(failures.of_last_minute(85_000), []);
+        assert_eq!(failures.of_last_minute(MemberTime::from_millis(85_000)), []);
     }
 
     #[test]

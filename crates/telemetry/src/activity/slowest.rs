@@ -84,28 +84,33 @@ mod tests {
     fn a_flood_displaces_only_its_own_requests() {
         let mut slowest = SlowestRequests::default();
         for microseconds in [300, 20, 40] {
-            slowest.add(0, GrpcMethod::Put, request(microseconds));
+            slowest.add(MemberTime::from_millis(0), GrpcMethod::Put, request(microseconds));
         }
         for microseconds in 1_000..5_000 {
-            slowest.add(1, GrpcMethod::Range, request(microseconds));
+            slowest.add(MemberTime::from_millis(1), GrpcMethod::Range, request(microseconds));
         }
-        let kept = slowest.slowest(2, 0, usize::MAX);
+        let kept = slowest.slowest(MemberTime::from_millis(2), 0, usize::MAX);
         assert_eq!(kept.len(), SLOW_REQUESTS_REMEMBERED);
-        assert_eq!((kept[0].microseconds, slowest.slowest(2, 0, 1).len()), (4_999, 1));
+        assert_eq!((kept[0].microseconds, slowest.slowest(MemberTime::from_millis(2), 0, 1).len()), (4_999, 1));
         let puts = &kept[SLOW_REQUESTS_REMEMBERED - 3..];
         assert_eq!(puts.iter().map(|put| put.microseconds).collect::<Vec<_>>(), [300, 40, 20]);
-        assert!(!slowest.would_keep(2, GrpcMethod::Range, 1_000));
-        assert!(slowest.would_keep(2, GrpcMethod::Range, 5_000) && slowest.would_keep(2, GrpcMethod::Put, 1));
+        assert!(!slowest.would_keep(MemberTime::from_millis(2), GrpcMethod::Range, 1_000));
+        assert!(
+            slowest.would_keep(MemberTime::from_millis(2), GrpcMethod::Range, 5_000)
+                && slowest.would_keep(MemberTime::from_millis(2), GrpcMethod::Put, 1)
+        );
     }
 
     #[test]
     fn requests_are_forgotten_after_a_day() {
         let mut slowest = SlowestRequests::default();
-        slowest.add(0, GrpcMethod::Put, request(1));
-        slowest.add(HOUR_MILLISECONDS, GrpcMethod::Put, request(2));
-        assert_eq!(slowest.slowest(23 * HOUR_MILLISECONDS, 0, 10).len(), 2);
-        assert!(slowest.slowest(23 * HOUR_MILLISECONDS, 8, 10).is_empty());
-        assert_eq!(slowest.slowest(24 * HOUR_MILLISECONDS, 0, 10), [request(2)]);
-        assert!(slowest.slowest(25 * HOUR_MILLISECONDS, 0, 10).is_empty() && slowest.count == 0);
+        slowest.add(MemberTime::from_millis(0), GrpcMethod::Put, request(1));
+        slowest.add(MemberTime::from_millis(HOUR_MILLISECONDS), GrpcMethod::Put, request(2));
+        assert_eq!(slowest.slowest(MemberTime::from_millis(23 * HOUR_MILLISECONDS), 0, 10).len(), 2);
+        assert!(slowest.slowest(MemberTime::from_millis(23 * HOUR_MILLISECONDS), 8, 10).is_empty());
+        assert_eq!(slowest.slowest(MemberTime::from_millis(24 * HOUR_MILLISECONDS), 0, 10), [request(2)]);
+        assert!(
+            slowest.slowest(MemberTime::from_millis(25 * HOUR_MILLISECONDS), 0, 10).is_empty() && slowest.count == 0
+        );
     }
 }

@@ -132,18 +132,22 @@ mod tests {
     fn damaged_ends_are_cut_off() {
         let folder = Folder::new();
         let path = folder.join("audit.log");
-        assert_eq!(find(&path, 0).expect("readable"), None);
+        assert_eq!(find(&path, LogIndex(0)).expect("readable"), None);
         let start = "{\"after_index\":0,\"term\":0}\n".to_owned();
         let valid = [start, entry(1), entry(2), entry(3)].concat();
         let zeros = format!("{}{}", "\0".repeat(100), entry(5));
         for damage in ["", "{\"index\":4,\"ter", "{}\n", &entry(5), &zeros] {
             fs::write(&path, format!("{valid}{damage}")).expect("writable");
-            assert_eq!(find(&path, 2).expect("readable"), Some(Last { index: 3, term: 2 }), "{damage:?}");
+            assert_eq!(
+                find(&path, LogIndex(2)).expect("readable"),
+                Some(Last { index: LogIndex(3), term: Term(2) }),
+                "{damage:?}"
+            );
             assert_eq!(fs::read_to_string(&path).expect("readable"), valid, "{damage:?}");
         }
         // Not an audit file.
         fs::write(&path, "something else").expect("writable");
-        assert_eq!(find(&path, 2).expect("readable"), None);
+        assert_eq!(find(&path, LogIndex(2)).expect("readable"), None);
         assert_eq!(fs::read_to_string(&path).expect("readable"), "something else");
     }
 
@@ -154,9 +158,9 @@ mod tests {
         let rest = ["damaged\n".to_owned(), entry(3), entry(4)].concat();
         let whole = entry(1) + &rest;
         fs::write(&path, &whole).expect("writable");
-        assert_eq!(find(&path, 3).expect("readable"), Some(Last { index: 4, term: 2 }));
+        assert_eq!(find(&path, LogIndex(3)).expect("readable"), Some(Last { index: LogIndex(4), term: Term(2) }));
         assert_eq!(fs::read_to_string(&path).expect("readable"), whole);
-        assert_eq!(find(&path, 1).expect("readable"), Some(Last { index: 1, term: 2 }));
+        assert_eq!(find(&path, LogIndex(1)).expect("readable"), Some(Last { index: LogIndex(1), term: Term(2) }));
         assert_eq!(fs::read_to_string(folder.join("audit.log.damaged")).expect("readable"), rest);
     }
 
@@ -168,7 +172,10 @@ mod tests {
         assert!(lines.len() as u64 > 2 * TAIL_BYTES);
         for committed in [3, 199_999, 300_000] {
             fs::write(&path, format!("{lines}{{")).expect("writable");
-            assert_eq!(find(&path, committed).expect("readable"), Some(Last { index: 200_000, term: 2 }));
+            assert_eq!(
+                find(&path, LogIndex(committed)).expect("readable"),
+                Some(Last { index: LogIndex(200_000), term: Term(2) })
+            );
             assert_eq!(fs::metadata(&path).expect("exists").len(), lines.len() as u64);
         }
     }
@@ -180,6 +187,6 @@ mod tests {
         fs::write(&path, "").expect("writable");
         fs::write(folder.join("audit-2026-01-02T15-04-05.000.log"), entry(1)).expect("writable");
         fs::write(folder.join("audit-2026-01-02T15-04-06.000.log"), entry(2)).expect("writable");
-        assert_eq!(find(&path, 0).expect("readable"), Some(Last { index: 2, term: 2 }));
+        assert_eq!(find(&path, LogIndex(0)).expect("readable"), Some(Last { index: LogIndex(2), term: Term(2) }));
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use kvorum_api::GrpcMethod;
+use kvorum_api::{GrpcMethod, MemberId};
 use kvorum_base::instruments::float_text;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -200,7 +200,7 @@ fn metrics_reference_page() {
     for (kind, name) in HEALTH_CHECKS {
         metrics.note_health_check(kind, name, true);
     }
-    let peers = vec![std::sync::Arc::new(PeerMetrics::new(1))];
+    let peers = vec![std::sync::Arc::new(PeerMetrics::new(MemberId(1)))];
     let text = metrics.render(&Labels { peers, ..facts() });
     let families = text.split("# HELP ").skip(1).filter_map(|family| {
         let (help, rest) = family.split_once('\n')?;

@@ -110,15 +110,31 @@ mod tests {
             others.fill(now, &mut report);
             report.late_followers.first().map(|late| (late.entries, late.milliseconds))
         };
-        assert_eq!([late(0, 100, 90, true), late(1_000, 200, 190, true)], [None, None]);
         assert_eq!(
-            [late(2_000, 300, 195, false), late(3_000, 400, 199, true)],
+            [late(MemberTime::from_millis(0), 100, 90, true), late(MemberTime::from_millis(1_000), 200, 190, true)],
+            [None, None]
+        );
+        assert_eq!(
+            [
+                late(MemberTime::from_millis(2_000), 300, 195, false),
+                late(MemberTime::from_millis(3_000), 400, 199, true)
+            ],
             [Some((105, 1_000)), Some((201, 2_000))]
         );
-        assert_eq!([late(4_000, 400, 400, true), late(5_000, 400, 400, true)], [None, None]);
+        assert_eq!(
+            [
+                late(MemberTime::from_millis(4_000), 400, 400, true),
+                late(MemberTime::from_millis(5_000), 400, 400, true)
+            ],
+            [None, None]
+        );
         // The time in which it was down does not count.
         assert_eq!(
-            [late(6_000, 500, 400, false), late(7_000, 500, 400, false), late(8_000, 500, 400, true)],
+            [
+                late(MemberTime::from_millis(6_000), 500, 400, false),
+                late(MemberTime::from_millis(7_000), 500, 400, false),
+                late(MemberTime::from_millis(8_000), 500, 400, true)
+            ],
             [None; 3]
         );
     }

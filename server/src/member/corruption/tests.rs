@@ -22,7 +22,7 @@ fn next<T: Clone>(list: &RefCell<VecDeque<T>>) -> T {
 
 impl View for &Fake {
     fn member_id(&self) -> MemberId {
-        OWN
+        MemberId(OWN)
     }
 
     fn is_leader(&self) -> bool {
@@ -30,7 +30,8 @@ impl View for &Fake {
     }
 
     fn peers(&self) -> Vec<Member> {
-        let peer = |id: &u64| Member { id: *id, peer_urls: vec!["http://a:1".to_owned()], ..Member::default() };
+        let peer =
+            |id: &u64| Member { id: MemberId(*id), peer_urls: vec!["http://a:1".to_owned()], ..Member::default() };
         self.peers.keys().map(peer).collect()
     }
 
@@ -43,8 +44,8 @@ impl View for &Fake {
     }
 
     async fn peer_hash(&self, peer: &Member, revision: i64) -> Result<PeerHash, HashUnanswered> {
-        self.asked.borrow_mut().push((peer.id, revision));
-        next(&self.peers[&peer.id])
+        self.asked.borrow_mut().push((peer.id.0, revision));
+        next(&self.peers[&peer.id.0])
     }
 
     async fn linearize(&self) -> Result<(), String> {
@@ -52,7 +53,7 @@ impl View for &Fake {
     }
 
     async fn raise(&self, member_id: MemberId) {
-        self.raised.borrow_mut().push(member_id);
+        self.raised.borrow_mut().push(member_id.0);
     }
 }
 

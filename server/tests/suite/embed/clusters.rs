@@ -266,11 +266,11 @@ fn a_leader_that_stops_waits_until_its_successor_is_elected() {
         let slow_disk = core.log();
         let stopping = std::sync::Arc::clone(core);
         let mut transfer = tokio::task::spawn_blocking(move || transfer_leadership_before_stop(&stopping));
-        eventually(|| core.leader() == 0).await;
+        eventually(|| core.leader().is_none()).await;
         assert!(tokio::time::timeout(Duration::from_millis(300), &mut transfer).await.is_err(), "it left too early");
         drop(slow_disk);
         transfer.await.expect("no panic");
-        assert_ne!(core.leader(), 0);
+        assert_ne!(core.leader(), None);
     });
 }
 

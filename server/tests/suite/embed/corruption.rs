@@ -42,14 +42,14 @@ async fn check_alarms_name(cluster: &Cluster, victim: usize) {
     eventually(|| (0..3).all(|index| !core(index).reader.alarms().is_empty())).await;
     let member_id = core(victim).config.member_id;
     let alarms = core(victim).reader.alarms();
-    assert_eq!(alarms, [pb::AlarmMember { member_id, alarm: pb::AlarmType::Corrupt as i32 }]);
+    assert_eq!(alarms, [pb::AlarmMember { member_id: member_id.0, alarm: pb::AlarmType::Corrupt as i32 }]);
     for index in 0..3 {
         let client = cluster.client(index);
         let refused = client.try_put(put("c", "3")).await.expect_err("the cluster is corrupt");
         let expected = (tonic::Code::DataLoss, "etcdserver: corrupt cluster");
         assert_eq!((refused.code(), refused.message()), expected);
         assert_eq!(client.get("a").await.as_deref(), Some("1"), "reads still work");
-        assert_eq!(client.status().await.errors, [format!("memberID:{member_id} alarm:CORRUPT")]);
+        assert_eq!(client.status().await.errors, [format!("memberID:{} alarm:CORRUPT", member_id.0)]);
         let (code, _, body) = raw::http1(&client.address, "GET", "/readyz").await;
         assert_eq!(code, 503);
         assert!(body.contains("[-]data_corruption failed: alarm activated: CORRUPT"), "{body}");

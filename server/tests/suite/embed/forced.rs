@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kvorum_api::LogEntry;
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, EntryType};
+use kvorum_api::{LogEntry, LogIndex};
 use kvorum_disk::{FileSystem, RealFileSystem, SnapDirectory, WalOptions, reopen};
 use prost::Message;
 
@@ -20,7 +20,12 @@ fn append(folder: &Path, data: &[(EntryType, Vec<u8>)]) {
     let term = log.recovered.hard_state.term;
     let entries = data.iter().zip(last + 1..);
     let entries: Vec<LogEntry> = entries
-        .map(|((entry_type, data), index)| LogEntry { kind: *entry_type, term, index, data: data.clone().into() })
+        .map(|((entry_type, data), index)| LogEntry {
+            kind: *entry_type,
+            term,
+            index: LogIndex(index),
+            data: data.clone().into(),
+        })
         .collect();
     log.wal.append(&entries, None).and_then(|_| log.wal.sync()).expect("a disk that works");
 }

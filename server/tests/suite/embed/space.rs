@@ -52,10 +52,10 @@ fn a_full_store_refuses_writes_until_space_is_freed() {
         check_no_space(&full);
         let listed = alarms(&client, AlarmAction::Get).await;
         let id = member.core().config.member_id;
-        assert_eq!(listed, [pb::AlarmMember { member_id: id, alarm: pb::AlarmType::Nospace as i32 }]);
+        assert_eq!(listed, [pb::AlarmMember { member_id: id.0, alarm: pb::AlarmType::Nospace as i32 }]);
         let status = client.status().await;
         assert_eq!(status.db_size_quota, i64::try_from(QUOTA_BYTES).expect("small"));
-        assert_eq!(status.errors[0], format!("memberID:{id} alarm:NOSPACE"));
+        assert_eq!(status.errors[0], format!("memberID:{} alarm:NOSPACE", id.0));
         // One error message names the keys that use the space.
         let largest = loop {
             let mut errors = client.status().await.errors;
@@ -163,7 +163,7 @@ fn operators_change_alarms_as_in_etcd() {
         let mut member = start_with(with_small_quota);
         let client = member.client();
         let id = member.core().config.member_id;
-        let own = pb::AlarmMember { member_id: id, alarm: pb::AlarmType::Nospace as i32 };
+        let own = pb::AlarmMember { member_id: id.0, alarm: pb::AlarmType::Nospace as i32 };
         assert_eq!(alarms(&client, AlarmAction::Activate).await, [own]);
         let change = async |action: AlarmAction, member_id, alarm| {
             let request = pb::AlarmRequest { action: action as i32, member_id, alarm };

@@ -72,13 +72,14 @@ mod tests {
     #[test]
     fn leaders_of_later_terms_have_what_was_committed() {
         let mut kept = CommittedKept::default();
-        kept.note(1, 5, 9, 3, 77).expect("the first member to commit it");
+        kept.note(MemberId(1), Term(5), LogIndex(9), Term(3), 77).expect("the first member to commit it");
         // Found by seed 1882567346225801: elected in term 4, paused, and notified of it after term 5 had committed.
-        kept.check_leader(2, 4, 0, |_| None).expect("an earlier leader does not need the entry");
-        kept.check_leader(2, 6, 0, |_| None).expect_err("the entry is lost");
-        kept.check_leader(2, 6, 0, |_| Some(4)).expect_err("the entry is replaced");
-        kept.check_leader(2, 6, 0, |_| Some(3)).expect("it has the entry");
-        kept.check_leader(2, 6, 9, |_| None).expect("its log begins after the entry");
-        kept.note(2, 6, 9, 4, 78).expect_err("another entry with the same index");
+        kept.check_leader(MemberId(2), Term(4), LogIndex(0), |_| None)
+            .expect("an earlier leader does not need the entry");
+        kept.check_leader(MemberId(2), Term(6), LogIndex(0), |_| None).expect_err("the entry is lost");
+        kept.check_leader(MemberId(2), Term(6), LogIndex(0), |_| Some(Term(4))).expect_err("the entry is replaced");
+        kept.check_leader(MemberId(2), Term(6), LogIndex(0), |_| Some(Term(3))).expect("it has the entry");
+        kept.check_leader(MemberId(2), Term(6), LogIndex(9), |_| None).expect("its log begins after the entry");
+        kept.note(MemberId(2), Term(6), LogIndex(9), Term(4), 78).expect_err("another entry with the same index");
     }
 }

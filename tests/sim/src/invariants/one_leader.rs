@@ -32,10 +32,10 @@ mod tests {
     fn a_term_belongs_to_one_process() {
         for (member, start) in [(1, 2), (2, 1)] {
             let mut leaders = OneLeader::default();
-            assert_eq!(leaders.note(5, 1, 1), Ok(true));
-            assert_eq!(leaders.note(5, 1, 1), Ok(false));
-            assert_eq!(leaders.note(6, member, start), Ok(true));
-            leaders.note(5, member, start).expect_err("another process led this term");
+            assert_eq!(leaders.note(Term(5), MemberId(1), 1), Ok(true));
+            assert_eq!(leaders.note(Term(5), MemberId(1), 1), Ok(false));
+            assert_eq!(leaders.note(Term(6), MemberId(member), start), Ok(true));
+            leaders.note(Term(5), MemberId(member), start).expect_err("another process led this term");
         }
     }
 }

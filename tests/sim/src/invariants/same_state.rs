@@ -83,14 +83,15 @@ mod tests {
     fn the_first_difference_names_entry_and_members() {
         let mut same = SameState::default();
         let mut note = |member, index, state| same.note(member, index, state, String::new);
-        note(1, 7, state(None, 5)).expect("the first state is the reference");
-        note(2, 7, state(Some(3), 5)).expect("the same state, and now its changes are known");
-        let violation = note(3, 7, state(Some(4), 5)).expect_err("the entry changed something else");
+        note(MemberId(1), LogIndex(7), state(None, 5)).expect("the first state is the reference");
+        note(MemberId(2), LogIndex(7), state(Some(3), 5)).expect("the same state, and now its changes are known");
+        let violation =
+            note(MemberId(3), LogIndex(7), state(Some(4), 5)).expect_err("the entry changed something else");
         assert!(
             violation.to_string().contains("after entry 7 members 1 and 3 differ in what it changed"),
             "{violation}"
         );
-        assert!(note(3, 7, state(Some(3), 6)).is_err());
-        note(3, 8, state(Some(4), 6)).expect("the first state after entry 8");
+        assert!(note(MemberId(3), LogIndex(7), state(Some(3), 6)).is_err());
+        note(MemberId(3), LogIndex(8), state(Some(4), 6)).expect("the first state after entry 8");
     }
 }

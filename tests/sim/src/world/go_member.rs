@@ -99,6 +99,7 @@ pub fn send_commit_index(running: &mut Running, messages: &mut Vec<Message>) {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_api::MemberId;
     use kvorum_api::raftpb::Entry;
     use kvorum_node::{ConsensusConfig, HardState, LogEntry, Start};
 
@@ -106,15 +107,15 @@ mod tests {
 
     /// A follower in term 3 whose log has the entries 1 to `last`, of which 10 are committed.
     fn follower(last: u64) -> Consensus {
-        let entry = |index| LogEntry { kind: Default::default(), term: 3, index, data: Default::default() };
+        let entry = |index| LogEntry { kind: Default::default(), term: Term(3), index, data: Default::default() };
         let start = Start::Restart {
-            hard_state: HardState { term: 3, vote: None, commit: 10 },
+            hard_state: HardState { term: Term(3), vote: None, commit: LogIndex(10) },
             conf_state: kvorum_api::raftpb::ConfState { voters: vec![1, 2, 3], ..Default::default() },
             snapshot: Default::default(),
             entries: (1..=last).map(LogIndex).map(entry).collect(),
-            applied: 0,
+            applied: LogIndex(0),
         };
-        let config = ConsensusConfig { member_id: 2, election_ticks: 10, pre_vote: true, seed: 1 };
+        let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
         Consensus::new(&config, start).expect("a valid start")
     }
 
