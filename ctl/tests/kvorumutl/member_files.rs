@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::support::{fill, kvorumutl, run, save, state, succeed, text};
+use kvorum_api::LogIndex;
 use kvorum_interop::disk::tree;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::wait::eventually;
@@ -80,8 +81,8 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     let data = member.folder().join("data");
     let log = data.join("member/wal");
     eventually(|| {
-        let read = kvorum_disk::wal::read_after(&kvorum_disk::RealFileSystem, &log, 0);
-        read.is_ok_and(|log| log.hard_state.commit == status.raft_applied_index)
+        let read = kvorum_disk::wal::read_after(&kvorum_disk::RealFileSystem, &log, LogIndex(0));
+        read.is_ok_and(|log| log.hard_state.commit == LogIndex(status.raft_applied_index))
     })
     .await;
     member.kill();
@@ -112,7 +113,7 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     assert!(restore(&copy, &folder.join("from-copy")).contains(WARNING));
     assert!(said(&["hashkv", text(&copy)]).contains(WARNING));
     // A damaged log is a common reason for such a restore.
-    fs::write(log.join(kvorum_disk::wal::segment_name(0, 0)), [0xff; 4096]).expect("the file can be written");
+    fs::write(log.join(kvorum_disk::wal::segment_name(0, LogIndex(0))), [0xff; 4096]).expect("the file can be written");
     assert!(restore(&own, &folder.join("without-log")).contains(WARNING));
 }
 
