@@ -7,24 +7,35 @@ use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 
-/// The wait of renewals for the entries that were in the log when it began.
+use crate::limits::LEASE_HOLD_ELECTION_TIMEOUTS_MAX;
+
+/// Waits of renewals that follow each other closely. Each is for the entries that were in the log when it began.
 #[derive(Default)]
 pub(super) struct Hold {
-    index: LogIndex,
+    /// When the first wait began.
     since: MemberTime,
+    /// The last wait.
+    began: MemberTime,
+    index: LogIndex,
     /// Until then, the renewals that were held up may still arrive.
     until: MemberTime,
 }
 
 impl Hold {
-    /// A renewal cannot be answered yet. A short wait has no effect, and none is extended by later entries.
+    /// A renewal cannot be answered yet. A short wait has no effect.
     pub(super) fn note_waiting(&mut self, now: MemberTime, consensus: &Consensus, election_timeout: Duration) {
         if consensus.applied_index() < self.index {
-            if now >= self.since + election_timeout / 4 {
+            if now >= self.began + election_timeout / 4 {
                 self.until = now + election_timeout;
             }
-        } else if now >= self.until {
-            *self = Self { index: consensus.last_index(), since: now, until: MemberTime::START };
+            return;
+        }
+        if now >= self.until {
+            self.since = now;
+        }
+        if now < self.since + LEASE_HOLD_ELECTION_TIMEOUTS_MAX * election_timeout {
+            self.began = now;
+            self.index = consensus.last_index();
         }
     }
 

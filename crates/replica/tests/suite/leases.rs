@@ -444,3 +444,30 @@ fn time_in_which_a_renewal_waits_for_an_uncommitted_revocation_counts_against_no
     cluster.heal();
     assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 3]));
 }
+
+/// Revokes the leases one after another, while each sync takes 3 s and the renewal of the revoked lease waits for it.
+fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>) {
+    for id in leases {
+        cluster.stalls = |_, _| true;
+        cluster.revoke(1, id);
+        for _ in 0..30 {
+            assert_eq!(cluster.renew_now(1, &[id]), renewed(&[UNDECIDED]));
+            cluster.pass(100);
+        }
+        cluster.heal();
+    }
+}
+
+#[test]
+fn successive_waits_of_renewals_count_against_no_lease_up_to_a_bound() {
+    // The fifth wait begins after more than ten election timeouts.
+    for (waits, ttl) in [(2, 2), (4, 2), (5, 0)] {
+        let mut cluster = Cluster::new(3);
+        for id in 1..=waits {
+            cluster.grant(1, id, 60);
+        }
+        cluster.grant(1, 7, 2);
+        revoke_slowly(&mut cluster, 1..waits + 1);
+        assert_eq!(cluster.renew_now(1, &[7]), renewed(&[ttl]), "after {waits} waits");
+    }
+}
