@@ -7,7 +7,7 @@
 
 mod turns;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kvorum_api::{EtcdError, MemberId};
@@ -17,9 +17,6 @@ use self::turns::Turns;
 use crate::ReplicaConfig;
 use crate::leader_call::PAUSE;
 use crate::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
-
-/// The shortest time between two readings of all leases.
-const SWEEP_PAUSE: Duration = PAUSE.saturating_mul(2);
 
 /// Tells the streams of a member's clients apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,7 +78,6 @@ pub struct Renewer<W> {
     response_time: Duration,
     /// No renewal times out earlier.
     next_timeout: MemberTime,
-    withdrawn_at: MemberTime,
 }
 
 struct Lease<W> {
@@ -133,7 +129,6 @@ impl<W> Renewer<W> {
             decided_at: MemberTime::START,
             response_time: Duration::ZERO,
             next_timeout: MemberTime::START,
-            withdrawn_at: MemberTime::START,
         }
     }
 
@@ -152,30 +147,19 @@ impl<W> Renewer<W> {
         self.fresh.push(stream, id);
     }
 
-    /// Drops the renewals whose clients have left, since the limits of their streams no longer bound them. It may be called
-    /// often: it reads every lease, so it pauses.
-    pub fn withdraw(&mut self, now: MemberTime, has_left: impl Fn(&W) -> bool) {
-        if now < self.withdrawn_at + SWEEP_PAUSE {
-            return;
-        }
-        self.withdrawn_at = now;
-        let mut left = BTreeSet::new();
-        for waiting in self.leases.values().flat_map(|lease| &lease.waiters) {
-            left.extend(has_left(&waiting.waiter).then_some(waiting.stream));
-        }
-        if left.is_empty() {
-            return;
-        }
-        self.fresh.retain(|stream, _| !left.contains(&stream));
-        self.leases.retain(|id, lease| {
-            lease.waiters.retain(|waiting| !left.contains(&waiting.stream));
-            // Its turn may have been that of a stream that has left.
-            if lease.place == Place::Fresh {
-                lease.queue_as_fresh(*id, &mut self.fresh);
+    /// Drops the renewals of a closed stream that wait for their turn, since its limits no longer bound them. Those that have
+    /// had their turn are answered or time out.
+    pub fn withdraw(&mut self, stream: StreamId) {
+        for id in self.fresh.remove(stream) {
+            let Some(lease) = self.leases.get_mut(&id) else { continue };
+            lease.waiters.retain(|waiting| waiting.stream != stream);
+            if lease.waiters.is_empty() {
+                self.leases.remove(&id);
+            } else if lease.place == Place::Fresh {
+                // That may have been its only turn.
+                lease.queue_as_fresh(id, &mut self.fresh);
             }
-            !lease.waiters.is_empty()
-        });
-        self.repeated.retain(|(_, id)| self.leases.contains_key(id));
+        }
     }
 
     /// Responses to cancelled questions are ignored.
@@ -325,8 +309,9 @@ impl<W> Renewer<W> {
             output.answers.extend(lease.waiters.drain(..expired).map(|waiting| (waiting.waiter, Err(error))));
             lease.waiters.front().inspect(|waiting| oldest = oldest.min(waiting.arrived)).is_some()
         });
-        self.fresh.retain(|_, id| self.leases.contains_key(&id));
+        self.fresh.retain(|id| self.leases.contains_key(id));
         self.repeated.retain(|(_, id)| self.leases.contains_key(id));
-        self.next_timeout = (oldest + timeout).max(now + SWEEP_PAUSE);
+        // This reads every lease, so it pauses too.
+        self.next_timeout = (oldest + timeout).max(now + 2 * PAUSE);
     }
 }

@@ -1,7 +1,7 @@
 //! Lease renewals and remaining times. Only the leader knows them, from its timers; every other member asks it over the
 //! peer port. [`kvorum_replica::renewer`] decides how renewals are batched and repeated; this module sends and waits.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,6 +31,13 @@ use crate::member::leader::{Leader, ask_leader, locate};
 pub struct RenewalAnswers {
     stream: StreamId,
     sender: UnboundedSender<RenewalAnswer>,
+}
+
+impl RenewalAnswers {
+    async fn closed(self) -> StreamId {
+        self.sender.closed().await;
+        self.stream
+    }
 }
 
 type RenewalAnswer = (u64, Result<i64, EtcdError>);
@@ -110,10 +117,11 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
     let mut stop = core.lifecycle.watch_stop();
     let mut requests = FuturesUnordered::new();
     let mut handles = HashMap::new();
+    let mut streams = BTreeSet::new();
+    let mut closing = FuturesUnordered::new();
     loop {
         let now = core.now();
         let leader = core.leader();
-        renewer.withdraw(now, |(answers, _)| answers.sender.is_closed());
         let wake_at = renewer.advance(now, leader, &mut output);
         output.answers.drain(..).for_each(|((answers, number), renewed)| answer(&answers, number, renewed));
         for question in output.questions.drain(..) {
@@ -128,9 +136,19 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
             _ = stop.wait_for(|stopping| *stopping) => break,
             Some(first) = forwarded.recv() => {
                 let now = core.now();
-                let others = (0..forwarded.len()).map_while(|_| forwarded.try_recv().ok());
-                for (renewals, answers) in std::iter::once(first).chain(others) {
-                    renewals.into_iter().for_each(|(number, id)| renewer.renew(now, answers.stream, id, (answers.clone(), number)));
+                for (renewals, answers) in take_arrived(first, &mut forwarded) {
+                    if streams.insert(answers.stream) {
+                        closing.push(answers.clone().closed());
+                    }
+                    for (number, id) in renewals {
+                        renewer.renew(now, answers.stream, id, (answers.clone(), number));
+                    }
+                }
+                // Other threads may never let the channel run empty, and this one has connections too.
+                tokio::task::yield_now().await;
+                while let Some(Some(stream)) = closing.next().now_or_never() {
+                    streams.remove(&stream);
+                    renewer.withdraw(stream);
                 }
             }
             Some((number, response)) = requests.next() => {
@@ -142,6 +160,21 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
         }
     }
     renewer.into_waiters().for_each(|(answers, number)| answer(&answers, number, Err(EtcdError::Stopped)));
+}
+
+/// `first` and what has arrived after it, up to about one list for the leader, without the renewals of closed streams.
+fn take_arrived(first: Forwarded, forwarded: &mut UnboundedReceiver<Forwarded>) -> Vec<Forwarded> {
+    let others = (0..forwarded.len()).map_while(|_| forwarded.try_recv().ok());
+    let mut arrived = Vec::new();
+    let mut count = 0;
+    for batch in std::iter::once(first).chain(others).filter(|(_, answers)| !answers.sender.is_closed()) {
+        count += batch.0.len();
+        arrived.push(batch);
+        if count >= RENEWALS_PER_STEP_MAX {
+            break;
+        }
+    }
+    arrived
 }
 
 async fn ask(core: &Core, dialer: &Dialer, question: Question) -> Response {

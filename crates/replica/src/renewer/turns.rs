@@ -6,49 +6,65 @@ use super::StreamId;
 
 #[derive(Default)]
 pub(super) struct Turns {
-    /// The streams that have leases, the next one first.
-    streams: VecDeque<StreamId>,
-    /// The leases of each, in order of arrival.
-    leases: BTreeMap<StreamId, VecDeque<i64>>,
-    /// A lease is in the queue of a stream only once.
-    queued: BTreeSet<(StreamId, i64)>,
+    /// The streams that have leases, by the number of their turn.
+    order: BTreeMap<u64, StreamId>,
+    last_turn: u64,
+    queues: BTreeMap<StreamId, Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    turn: u64,
+    /// In order of arrival, each only once.
+    leases: VecDeque<i64>,
+    queued: BTreeSet<i64>,
 }
 
 impl Turns {
     pub(super) fn is_empty(&self) -> bool {
-        self.streams.is_empty()
+        self.order.is_empty()
     }
 
     pub(super) fn push(&mut self, stream: StreamId, id: i64) {
-        if !self.queued.insert((stream, id)) {
-            return;
+        let queue = self.queues.entry(stream).or_default();
+        if queue.leases.is_empty() {
+            self.last_turn += 1;
+            queue.turn = self.last_turn;
+            self.order.insert(queue.turn, stream);
         }
-        let leases = self.leases.entry(stream).or_default();
-        if leases.is_empty() {
-            self.streams.push_back(stream);
+        if queue.queued.insert(id) {
+            queue.leases.push_back(id);
         }
-        leases.push_back(id);
     }
 
     pub(super) fn pop(&mut self) -> Option<i64> {
-        let stream = self.streams.pop_front()?;
-        let leases = self.leases.get_mut(&stream).expect("a stream with a turn has leases");
-        let id = leases.pop_front().expect("an empty queue is removed");
-        self.queued.remove(&(stream, id));
-        if leases.is_empty() {
-            self.leases.remove(&stream);
+        let (_, stream) = self.order.pop_first()?;
+        let queue = self.queues.get_mut(&stream).expect("a stream with a turn has a queue");
+        let id = queue.leases.pop_front().expect("an empty queue is removed");
+        queue.queued.remove(&id);
+        if queue.leases.is_empty() {
+            self.queues.remove(&stream);
         } else {
-            self.streams.push_back(stream);
+            self.last_turn += 1;
+            queue.turn = self.last_turn;
+            self.order.insert(queue.turn, stream);
         }
         Some(id)
     }
 
-    pub(super) fn retain(&mut self, is_kept: impl Fn(StreamId, i64) -> bool) {
-        self.queued.retain(|(stream, id)| is_kept(*stream, *id));
-        self.leases.retain(|stream, leases| {
-            leases.retain(|id| is_kept(*stream, *id));
-            !leases.is_empty()
+    /// Returns the leases that the stream had.
+    pub(super) fn remove(&mut self, stream: StreamId) -> VecDeque<i64> {
+        let Some(queue) = self.queues.remove(&stream) else { return VecDeque::new() };
+        self.order.remove(&queue.turn);
+        queue.leases
+    }
+
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&i64) -> bool) {
+        self.queues.retain(|_, queue| {
+            queue.leases.retain(&is_kept);
+            queue.queued.retain(&is_kept);
+            !queue.leases.is_empty()
         });
-        self.streams.retain(|stream| self.leases.contains_key(stream));
+        self.order.retain(|_, stream| self.queues.contains_key(stream));
     }
 }

@@ -177,8 +177,7 @@ fn renewals_whose_clients_have_left_are_not_sent() {
     let mut follower = Follower::new();
     let singles = follower.renew_at_etcd(0..4_999);
     follower.renew_on(StreamId(1), [4_999]);
-    follower.pass(100);
-    follower.renewer.withdraw(follower.now, |id| *id != 4_999);
+    follower.renewer.withdraw(StreamId(0));
     let asked = singles.iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)])));
     assert_eq!(Vec::from_iter(asked.flat_map(|single| single.ids)), [4_999]);
     assert_eq!(follower.renewer.into_waiters().collect::<Vec<_>>(), [4_999]);
@@ -187,10 +186,9 @@ fn renewals_whose_clients_have_left_are_not_sent() {
 #[test]
 fn a_client_that_leaves_takes_no_turn_of_another_one_with_it() {
     let mut follower = Follower::new();
-    follower.pass(100);
     let first = follower.renew([1]).remove(0);
     follower.renewer.renew(follower.now, StreamId(1), 1, -1);
-    follower.renewer.withdraw(follower.now, |waiter| *waiter == -1);
+    follower.renewer.withdraw(StreamId(1));
     let again = follower.respond(&first, Response::Failed).remove(0);
     follower.respond(&again, Response::Ttls(vec![Some(5)]));
     assert_eq!(follower.output.answers, [(1, Ok(5))]);
