@@ -73,9 +73,10 @@ async fn a_member_knows_who_uses_it_for_what_and_where_the_time_goes() {
         };
         let usage = |list: &[Usage], name: &str| list.iter().find(|usage| usage.name == name).cloned().unwrap();
         let app = usage(&activity.users, "app");
-        assert_eq!(app.calls, 30);
+        assert_eq!(app.calls, 31, "with the login");
         assert!(app.received_bytes > 20_000 && app.sent_bytes > 100_000 && app.microseconds > 0, "{app:?}");
-        assert_eq!(usage(&activity.prefixes, "app/jobs/").sent_bytes, app.sent_bytes);
+        let login_bytes = app.sent_bytes - usage(&activity.prefixes, "app/jobs/").sent_bytes;
+        assert!((1..100).contains(&login_bytes), "a header and a token have {login_bytes} bytes");
         assert_eq!((usage(&activity.keys, "app/jobs/7").calls, usage(&activity.keys, "app/jobs/8").calls), (6, 1));
         assert_eq!(usage(&activity.methods, "/etcdserverpb.KV/Put").calls, 20);
         assert!(usage(&activity.clients, "127.0.0.1").calls > 30);
