@@ -46,6 +46,7 @@ fn a_finding_about_the_quota_names_the_largest_prefix() {
 }
 
 #[test]
+#[ignore = "needs Linux 5.19"]
 fn a_sync_that_is_too_short_for_a_stalled_disk_is_remembered() {
     run(async {
         let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
