@@ -84,8 +84,8 @@ impl Source {
             let mut newest_revision = 0;
             let mut newest: Vec<KeyValue> = Vec::new();
             while let Some(kv) = keys.next_if(|_| count < COMPARED_KEYS_MAX && bytes < COMPARED_BYTES_MAX) {
-                count = count + 1;
-                bytes = bytes + kv.value.len();
+                count += 1;
+                bytes += kv.value.len();
                 if kv.mod_revision > newest_revision {
                     newest_revision = kv.mod_revision;
                     newest.clear();

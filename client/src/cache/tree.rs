@@ -121,8 +121,8 @@ impl Node {
                 let place = leaf.search(key).map_or_else(|next| next..next, |index| index..index + 1);
                 let mut entries: Vec<Entry<'_>> = (0..leaf.len()).map(|index| leaf.entry(index)).collect();
                 entries.splice(place, record.map(|record| (key, record)));
-                size.keys = size.keys - leaf.len();
-                size.bytes = size.bytes - leaf.bytes();
+                size.keys -= leaf.len();
+                size.bytes -= leaf.bytes();
                 leaves(&entries, size)
             }
             Node::Branch(branch) => {
@@ -219,8 +219,8 @@ fn leaves(entries: &[Entry<'_>], size: &mut Size) -> Vec<Node> {
         return Vec::new();
     }
     let leaf = Leaf(Strings::new(entries.iter().map(|entry| entry.0).chain(entries.iter().map(|entry| entry.1))));
-    size.keys = size.keys + leaf.len();
-    size.bytes = size.bytes + leaf.bytes();
+    size.keys += leaf.len();
+    size.bytes += leaf.bytes();
     vec![Node::Leaf(leaf)]
 }
 

@@ -115,7 +115,7 @@ fn slices_from<'a>(
         } else if used < slices.len() {
             slices[used] = io::IoSlice::new(&bytes[skip..]);
             skip = 0;
-            used = used + 1;
+            used += 1;
         }
     };
     for (position, piece) in shared {

@@ -216,7 +216,7 @@ impl<'a> SegmentWriter<'a> {
                 let total_bytes = next.total_bytes;
                 self.session.exchange.lock().link = Some(Link { sequence, hash: hash.clone(), end, total_bytes });
             }
-            next.sequence = next.sequence + 1;
+            next.sequence += 1;
             next.previous = hash;
             next.resumes = !is_whole;
             self.written_at = context.now();

@@ -170,7 +170,7 @@ impl Mirror {
             }
             let newest = newest.map(<[u8]>::to_vec);
             if copied < bytes {
-                database = database + 1;
+                database += 1;
                 last = None;
             } else {
                 last = newest;

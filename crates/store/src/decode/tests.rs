@@ -53,7 +53,7 @@ fn all_levels_that_etcd_accepts_are_decoded_with_enough_stack() {
         let mut txn = request.txn.as_ref().expect("a transaction");
         while let Some(Request::RequestTxn(nested)) = txn.success.first().and_then(|op| op.request.as_ref()) {
             txn = nested;
-            levels = levels + 1;
+            levels += 1;
         }
         levels
     };

@@ -111,7 +111,7 @@ impl Stamps {
         for block in self.bytes.chunks(BLOCK_BYTES) {
             let Some(rest) = count.checked_sub(stamps_of(block).count()) else { break };
             count = rest;
-            start = start + BLOCK_BYTES;
+            start += BLOCK_BYTES;
         }
         self.bytes.drain(..start);
         self.bytes[0] += u8::try_from(count).expect("a block has fewer stamps than bytes");

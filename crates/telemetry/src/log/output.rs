@@ -140,8 +140,8 @@ mod tests {
                 assert!(next < LINES, "the last line is kept");
             } else {
                 assert_eq!(line.parse(), Ok(next));
-                next = next + 1;
-                written = written + 1;
+                next += 1;
+                written += 1;
             }
         }
         assert!((LINES / 3..LINES / 2).contains(&written), "{written} of {LINES}");

@@ -112,7 +112,7 @@ impl<'a> Writer<'a> {
             if count > 0 && with_key > self.bytes_max {
                 break;
             }
-            count = count + 1;
+            count += 1;
             bytes = with_key;
         }
         (count, bytes)

@@ -146,12 +146,12 @@ async fn cache(client: &Client, time: Duration, threads: usize) -> Outcome {
         let began = Instant::now();
         let mut count = 0_u64;
         let mut key = format!("cache/{:037}", 0).into_bytes();
-        while count % 1_000 != 0 || began.elapsed() < time {
+        while !count.is_multiple_of(1_000) || began.elapsed() < time {
             number = (number + CACHE_KEY_STEP) % keys;
             let mut rest = number;
             for digit in key.iter_mut().rev().take(7) {
                 *digit = b'0' + (rest % 10) as u8;
-                rest = rest / 10;
+                rest /= 10;
             }
             std::hint::black_box(cache.view()?.get(&key)?.ok_or("a key is missing")?.value[0]);
             count += 1;

@@ -60,8 +60,8 @@ pub struct Grades {
 
 impl Grades {
     pub fn add(&mut self, other: &Grades) {
-        self.right = self.right + other.right;
-        self.harmless = self.harmless + other.harmless;
+        self.right += other.right;
+        self.harmless += other.harmless;
         self.missed.extend_from_slice(&other.missed);
         self.wrong.extend_from_slice(&other.wrong);
     }

@@ -37,8 +37,8 @@ pub fn is_shown(shown: &str, found: &str, any_numbers: bool, names: &mut Names) 
             return true;
         } else if at < shown.len() && next < found.len() && is_same(&shown, at, found[next], any_numbers, &mut learned)
         {
-            at = at + 1;
-            next = next + 1;
+            at += 1;
+            next += 1;
         } else {
             // Let the last `…` absorb one token more. Within a line it does not go beyond that line.
             let Some((after, absorbed, known)) = &mut retry else { return false };
