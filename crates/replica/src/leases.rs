@@ -24,7 +24,7 @@ use self::remaining_times::Inherited;
 pub(crate) use self::remaining_times::RemainingTimes;
 use self::unapplied::{Change, Unapplied};
 use crate::shared::SharedReplica;
-use crate::{Renewed, ReplicaConfig, requests};
+use crate::{Renewed, ReplicaConfig, WhileUndecided, requests};
 
 /// The longest time by which a leader postpones an expiry, in election timeouts.
 const POSTPONEMENT_MAX: u32 = 3;
@@ -42,7 +42,7 @@ pub(crate) struct LeaseKeeper<W> {
     previous_term: Option<Term>,
     unapplied: Unapplied,
     /// The calls of this step.
-    arrived: Vec<(W, Vec<i64>)>,
+    arrived: Vec<(W, Vec<i64>, WhileUndecided)>,
     /// In order of arrival.
     unconfirmed: VecDeque<Unconfirmed<W>>,
     /// The last round that renewals have requested.
@@ -63,6 +63,7 @@ pub(crate) struct LeaseKeeper<W> {
 /// The answer to one call, which may not be given yet.
 struct Unconfirmed<W> {
     waiter: W,
+    caller: WhileUndecided,
     ttls: Vec<Option<i64>>,
     deadline: MemberTime,
     /// The first round after its arrival. An earlier one would not rule out that a later leader has revoked a lease.
@@ -94,8 +95,8 @@ impl<W> LeaseKeeper<W> {
         }
     }
 
-    pub(crate) fn renew(&mut self, ids: &[i64], waiter: W) {
-        self.arrived.push((waiter, ids.to_vec()));
+    pub(crate) fn renew(&mut self, ids: &[i64], caller: WhileUndecided, waiter: W) {
+        self.arrived.push((waiter, ids.to_vec(), caller));
     }
 
     /// Takes renewals as far as they can get. Returns whether raft has got something to do.
@@ -114,7 +115,7 @@ impl<W> LeaseKeeper<W> {
             self.inherited = Inherited::from_message(now, &message);
         }
         if let Some(inherited) = &mut self.inherited {
-            self.arrived.iter().flat_map(|(_, ids)| ids).for_each(|id| inherited.note_renewal(*id));
+            self.arrived.iter().flat_map(|(_, ids, _)| ids).for_each(|id| inherited.note_renewal(*id));
             if !consensus.has_committed_in_term() {
                 inherited.note_unanswered(now, self.config.election_timeout);
             }
@@ -128,7 +129,10 @@ impl<W> LeaseKeeper<W> {
             self.decide_arrived(now, consensus, ids, shared);
         }
         let confirmed = consensus.confirmed_round();
-        let waits = |call: &Unconfirmed<W>| call.index > consensus.applied_index() || call.ttls.contains(&None);
+        let waits = |call: &Unconfirmed<W>| {
+            call.index > consensus.applied_index()
+                || (call.caller == WhileUndecided::Blocks && call.ttls.contains(&None))
+        };
         if self.unconfirmed.iter().rev().take(arrivals.max(1)).any(waits) {
             self.hold.note_waiting(now, consensus, self.config.election_timeout);
         }
@@ -162,16 +166,18 @@ impl<W> LeaseKeeper<W> {
     ) {
         let expired_until = self.expired_until(now, consensus);
         let commit_index = consensus.commit_index();
+        let known_until = if consensus.has_committed_in_term() { commit_index } else { LogIndex::MAX };
         let grant_rules = *shared.grant_rules();
         let unapplied = self.unapplied.update(consensus).expect(LEADER_HAS_ITS_LOG);
         let mut timers = shared.leases();
         // Without running timers, the grant of an earlier term could get its remaining time instead of the renewal's.
         let grant_rules = grant_rules.filter(|_| timers.run_in(self.term) && !unapplied.changes_alarms());
-        let mut log = LogEnd { unapplied, commit_index, grant_rules, to_clear: BTreeSet::new() };
-        for (waiter, leases) in self.arrived.drain(..) {
+        let mut log = LogEnd { unapplied, commit_index, known_until, grant_rules, to_clear: BTreeSet::new() };
+        for (waiter, leases, caller) in self.arrived.drain(..) {
             let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expired_until, id));
             self.unconfirmed.push_back(Unconfirmed {
                 waiter,
+                caller,
                 ttls: leases.iter().copied().map(renew).collect(),
                 deadline: now + self.config.request_timeout,
                 round: consensus.current_round() + 1,
@@ -283,7 +289,7 @@ impl<W> LeaseKeeper<W> {
     /// Fails all waiting renewals.
     pub(crate) fn fail(&mut self, error: EtcdError, answers: &mut Vec<(W, Renewed)>) {
         answers.extend(self.unconfirmed.drain(..).map(|call| (call.waiter, Err(error))));
-        answers.extend(self.arrived.drain(..).map(|(waiter, _)| (waiter, Err(error))));
+        answers.extend(self.arrived.drain(..).map(|(waiter, ..)| (waiter, Err(error))));
     }
 }
 
@@ -291,6 +297,8 @@ impl<W> LeaseKeeper<W> {
 struct LogEnd<'a> {
     unapplied: &'a Unapplied,
     commit_index: LogIndex,
+    /// No client can know of a later entry. A new leader does not know yet what its predecessors have committed.
+    known_until: LogIndex,
     /// `None` if the outcome of a grant cannot be foreseen.
     grant_rules: Option<GrantRules>,
     /// Renewed leases whose checkpoints must be cleared.
@@ -300,7 +308,8 @@ struct LogEnd<'a> {
 impl LogEnd<'_> {
     /// The answer to a renewal, as in [`Renewed`].
     fn ttl_seconds(&mut self, id: i64, renewal: Renewal) -> Option<i64> {
-        if self.unapplied.revokes(id) {
+        // A later revocation comes after this renewal, unless it is an expiry: then the timer says so.
+        if self.unapplied.first_revocation(id).is_some_and(|index| index <= self.known_until) {
             return None;
         }
         match renewal {
@@ -326,9 +335,10 @@ impl LogEnd<'_> {
 
     /// Returns true once no later leader can start the lease with less than its TTL.
     fn clear_checkpoint(&mut self, id: i64, has_checkpoint: bool) -> bool {
-        match self.unapplied.changes(id).rfind(|(_, change)| !matches!(change, Change::Grant(_))) {
+        match self.unapplied.changes(id).rfind(|(_, change)| !matches!(change, Change::Grant(_) | Change::Revoke)) {
             Some((index, Change::ClearCheckpoint)) => index <= self.commit_index,
             None if !has_checkpoint => true,
+            _ if self.unapplied.revokes(id) => false,
             _ => {
                 self.to_clear.insert(id);
                 false

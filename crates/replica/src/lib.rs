@@ -51,6 +51,15 @@ pub type Confirmed = Result<(), EtcdError>;
 /// that is not committed or applied yet: ask again. "No leader" says that this member does not lead.
 pub type Renewed = Result<Vec<Option<i64>>, EtcdError>;
 
+/// What the caller of a renewal does while one of its leases is undecided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhileUndecided {
+    /// It sends other renewals, and asks again.
+    Continues,
+    /// It waits, as members of etcd and of release 49e52aa5 do, and so do the later renewals of its stream.
+    Blocks,
+}
+
 /// Timeouts and limits of a member.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaConfig {

@@ -23,7 +23,7 @@ use crate::proposals::{InDoubt, NotExecuted};
 use crate::reads::Reads;
 use crate::shared::{Decision, SharedReplica, Work};
 use crate::stalls::{Stalls, Stuck};
-use crate::{Confirmed, Renewed, ReplicaConfig};
+use crate::{Confirmed, Renewed, ReplicaConfig, WhileUndecided};
 
 /// What the caller must do after a step.
 #[derive(Debug)]
@@ -319,9 +319,9 @@ impl<W> Raft<W> {
 
     /// Renews leases, if this member leads; `waiter` is returned in [`RaftOutput::renewals`]. See
     /// [`RENEWALS_PER_STEP_MAX`](crate::limits::RENEWALS_PER_STEP_MAX).
-    pub fn renew(&mut self, ids: &[i64], waiter: W, output: &mut RaftOutput<W>) {
+    pub fn renew(&mut self, ids: &[i64], caller: WhileUndecided, waiter: W, output: &mut RaftOutput<W>) {
         match &mut self.leases {
-            Some(leases) => leases.renew(ids, waiter),
+            Some(leases) => leases.renew(ids, caller, waiter),
             None => output.renewals.push((waiter, Err(EtcdError::NoLeader))),
         }
     }

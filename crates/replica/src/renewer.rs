@@ -153,11 +153,11 @@ impl<W> Renewer<W> {
         for id in self.fresh.remove(stream) {
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             lease.waiters.retain(|waiting| waiting.stream != stream);
-            if lease.waiters.is_empty() {
-                self.leases.remove(&id);
-            } else if lease.place == Place::Fresh {
+            match lease.waiters.front() {
+                None => drop(self.leases.remove(&id)),
                 // That may have been its only turn.
-                lease.queue_as_fresh(id, &mut self.fresh);
+                Some(waiting) if lease.place == Place::Fresh => self.fresh.push(waiting.stream, id),
+                Some(_) => {}
             }
         }
     }

@@ -14,10 +14,10 @@ use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
-use kvorum_replica::Renewed;
 use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
 use kvorum_replica::renewer::{self, Question, RenewerOutput, Response, StreamId};
+use kvorum_replica::{Renewed, WhileUndecided};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
@@ -132,6 +132,7 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
         }
         output.cancelled.drain(..).filter_map(|number| handles.remove(&number)).for_each(|handle| handle.abort());
         let pause = wake_at.map_or(Duration::ZERO, |time| time - now);
+        let mut responded = None;
         tokio::select! {
             _ = stop.wait_for(|stopping| *stopping) => break,
             Some(first) = forwarded.recv() => {
@@ -151,12 +152,13 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
                     renewer.withdraw(stream);
                 }
             }
-            Some((number, response)) = requests.next() => {
-                handles.remove(&number);
-                renewer.handle_response(core.now(), number, response.unwrap_or(Response::Failed), &mut output);
-            }
+            Some(first) = requests.next() => responded = Some(first),
             _ = leader_seen.wait_for(|_| core.leader().is_some_and(|new| Some(new) != leader)) => {}
             () = tokio::time::sleep(pause), if wake_at.is_some() => {}
+        }
+        for (number, response) in responded.into_iter().chain(std::iter::from_fn(|| requests.next().now_or_never()?)) {
+            handles.remove(&number);
+            renewer.handle_response(core.now(), number, response.unwrap_or(Response::Failed), &mut output);
         }
     }
     renewer.into_waiters().for_each(|(answers, number)| answer(&answers, number, Err(EtcdError::Stopped)));
@@ -198,8 +200,12 @@ async fn ask(core: &Core, dialer: &Dialer, question: Question) -> Response {
 
 /// Renews leases with this member's own timers; fails with "no leader" on a follower.
 pub async fn renew_as_leader(core: &Core, ids: &[i64]) -> Renewed {
+    renew_for(core, ids, WhileUndecided::Continues).await
+}
+
+async fn renew_for(core: &Core, ids: &[i64], caller: WhileUndecided) -> Renewed {
     let ttls = in_parts(ids, |ids, answer| {
-        core.with_raft(|raft, _, output| raft.renew(ids, Waiter::Renewals(answer), output));
+        core.with_raft(|raft, _, output| raft.renew(ids, caller, Waiter::Renewals(answer), output));
     })
     .await?;
     core.metrics.lease_renewed_total.add(ttls.iter().flatten().filter(|ttl| **ttl > 0).count() as u64);
@@ -209,14 +215,14 @@ pub async fn renew_as_leader(core: &Core, ids: &[i64]) -> Renewed {
 /// Like [`renew_as_leader`], for members that do not ask again: waits until every lease is decided.
 pub async fn renew_all_as_leader(core: &Core, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
     let began = tokio::time::Instant::now();
-    let mut ttls = renew_as_leader(core, ids).await?;
+    let mut ttls = renew_for(core, ids, WhileUndecided::Blocks).await?;
     while ttls.contains(&None) {
         if began.elapsed() >= core.config.request_timeout {
             return Err(EtcdError::Timeout);
         }
         tokio::time::sleep(PAUSE).await;
         let undecided: Vec<i64> = ids.iter().zip(&ttls).filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| *id).collect();
-        let renewed = renew_as_leader(core, &undecided).await?;
+        let renewed = renew_for(core, &undecided, WhileUndecided::Blocks).await?;
         ttls.iter_mut().filter(|ttl| ttl.is_none()).zip(renewed).for_each(|(ttl, renewed)| *ttl = renewed);
     }
     Ok(ttls.into_iter().flatten().collect())

@@ -85,7 +85,11 @@ impl Unapplied {
 
     /// If so, the timer of this id may be that of a lease which has ended.
     pub(super) fn revokes(&self, id: i64) -> bool {
-        self.changes(id).any(|(_, change)| change == Change::Revoke)
+        self.first_revocation(id).is_some()
+    }
+
+    pub(super) fn first_revocation(&self, id: i64) -> Option<LogIndex> {
+        self.changes(id).find(|(_, change)| *change == Change::Revoke).map(|(index, _)| index)
     }
 
     pub(super) fn changes_alarms(&self) -> bool {

@@ -13,6 +13,7 @@ use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start, WantedEntries
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_replica::{
     ApplyBudget, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed, ReplicaConfig,
+    WhileUndecided,
 };
 use kvorum_store::Caller;
 
@@ -47,6 +48,7 @@ pub struct Cluster {
     pub sent_bytes: BTreeMap<u64, usize>,
     /// Members whose clock does not tick.
     pub paused: Vec<u64>,
+    pub renewals_caller: WhileUndecided,
     pub durable: BTreeMap<u64, HardState>,
     /// What was written, by member and index.
     logs: BTreeMap<(u64, LogIndex), LogEntry>,
@@ -83,6 +85,7 @@ impl Cluster {
             databases: Vec::new(),
             sent_bytes: BTreeMap::new(),
             paused: Vec::new(),
+            renewals_caller: WhileUndecided::Blocks,
             durable: BTreeMap::new(),
             logs: BTreeMap::new(),
             answers: Vec::new(),
@@ -168,7 +171,8 @@ impl Cluster {
     }
 
     pub fn renew(&mut self, member: u64, ids: &[i64]) -> usize {
-        self.call(member, |raft, _, waiter, output| raft.renew(ids, waiter, output))
+        let caller = self.renewals_caller;
+        self.call(member, |raft, _, waiter, output| raft.renew(ids, caller, waiter, output))
     }
 
     pub fn move_leader(&mut self, from: u64, to: u64) {

@@ -7,7 +7,7 @@ use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::raftpb::MessageType;
 use kvorum_api::{EtcdError, LogIndex, MemberId};
-use kvorum_replica::{ApplyBudget, MachineOutput};
+use kvorum_replica::{ApplyBudget, MachineOutput, WhileUndecided};
 
 use crate::cluster::{Answer, Cluster, isolates};
 use crate::support::CHECKPOINT_INTERVAL;
@@ -431,12 +431,12 @@ fn a_stalled_leader_that_cannot_decide_a_renewal_ends_no_lease_that_may_wait_beh
 
 /// A member of etcd reads no further renewal of a stream while one waits.
 #[test]
-fn time_in_which_a_renewal_waits_for_an_uncommitted_revocation_counts_against_no_lease() {
+fn time_in_which_a_renewal_waits_for_an_uncommitted_expiry_counts_against_no_lease() {
     let mut cluster = Cluster::new(3);
-    cluster.grant(1, 7, 3);
+    cluster.grant(1, 7, 2);
     cluster.grant(1, 8, 3);
     cluster.stalls = |_, _| true;
-    cluster.revoke(1, 7);
+    cluster.pass(2_200);
     for _ in 0..50 {
         assert_eq!(cluster.renew_now(1, &[7]), renewed(&[UNDECIDED]));
         cluster.pass(100);
@@ -445,11 +445,11 @@ fn time_in_which_a_renewal_waits_for_an_uncommitted_revocation_counts_against_no
     assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 3]));
 }
 
-/// Revokes the leases one after another, while each sync takes 3 s and the renewal of the revoked lease waits for it.
+/// Revokes the leases one after another, while the leader needs 3 s to apply each revocation and a renewal waits for that.
 fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>) {
     for id in leases {
-        cluster.stalls = |_, _| true;
-        cluster.revoke(1, id);
+        cluster.stalled_stores = vec![1];
+        cluster.revoke(2, id);
         for _ in 0..30 {
             assert_eq!(cluster.renew_now(1, &[id]), renewed(&[UNDECIDED]));
             cluster.pass(100);
@@ -470,4 +470,44 @@ fn successive_waits_of_renewals_count_against_no_lease_up_to_a_bound() {
         revoke_slowly(&mut cluster, 1..waits + 1);
         assert_eq!(cluster.renew_now(1, &[7]), renewed(&[ttl]), "after {waits} waits");
     }
+}
+
+#[test]
+fn a_renewal_that_holds_up_no_other_keeps_no_abandoned_lease_alive() {
+    let mut cluster = Cluster::new(3);
+    cluster.renewals_caller = WhileUndecided::Continues;
+    cluster.grant(1, 1, 60);
+    cluster.grant(1, 7, 2);
+    revoke_slowly(&mut cluster, 1..2);
+    assert!(!cluster.has_lease(2, 7));
+}
+
+/// No client can know of that revocation, so the renewal comes before it.
+#[test]
+fn a_revocation_that_is_not_committed_delays_no_renewal() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 60);
+    cluster.stalls = |_, _| true;
+    cluster.revoke(1, 7);
+    assert_eq!(cluster.renew_now(1, &[7]), renewed(&[60]));
+    cluster.heal();
+    assert_eq!(cluster.renew_now(1, &[7]), renewed(&[0]));
+}
+
+#[test]
+fn a_new_leader_renews_no_lease_whose_revocation_its_predecessor_has_committed() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 60);
+    cluster.holds = |member, message| member == 1 && message.entries.is_empty();
+    cluster.revoke(1, 7);
+    assert!(!cluster.has_lease(1, 7) && cluster.has_lease(2, 7));
+    cluster.network.clear();
+    cluster.holds = |member, message| isolates::<1>(member, message) || message.r#type() == MessageType::MsgApp;
+    while !matches!(cluster.leader(2), 2 | 3) {
+        cluster.pass(100);
+    }
+    let renewal = cluster.renew(cluster.leader(2), &[7]);
+    cluster.holds = isolates::<1>;
+    cluster.settle();
+    assert_eq!(cluster.answer(renewal), renewed(&[UNDECIDED]));
 }

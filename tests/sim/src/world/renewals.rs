@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response, StreamId};
-use kvorum_replica::{Renewed, ReplicaConfig};
+use kvorum_replica::{Renewed, ReplicaConfig, WhileUndecided};
 
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
 use super::waiters::{Asker, Purpose, Waiter};
@@ -164,14 +164,19 @@ impl World {
     }
 
     fn renew_as_leader(&mut self, machine: usize, asker: Asker) -> Result<(), Violation> {
-        let ids = self.running(machine).renewals.asked[&asker].ids.clone();
+        let Question { ids, is_list, .. } = self.running(machine).renewals.asked[&asker].clone();
+        let caller = if is_list && !self.machines[asker.machine].is_go {
+            WhileUndecided::Continues
+        } else {
+            WhileUndecided::Blocks
+        };
         for id in &ids {
             self.trace("renewal", machine, id.unsigned_abs());
             self.note_renewed(*id);
         }
         let id = self.running(machine).ids.next_id();
         let waiter = self.register(machine, id, Purpose::Renewal(asker), REQUEST_TIMEOUT_MILLISECONDS);
-        self.step_raft(machine, |raft, _, output| raft.renew(&ids, waiter, output))
+        self.step_raft(machine, |raft, _, output| raft.renew(&ids, caller, waiter, output))
     }
 
     /// The replica has answered a question.
