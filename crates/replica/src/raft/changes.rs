@@ -165,7 +165,9 @@ impl<W> Raft<W> {
         let progress = self.consensus.progress();
         let matched = |id| progress.iter().find(|peer| peer.member_id == id).map(|peer| peer.matched);
         let Some(stored) = matched(learner) else { return Turn::Refuse(EtcdError::MemberNotFound) };
-        if is_ready(stored, matched(self.consensus.id()).unwrap_or_default()) {
+        // The voters may lack the entries that are not committed, too.
+        let expected = matched(self.consensus.id()).unwrap_or_default().min(self.consensus.commit_index());
+        if is_ready(stored, expected) {
             Turn::Propose
         } else if stored == LogIndex::default() && self.ticks_as_leader < self.consensus.election_ticks() {
             // A new leader does not know yet what the learner has.

@@ -197,6 +197,20 @@ fn a_new_leader_promotes_a_learner_that_it_has_not_heard_from_yet() {
 }
 
 #[test]
+fn a_learner_with_all_committed_entries_is_promoted_during_a_burst_of_writes() {
+    let mut cluster = Cluster::new(3);
+    cluster.add(1, true);
+    cluster.pass(200);
+    cluster.stalls = |member, _| member != 1;
+    for _ in 0..10 {
+        cluster.put(1);
+    }
+    let promotion = cluster.promote(1, 4);
+    cluster.heal();
+    assert_eq!(cluster.answer(promotion), Some(Answer::Applied));
+}
+
+#[test]
 fn a_transfer_to_a_member_that_is_down_delays_no_write() {
     let mut cluster = Cluster::new(3);
     cluster.holds = isolates::<3>;
