@@ -74,6 +74,16 @@ struct Unconfirmed<W> {
     renewed_again: Vec<i64>,
 }
 
+impl<W> Unconfirmed<W> {
+    /// What its caller does meanwhile, if it waits for an entry. Nobody gets an answer while it waits for `index`.
+    fn waits(&self, consensus: &Consensus) -> Option<WhileUndecided> {
+        if self.index > consensus.applied_index() {
+            return Some(WhileUndecided::Blocks);
+        }
+        self.ttls.contains(&None).then_some(self.caller)
+    }
+}
+
 impl<W> LeaseKeeper<W> {
     pub(crate) fn new(now: MemberTime, consensus: &Consensus, config: ReplicaConfig) -> Self {
         let term = consensus.term();
@@ -129,12 +139,9 @@ impl<W> LeaseKeeper<W> {
             self.decide_arrived(now, consensus, ids, shared);
         }
         let confirmed = consensus.confirmed_round();
-        let waits = |call: &Unconfirmed<W>| {
-            call.index > consensus.applied_index()
-                || (call.caller == WhileUndecided::Blocks && call.ttls.contains(&None))
-        };
-        if self.unconfirmed.iter().rev().take(arrivals.max(1)).any(waits) {
-            self.hold.note_waiting(now, consensus, self.config.election_timeout);
+        let newest = self.unconfirmed.iter().rev().take(arrivals.max(1));
+        if let Some(caller) = newest.filter_map(|call| call.waits(consensus)).max() {
+            self.hold.note_waiting(now, caller, consensus, self.config.election_timeout);
         }
         let is_due = |call: &Unconfirmed<W>| {
             call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()

@@ -1,5 +1,5 @@
 //! A renewal that waits for an entry of the leader's log may hold up others: members of etcd and of release 49e52aa5 read no further
-//! renewal of its stream meanwhile. So the time of that wait does not count against leases.
+//! renewal of its stream meanwhile, and a client may await each answer. So the time of that wait does not count against leases.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 
+use crate::WhileUndecided;
 use crate::limits::LEASE_HOLD_ELECTION_TIMEOUTS_MAX;
 
 /// Waits of renewals that follow each other closely. Each is for the entries that were in the log when it began.
@@ -23,9 +24,19 @@ pub(super) struct Hold {
 
 impl Hold {
     /// A renewal cannot be answered yet. A short wait has no effect.
-    pub(super) fn note_waiting(&mut self, now: MemberTime, consensus: &Consensus, election_timeout: Duration) {
+    pub(super) fn note_waiting(
+        &mut self,
+        now: MemberTime,
+        caller: WhileUndecided,
+        consensus: &Consensus,
+        election_timeout: Duration,
+    ) {
+        let short = match caller {
+            WhileUndecided::Blocks => election_timeout / 4,
+            WhileUndecided::Continues => election_timeout,
+        };
         if consensus.applied_index() < self.index {
-            if now >= self.began + election_timeout / 4 {
+            if now >= self.began + short {
                 self.until = now + election_timeout;
             }
             return;

@@ -445,12 +445,12 @@ fn time_in_which_a_renewal_waits_for_an_uncommitted_expiry_counts_against_no_lea
     assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 3]));
 }
 
-/// Revokes the leases one after another, while the leader needs 3 s to apply each revocation and a renewal waits for that.
-fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>) {
+/// Revokes the leases one after another, while the leader needs so long to apply each revocation and a renewal waits for that.
+fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>, milliseconds: u64) {
     for id in leases {
         cluster.stalled_stores = vec![1];
         cluster.revoke(2, id);
-        for _ in 0..30 {
+        for _ in 0..milliseconds / 100 {
             assert_eq!(cluster.renew_now(1, &[id]), renewed(&[UNDECIDED]));
             cluster.pass(100);
         }
@@ -467,19 +467,24 @@ fn successive_waits_of_renewals_count_against_no_lease_up_to_a_bound() {
             cluster.grant(1, id, 60);
         }
         cluster.grant(1, 7, 2);
-        revoke_slowly(&mut cluster, 1..waits + 1);
+        revoke_slowly(&mut cluster, 1..waits + 1, 3_000);
         assert_eq!(cluster.renew_now(1, &[7]), renewed(&[ttl]), "after {waits} waits");
     }
 }
 
+/// A client may await each answer, although its member does not.
 #[test]
-fn a_renewal_that_holds_up_no_other_keeps_no_abandoned_lease_alive() {
-    let mut cluster = Cluster::new(3);
-    cluster.renewals_caller = WhileUndecided::Continues;
-    cluster.grant(1, 1, 60);
-    cluster.grant(1, 7, 2);
-    revoke_slowly(&mut cluster, 1..2);
-    assert!(!cluster.has_lease(2, 7));
+fn of_the_waits_at_a_member_that_reads_on_only_long_ones_count_against_no_lease() {
+    for (waits, milliseconds, is_kept) in [(6, 500, false), (1, 3_000, true)] {
+        let mut cluster = Cluster::new(3);
+        cluster.renewals_caller = WhileUndecided::Continues;
+        for id in 1..=waits {
+            cluster.grant(1, id, 60);
+        }
+        cluster.grant(1, 7, 2);
+        revoke_slowly(&mut cluster, 1..waits + 1, milliseconds);
+        assert_eq!(cluster.has_lease(2, 7), is_kept, "{waits} waits of {milliseconds} ms");
+    }
 }
 
 /// No client can know of that revocation, so the renewal comes before it.
