@@ -114,7 +114,12 @@ fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
     }
     let applying = core.locks.applying.lock();
     let revoke = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 7 }), ..Default::default() };
+    let applied = core.reader.applied_index();
     core.propose_all(&mut vec![core.proposal(core.encode_with_id(revoke), Waiter::Nobody)]);
+    // Only a committed revocation makes a renewal wait.
+    while core.raft().consensus().commit_index() == applied {
+        std::thread::yield_now();
+    }
     assert_eq!(runtime.block_on(leases::renew_as_leader(core, &[7, 8])), Ok(vec![None, Some(100)]));
     let apply = async {
         drop(applying);
