@@ -17,7 +17,7 @@ use kvorum_api::{EtcdError, LogIndex, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
-use kvorum_store::{Caller, GrantRules};
+use kvorum_store::{Caller, LeaseRules};
 
 use self::hold::Hold;
 use self::remaining_times::Inherited;
@@ -174,12 +174,12 @@ impl<W> LeaseKeeper<W> {
         let expired_until = self.expired_until(now, consensus);
         let commit_index = consensus.commit_index();
         let known_until = if consensus.has_committed_in_term() { commit_index } else { LogIndex::MAX };
-        let grant_rules = *shared.grant_rules();
+        let lease_rules = *shared.lease_rules();
         let unapplied = self.unapplied.update(consensus).expect(LEADER_HAS_ITS_LOG);
         let mut timers = shared.leases();
         // Without running timers, the grant of an earlier term could get its remaining time instead of the renewal's.
-        let grant_rules = grant_rules.filter(|_| timers.run_in(self.term) && !unapplied.changes_alarms());
-        let mut log = LogEnd { unapplied, commit_index, known_until, grant_rules, to_clear: BTreeSet::new() };
+        let lease_rules = lease_rules.filter(|_| timers.run_in(self.term) && !unapplied.changes_rules());
+        let mut log = LogEnd { unapplied, commit_index, known_until, lease_rules, to_clear: BTreeSet::new() };
         for (waiter, leases, caller) in self.arrived.drain(..) {
             let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expired_until, id));
             self.unconfirmed.push_back(Unconfirmed {
@@ -306,8 +306,8 @@ struct LogEnd<'a> {
     commit_index: LogIndex,
     /// No client can know of a later entry. A new leader does not know yet what its predecessors have committed.
     known_until: LogIndex,
-    /// `None` if the outcome of a grant cannot be foreseen.
-    grant_rules: Option<GrantRules>,
+    /// `None` if the outcome of a grant or revocation cannot be foreseen.
+    lease_rules: Option<LeaseRules>,
     /// Renewed leases whose checkpoints must be cleared.
     to_clear: BTreeSet<i64>,
 }
@@ -317,7 +317,7 @@ impl LogEnd<'_> {
     fn ttl_seconds(&mut self, id: i64, renewal: Renewal) -> Option<i64> {
         // A later revocation comes after this renewal, unless it is an expiry: then the timer says so.
         if self.unapplied.first_revocation(id).is_some_and(|index| index <= self.known_until) {
-            return None;
+            return self.is_revoked(id).then_some(0);
         }
         match renewal {
             Renewal::Expired => None,
@@ -328,11 +328,22 @@ impl LogEnd<'_> {
         }
     }
 
+    /// Whether a committed revocation ends the lease for certain, and no grant follows it.
+    fn is_revoked(&self, id: i64) -> bool {
+        let Some(rules) = self.lease_rules else { return false };
+        let mut after_last_grant =
+            self.unapplied.changes(id).rev().take_while(|(_, change)| !matches!(change, Change::Grant(_)));
+        after_last_grant.any(|(index, change)| {
+            index <= self.commit_index
+                && matches!(change, Change::Revoke { is_by_root } if rules.accepts_revocation(is_by_root))
+        })
+    }
+
     /// A committed grant needs no renewal: its timer starts later, when it is applied.
     fn granted_ttl_seconds(&self, id: i64) -> Option<i64> {
         for (index, change) in self.unapplied.changes(id) {
             if let Change::Grant(grant) = change
-                && let Ok(ttl_seconds) = self.grant_rules?.ttl_seconds(&grant)
+                && let Ok(ttl_seconds) = self.lease_rules?.ttl_seconds(&grant)
             {
                 return (index <= self.commit_index).then_some(ttl_seconds);
             }
@@ -342,7 +353,11 @@ impl LogEnd<'_> {
 
     /// Returns true once no later leader can start the lease with less than its TTL.
     fn clear_checkpoint(&mut self, id: i64, has_checkpoint: bool) -> bool {
-        match self.unapplied.changes(id).rfind(|(_, change)| !matches!(change, Change::Grant(_) | Change::Revoke)) {
+        match self
+            .unapplied
+            .changes(id)
+            .rfind(|(_, change)| !matches!(change, Change::Grant(_) | Change::Revoke { .. }))
+        {
             Some((index, Change::ClearCheckpoint)) => index <= self.commit_index,
             None if !has_checkpoint => true,
             _ if self.unapplied.revokes(id) => false,

@@ -258,7 +258,7 @@ impl<W> Machine<W> {
                 self.writer.apply_empty(position);
                 // The first entry of a term: its leader now knows of all leases that were granted before.
                 if self.leading_term == Some(entry.term) {
-                    *shared.grant_rules() = Some(self.writer.grant_rules());
+                    *shared.lease_rules() = Some(self.writer.lease_rules());
                     shared.leases().promote(entry.term, clock(), self.config.election_timeout);
                 }
                 Ok(())
@@ -304,8 +304,8 @@ impl<W> Machine<W> {
         output.events.append(&mut effects.events);
         output.compaction_scheduled |= std::mem::take(&mut effects.compaction_scheduled);
         output.space_exceeded |= std::mem::take(&mut effects.space_exceeded);
-        if !effects.alarms_raised.is_empty() || !effects.alarms_lifted.is_empty() {
-            *shared.grant_rules() = Some(self.writer.grant_rules());
+        if effects.auth_changed || !effects.alarms_raised.is_empty() || !effects.alarms_lifted.is_empty() {
+            *shared.lease_rules() = Some(self.writer.lease_rules());
         }
         output.alarms_raised.append(&mut effects.alarms_raised);
         output.alarms_lifted.append(&mut effects.alarms_lifted);

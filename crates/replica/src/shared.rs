@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use kvorum_api::raftpb::{ConfChange, ConfState};
 use kvorum_api::{LogIndex, Term};
 use kvorum_node::{LeaseTimers, LogEntry};
-use kvorum_store::GrantRules;
+use kvorum_store::LeaseRules;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::UNAPPLIED_BYTES_MAX;
@@ -53,7 +53,7 @@ pub struct SharedReplica<W> {
     unapplied_bytes: AtomicUsize,
     leases: Mutex<LeaseTimers>,
     /// Those of the store; known once the timers run.
-    grant_rules: Mutex<Option<GrantRules>>,
+    lease_rules: Mutex<Option<LeaseRules>>,
 }
 
 impl<W> SharedReplica<W> {
@@ -66,7 +66,7 @@ impl<W> SharedReplica<W> {
             waiters: Mutex::default(),
             unapplied_bytes: AtomicUsize::new(0),
             leases: Mutex::new(leases),
-            grant_rules: Mutex::default(),
+            lease_rules: Mutex::default(),
         }
     }
 
@@ -75,8 +75,8 @@ impl<W> SharedReplica<W> {
         self.leases.lock()
     }
 
-    pub(crate) fn grant_rules(&self) -> MutexGuard<'_, Option<GrantRules>> {
-        self.grant_rules.lock()
+    pub(crate) fn lease_rules(&self) -> MutexGuard<'_, Option<LeaseRules>> {
+        self.lease_rules.lock()
     }
 
     /// Whether the machine has something to do.

@@ -28,7 +28,7 @@ use crate::kv::pending::{EntryReads, PendingReply};
 use crate::kv::txn::{RequestError, check_put, check_range, prepare};
 use crate::kv::write::bulk::BulkLimits;
 use crate::kv::write::{Uncommitted, WriteSession};
-use crate::lease::{GrantRules, LeaseInfo};
+use crate::lease::{LeaseInfo, LeaseRules};
 use crate::member::{Downgrade, MemberChange};
 use crate::open::StoreConfig;
 use crate::operations::OperationCounts;
@@ -198,9 +198,13 @@ impl Writer {
         self.shared.revision()
     }
 
-    pub fn grant_rules(&self) -> GrantRules {
-        let alarms = self.check_gates(check::LEASE_COST_BYTES);
-        GrantRules { alarms, ttl_seconds_min: self.config.lease_ttl_seconds_min }
+    pub fn lease_rules(&self) -> LeaseRules {
+        LeaseRules {
+            alarms: self.check_gates(check::LEASE_COST_BYTES),
+            is_corrupt: self.check_corrupt().is_err(),
+            has_authentication: self.shared.auth_generation() != 0,
+            ttl_seconds_min: self.config.lease_ttl_seconds_min,
+        }
     }
 
     /// The auth revision; `None` while authentication is disabled.
@@ -467,7 +471,7 @@ impl Writer {
     }
 
     fn grant(&mut self, request: &LeaseGrantRequest, effects: &mut Effects) -> Result<Reply, EntryError> {
-        let ttl_seconds = self.grant_rules().ttl_seconds(request)?;
+        let ttl_seconds = self.lease_rules().ttl_seconds(request)?;
         {
             let mut leases = self.shared.leases.write();
             if leases.contains(request.id) {

@@ -11,15 +11,23 @@ use kvorum_api::etcdserverpb::LeaseGrantRequest;
 /// etcd's maximum for a granted TTL.
 pub(crate) const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// What decides a grant whose id is free. Only entries about alarms change it.
+/// What decides grants and revocations, apart from the leases themselves. Only entries about alarms, and those that switch
+/// authentication on or off, change it.
 #[derive(Clone, Copy, Debug)]
-pub struct GrantRules {
+pub struct LeaseRules {
     pub(crate) alarms: Result<(), EtcdError>,
+    pub(crate) is_corrupt: bool,
+    pub(crate) has_authentication: bool,
     pub(crate) ttl_seconds_min: i64,
 }
 
-impl GrantRules {
-    /// The TTL that the lease gets.
+impl LeaseRules {
+    /// Whether a revocation is accepted whichever keys the lease has. The user root cannot lose its role.
+    pub fn accepts_revocation(&self, is_by_root: bool) -> bool {
+        !self.is_corrupt && (is_by_root || !self.has_authentication)
+    }
+
+    /// The TTL that a lease with a free id gets.
     pub fn ttl_seconds(&self, request: &LeaseGrantRequest) -> Result<i64, EtcdError> {
         self.alarms?;
         if request.id == 0 {

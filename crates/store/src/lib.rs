@@ -63,7 +63,7 @@ pub use kv::range::{Progress, RangeCursor};
 pub use kv::usage::{PrefixUse, SpaceUse};
 pub use kv::write::bulk::BulkLimits;
 pub use kvorum_api::Position;
-pub use lease::{GrantRules, LeaseInfo};
+pub use lease::{LeaseInfo, LeaseRules};
 pub use member::{Downgrade, Member, MemberChange, MemberChangeError, Membership, members_from_json, members_to_json};
 pub use open::{Received, Restored, RestoredLease, StoreConfig, membership_of, open};
 pub use operations::OperationCounts;

@@ -5,16 +5,21 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
-use kvorum_api::etcdserverpb::{AlarmRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use kvorum_api::etcdserverpb::{
+    AlarmRequest, AuthEnableRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestHeader,
+};
 use kvorum_api::raftpb::EntryType;
 use kvorum_node::Consensus;
+use kvorum_store::auth::ROOT;
 use prost::Message;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Grant(LeaseGrantRequest),
     /// The store may still refuse it.
-    Revoke,
+    Revoke {
+        is_by_root: bool,
+    },
     SetCheckpoint,
     ClearCheckpoint,
 }
@@ -27,8 +32,8 @@ pub(super) struct Unapplied {
     changes: BTreeMap<(i64, LogIndex), Change>,
     /// The keys of `changes`, in the order of the log.
     order: VecDeque<(i64, LogIndex)>,
-    /// The last entry that raises or disarms an alarm, while it is not applied.
-    alarm_index: Option<LogIndex>,
+    /// The last entry that changes an alarm or enables authentication, while it is not applied.
+    rules_index: Option<LogIndex>,
 }
 
 /// The fields of an `InternalRaftRequest` that concern leases.
@@ -42,6 +47,10 @@ struct LeaseFields {
     alarm: Option<AlarmRequest>,
     #[prost(message, optional, tag = "11")]
     checkpoint: Option<LeaseCheckpointRequest>,
+    #[prost(message, optional, tag = "100")]
+    header: Option<RequestHeader>,
+    #[prost(message, optional, tag = "1000")]
+    auth_enable: Option<AuthEnableRequest>,
 }
 
 impl Unapplied {
@@ -52,7 +61,7 @@ impl Unapplied {
             self.changes.remove(key);
             self.order.pop_front();
         }
-        self.alarm_index.take_if(|index| *index <= applied);
+        self.rules_index.take_if(|index| *index <= applied);
         let entries = consensus.unapplied_entries(self.read_index + 1)?;
         for entry in entries.into_iter().filter(|entry| entry.kind == EntryType::EntryNormal) {
             self.read(entry.index, LeaseFields::decode(entry.data).unwrap_or_default());
@@ -62,11 +71,12 @@ impl Unapplied {
     }
 
     fn read(&mut self, index: LogIndex, fields: LeaseFields) {
-        if fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
-            self.alarm_index = Some(index);
+        if fields.auth_enable.is_some() || fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
+            self.rules_index = Some(index);
         }
         let grant = fields.grant.map(|grant| (grant.id, Change::Grant(grant)));
-        let revoke = fields.revoke.map(|revoke| (revoke.id, Change::Revoke));
+        let is_by_root = fields.header.is_some_and(|header| header.username == ROOT);
+        let revoke = fields.revoke.map(|revoke| (revoke.id, Change::Revoke { is_by_root }));
         let checkpoints = fields.checkpoint.into_iter().flat_map(|request| request.checkpoints).map(|checkpoint| {
             (checkpoint.id, if checkpoint.remaining_ttl > 0 { Change::SetCheckpoint } else { Change::ClearCheckpoint })
         });
@@ -89,10 +99,10 @@ impl Unapplied {
     }
 
     pub(super) fn first_revocation(&self, id: i64) -> Option<LogIndex> {
-        self.changes(id).find(|(_, change)| *change == Change::Revoke).map(|(index, _)| index)
+        self.changes(id).find(|(_, change)| matches!(change, Change::Revoke { .. })).map(|(index, _)| index)
     }
 
-    pub(super) fn changes_alarms(&self) -> bool {
-        self.alarm_index.is_some()
+    pub(super) fn changes_rules(&self) -> bool {
+        self.rules_index.is_some()
     }
 }

@@ -125,7 +125,11 @@ impl Cluster {
     }
 
     pub fn propose(&mut self, member: u64, request: InternalRaftRequest) -> usize {
-        let (id, data) = requests::encode_with_id(&self.ids, Caller::NOBODY, request);
+        self.propose_as(member, Caller::NOBODY, request)
+    }
+
+    pub fn propose_as(&mut self, member: u64, caller: Caller<'_>, request: InternalRaftRequest) -> usize {
+        let (id, data) = requests::encode_with_id(&self.ids, caller, request);
         self.call(member, |raft, now, waiter, output| {
             raft.propose(
                 std::iter::once(Proposal { id, data, deadline: now + Duration::from_secs(7), waiter }),

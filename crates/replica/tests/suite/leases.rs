@@ -4,10 +4,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
-use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, LeaseRevokeRequest};
+use kvorum_api::etcdserverpb::{
+    AlarmRequest, AlarmType, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, InternalRaftRequest,
+    LeaseRevokeRequest, PutRequest,
+};
 use kvorum_api::raftpb::MessageType;
 use kvorum_api::{EtcdError, LogIndex, MemberId};
 use kvorum_replica::{ApplyBudget, MachineOutput, WhileUndecided};
+use kvorum_store::Caller;
 
 use crate::cluster::{Answer, Cluster, isolates};
 use crate::support::CHECKPOINT_INTERVAL;
@@ -161,9 +165,42 @@ fn a_revoked_lease_is_not_renewed_by_a_leader_that_lags() {
     cluster.revoke(2, 8);
     cluster.grant(2, 8, 5);
     assert!(!cluster.has_lease(2, 7));
-    assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[UNDECIDED; 2]));
+    assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, UNDECIDED]));
     cluster.heal();
     assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 5]));
+}
+
+/// An undecided renewal holds up its stream at a member of etcd, so only a revocation that the store may refuse causes one.
+#[test]
+fn a_committed_revocation_decides_a_renewal_unless_the_store_may_refuse_it() {
+    let request = InternalRaftRequest::default;
+    let alarm = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 2, alarm: AlarmType::Corrupt.into() };
+    let corrupt = InternalRaftRequest { alarm: Some(alarm), ..request() };
+    let enable = InternalRaftRequest { auth_enable: Some(AuthEnableRequest {}), ..request() };
+    let root = Caller { user: "root", revision: 1 };
+    for (before, caller, ttls) in
+        [(&corrupt, root, [UNDECIDED, 60]), (&enable, Caller::NOBODY, [UNDECIDED, 60]), (&enable, root, [0, 0])]
+    {
+        for is_applied in [false, true] {
+            let mut cluster = Cluster::new(3);
+            let user = AuthUserAddRequest { name: "root".into(), hashed_password: "eA==".into(), ..Default::default() };
+            let role = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+            let put = PutRequest { key: "lock".into(), lease: 7, ..PutRequest::default() };
+            cluster.grant(1, 7, 60);
+            cluster.propose(1, InternalRaftRequest { put: Some(put), ..request() });
+            cluster.propose(1, InternalRaftRequest { auth_user_add: Some(user), ..request() });
+            cluster.propose(1, InternalRaftRequest { auth_user_grant_role: Some(role), ..request() });
+            cluster.stalled_stores = if is_applied { vec![] } else { vec![1] };
+            cluster.propose(2, before.clone());
+            cluster.stalled_stores = vec![1];
+            let lease_revoke = Some(LeaseRevokeRequest { id: 7 });
+            cluster.propose_as(2, caller, InternalRaftRequest { lease_revoke, ..request() });
+            let early = if is_applied { ttls[0] } else { UNDECIDED };
+            assert_eq!(cluster.renew_now(1, &[7]), renewed(&[early]), "{before:?} {caller:?} {is_applied}");
+            cluster.heal();
+            assert_eq!(cluster.renew_now(1, &[7]), renewed(&[ttls[1]]), "{before:?} {caller:?} {is_applied}");
+        }
+    }
 }
 
 #[test]
@@ -417,6 +454,7 @@ fn a_stalled_leader_that_cannot_decide_a_renewal_ends_no_lease_that_may_wait_beh
         cluster.grant(1, 8, 2);
         cluster.stalled_stores = vec![1];
         cluster.revoke(2, 8);
+        cluster.grant(2, 8, 60);
         for _ in 0..65 {
             let renewal = cluster.renew(1, &[8]);
             assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![None]))));
@@ -445,11 +483,12 @@ fn time_in_which_a_renewal_waits_for_an_uncommitted_expiry_counts_against_no_lea
     assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 3]));
 }
 
-/// Revokes the leases one after another, while the leader needs so long to apply each revocation and a renewal waits for that.
+/// Revokes the leases and grants them again, one after another. The leader needs so long to apply that, and a renewal waits for it.
 fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>, milliseconds: u64) {
     for id in leases {
         cluster.stalled_stores = vec![1];
         cluster.revoke(2, id);
+        cluster.grant(2, id, 60);
         for _ in 0..milliseconds / 100 {
             assert_eq!(cluster.renew_now(1, &[id]), renewed(&[UNDECIDED]));
             cluster.pass(100);

@@ -115,8 +115,10 @@ fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
     let applying = core.locks.applying.lock();
     let revoke = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 7 }), ..Default::default() };
     let applied = core.reader.applied_index();
-    core.propose_all(&mut vec![core.proposal(core.encode_with_id(revoke), Waiter::Nobody)]);
-    // Only a committed revocation makes a renewal wait.
+    let grant = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id: 7, ttl: 50 }), ..Default::default() };
+    let proposals = [revoke, grant].map(|request| core.proposal(core.encode_with_id(request), Waiter::Nobody));
+    core.propose_all(&mut proposals.into());
+    // A renewal waits only once the end of the first lease is committed.
     while core.raft().consensus().commit_index() == applied {
         std::thread::yield_now();
     }
@@ -127,7 +129,7 @@ fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
     };
     // `join` polls the renewals first.
     let renewed = runtime.block_on(futures_util::future::join(leases::renew_all_as_leader(core, &[7, 8]), apply)).0;
-    assert_eq!(renewed, Ok(vec![0, 100]));
+    assert_eq!(renewed, Ok(vec![50, 100]));
 }
 
 /// A follower may apply a change of the members, and answer its client, before the leader has applied it. The client's
