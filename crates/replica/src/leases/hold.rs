@@ -32,7 +32,7 @@ impl Hold {
         election_timeout: Duration,
     ) {
         let short = match caller {
-            WhileUndecided::Blocks => election_timeout / 4,
+            WhileUndecided::Blocks => election_timeout / 10,
             WhileUndecided::Continues => election_timeout,
         };
         if consensus.applied_index() < self.index {

@@ -500,14 +500,14 @@ fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>, millisecon
 #[test]
 fn successive_waits_of_renewals_count_against_no_lease_up_to_a_bound() {
     // The fifth wait begins after more than ten election timeouts.
-    for (waits, ttl) in [(2, 2), (4, 2), (5, 0)] {
+    for (waits, milliseconds, ttl) in [(2, 3_000, 2), (4, 3_000, 2), (5, 3_000, 0), (40, 200, 2)] {
         let mut cluster = Cluster::new(3);
         for id in 1..=waits {
             cluster.grant(1, id, 60);
         }
-        cluster.grant(1, 7, 2);
-        revoke_slowly(&mut cluster, 1..waits + 1, 3_000);
-        assert_eq!(cluster.renew_now(1, &[7]), renewed(&[ttl]), "after {waits} waits");
+        cluster.grant(1, 70, 2);
+        revoke_slowly(&mut cluster, 1..waits + 1, milliseconds);
+        assert_eq!(cluster.renew_now(1, &[70]), renewed(&[ttl]), "after {waits} waits");
     }
 }
 
