@@ -27,6 +27,7 @@ pub mod fatal;
 pub mod folder_lock;
 pub mod give_back;
 pub mod hashes;
+pub mod history;
 pub mod housekeeping;
 pub mod leader;
 pub mod leases;

@@ -180,6 +180,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         last,
         folder_lock: opened.lock,
     })?;
+    running.start_history(opened.history)?;
     running.start_compactions(config)?;
     running.start_archive()?;
     let open = running.start_workers(&workers, worker_count(config), metrics.into_iter().chain(clients).collect())?;

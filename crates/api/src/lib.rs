@@ -23,7 +23,7 @@ pub mod status;
 pub use causes::Cause;
 pub use error::{Code, EtcdError};
 pub use methods::GrpcMethod;
-pub use numbers::{LogIndex, MemberId, Term};
+pub use numbers::{HistoryName, LogIndex, MemberId, Term};
 pub use raft_log::{HardState, LogEntry, Position, UnknownEntryType};
 
 /// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.

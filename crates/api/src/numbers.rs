@@ -1,4 +1,4 @@
-//! Raft's three kinds of numbers. On the wire each is a `u64`, which is the field of its type.
+//! Raft's three kinds of numbers, and the name of a history. On the wire each is a `u64`, which is the field of its type.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
@@ -22,6 +22,23 @@ impl MemberId {
 impl fmt::LowerHex for MemberId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(formatter)
+    }
+}
+
+/// The name of a history. A restore or a forced new cluster begins another one, although it may keep the cluster's id and
+/// repeat its revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
+pub struct HistoryName(pub u64);
+
+impl HistoryName {
+    /// Of a cluster that was founded without data, or that ran before histories had names.
+    pub const ORIGINAL: Self = Self(1);
+}
+
+impl fmt::Display for HistoryName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:016x}", self.0)
     }
 }
 

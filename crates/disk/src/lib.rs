@@ -2,8 +2,8 @@
 //!
 //! It contains the write-ahead log ([`wal`], in etcd's format), the store's backend ([`lmdb`]), snapshot files
 //! ([`snap`]), databases in bbolt's format ([`bolt`]), a file of either format for the tools ([`database_file`]),
-//! recovery of a member's log after a restart ([`reopen`](mod@reopen)), the number of the data format ([`format`](mod@format)), and the
-//! conversion of data directories from and to etcd ([`directory`]). All of it uses a small file trait ([`file`](mod@file)) that
+//! recovery of a member's log after a restart ([`reopen`](mod@reopen)), the number of the data format ([`format`](mod@format)), what a
+//! member knows about its [`history`], and the conversion of data directories from and to etcd ([`directory`]). All of it uses a small file trait ([`file`](mod@file)) that
 //! tests and the simulator replace.
 //!
 //! This crate knows nothing about consensus or the meaning of an entry, starts no thread, and never guesses: any failed
@@ -15,6 +15,7 @@ pub mod directory;
 mod error;
 pub mod file;
 pub mod format;
+pub mod history;
 pub mod incoming;
 pub mod lmdb;
 pub mod reopen;

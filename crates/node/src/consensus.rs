@@ -4,6 +4,7 @@
 mod confirmation;
 mod convert;
 mod fences;
+mod history;
 mod pending_changes;
 mod persistence;
 mod replication;
@@ -23,6 +24,7 @@ use self::convert::{
     from_raft_conf_state, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message, translate_conf_change,
 };
 pub use self::fences::{DataLoss, InvalidMessage, Refusal};
+use self::history::History;
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
@@ -131,6 +133,7 @@ pub struct Consensus {
     unpersisted_bytes: usize,
     pending_changes: PendingChanges,
     rounds: Rounds,
+    history: History,
     flows: BTreeMap<u64, Flow>,
     transfers: BTreeMap<u64, Transfers>,
     /// The leader's order to take over, and for how many more ticks it holds.
@@ -193,6 +196,7 @@ impl Consensus {
             unpersisted_bytes: 0,
             pending_changes: PendingChanges::default(),
             rounds: Rounds::default(),
+            history: History::new(config.seed),
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
             order: None,
@@ -281,7 +285,9 @@ impl Consensus {
     /// # Errors
     /// The message is invalid, or proves that data was lost. It is dropped and changes nothing.
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
+        self.check_history(&message)?;
         let kind = fences::check_incoming(&message, &self.raw)?;
+        self.learn_history(&message);
         let message = to_raft_message(message, kind);
         if kind == MessageType::MsgTimeoutNow && message.term == self.raw.raft.term {
             self.order = Some((message.clone(), self.election_ticks));
@@ -368,6 +374,7 @@ impl Consensus {
         let replicated = peers.map(|(_, progress)| progress.matched).min().unwrap_or(u64::MAX);
         self.raw.mut_store().age(LOG_WINDOW_ELECTION_TIMEOUTS * self.election_ticks, replicated);
         self.tick_replication();
+        self.tick_history();
         self.repeat_order();
         if self.must_not_campaign_yet() {
             return;
@@ -656,6 +663,7 @@ impl Consensus {
             self.last_reset = reset;
             self.rounds = Rounds::default();
             self.flows.clear();
+            self.history.forget_answers();
             self.order = None;
             self.draw_election_timeout();
         } else if self.raw.raft.randomized_election_timeout() != self.election_timeout_ticks {

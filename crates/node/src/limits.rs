@@ -43,3 +43,6 @@ pub const READ_REQUESTS_WAITING_MAX: usize = 1_024;
 
 /// Batches of raft's output that wait for a stalled disk. Beyond it messages from peers are dropped, as if they were lost.
 pub const UNPERSISTED_BATCHES_MAX: usize = 250_000;
+
+/// Terms whose start a member remembers. A history that parted from its own before these is noticed only by the entries.
+pub const TERM_STARTS_MAX: usize = 128;

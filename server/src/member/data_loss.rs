@@ -1,6 +1,6 @@
-//! Stops a member that lost confirmed data, because its data directory was emptied or replaced by an older copy. It
-//! must not take part in its cluster: with its vote, others could elect a leader that lacks acknowledged writes. The
-//! leader's messages reveal such a loss. A note in the member's folder keeps a supervisor from starting it again. See
+//! Stops a member whose data are not those of its cluster: its data directory was emptied, replaced by an older copy, or
+//! restored without the others. With its vote, others could elect a leader that lacks acknowledged writes. Messages reveal
+//! this. A note in the folder of a member that lost data keeps a supervisor from starting it again. See
 //! `docs/problems/lost-data.md`.
 
 use std::io;
@@ -21,27 +21,29 @@ const NOTE: &str = "data-loss";
 pub fn describe(
     loss: DataLoss,
     member_id: MemberId,
-    leader_id: MemberId,
+    sender_id: MemberId,
     members: &Membership,
     member_directory: &Path,
 ) -> String {
-    let leader = members.describe(leader_id);
+    let sender = members.describe(sender_id);
     let directory = quote(&*member_directory.to_string_lossy());
+    let own = members.members.get(&member_id).cloned();
+    let replace = replace_member(&own.unwrap_or_else(|| Member { id: member_id, ..Member::default() }));
     match loss {
-        DataLoss::Here { confirmed, last } => {
-            let own = members.members.get(&member_id).cloned();
-            let own = own.unwrap_or_else(|| Member { id: member_id, ..Member::default() });
-            format!(
-                "data loss: this member confirmed log entries up to {confirmed} to the leader {leader}, but its log ends at \
-                 {last}: {directory} was emptied or replaced by an older copy. To continue, {}",
-                replace_member(&own)
-            )
-        }
+        DataLoss::Here { confirmed, last } => format!(
+            "data loss: this member confirmed log entries up to {confirmed}, as {sender} knows, but its log ends at {last}: \
+             {directory} was emptied or replaced by an older copy. To continue, {replace}"
+        ),
         DataLoss::AtTheLeader { index } => format!(
-            "data loss in the cluster: the leader {leader} lacks the committed log entry {index}, which this member has, \
+            "data loss in the cluster: the leader {sender} lacks the committed log entry {index}, which this member has, \
              because other members run with emptied or older data directories. Keep {directory}, and make a copy before \
              anything else. Then stop the others, start this member with --force-new-cluster, and add the others again with \
-             empty data directories"
+             empty data directories. If the others have the data that you want, {replace}"
+        ),
+        DataLoss::OtherHistory { own, other } => format!(
+            "data of another history: {directory} is of the history {own}, the leader {sender} of {other}. Only some members \
+             were restored, or not from the same point. To restore the cluster, stop all members, and run `kvorumutl snapshot \
+             restore` with the same snapshot and flags for each. To keep the leader's data, {replace}"
         ),
     }
 }

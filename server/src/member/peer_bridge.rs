@@ -167,11 +167,11 @@ impl PeerBridge {
         }
     }
 
-    /// Stops the member after a message from the leader has shown that data was lost. Anybody could send a message in a
-    /// single POST request, so such a report is not trusted: if it is true, the leader's stream soon repeats it.
-    fn stop_after_loss(&self, core: &Core, leader: MemberId, loss: DataLoss, arrival: Arrival) {
+    /// Stops the member after a message has shown that data was lost. Anybody could send a message in a
+    /// single POST request, so such a report is not trusted: if it is true, the sender's stream soon repeats it.
+    fn stop_after_loss(&self, core: &Core, sender: MemberId, loss: DataLoss, arrival: Arrival) {
         let description =
-            data_loss::describe(loss, core.config.member_id, leader, &core.reader.members(), &self.member_directory);
+            data_loss::describe(loss, core.config.member_id, sender, &core.reader.members(), &self.member_directory);
         if arrival == Arrival::Post {
             tracing::warn!(
                 reason = %description,
@@ -233,6 +233,13 @@ impl PeerBridge {
             // This step may already ask for the next entries.
             self.fetching.store(false, Ordering::Release);
         });
+    }
+}
+
+/// What a posted message says about the history is compared, but neither kept nor passed on.
+fn mark_unverified(message: &mut raftpb::Message) {
+    if let Some(history) = &mut message.history {
+        history.unverified = Some(true);
     }
 }
 
@@ -302,15 +309,17 @@ impl PeerEvents for PeerBridge {
     fn receive(&self, mut messages: Vec<raftpb::Message>, arrival: Arrival) {
         if arrival == Arrival::Post {
             messages.retain(|message| self.is_applicable(message));
+            messages.iter_mut().for_each(mark_unverified);
         }
         if let Some(core) = self.core.upgrade()
-            && let Some((leader, loss)) = core.receive(messages)
+            && let Some((sender, loss)) = core.receive(messages)
         {
-            self.stop_after_loss(&core, leader, loss, arrival);
+            self.stop_after_loss(&core, sender, loss, arrival);
         }
     }
 
-    fn receive_snapshot(&self, message: raftpb::Message, database: PathBuf) -> Answer<Result<(), String>> {
+    fn receive_snapshot(&self, mut message: raftpb::Message, database: PathBuf) -> Answer<Result<(), String>> {
+        mark_unverified(&mut message);
         let (sender, receiver) = oneshot::channel();
         if let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) {
             let body = move || {

@@ -10,6 +10,7 @@ use kvorum_api::{LogEntry, LogIndex, MemberId, Position, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::REPLACE;
 use kvorum_disk::file::sync_name;
+use kvorum_disk::history::HistoryFile;
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::wal::{Recovered, Wal, WalMetadata, WalOptions};
@@ -26,6 +27,7 @@ use crate::member::core::ReplicaParts;
 use crate::member::data_loss;
 use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
+use crate::member::history::HistoryKeeper;
 use crate::start::blocking::wait_for;
 use crate::start::srv_records::find_members;
 use crate::start::stored_versions::{check_format, check_stored_versions};
@@ -62,6 +64,7 @@ pub struct Opened {
     pub replica: ReplicaParts,
     pub backend: Arc<LmdbBackend>,
     pub snapshots: SnapshotPolicy,
+    pub history: HistoryKeeper,
     pub compaction_pending: bool,
     /// Whether there was a log from an earlier run.
     pub is_restart: bool,
@@ -137,6 +140,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
+    let history = resume_history(config, &file_system, log_exists, &mut consensus, &reader)?;
     let ids = Arc::new(RequestIds::new(start.metadata.node_id, unix_milliseconds()));
     let mut leases = LeaseTimers::new(checkpoint_interval(config));
     for lease in &restored.leases {
@@ -157,6 +161,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     info!(
         local_member_id = %to_hex(start.metadata.node_id),
         cluster_id = %to_hex(start.metadata.cluster_id),
+        history = consensus.history_name().map(tracing::field::display),
         revision = reader.revision(),
         applied_index = restored.consistent_index.0,
         "starting local member"
@@ -186,10 +191,30 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
             },
             newest: newest_snapshot,
         },
+        history,
         compaction_pending: restored.compaction_pending,
         is_restart: log_exists,
         initial_peers,
     })
+}
+
+fn resume_history(
+    config: &Config,
+    file_system: &Arc<dyn FileSystem>,
+    log_exists: bool,
+    consensus: &mut Consensus,
+    reader: &kvorum_store::Reader,
+) -> Result<HistoryKeeper, StartError> {
+    let file = HistoryFile::new(Arc::clone(file_system), &config.member_dir());
+    if config.cluster.force_new_cluster {
+        consensus.begin_history();
+    } else {
+        let stored = if log_exists { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
+        consensus.resume_history(&stored, reader).map_err(|error| StartError::new("database", error))?;
+    }
+    let mut keeper = HistoryKeeper { file, is_log_synced: !config.files.unsafe_no_fsync };
+    keeper.save(consensus);
+    Ok(keeper)
 }
 
 /// Warns if other users can access the data directory (CVE-2020-15113). Directories that this member creates are

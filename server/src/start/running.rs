@@ -17,6 +17,7 @@ use crate::member::archive_thread::{self, ArchiveThread};
 use crate::member::background::BackendThread;
 use crate::member::compaction;
 use crate::member::core::Core;
+use crate::member::history::HistoryKeeper;
 use crate::member::housekeeping::Housekeeping;
 use crate::member::membership_changes;
 use crate::member::outlook::{Files, Observer};
@@ -42,6 +43,8 @@ pub struct Running {
     last_commit: Arc<AtomicBool>,
     /// Its thread ends when the sender is dropped.
     outlook: Option<(Arc<Files>, mpsc::Sender<()>)>,
+    /// Likewise.
+    history: Option<(JoinHandle<()>, mpsc::Sender<()>)>,
 }
 
 impl Running {
@@ -58,6 +61,7 @@ impl Running {
             backend: None,
             last_commit: Arc::default(),
             outlook: None,
+            history: None,
         }
     }
 
@@ -91,6 +95,12 @@ impl Running {
         let thread = std::thread::Builder::new().name("outlook-files".to_owned());
         thread.spawn(move || files.run(&stop)).map_err(|error| StartError::new("cannot start a thread", error))?;
         self.start_thread("outlook", move |_| observer.run())
+    }
+
+    pub(super) fn start_history(&mut self, keeper: HistoryKeeper) -> Result<(), StartError> {
+        let (sender, stop) = mpsc::channel();
+        self.history = Some((spawn(&self.core, "history", move |core| keeper.run(core, &stop))?, sender));
+        Ok(())
     }
 
     /// Starts the thread that writes the archive, if there is one.
@@ -217,6 +227,10 @@ impl Running {
             traces.close();
         }
         self.bridge.close();
+        if let Some((thread, sender)) = self.history.take() {
+            drop(sender);
+            drop(thread.join());
+        }
         self.resources.defragmentation.join();
         // Nothing more is applied, but the archiver may still need a commit.
         if !self.flush_archive() {

@@ -56,6 +56,40 @@ pub struct Message {
     pub vote: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "14")]
     pub responses: ::prost::alloc::vec::Vec<Message>,
+    /// Kvorum's own; etcd ignores it.
+    #[prost(message, optional, tag = "100")]
+    pub history: ::core::option::Option<History>,
+}
+/// What a member knows about the history of its data.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct History {
+    #[prost(uint64, optional, tag = "1")]
+    pub name: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "2")]
+    pub confirmations: ::prost::alloc::vec::Vec<Confirmation>,
+    #[prost(message, repeated, tag = "3")]
+    pub terms: ::prost::alloc::vec::Vec<TermStart>,
+    /// Set by the receiver if anybody could have sent it.
+    #[prost(bool, optional, tag = "4")]
+    pub unverified: ::core::option::Option<bool>,
+}
+/// A member has stored the committed entries up to an index.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Confirmation {
+    #[prost(uint64, optional, tag = "1")]
+    pub member_id: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub index: ::core::option::Option<u64>,
+}
+/// The first entry of a term, which is committed, and a number that its leader drew.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TermStart {
+    #[prost(uint64, optional, tag = "1")]
+    pub term: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub index: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub nonce: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HardState {

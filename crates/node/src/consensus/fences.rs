@@ -2,7 +2,7 @@
 //! or foreign peer can send; here they are refused with a reason, and nothing else happens. Go's etcd trusts its peers,
 //! and an append with a gap corrupts its log permanently. So this member's own messages must pass the same checks.
 
-use kvorum_api::{LogIndex, raftpb};
+use kvorum_api::{HistoryName, LogIndex, raftpb};
 use raft::eraftpb::MessageType;
 
 use super::convert::{UnreadableChange, decode_conf_change, to_raft_message_type};
@@ -21,18 +21,25 @@ pub enum Refusal {
     DataLoss(DataLoss),
 }
 
-/// Data loss that a message from the leader proves.
+/// Data loss that a message proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataLoss {
     #[error("this member confirmed entries up to {confirmed}, but its log ends at {last}")]
     Here { confirmed: LogIndex, last: LogIndex },
     #[error("the leader has a different entry at index {index}, which is committed here")]
     AtTheLeader { index: LogIndex },
+    #[error("this member is of the history {own}, the leader of {other}")]
+    OtherHistory { own: HistoryName, other: HistoryName },
 }
 
 /// No correct member sends such a message. The numbers are those of the wire.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
+    #[error(
+        "the sender's data are of another history: one of the two was restored without the other, from another point, or from \
+         an older copy of its disk. Restore all members from the same snapshot, or replace the one that differs"
+    )]
+    OtherHistory,
     #[error("message type {0} is never sent between members")]
     Type(i32),
     #[error("{} without a sender", .0.as_str_name())]
@@ -226,10 +233,17 @@ fn check_append(message: &raftpb::Message) -> Result<(), InvalidMessage> {
     Ok(())
 }
 
+/// A leader has all committed entries. Of those that this log no longer holds, it is known that none has a later term than the last.
 fn check_committed_entries(message: &raftpb::Message, log: &impl LogView) -> Result<(), Refusal> {
-    let differs = |entry: &&raftpb::Entry| log.term(entry.index()).is_some_and(|known| known != entry.term());
-    match message.entries.iter().take_while(|entry| entry.index() <= log.committed()).find(differs) {
-        Some(entry) => Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(entry.index()) })),
+    let committed = log.committed();
+    let differs = |(index, term): &(u64, u64)| match log.term(*index) {
+        Some(known) => known != *term,
+        None => log.term(committed).is_some_and(|last| last < *term),
+    };
+    let entries = message.entries.iter().map(|entry| (entry.index(), entry.term()));
+    let positions = std::iter::once((message.index(), message.log_term())).chain(entries);
+    match positions.take_while(|(index, _)| *index <= committed).find(differs) {
+        Some((index, _)) => Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(index) })),
         None => Ok(()),
     }
 }

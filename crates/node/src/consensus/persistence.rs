@@ -189,6 +189,7 @@ impl Consensus {
                 false
             }
         });
+        self.add_history(&mut messages);
         messages
     }
 

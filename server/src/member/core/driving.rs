@@ -46,7 +46,7 @@ impl Core {
         }
     }
 
-    /// Passes messages from a peer to raft, in order. If a leader's message shows that data was lost, returns the leader
+    /// Passes messages from a peer to raft, in order. If one shows that data was lost, returns its sender
     /// and the loss.
     pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(MemberId, DataLoss)> {
         if self.is_stopping() {

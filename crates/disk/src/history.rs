@@ -1,0 +1,109 @@
+//! The file in which a member keeps what it knows about its history. It changes several times a second and only adds to the
+//! safety of the log, so it is overwritten in place, and a damaged part counts as empty. Only a new name is synced. That has
+//! a sector of its own, which no other write touches.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kvorum_api::raftpb::History;
+use prost::Message;
+
+use crate::file::read_whole;
+use crate::{DiskError, FileSystem, OpenMode};
+
+const FILE: &str = "history";
+
+/// Where the record with everything but the name begins.
+const REST_OFFSET: usize = 512;
+
+pub struct HistoryFile {
+    file_system: Arc<dyn FileSystem>,
+    member: PathBuf,
+    /// `None` before the first write, and after one that failed.
+    written: Option<History>,
+}
+
+impl HistoryFile {
+    /// For the folder `member`.
+    pub fn new(file_system: Arc<dyn FileSystem>, member: &Path) -> Self {
+        Self { file_system, member: member.to_owned(), written: None }
+    }
+
+    pub fn read(&self) -> Result<History, DiskError> {
+        let path = self.member.join(FILE);
+        let bytes = match self.file_system.open(&path, OpenMode::Read).and_then(|file| read_whole(&*file)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(DiskError::at("read", &path))?,
+        };
+        let name = decode(&bytes).and_then(|history| history.name);
+        // After a power loss, the rest may be that of the name before.
+        let rest = bytes.get(REST_OFFSET..).and_then(decode).filter(|rest| rest.name == name);
+        Ok(rest.unwrap_or(History { name, ..History::default() }))
+    }
+
+    /// Does nothing if the file has this already.
+    pub fn write(&mut self, history: History) -> Result<(), DiskError> {
+        if self.written.as_ref() == Some(&history) {
+            return Ok(());
+        }
+        let has_name = self.written.take().is_some_and(|written| written.name == history.name);
+        let path = self.member.join(FILE);
+        let write = || {
+            let mode = if self.file_system.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
+            let file = self.file_system.open(&path, mode)?;
+            file.write_at(REST_OFFSET as u64, &encode(&history))?;
+            if !has_name {
+                file.write_at(0, &encode(&History { name: history.name, ..History::default() }))?;
+                file.sync_all()?;
+                self.file_system.sync_directory(&self.member)?;
+            }
+            Ok(())
+        };
+        write().map_err(DiskError::at("write", &path))?;
+        self.written = Some(history);
+        Ok(())
+    }
+}
+
+fn encode(history: &History) -> Vec<u8> {
+    let record = history.encode_length_delimited_to_vec();
+    [&crc32c::crc32c(&record).to_le_bytes(), &record[..]].concat()
+}
+
+fn decode(bytes: &[u8]) -> Option<History> {
+    let (checksum, record) = bytes.split_first_chunk()?;
+    let mut rest = record;
+    let history = History::decode_length_delimited(&mut rest).ok()?;
+    (crc32c::crc32c(&record[..record.len() - rest.len()]) == u32::from_le_bytes(*checksum)).then_some(history)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_api::raftpb::Confirmation;
+
+    use super::*;
+    use crate::RealFileSystem;
+
+    #[test]
+    fn damage_costs_only_its_record_and_never_changes_one() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut file = HistoryFile::new(Arc::new(RealFileSystem), folder.path());
+        assert_eq!(file.read().expect("no file"), History::default());
+        let named = History { name: Some(u64::MAX), ..History::default() };
+        let confirmation = Confirmation { member_id: Some(7), index: Some(900) };
+        let whole = History { confirmations: vec![confirmation], ..named.clone() };
+        file.write(whole.clone()).expect("written");
+        assert_eq!(file.read().expect("read"), whole);
+
+        let path = folder.path().join(FILE);
+        let bytes = std::fs::read(&path).expect("read");
+        for place in (0..encode(&named).len()).chain(REST_OFFSET..bytes.len()) {
+            let mut damaged = bytes.clone();
+            damaged[place] ^= 4;
+            std::fs::write(&path, damaged).expect("written");
+            let expected = if place < REST_OFFSET { History::default() } else { named.clone() };
+            assert_eq!(file.read().expect("read"), expected, "byte {place}");
+        }
+    }
+}

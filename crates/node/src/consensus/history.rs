@@ -1,0 +1,268 @@
+//! Raft takes two logs for the same up to an entry whose index and term agree. After a restore, or a disk that was rolled back,
+//! they need not be. So members tell each other three things, and keep them in a file:
+//!
+//! | what | reveals |
+//! |---|---|
+//! | the name of their history | a member that was restored, or was not, or from another point |
+//! | how far each member has stored the committed log | a member whose disk was rolled back, to whoever leads or asks for its vote |
+//! | where each term began, with a number that its leader drew | a majority that was rolled back, and went on from there |
+//!
+//! All of it stays true, so late and repeated messages do no harm. etcd sends none of it; [`fences`](super::fences) is what remains.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_api::raftpb::{self, MessageType};
+use kvorum_api::{HistoryName, LogIndex, MemberId, Term};
+use kvorum_base::random::mix;
+use kvorum_store::{ReadError, Reader};
+use raft::ProgressState;
+
+use super::fences::{DataLoss, InvalidMessage, Refusal};
+use super::{Consensus, Role};
+use crate::bootstrap::BOOTSTRAP_TERM;
+use crate::limits::TERM_STARTS_MAX;
+
+pub(super) struct History {
+    /// `None` in a new member, and in data of etcd or an earlier release, until a leader names it.
+    name: Option<HistoryName>,
+    confirmed: BTreeMap<MemberId, LogIndex>,
+    terms: BTreeMap<Term, TermStart>,
+    /// Differs from start to start.
+    seed: u64,
+    /// The last term whose start this member has noted as its leader.
+    led: Term,
+    /// The members that have told this leader that they know of no other history than the original one.
+    original: BTreeSet<MemberId>,
+    /// The next heartbeats are those of a tick.
+    is_due: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct TermStart {
+    index: LogIndex,
+    nonce: u64,
+}
+
+impl History {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            name: None,
+            confirmed: BTreeMap::new(),
+            terms: BTreeMap::new(),
+            seed,
+            led: Term::default(),
+            original: BTreeSet::new(),
+            is_due: false,
+        }
+    }
+
+    pub(super) fn forget_answers(&mut self) {
+        self.original.clear();
+    }
+
+    fn confirm(&mut self, member_id: MemberId, index: LogIndex) {
+        let known = self.confirmed.entry(member_id).or_default();
+        *known = index.max(*known);
+    }
+
+    fn add_terms(&mut self, terms: impl Iterator<Item = (Term, TermStart)>) {
+        self.terms.extend(terms);
+        while self.terms.len() > TERM_STARTS_MAX {
+            self.terms.pop_first();
+        }
+    }
+
+    fn name_only(&self) -> raftpb::History {
+        raftpb::History { name: self.name.map(|name| name.0), ..raftpb::History::default() }
+    }
+
+    /// With the starts of the last `terms` terms.
+    fn to_message(&self, terms: usize) -> raftpb::History {
+        let confirmations = self
+            .confirmed
+            .iter()
+            .map(|(member_id, index)| raftpb::Confirmation { member_id: Some(member_id.0), index: Some(index.0) });
+        let terms = self.terms.iter().rev().take(terms).map(|(term, start)| raftpb::TermStart {
+            term: Some(term.0),
+            index: Some(start.index.0),
+            nonce: Some(start.nonce),
+        });
+        raftpb::History { confirmations: confirmations.collect(), terms: terms.collect(), ..self.name_only() }
+    }
+}
+
+impl Consensus {
+    /// At a start, before any message. `stored` is the last result of [`Self::history`] that the disk has for this log.
+    ///
+    /// A log that has seen no election is that of a new cluster, whichever tool made it. Its name follows from its data, so
+    /// all members that were restored from one point get the same.
+    pub fn resume_history(&mut self, stored: &raftpb::History, store: &Reader) -> Result<(), ReadError> {
+        if self.term() <= BOOTSTRAP_TERM && self.last_index() > LogIndex(0) {
+            self.history.name = Some(name_of_data(store)?);
+            return Ok(());
+        }
+        self.history.name = stored.name.map(HistoryName);
+        self.history.confirmed = confirmations_in(stored).collect();
+        self.history.add_terms(terms_in(stored));
+        self.name_original_history();
+        Ok(())
+    }
+
+    /// In place of [`Self::resume_history`], for a forced new cluster.
+    pub fn begin_history(&mut self) {
+        self.history.name = Some(HistoryName(mix(self.history.seed)));
+    }
+
+    pub fn history_name(&self) -> Option<HistoryName> {
+        self.history.name
+    }
+
+    /// What the next start should know. It may be stored late, or lost.
+    pub fn history(&self) -> raftpb::History {
+        let mut history = self.history.to_message(TERM_STARTS_MAX);
+        // Another program may force a new cluster on this log, and write other entries after its end.
+        history.terms.retain(|start| LogIndex(start.index()) <= self.commit_index());
+        history
+    }
+
+    pub(super) fn tick_history(&mut self) {
+        self.history.is_due = true;
+        let members = self.raw.raft.prs();
+        self.history.confirmed.retain(|member_id, _| members.get(member_id.0).is_some());
+        if self.role() == Role::Leader {
+            let committed = self.commit_index();
+            for (id, progress) in members.iter().filter(|(_, progress)| progress.matched > 0) {
+                self.history.confirm(MemberId(*id), LogIndex(progress.matched).min(committed));
+            }
+            self.name_original_history();
+        }
+    }
+
+    /// Needs the word of all members: the only one that knows of a restore may be down.
+    fn name_original_history(&mut self) {
+        let members = self.raw.raft.prs();
+        let agrees = |id: MemberId| id == self.id() || self.history.original.contains(&id);
+        if self.history.name.is_none()
+            && members.get(self.id().0).is_some()
+            && members.iter().all(|(id, _)| agrees(MemberId(*id)))
+        {
+            self.history.name = Some(HistoryName::ORIGINAL);
+        }
+    }
+
+    /// Before its first entry is committed, a term may still be replaced by entries of an earlier one.
+    fn note_own_term(&mut self) {
+        let term = self.term();
+        if self.role() != Role::Leader || self.history.led == term || !self.has_committed_in_term() {
+            return;
+        }
+        self.history.led = term;
+        self.history.terms.retain(|earlier, _| *earlier < term);
+        let mut indexes = (0..self.commit_index().0).rev().map(LogIndex);
+        let before = indexes.find(|index| self.term_of_entry(*index) != Some(term));
+        if let Some(before) = before.filter(|index| self.term_of_entry(*index).is_some()) {
+            let start = TermStart { index: before + 1, nonce: mix(self.history.seed ^ mix(term.0)) };
+            self.history.add_terms(std::iter::once((term, start)));
+        }
+    }
+
+    /// A member that keeps up gets the news once in a tick. Before that, and in elections, each message says everything.
+    pub(super) fn add_history(&mut self, messages: &mut [raftpb::Message]) {
+        self.note_own_term();
+        let is_due = std::mem::take(&mut self.history.is_due);
+        for message in messages {
+            let progress = self.raw.raft.prs().get(message.recipient().0);
+            let keeps_up = progress.is_some_and(|progress| progress.state == ProgressState::Replicate);
+            message.history = match message.r#type() {
+                // Another member may pass these on.
+                MessageType::MsgProp | MessageType::MsgReadIndex => None,
+                MessageType::MsgAppResp | MessageType::MsgHeartbeatResp => Some(self.history.name_only()),
+                MessageType::MsgHeartbeat if keeps_up && is_due => Some(self.history.to_message(1)),
+                kind if keeps_up && is_from_leader(kind) => Some(self.history.name_only()),
+                _ => Some(self.history.to_message(TERM_STARTS_MAX)),
+            };
+        }
+    }
+
+    /// A member that has another leader than the sender is part of a majority, and only ignores the sender.
+    pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), Refusal> {
+        let Some(loss) = message.history.as_ref().and_then(|told| self.contradiction(told)) else { return Ok(()) };
+        let is_proof = is_from_leader(message.r#type()) || matches!(loss, DataLoss::Here { .. });
+        if is_proof && self.leader().is_none_or(|leader| leader == message.sender()) {
+            return Err(Refusal::DataLoss(loss));
+        }
+        Err(InvalidMessage::OtherHistory.into())
+    }
+
+    fn contradiction(&self, told: &raftpb::History) -> Option<DataLoss> {
+        if let Some((own, other)) = self.history.name.zip(told.name.map(HistoryName))
+            && own != other
+        {
+            return Some(DataLoss::OtherHistory { own, other });
+        }
+        let committed = self.commit_index();
+        let committed_term = self.term_of_entry(committed).unwrap_or_default();
+        let differs = |(term, start): (Term, TermStart)| {
+            (committed >= start.index) != (committed_term >= term)
+                || self.history.terms.get(&term).is_some_and(|own| *own != start)
+        };
+        if terms_in(told).any(differs) {
+            return Some(DataLoss::AtTheLeader { index: committed });
+        }
+        let last = self.last_index();
+        let own = confirmations_in(told).find(|(member_id, index)| *member_id == self.id() && *index > last);
+        own.map(|(_, confirmed)| DataLoss::Here { confirmed, last })
+    }
+
+    /// For a message that has passed all checks.
+    pub(super) fn learn_history(&mut self, message: &raftpb::Message) {
+        let Some(told) = message.history.as_ref().filter(|told| !told.unverified()) else { return };
+        let name = told.name.map(HistoryName);
+        // A sender without this member's name may be of another history.
+        if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
+            for (member_id, index) in confirmations_in(told).filter(|(id, _)| self.raw.raft.prs().get(id.0).is_some()) {
+                self.history.confirm(member_id, index);
+            }
+        }
+        if Term(message.term()) < self.term() {
+            return;
+        }
+        if is_from_leader(message.r#type()) {
+            self.history.name = self.history.name.or(name);
+            self.history.add_terms(terms_in(told));
+        } else if self.history.name.is_none()
+            && message.r#type() == MessageType::MsgHeartbeatResp
+            && name.is_none_or(|name| name == HistoryName::ORIGINAL)
+            && self.raw.raft.prs().get(message.sender().0).is_some()
+        {
+            self.history.original.insert(message.sender());
+        }
+    }
+}
+
+fn is_from_leader(kind: MessageType) -> bool {
+    use MessageType::{MsgApp, MsgHeartbeat, MsgReadIndexResp, MsgSnap, MsgTimeoutNow};
+    matches!(kind, MsgApp | MsgHeartbeat | MsgReadIndexResp | MsgSnap | MsgTimeoutNow)
+}
+
+fn confirmations_in(history: &raftpb::History) -> impl Iterator<Item = (MemberId, LogIndex)> {
+    history.confirmations.iter().map(|row| (MemberId(row.member_id()), LogIndex(row.index())))
+}
+
+fn terms_in(history: &raftpb::History) -> impl Iterator<Item = (Term, TermStart)> {
+    history.terms.iter().map(|row| (Term(row.term()), TermStart { index: LogIndex(row.index()), nonce: row.nonce() }))
+}
+
+/// Depends only on what clients can see, so neither on the member that saved the data nor on how far it had compacted them.
+fn name_of_data(store: &Reader) -> Result<HistoryName, ReadError> {
+    let leases = store.lease_ids();
+    let auth_revision = store.auth().revision().max(1);
+    if store.revision() == 1 && leases.is_empty() && auth_revision == 1 {
+        return Ok(HistoryName::ORIGINAL);
+    }
+    let keys = store.hash_kv(0)?;
+    let hash = if keys.is_comparable { keys.hash } else { 0 };
+    let revisions = [keys.revision, keys.compact_revision.max(0)];
+    let numbers = revisions.into_iter().chain(leases).map(i64::cast_unsigned).chain([u64::from(hash), auth_revision]);
+    Ok(HistoryName(numbers.fold(0, |name, number| mix(name ^ mix(number)))))
+}
