@@ -120,7 +120,8 @@ impl<W> Raft<W> {
         let is_promotion = change.caller.is_some()
             && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
         let leads = self.consensus.role() == Role::Leader;
-        change.round = change.round.filter(|_| leads);
+        // Answers from before another wait may be those of members that have died since.
+        let earlier_round = change.round.take();
         if !self.can_propose() {
             return Turn::Wait;
         }
@@ -138,8 +139,9 @@ impl<W> Raft<W> {
         // Its caller has checked this too, but another change may have come in between. The only voter may add a second
         // one, and its own removal is refused when it is applied.
         if self.config.protects_quorum && voters != before.voters && before.voters.len() > 1 {
-            let round = *change.round.get_or_insert_with(|| self.consensus.request_round());
+            let round = earlier_round.unwrap_or_else(|| self.consensus.request_round());
             if !self.has_answers(&voters, round) {
+                change.round = Some(round);
                 return Turn::Wait;
             }
         }

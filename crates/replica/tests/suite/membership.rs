@@ -239,3 +239,22 @@ fn a_change_that_arrives_after_the_commit_of_another_does_not_cost_the_quorum() 
     cluster.pass(500);
     assert_eq!(cluster.members[&1].raft.consensus().conf_state().voters.len(), 3);
 }
+
+#[test]
+fn a_change_that_has_waited_for_another_does_not_count_on_a_member_that_has_died_meanwhile() {
+    let mut cluster = Cluster::strict(4);
+    cluster.holds = |_, message| message.r#type() == MessageType::MsgHeartbeatResp;
+    let first = cluster.remove(1, 3);
+    let second = cluster.remove(1, 4);
+    cluster.stalled_stores = vec![1];
+    cluster.holds = |_, _| false;
+    cluster.settle();
+    cluster.holds = isolates::<2>;
+    cluster.pass(300);
+    cluster.stalled_stores.clear();
+    cluster.pass(8_000);
+    assert_eq!(cluster.answer(first), Some(Answer::Applied));
+    assert_eq!(cluster.answer(second), Some(Answer::NotExecuted(NotExecuted::Refused(EtcdError::Unhealthy))));
+    let put = cluster.put(1);
+    assert_eq!(cluster.answer(put), Some(Answer::Applied));
+}
