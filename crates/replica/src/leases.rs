@@ -75,12 +75,17 @@ struct Unconfirmed<W> {
 }
 
 impl<W> Unconfirmed<W> {
-    /// What its caller does meanwhile, if it waits for an entry. Nobody gets an answer while it waits for `index`.
-    fn waits(&self, consensus: &Consensus) -> Option<WhileUndecided> {
-        if self.index > consensus.applied_index() {
-            return Some(WhileUndecided::Blocks);
+    /// If it waits for an entry, how long that holds up no other renewal for a time that matters.
+    fn harmless_wait(&self, consensus: &Consensus, election_timeout: Duration) -> Option<Duration> {
+        let is_undecided = self.ttls.contains(&None);
+        if is_undecided && self.caller == WhileUndecided::Blocks {
+            // However soon the entry is applied, the caller pauses before it asks again.
+            Some(Duration::ZERO)
+        } else if self.index > consensus.applied_index() {
+            Some(election_timeout / 10)
+        } else {
+            is_undecided.then_some(election_timeout)
         }
-        self.ttls.contains(&None).then_some(self.caller)
     }
 }
 
@@ -140,8 +145,9 @@ impl<W> LeaseKeeper<W> {
         }
         let confirmed = consensus.confirmed_round();
         let newest = self.unconfirmed.iter().rev().take(arrivals.max(1));
-        if let Some(caller) = newest.filter_map(|call| call.waits(consensus)).max() {
-            self.hold.note_waiting(now, caller, consensus, self.config.election_timeout);
+        let election_timeout = self.config.election_timeout;
+        if let Some(harmless) = newest.filter_map(|call| call.harmless_wait(consensus, election_timeout)).min() {
+            self.hold.note_waiting(now, harmless, consensus, election_timeout);
         }
         let is_due = |call: &Unconfirmed<W>| {
             call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()

@@ -52,7 +52,7 @@ pub type Confirmed = Result<(), EtcdError>;
 pub type Renewed = Result<Vec<Option<i64>>, EtcdError>;
 
 /// What the caller of a renewal does while one of its leases is undecided.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhileUndecided {
     /// It sends other renewals, and asks again.
     Continues,

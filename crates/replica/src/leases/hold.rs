@@ -7,7 +7,6 @@ use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 
-use crate::WhileUndecided;
 use crate::limits::LEASE_HOLD_ELECTION_TIMEOUTS_MAX;
 
 /// Waits of renewals that follow each other closely. Each is for the entries that were in the log when it began.
@@ -23,30 +22,26 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// A renewal cannot be answered yet. A short wait has no effect.
+    /// A renewal cannot be answered yet. That has no effect until it has waited for `harmless`.
     pub(super) fn note_waiting(
         &mut self,
         now: MemberTime,
-        caller: WhileUndecided,
+        harmless: Duration,
         consensus: &Consensus,
         election_timeout: Duration,
     ) {
-        let short = match caller {
-            WhileUndecided::Blocks => election_timeout / 10,
-            WhileUndecided::Continues => election_timeout,
-        };
-        if consensus.applied_index() < self.index {
-            if now >= self.began + short {
-                self.until = now + election_timeout;
+        if consensus.applied_index() >= self.index {
+            if now >= self.until {
+                self.since = now;
             }
-            return;
-        }
-        if now >= self.until {
-            self.since = now;
-        }
-        if now < self.since + LEASE_HOLD_ELECTION_TIMEOUTS_MAX * election_timeout {
+            if now >= self.since + LEASE_HOLD_ELECTION_TIMEOUTS_MAX * election_timeout {
+                return;
+            }
             self.began = now;
             self.index = consensus.last_index();
+        }
+        if now >= self.began + harmless {
+            self.until = now + election_timeout;
         }
     }
 

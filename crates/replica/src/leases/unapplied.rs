@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{
-    AlarmRequest, AuthEnableRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestHeader,
+    AlarmRequest, AuthDisableRequest, AuthEnableRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    RequestHeader,
 };
 use kvorum_api::raftpb::EntryType;
 use kvorum_node::Consensus;
@@ -32,7 +33,8 @@ pub(super) struct Unapplied {
     changes: BTreeMap<(i64, LogIndex), Change>,
     /// The keys of `changes`, in the order of the log.
     order: VecDeque<(i64, LogIndex)>,
-    /// The last entry that changes an alarm or enables authentication, while it is not applied.
+    /// The last entry that changes an alarm or switches authentication, while it is not applied. The store's rules may be
+    /// those before it or after it.
     rules_index: Option<LogIndex>,
 }
 
@@ -51,6 +53,8 @@ struct LeaseFields {
     header: Option<RequestHeader>,
     #[prost(message, optional, tag = "1000")]
     auth_enable: Option<AuthEnableRequest>,
+    #[prost(message, optional, tag = "1011")]
+    auth_disable: Option<AuthDisableRequest>,
 }
 
 impl Unapplied {
@@ -71,7 +75,8 @@ impl Unapplied {
     }
 
     fn read(&mut self, index: LogIndex, fields: LeaseFields) {
-        if fields.auth_enable.is_some() || fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
+        let switches_authentication = fields.auth_enable.is_some() || fields.auth_disable.is_some();
+        if switches_authentication || fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
             self.rules_index = Some(index);
         }
         let grant = fields.grant.map(|grant| (grant.id, Change::Grant(grant)));

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, InternalRaftRequest,
-    LeaseRevokeRequest, PutRequest,
+    AlarmRequest, AlarmType, AuthDisableRequest, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    InternalRaftRequest, LeaseRevokeRequest, PutRequest,
 };
 use kvorum_api::raftpb::MessageType;
 use kvorum_api::{EtcdError, LogIndex, MemberId};
@@ -213,6 +213,17 @@ fn a_leader_that_was_deposed_just_now_does_not_renew_what_its_successor_has_revo
     let renewal = cluster.renew(1, &[7]);
     cluster.heal();
     assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Err(EtcdError::NoLeader))));
+}
+
+/// The store's rules may be those after that entry, while raft does not know yet that it is applied.
+#[test]
+fn no_revocation_is_foreseen_while_authentication_is_being_disabled() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 60);
+    cluster.stalled_stores = vec![1];
+    cluster.revoke(2, 7);
+    cluster.propose(2, InternalRaftRequest { auth_disable: Some(AuthDisableRequest {}), ..Default::default() });
+    assert_eq!(cluster.renew_now(1, &[7]), renewed(&[UNDECIDED]));
 }
 
 #[test]
@@ -443,6 +454,23 @@ fn a_renewal_does_not_lengthen_the_log_of_a_leader_of_two_that_inherits_its_own_
             [1, 2].map(|id| cluster.members[&id].raft.consensus()).map(|c| (c.role(), c.term(), c.last_index()));
         assert_eq!(cluster.answer(put), Some(Answer::Applied), "renews: {renews}, {states:?}");
     }
+}
+
+/// Each undecided answer stops a stream at a member of etcd until it asks again, however soon the entry is applied.
+#[test]
+fn waits_of_any_length_at_a_member_that_blocks_count_against_no_lease() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 7, 2);
+    cluster.grant(1, 8, 60);
+    for _ in 0..60 {
+        cluster.stalled_stores = vec![1];
+        cluster.revoke(2, 8);
+        cluster.grant(2, 8, 60);
+        assert_eq!(cluster.renew_now(1, &[8]), renewed(&[UNDECIDED]));
+        cluster.heal();
+        cluster.pass(100);
+    }
+    assert_eq!(cluster.renew_now(1, &[7]), renewed(&[2]));
 }
 
 /// A member of etcd reads no further renewal of a stream until the one before is decided.
