@@ -1,6 +1,6 @@
-//! The file in which a member keeps what it knows about its history. It changes several times a second and only adds to the
-//! safety of the log, so it is overwritten in place, and a damaged part counts as empty. Only a new name is synced. That has
-//! a sector of its own, which no other write touches.
+//! The file in which a member keeps what it knows about its history. It only adds to the safety of the log, so it is
+//! overwritten in place, and a damaged record counts as empty. The name and the terms change rarely, and are synced. The
+//! confirmations change several times a second, and are not; they have a page of their own.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use crate::{DiskError, FileSystem, OpenMode};
 
 const FILE: &str = "history";
 
-/// Where the record with everything but the name begins.
-const REST_OFFSET: usize = 512;
+/// Where the record of the confirmations begins. The one before has room for more terms than a member keeps.
+const CONFIRMATIONS_OFFSET: usize = 8192;
 
 pub struct HistoryFile {
     file_system: Arc<dyn FileSystem>,
@@ -36,10 +36,10 @@ impl HistoryFile {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(DiskError::at("read", &path))?,
         };
-        let name = decode(&bytes).and_then(|history| history.name);
-        // After a power loss, the rest may be that of the name before.
-        let rest = bytes.get(REST_OFFSET..).and_then(decode).filter(|rest| rest.name == name);
-        Ok(rest.unwrap_or(History { name, ..History::default() }))
+        let synced = decode(&bytes).unwrap_or_default();
+        // After a power loss, they may be those of the name before.
+        let rest = bytes.get(CONFIRMATIONS_OFFSET..).and_then(decode).filter(|rest| rest.name == synced.name);
+        Ok(History { confirmations: rest.unwrap_or_default().confirmations, ..synced })
     }
 
     /// Does nothing if the file has this already.
@@ -47,14 +47,15 @@ impl HistoryFile {
         if self.written.as_ref() == Some(&history) {
             return Ok(());
         }
-        let has_name = self.written.take().is_some_and(|written| written.name == history.name);
+        let is_synced =
+            self.written.take().is_some_and(|last| last.name == history.name && last.terms == history.terms);
         let path = self.member.join(FILE);
         let write = || {
             let mode = if self.file_system.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
             let file = self.file_system.open(&path, mode)?;
-            file.write_at(REST_OFFSET as u64, &encode(&history))?;
-            if !has_name {
-                file.write_at(0, &encode(&History { name: history.name, ..History::default() }))?;
+            file.write_at(CONFIRMATIONS_OFFSET as u64, &encode(&History { terms: Vec::new(), ..history.clone() }))?;
+            if !is_synced {
+                file.write_at(0, &encode(&History { confirmations: Vec::new(), ..history.clone() }))?;
                 file.sync_all()?;
                 self.file_system.sync_directory(&self.member)?;
             }
@@ -80,7 +81,7 @@ fn decode(bytes: &[u8]) -> Option<History> {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_api::raftpb::Confirmation;
+    use kvorum_api::raftpb::{Confirmation, TermStart};
 
     use super::*;
     use crate::RealFileSystem;
@@ -90,7 +91,8 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let mut file = HistoryFile::new(Arc::new(RealFileSystem), folder.path());
         assert_eq!(file.read().expect("no file"), History::default());
-        let named = History { name: Some(u64::MAX), ..History::default() };
+        let start = TermStart { term: Some(2), ..TermStart::default() };
+        let named = History { name: Some(u64::MAX), terms: vec![start], ..History::default() };
         let confirmation = Confirmation { member_id: Some(7), index: Some(900) };
         let whole = History { confirmations: vec![confirmation], ..named.clone() };
         file.write(whole.clone()).expect("written");
@@ -98,11 +100,11 @@ mod tests {
 
         let path = folder.path().join(FILE);
         let bytes = std::fs::read(&path).expect("read");
-        for place in (0..encode(&named).len()).chain(REST_OFFSET..bytes.len()) {
+        for place in (0..encode(&named).len()).chain(CONFIRMATIONS_OFFSET..bytes.len()) {
             let mut damaged = bytes.clone();
             damaged[place] ^= 4;
             std::fs::write(&path, damaged).expect("written");
-            let expected = if place < REST_OFFSET { History::default() } else { named.clone() };
+            let expected = if place < CONFIRMATIONS_OFFSET { History::default() } else { named.clone() };
             assert_eq!(file.read().expect("read"), expected, "byte {place}");
         }
     }

@@ -90,6 +90,9 @@ pub struct TermStart {
     pub index: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "3")]
     pub nonce: ::core::option::Option<u64>,
+    /// That of the entry before.
+    #[prost(uint64, optional, tag = "4")]
+    pub previous_term: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HardState {

@@ -41,6 +41,8 @@ pub(super) struct History {
 struct TermStart {
     index: LogIndex,
     nonce: u64,
+    /// The term of the entry before. The log has no entry of a term in between.
+    previous: Term,
 }
 
 impl History {
@@ -86,6 +88,7 @@ impl History {
             term: Some(term.0),
             index: Some(start.index.0),
             nonce: Some(start.nonce),
+            previous_term: Some(start.previous.0),
         });
         raftpb::History { confirmations: confirmations.collect(), terms: terms.collect(), ..self.name_only() }
     }
@@ -160,8 +163,10 @@ impl Consensus {
         self.history.terms.retain(|earlier, _| *earlier < term);
         let mut indexes = (0..self.commit_index().0).rev().map(LogIndex);
         let before = indexes.find(|index| self.term_of_entry(*index) != Some(term));
-        if let Some(before) = before.filter(|index| self.term_of_entry(*index).is_some()) {
-            let start = TermStart { index: before + 1, nonce: mix(self.history.seed ^ mix(term.0)) };
+        if let Some(before) = before
+            && let Some(previous) = self.term_of_entry(before)
+        {
+            let start = TermStart { index: before + 1, nonce: mix(self.history.seed ^ mix(term.0)), previous };
             self.history.add_terms(std::iter::once((term, start)));
         }
     }
@@ -203,8 +208,10 @@ impl Consensus {
         let committed = self.commit_index();
         let committed_term = self.term_of_entry(committed).unwrap_or_default();
         let differs = |(term, start): (Term, TermStart)| {
+            let overlapping =
+                self.history.terms.range(start.previous.next()..).next().filter(|(_, own)| own.previous < term);
             (committed >= start.index) != (committed_term >= term)
-                || self.history.terms.get(&term).is_some_and(|own| *own != start)
+                || overlapping.is_some_and(|own| own != (&term, &start))
         };
         if terms_in(told).any(differs) {
             return Some(DataLoss::AtTheLeader { index: committed });
@@ -250,7 +257,10 @@ fn confirmations_in(history: &raftpb::History) -> impl Iterator<Item = (MemberId
 }
 
 fn terms_in(history: &raftpb::History) -> impl Iterator<Item = (Term, TermStart)> {
-    history.terms.iter().map(|row| (Term(row.term()), TermStart { index: LogIndex(row.index()), nonce: row.nonce() }))
+    history.terms.iter().map(|row| {
+        let start = TermStart { index: LogIndex(row.index()), nonce: row.nonce(), previous: Term(row.previous_term()) };
+        (Term(row.term()), start)
+    })
 }
 
 /// Depends only on what clients can see, so neither on the member that saved the data nor on how far it had compacted them.
