@@ -79,10 +79,14 @@ pub enum Bug {
     RenewalSpins,
     /// Revocations of expired leases are not proposed.
     RevocationsLost,
+    /// Messages say nothing about the history. Like the next, it shows only with restores.
+    HistoryNotTold,
+    /// A start does not read what the member knew about its history.
+    HistoryNotStored,
 }
 
 impl Bug {
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 39] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -120,5 +124,7 @@ impl Bug {
         Self::OldTimersRevoke,
         Self::RenewalSpins,
         Self::RevocationsLost,
+        Self::HistoryNotTold,
+        Self::HistoryNotStored,
     ];
 }

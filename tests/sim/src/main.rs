@@ -11,13 +11,14 @@ use kvorum_sim::options::Theme;
 use kvorum_sim::{Bug, Options, Report, run};
 
 const USAGE: &str = "usage: kvorum-sim [--seconds N | --operations N | --seeds N] [OPTIONS]
-       kvorum-sim --seed S [--trace] [--archive] [--bug NAME]
+       kvorum-sim --seed S [--trace] [--archive | --restores] [--bug NAME]
 
 Runs simulated clusters with fresh seeds, for 60 seconds unless a limit is given, or repeats seed S.
   --jobs N      use N threads (1)
   --keep-going  continue after a violation, and count the violations of each guarantee
   --theme NAME  skip seeds with other faults: Everything, Crashes, Network, Membership or Slowness
   --archive     let the members archive, destroy them all, and restore
+  --restores    restore members and clusters, and roll disks back
   --bug NAME    plant a bug of tests/sim/src/bug.rs
   --trace       print every event";
 
@@ -42,11 +43,12 @@ struct Command {
     seed: Option<u64>,
     keeps_trace: bool,
     archives: bool,
+    restores: bool,
 }
 
 impl Command {
     fn options(&self, seed: u64) -> Options {
-        Options { bug: self.bug, archives: self.archives, ..Options::from_seed(seed) }
+        Options { bug: self.bug, archives: self.archives, restores: self.restores, ..Options::from_seed(seed) }
     }
 }
 
@@ -74,6 +76,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
         seed: None,
         keeps_trace: false,
         archives: false,
+        restores: false,
     };
     while let Some(argument) = arguments.next() {
         let mut number = || arguments.next()?.parse().ok();
@@ -85,6 +88,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
             "--seed" => command.seed = Some(number()?),
             "--keep-going" => command.keeps_going = true,
             "--archive" => command.archives = true,
+            "--restores" => command.restores = true,
             "--trace" => command.keeps_trace = true,
             "--bug" => command.bug = Some(named(&Bug::ALL, &arguments.next()?)?),
             "--theme" => command.theme = Some(named(&Theme::ALL, &arguments.next()?)?),

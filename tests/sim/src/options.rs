@@ -34,6 +34,8 @@ pub struct Options {
     pub compaction_period: Option<u64>,
     /// Members archive, and the run ends by destroying them all.
     pub archives: bool,
+    /// Members are restored, and disks rolled back.
+    pub restores: bool,
     pub bug: Option<Bug>,
     /// Also keeps the trace as text.
     pub keeps_trace: bool,
@@ -93,6 +95,7 @@ impl Options {
             scripted_calls: one_of(random, &[0, 0, 0, 3, 6]),
             protects_quorum: random.chance(300),
             archives: false,
+            restores: false,
             bug: None,
             keeps_trace: false,
         }
@@ -102,7 +105,8 @@ impl Options {
     pub fn command(&self) -> String {
         let bug = self.bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
         let archive = if self.archives { " --archive" } else { "" };
-        format!("cargo xtask simulate --seed {}{bug}{archive}", self.seed)
+        let restores = if self.restores { " --restores" } else { "" };
+        format!("cargo xtask simulate --seed {}{bug}{archive}{restores}", self.seed)
     }
 }
 

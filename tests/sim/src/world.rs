@@ -24,6 +24,7 @@ mod readers;
 mod recovery;
 mod refusals;
 mod renewals;
+mod restores;
 mod snapshots;
 mod state;
 mod timing;
@@ -57,6 +58,7 @@ use machine::Machine;
 use membership::Roster;
 use network::Network;
 use progress::Progress;
+use restores::Stranger;
 use waiters::{Purpose, Waiter, Waiting};
 use watchers::Watcher;
 
@@ -103,6 +105,9 @@ struct World {
     leases: Leases,
     progress: Progress,
     archives: Option<Archives>,
+    /// Its store did not begin empty, which the checkers of what clients saw assume.
+    is_restored: bool,
+    stranger: Option<Stranger>,
     /// The request id of each operation that was proposed, by its position in the history.
     proposed: BTreeMap<usize, u64>,
     /// The last entry with a request that any member has applied.
@@ -157,6 +162,8 @@ impl World {
             invariants: Invariants::default(),
             last_stamp: 0,
             is_calm: false,
+            is_restored: false,
+            stranger: None,
             progress: Progress::default(),
             proposed: BTreeMap::new(),
             applied_index: LogIndex(0),
@@ -165,6 +172,14 @@ impl World {
     }
 
     fn run_to_the_end(&mut self) -> Result<(), Violation> {
+        if self.options.restores {
+            return self.run_disaster();
+        }
+        self.begin()?;
+        if self.archives.is_some() { self.run_until_destroyed() } else { self.finish() }
+    }
+
+    fn begin(&mut self) -> Result<(), Violation> {
         self.is_calm = self.archives.as_ref().is_some_and(|archives| !archives.has_faults());
         for machine in 0..self.machines.len() {
             self.boot(machine)?;
@@ -178,9 +193,10 @@ impl World {
         self.after(500, Event::AddInitialLearners);
         self.after(1_500, Event::HoldLeases);
         self.after(2_500, Event::NextFault);
-        if self.archives.is_some() {
-            return self.run_until_destroyed();
-        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<(), Violation> {
         while !self.check_progress()? {
             self.run_for(PROGRESS_CHECK_MILLISECONDS)?;
             if !self.is_calm && self.now >= self.options.milliseconds {
@@ -306,6 +322,7 @@ impl World {
             self.begin_commit(machine);
         }
         self.plant_in_tick(machine)?;
+        self.machines[machine].save_history();
         // The clock rounds down, as in the server.
         let Some(running) = self.machines[machine].running.as_ref() else { return Ok(()) };
         let shared = Arc::clone(&running.shared);
@@ -369,7 +386,8 @@ impl World {
 
     fn handle_output(&mut self, machine: usize, output: RaftOutput<Waiter>) -> Result<(), Violation> {
         let start = self.machines[machine].start;
-        if let Some((from, reason)) = output.refused_messages.first() {
+        let stranger = self.stranger.as_ref().map(|stranger| stranger.machine.id);
+        if let Some((from, reason)) = output.refused_messages.iter().find(|(from, _)| Some(*from) != stranger) {
             let id = self.machines[machine].id;
             let reason = format!("member {id:x} refused a message from member {from:x}: {reason}");
             return Err(Violation::new("messages are well formed", reason));
@@ -482,6 +500,9 @@ impl World {
         let compact: std::collections::BTreeSet<i64> = hashes.keys().map(|(compact, _)| *compact).collect();
         if hashes.len() > compact.len() {
             return Err(Violation::new("same state", format!("hashes differ at the end: {hashes:?}")));
+        }
+        if self.is_restored {
+            return Ok(());
         }
         self.complete_watches();
         self.narrow_history();

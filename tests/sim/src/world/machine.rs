@@ -9,6 +9,7 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::Random;
+use kvorum_disk::history::HistoryFile;
 use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{FileSystem, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming};
 use kvorum_node::bootstrap::BootstrapMember;
@@ -44,7 +45,8 @@ pub const CALENDAR_START: u64 = 1_700_000_000_000;
 const LEARNERS_MAX: usize = 2;
 pub const CLUSTER_ID: u64 = 77;
 pub const LOG_FOLDER: &str = "/member/wal";
-const SNAPSHOT_FOLDER: &str = "/member/snap";
+const MEMBER_FOLDER: &str = "/member";
+pub const SNAPSHOT_FOLDER: &str = "/member/snap";
 
 /// Small, so that a member whose disk stalls refuses requests within a run.
 const UNSYNCED_ENTRIES_MAX: usize = 150;
@@ -99,6 +101,8 @@ pub struct Running {
     pub reader: Reader,
     pub wal: Wal,
     pub snap: SnapDirectory,
+    /// `None` in a process that knows nothing of histories, as those of etcd and of release 49e52aa5.
+    pub history: Option<HistoryFile>,
     /// Simulated time of the start.
     pub started: u64,
     /// The log's entries, as far as this process knows.
@@ -225,6 +229,12 @@ impl Machine {
             ConsensusConfig { member_id: self.id, election_ticks: ELECTION_TICKS, pre_vote: true, seed };
         let mut consensus = Consensus::new(&consensus_config, start).map_err(text)?;
         consensus.limit_log_window(self.window_entries);
+        // Such a machine changes between etcd and Kvorum.
+        let is_other_program = self.is_go && !options.restores && !seed.is_multiple_of(4);
+        let history = (!is_other_program && options.bug != Some(Bug::HistoryNotTold))
+            .then(|| HistoryFile::new(file_system, Path::new(MEMBER_FOLDER)));
+        let stored = history.as_ref().filter(|_| options.bug != Some(Bug::HistoryNotStored)).map(HistoryFile::read);
+        consensus.resume_history(&stored.transpose().map_err(text)?.unwrap_or_default(), &reader).map_err(text)?;
         let ids = Arc::new(RequestIds::new(self.id, CALENDAR_START + now));
         let config = ReplicaConfig {
             unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
@@ -243,6 +253,7 @@ impl Machine {
             reader,
             wal: found.wal,
             snap,
+            history,
             started: now,
             log,
             log_begins,
@@ -271,7 +282,15 @@ impl Machine {
             voters_term: None,
             planted: Planted::default(),
         });
+        self.save_history();
         Ok(())
+    }
+
+    /// As in the server, a member runs on if this fails.
+    pub fn save_history(&mut self) {
+        if let Some(Running { history: Some(file), raft, .. }) = &mut self.running {
+            drop(file.write(raft.consensus().history()));
+        }
     }
 
     fn open_log(

@@ -28,7 +28,10 @@ impl World {
             if envelope.message.r#type() == MessageType::MsgVoteResp {
                 self.aim_at(Moment::Voted, machine);
             }
-            if let Some(to) = self.machine_of(envelope.message.recipient()) {
+            let recipient = envelope.message.recipient();
+            if let Some(stranger) = self.stranger.as_mut().filter(|stranger| stranger.machine.id == recipient) {
+                stranger.inbox.push(envelope.message);
+            } else if let Some(to) = self.machine_of(recipient) {
                 self.check_append(machine, to, &envelope.message)?;
                 self.transmit(machine, to, envelope);
             }
@@ -37,10 +40,11 @@ impl World {
     }
 
     /// Checks a message that leaves a member against the invariants.
-    pub(super) fn check_sent(&mut self, machine: usize, message: Message) -> Result<Envelope, Violation> {
+    pub(super) fn check_sent(&mut self, machine: usize, mut message: Message) -> Result<Envelope, Violation> {
         let sent = self.stamp();
         let id = self.machines[machine].id;
         let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
+        message.history.take_if(|_| running.history.is_none());
         self.invariants.durable_first.check_sent(id, &message)?;
         let term = running.raft.consensus().term();
         self.invariants.fresh_reads.note_sent(id, term, &message, sent, &running.evidence)?;
@@ -136,6 +140,7 @@ impl World {
             self.trace_message(machine, message);
             self.plant_in_received(machine, message);
             let running = self.machines[machine].running.as_mut().expect("checked above");
+            message.history.take_if(|_| running.history.is_none());
             let term = running.raft.consensus().term();
             if message.r#type() == MessageType::MsgTimeoutNow {
                 running.was_ordered_in = Some(Term(message.term()));

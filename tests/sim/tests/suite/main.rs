@@ -2,4 +2,5 @@
 
 mod archives;
 mod planted;
+mod restores;
 mod seeds;

@@ -15,7 +15,8 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let first = RandomState::new().hash_one(0) / 2;
     // A run ends at its first violation, and a bug may break several guarantees.
     let mut others = BTreeSet::new();
-    let all = (first..).map(|seed| Options { bug: Some(bug), ..Options::from_seed(seed) });
+    let restores = matches!(bug, Bug::HistoryNotTold | Bug::HistoryNotStored);
+    let all = (first..).map(|seed| Options { bug: Some(bug), restores, ..Options::from_seed(seed) });
     for (tried, options) in (1..=SEEDS_MAX).zip(all.filter(|one| themes.is_empty() || themes.contains(&one.theme))) {
         match run(&options).violation {
             Some(violation) if violation.guarantee == guarantee => {
@@ -81,4 +82,6 @@ planted! {
     lease_timers_of_an_earlier_term => OldTimersRevoke, "renewed leases are kept", Slowness;
     a_renewal_that_spins => RenewalSpins, "retries pause";
     leases_that_never_expire => RevocationsLost, "abandoned leases end";
+    a_history_that_is_not_told => HistoryNotTold, "strangers neither vote nor serve";
+    a_history_that_is_not_stored => HistoryNotStored, "strangers neither vote nor serve";
 }

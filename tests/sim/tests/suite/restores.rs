@@ -1,0 +1,24 @@
+//! Clusters that are restored or rolled back, and members that start on the wrong disk.
+
+use std::collections::BTreeSet;
+
+use kvorum_sim::{Options, run};
+
+#[test]
+#[ignore = "long"]
+fn strangers_stop_after_each_kind_of_disaster() {
+    let mut seen = BTreeSet::new();
+    for seed in 7_000..7_030 {
+        let options = Options { restores: true, ..Options::from_seed(seed) };
+        let report = run(&options);
+        if let Some(violation) = &report.violation {
+            panic!("{violation}\nrepeat with: {}", options.command());
+        }
+        seen.extend(report.counts.into_keys());
+    }
+    for disaster in
+        ["RolledBackAlone", "RestoredAlone", "OthersRolledBack", "OthersRestored", "OthersRestoredFromAnotherPoint"]
+    {
+        assert!(seen.contains(disaster), "too rare: {disaster}");
+    }
+}
