@@ -21,7 +21,6 @@ pub async fn ask_leader<T>(
     mut ask: impl AsyncFnMut(Leader) -> Option<T>,
 ) -> Result<T, EtcdError> {
     let mut call = LeaderCall::new(began, core.raft().config());
-    let mut seen = core.status.watch_leader();
     let mut stop = core.lifecycle.watch_stop();
     let mut attempts = 0;
     loop {
@@ -43,10 +42,17 @@ pub async fn ask_leader<T>(
             biased;
             answer = answer => if let Some(answer) = answer { return Ok(answer) },
             _ = stop.wait_for(|stopping| *stopping) => return Err(EtcdError::Stopped),
-            _ = seen.wait_for(|_| core.leader().is_some_and(|new| Some(new) != leader)) => {}
+            () = wait_for_other_leader(core, leader) => {}
             () = tokio::time::sleep(until - now) => {}
         }
     }
+}
+
+/// Waits until a leader other than `known` is known. The loss of a leader does not end the wait.
+pub async fn wait_for_other_leader(core: &Core, known: Option<MemberId>) {
+    let mut changes = core.status.watch_leader();
+    // The sender lives as long as the core.
+    drop(changes.wait_for(|_| core.leader().is_some_and(|new| Some(new) != known)).await);
 }
 
 /// Each attempt begins with another URL, because one that is silent uses up all its time.

@@ -23,7 +23,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
 use crate::member::core::{Core, Waiter};
-use crate::member::leader::{Leader, ask_leader, locate};
+use crate::member::leader::{Leader, ask_leader, locate, wait_for_other_leader};
 
 /// Gets the number of each renewal of a stream with its TTL, which is 0 if the lease does not exist. The stream limits their
 /// number.
@@ -113,7 +113,6 @@ fn answer(answers: &RenewalAnswers, number: u64, renewed: Result<i64, EtcdError>
 async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiver<Forwarded>) {
     let mut renewer = renewer::Renewer::<(RenewalAnswers, u64)>::new(*core.raft().config());
     let mut output = RenewerOutput::default();
-    let mut leader_seen = core.status.watch_leader();
     let mut stop = core.lifecycle.watch_stop();
     let mut requests = FuturesUnordered::new();
     let mut handles = HashMap::new();
@@ -153,7 +152,7 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
                 }
             }
             Some(first) = requests.next() => responded = Some(first),
-            _ = leader_seen.wait_for(|_| core.leader().is_some_and(|new| Some(new) != leader)) => {}
+            () = wait_for_other_leader(&core, leader) => {}
             () = tokio::time::sleep(pause), if wake_at.is_some() => {}
         }
         for (number, response) in responded.into_iter().chain(std::iter::from_fn(|| requests.next().now_or_never()?)) {

@@ -8,7 +8,6 @@ use super::StreamId;
 pub(super) struct Turns {
     /// The streams that have leases, by the number of their turn.
     order: BTreeMap<u64, StreamId>,
-    last_turn: u64,
     queues: BTreeMap<StreamId, Queue>,
 }
 
@@ -28,9 +27,7 @@ impl Turns {
     pub(super) fn push(&mut self, stream: StreamId, id: i64) {
         let queue = self.queues.entry(stream).or_default();
         if queue.leases.is_empty() {
-            self.last_turn += 1;
-            queue.turn = self.last_turn;
-            self.order.insert(queue.turn, stream);
+            queue.turn = take_last_turn(&mut self.order, stream);
         }
         if queue.queued.insert(id) {
             queue.leases.push_back(id);
@@ -45,9 +42,7 @@ impl Turns {
         if queue.leases.is_empty() {
             self.queues.remove(&stream);
         } else {
-            self.last_turn += 1;
-            queue.turn = self.last_turn;
-            self.order.insert(queue.turn, stream);
+            queue.turn = take_last_turn(&mut self.order, stream);
         }
         Some(id)
     }
@@ -67,4 +62,11 @@ impl Turns {
         });
         self.order.retain(|_, stream| self.queues.contains_key(stream));
     }
+}
+
+/// Puts a stream behind all others, and returns the number of its turn.
+fn take_last_turn(order: &mut BTreeMap<u64, StreamId>, stream: StreamId) -> u64 {
+    let turn = order.last_key_value().map_or(0, |(last, _)| last + 1);
+    order.insert(turn, stream);
+    turn
 }
