@@ -5,7 +5,7 @@ use std::path::absolute;
 use std::sync::Arc;
 
 use kvorum_base::urls::{Scheme, Url};
-use kvorum_config::{self as config, Config};
+use kvorum_config::{self as config, Config, Mistake};
 use kvorum_server::log::{self, Style};
 use kvorum_server::start::Running;
 
@@ -84,27 +84,28 @@ pub fn hint_for_taken_address(address: &str, config: &Config) -> String {
     format!("stop the program that uses this port (`ss -tlnp` lists it), or choose another port with {flags}")
 }
 
-/// What to do about an error at start whose text, which is etcd's, does not say it.
-pub fn hint(error: &str) -> Option<String> {
-    let hint = if error.ends_with("is not a valid flag") {
-        "`kvorum` alone starts a server; `kvorum --help` lists all flags, which begin with --"
-    } else if error.starts_with("--advertise-client-urls is required") {
-        "set it to the URL at which clients reach this machine, for example http://10.0.0.1:2379"
-    } else if error.contains("missing from --initial-advertise-peer-urls") {
-        "set --initial-advertise-peer-urls to the URL that --initial-cluster has for this member"
-    } else {
-        return None;
-    };
-    Some(hint.to_owned())
+/// What to do about a mistake.
+pub fn hint(mistake: &Mistake) -> &'static str {
+    match mistake {
+        Mistake::UnknownFlag(_) | Mistake::StrayArgument => {
+            "`kvorum` alone starts a server; `kvorum --help` lists all flags, which begin with --"
+        }
+        Mistake::ClientUrlNotAdvertised => {
+            "set it to the URL at which clients reach this machine, for example http://10.0.0.1:2379"
+        }
+        Mistake::PeerUrlNotAdvertised => {
+            "set --initial-advertise-peer-urls to the URL that --initial-cluster has for this member"
+        }
+    }
 }
 
 /// Explains a command line that cannot be parsed. Programs get etcd's format, with the whole usage.
-pub fn usage_error(message: &str) -> String {
+pub fn usage_error(message: &str, mistake: Option<&Mistake>) -> String {
     if !std::io::stderr().is_terminal() || log::is_started_as_etcd() {
         return format!("{message}\n{}", config::USAGE);
     }
     let style = Style::of_environment();
-    let meant = message.strip_prefix("flag provided but not defined: -").and_then(similar_flag);
+    let meant = if let Some(Mistake::UnknownFlag(typed)) = mistake { similar_flag(typed) } else { None };
     let meant = meant.map(|flag| format!("Did you mean {}?\n", style.strong(&format!("--{flag}")))).unwrap_or_default();
     format!("{}\n{meant}`kvorum --help` explains all flags.\n", style.error(message))
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kvorum_base::ids::to_hex;
 use kvorum_base::manual;
-use kvorum_config::{self as config, Command, Config, Failure, Notice};
+use kvorum_config::{self as config, Command, Config, Failure, Mistake, Notice, Rejection};
 use kvorum_server::huge_pages;
 use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
@@ -78,14 +78,14 @@ fn run_command() -> ExitCode {
     let Some(stop_requests) = catch_signals(signals::START_WAIT_MAX) else { return ExitCode::FAILURE };
     if let Some(text) = find_invalid_text() {
         let error = format!("{text} is not UTF-8; if it is a path, give a symbolic link to it whose name is");
-        log::emit(Level::Warn, "failed to verify flags", &with_hint(error));
+        log::emit(Level::Warn, "failed to verify flags", &with_hint(error, None));
         return ExitCode::FAILURE;
     }
     let is_check = |argument: &String| matches!(argument.as_str(), "--check" | "-check" | "--check=true");
     if arguments.iter().any(is_check) && !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
         return check(&arguments.into_iter().filter(|argument| !is_check(argument)).collect::<Vec<_>>(), &environment);
     }
-    match config::parse(&arguments, &environment) {
+    match config::parse_with_mistake(&arguments, &environment) {
         Ok(Command::Version) => print(&config::version_text()),
         Ok(Command::Help) => {
             eprint!("{}", config::USAGE);
@@ -95,17 +95,17 @@ fn run_command() -> ExitCode {
             kvorum_server::start::descriptors::raise();
             serve(&config, &notices, stop_requests)
         }
-        Err(Failure::Usage { message }) => {
-            eprint!("{}", greeting::usage_error(&message));
+        Err(Rejection { failure: Failure::Usage { message }, mistake }) => {
+            eprint!("{}", greeting::usage_error(&message, mistake.as_ref()));
             ExitCode::from(2)
         }
-        Err(Failure::Refused { message, notices, log }) => {
+        Err(Rejection { failure: Failure::Refused { message, notices, log }, mistake }) => {
             start_log(&log);
             announce(&notices);
-            log::emit(Level::Warn, "failed to verify flags", &with_hint(message));
+            log::emit(Level::Warn, "failed to verify flags", &with_hint(message, mistake.as_ref()));
             ExitCode::FAILURE
         }
-        Err(Failure::Fatal { message, fields, notices }) => {
+        Err(Rejection { failure: Failure::Fatal { message, fields, notices }, .. }) => {
             start_log(&LogConfig::default());
             announce(&notices);
             log::emit(Level::Fatal, &message, &fields);
@@ -117,7 +117,7 @@ fn run_command() -> ExitCode {
 /// `None`, after logging why, if that is impossible.
 fn catch_signals(patience: Duration) -> Option<StopRequests> {
     let report =
-        |error: std::io::Error| log::emit(Level::Fatal, "cannot handle signals", &with_hint(error.to_string()));
+        |error: std::io::Error| log::emit(Level::Fatal, "cannot handle signals", &with_hint(error.to_string(), None));
     StopRequests::catch(patience).map_err(report).ok()
 }
 
@@ -183,7 +183,7 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
             run(running, config, stop_requests)
         }
         Err(error) => {
-            let mut fields = with_hint(error.to_string());
+            let mut fields = with_hint(error.to_string(), error.mistake());
             if let Some(address) = error.address_in_use() {
                 fields.push(("hint", Value::Text(greeting::hint_for_taken_address(address, config))));
             }
@@ -194,8 +194,8 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
     }
 }
 
-fn with_hint(error: String) -> Vec<(&'static str, Value)> {
-    let hint = greeting::hint(&error);
+fn with_hint(error: String, mistake: Option<&Mistake>) -> Vec<(&'static str, Value)> {
+    let hint = mistake.map(|mistake| greeting::hint(mistake).to_owned());
     std::iter::once(("error", Value::Text(error))).chain(hint.map(|hint| ("hint", Value::Text(hint)))).collect()
 }
 

@@ -54,7 +54,8 @@ use crate::start::recovery::{checkpoint_interval, open};
 use kvorum_auth::Authenticator;
 use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::Url;
-use kvorum_config::Config;
+use kvorum_cluster::bootstrap::BootstrapError;
+use kvorum_config::{Config, Mistake};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::{Dialer, PeerAnswers, PeerConfig, PeerEvents, PeerTransport};
@@ -71,6 +72,7 @@ pub use running::Running;
 pub struct StartError {
     text: String,
     address_in_use: Option<String>,
+    mistake: Option<Mistake>,
 }
 
 impl StartError {
@@ -79,13 +81,26 @@ impl StartError {
         self.address_in_use.as_deref()
     }
 
+    #[doc(hidden)]
+    pub fn mistake(&self) -> Option<&Mistake> {
+        self.mistake.as_ref()
+    }
+
     /// For an error that already says what failed.
     pub(crate) fn of(error: impl fmt::Display) -> Self {
-        Self { text: error.to_string(), address_in_use: None }
+        Self { text: error.to_string(), address_in_use: None, mistake: None }
     }
 
     pub(crate) fn new(what: &str, error: impl fmt::Display) -> Self {
         Self::of(format_args!("{what}: {error}"))
+    }
+
+    fn bootstrap(error: &BootstrapError) -> Self {
+        let is_unadvertised = matches!(error, BootstrapError::PeerUrlNotAdvertised { .. });
+        Self {
+            mistake: is_unadvertised.then_some(Mistake::PeerUrlNotAdvertised),
+            ..Self::new("discovery failed", error)
+        }
     }
 
     /// `network` is `tcp` or `unix`, as in Go's text.
@@ -93,6 +108,7 @@ impl StartError {
         Self {
             text: format!("listen {network} {address}: bind: {}", io_error_text(error)),
             address_in_use: (error.kind() == io::ErrorKind::AddrInUse).then(|| address.to_owned()),
+            mistake: None,
         }
     }
 }

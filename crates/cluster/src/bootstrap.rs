@@ -50,7 +50,7 @@ impl InitialCluster {
         let parsed = texts.into_iter().map(|(name, urls)| {
             let urls = urls.into_iter().map(Url::parse).collect::<Result<Vec<_>, _>>();
             let mut urls =
-                urls.map_err(|reason| BootstrapError(format!("error setting up initial cluster: {reason}")))?;
+                urls.map_err(|reason| BootstrapError::Other(format!("error setting up initial cluster: {reason}")))?;
             urls.sort();
             Ok((name.to_owned(), urls))
         });
@@ -99,11 +99,15 @@ pub enum BootstrapPlan {
 
 /// Why a member cannot start as configured. `Display` is etcd's text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct BootstrapError(String);
+pub enum BootstrapError {
+    #[error("--initial-cluster has {missing} but missing from --initial-advertise-peer-urls={advertised} ({reason})")]
+    PeerUrlNotAdvertised { missing: String, advertised: String, reason: String },
+    #[error("{0}")]
+    Other(String),
+}
 
 fn refuse<T>(reason: impl Into<String>) -> Result<T, BootstrapError> {
-    Err(BootstrapError(reason.into()))
+    Err(BootstrapError::Other(reason.into()))
 }
 
 /// The ids in the metadata of an existing log.
@@ -205,7 +209,7 @@ pub fn configured_members(
 }
 
 fn no_local_member(name: &str) -> BootstrapError {
-    BootstrapError(format!("couldn't find local name {} in the initial cluster configuration", quote(name)))
+    BootstrapError::Other(format!("couldn't find local name {} in the initial cluster configuration", quote(name)))
 }
 
 fn assign_ids(config: &InitialCluster, members: &[(String, Vec<Url>)]) -> Result<ConfiguredMembers, BootstrapError> {
@@ -259,9 +263,7 @@ fn check_advertised_urls(
         named.iter().filter(|url| !advertised.contains(url)).map(|url| format!("{name}={url}")).collect();
     if !missing.is_empty() {
         let missing = missing.join(",");
-        return refuse(format!(
-            "--initial-cluster has {missing} but missing from --initial-advertise-peer-urls={written} ({reason})"
-        ));
+        return Err(BootstrapError::PeerUrlNotAdvertised { missing, advertised: written, reason: reason.to_string() });
     }
     let extra: Vec<Url> = advertised.iter().filter(|url| !named.contains(url)).cloned().collect();
     let cluster = format_initial_cluster(&[(name.to_owned(), advertised)]);
@@ -312,7 +314,7 @@ async fn plan_join(
     let urls = local.remote_urls(&config.name);
     let mut existing = fetch_members(&urls, JOIN_TIMEOUT, peers)
         .await
-        .map_err(|reason| BootstrapError(format!("cannot fetch cluster info from peer urls: {reason}")))?;
+        .map_err(|reason| BootstrapError::Other(format!("cannot fetch cluster info from peer urls: {reason}")))?;
     existing.members.sort_by_key(|member| member.id);
     if let Err(reason) = adopt_cluster_ids(&mut local, &existing.members, resolver) {
         return refuse(format!("error validating peerURLs {existing}: {reason}"));

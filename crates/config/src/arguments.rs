@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::flags::{self, FLAGS, Flag, Kind, ValueError};
 use super::gates::GateSettings;
 use super::old_names::{self, OldName};
-use super::{Failure, Notice};
+use super::{ConfigError, Failure, Mistake, Notice};
 use kvorum_base::golang::{self, NumberError, NumberErrorReason, quote};
 use kvorum_base::urls::{self, Url};
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -66,9 +66,9 @@ impl Values {
         Values { values, given: BTreeSet::new(), old_names: Vec::new(), leftovers: Vec::new(), stray: None }
     }
 
-    /// Parses a command line without the program name. The error is the text of a usage error, or `None` if help was
-    /// requested.
-    pub fn read_arguments(&mut self, arguments: &[String]) -> Result<(), Option<String>> {
+    /// Parses a command line without the program name. The error is `None` if help was requested.
+    pub fn read_arguments(&mut self, arguments: &[String]) -> Result<(), Option<ConfigError>> {
+        let usage_error = |message| Some(ConfigError::new(message));
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let body = match argument.strip_prefix('-') {
@@ -84,7 +84,7 @@ impl Values {
             }
             let body = body.strip_prefix('-').unwrap_or(body);
             if body.starts_with(['-', '=']) {
-                return Err(Some(format!("bad flag syntax: {argument}")));
+                return Err(usage_error(format!("bad flag syntax: {argument}")));
             }
             let (name, inline) = match body.split_once('=') {
                 Some((name, value)) => (name, Some(value)),
@@ -97,16 +97,18 @@ impl Values {
                 (None, Some(old)) => old.is_switch(),
                 (None, None) => {
                     let help = matches!(name, "help" | "h");
-                    return Err((!help).then(|| format!("flag provided but not defined: -{name}")));
+                    let message = format!("flag provided but not defined: -{name}");
+                    let mistake = Some(Mistake::UnknownFlag(name.to_owned()));
+                    return Err((!help).then_some(ConfigError { message, mistake }));
                 }
             };
             let value = match inline {
                 Some(value) => value,
                 None if is_switch => "true",
-                None => rest.next().ok_or_else(|| Some(format!("flag needs an argument: -{name}")))?,
+                None => rest.next().ok_or_else(|| usage_error(format!("flag needs an argument: -{name}")))?,
             };
             self.set_by_name(name, value).map_err(|reason| {
-                Some(if is_switch {
+                usage_error(if is_switch {
                     format!("invalid boolean value {} for -{name}: {reason}", quote(value))
                 } else {
                     format!("invalid value {} for flag -{name}: {reason}", quote(value))

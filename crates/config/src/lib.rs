@@ -44,7 +44,7 @@ pub use help::{USAGE, flags_text, manual_page, version_text};
 pub use kvorum_cluster::bootstrap::ClusterState;
 pub use kvorum_replica::auto_compaction::AutoCompaction;
 pub use kvorum_telemetry::traces::TracesConfig;
-pub use parsing::{Command, parse, parse_text};
+pub use parsing::{Command, parse, parse_text, parse_with_mistake};
 pub use tls::is_secure;
 pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
 
@@ -86,13 +86,45 @@ impl Failure {
     }
 }
 
+/// A common mistake in the settings, whose message is etcd's and does not say what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mistake {
+    /// The name, without its dashes.
+    UnknownFlag(String),
+    StrayArgument,
+    ClientUrlNotAdvertised,
+    PeerUrlNotAdvertised,
+}
+
+/// A [`Failure`] with its cause. Programs match all fields of that type, so it cannot get another one.
+#[derive(Debug)]
+pub struct Rejection {
+    pub failure: Failure,
+    pub mistake: Option<Mistake>,
+}
+
+impl From<Failure> for Rejection {
+    fn from(failure: Failure) -> Self {
+        Self { failure, mistake: None }
+    }
+}
+
 /// Why a configuration is invalid. `Display` is etcd's message if etcd has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct ConfigError(String);
+#[error("{message}")]
+pub struct ConfigError {
+    message: String,
+    mistake: Option<Mistake>,
+}
+
+impl ConfigError {
+    fn new(message: String) -> Self {
+        Self { message, mistake: None }
+    }
+}
 
 fn error<T>(message: impl Into<String>) -> Result<T, ConfigError> {
-    Err(ConfigError(message.into()))
+    Err(ConfigError::new(message.into()))
 }
 
 /// A duration for which 0 and negative values mean the same.

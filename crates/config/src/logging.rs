@@ -83,7 +83,7 @@ pub(super) fn audit(values: &Values) -> Result<Option<AuditConfig>, ConfigError>
         return Ok(None);
     }
     let rotation = rotation_settings(&values.text("audit-log-rotation-config-json"))
-        .map_err(|ConfigError(reason)| ConfigError(format!("--audit-log-rotation-config-json: {reason}")))?;
+        .map_err(|reason| ConfigError::new(format!("--audit-log-rotation-config-json: {reason}")))?;
     Ok(Some(AuditConfig {
         path: PathBuf::from(path),
         rotation,

@@ -14,8 +14,8 @@ use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig,
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
-    Notice, ProposalLimits, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive, default_host, duration, error, file,
-    leftovers, limits, logging, nonzero_or, notices, tls,
+    Mistake, Notice, ProposalLimits, Rejection, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive, default_host,
+    duration, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
 };
 
 /// Largest configuration file. Anything larger is another file, such as a snapshot.
@@ -34,15 +34,23 @@ pub enum Command {
 
 /// Parses a command line (without the program name) and the environment.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Failure> {
+    parse_with_mistake(arguments, environment).map_err(|rejection| rejection.failure)
+}
+
+/// Like [`parse`], for a caller that gives advice.
+pub fn parse_with_mistake(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Rejection> {
     let mut values = Values::defaults();
     match values.read_arguments(arguments) {
         Ok(()) => {}
         Err(None) => return Ok(Command::Help),
-        Err(Some(message)) => return Err(Failure::Usage { message }),
+        Err(Some(ConfigError { message, mistake })) => {
+            return Err(Rejection { failure: Failure::Usage { message }, mistake });
+        }
     }
     let mut notices = Vec::new();
     if let Some(stray) = &values.stray {
-        return Err(Failure::refused(format!("{} is not a valid flag", quote(stray)), notices));
+        let failure = Failure::refused(format!("{} is not a valid flag", quote(stray)), notices);
+        return Err(Rejection { failure, mistake: Some(Mistake::StrayArgument) });
     }
     if values.bool("version") {
         return Ok(Command::Version);
@@ -66,24 +74,28 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<C
 }
 
 /// Reads all settings from a configuration file.
-fn parse_file(path: &str, notices: Vec<Notice>) -> Result<Command, Failure> {
+fn parse_file(path: &str, notices: Vec<Notice>) -> Result<Command, Rejection> {
     let mut bytes = Vec::new();
     match std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
         Ok(length) if length as u64 > FILE_BYTES_MAX => {
             let message = format!("{path}: larger than {FILE_BYTES_MAX} bytes, so it is no configuration file");
-            Err(Failure::refused(message, notices))
+            Err(Failure::refused(message, notices).into())
         }
-        Ok(_) => parse_text(path, bytes, notices),
-        Err(error) => Err(Failure::refused(format!("{path}: {error}"), notices)),
+        Ok(_) => parse_content(path, &bytes, notices),
+        Err(error) => Err(Failure::refused(format!("{path}: {error}"), notices).into()),
     }
 }
 
 /// Parses the content of a configuration file; `path` is only used in messages.
-pub fn parse_text(path: &str, text: impl AsRef<[u8]>, mut notices: Vec<Notice>) -> Result<Command, Failure> {
+pub fn parse_text(path: &str, text: impl AsRef<[u8]>, notices: Vec<Notice>) -> Result<Command, Failure> {
+    parse_content(path, text.as_ref(), notices).map_err(|rejection| rejection.failure)
+}
+
+fn parse_content(path: &str, text: &[u8], mut notices: Vec<Notice>) -> Result<Command, Rejection> {
     let mut values = Values::defaults();
-    let extras = match file::read(text.as_ref(), &mut values, &mut notices) {
+    let extras = match file::read(text, &mut values, &mut notices) {
         Ok(extras) => extras,
-        Err(reason) => return Err(Failure::refused(format!("{path}: {reason}"), notices)),
+        Err(reason) => return Err(Failure::refused(format!("{path}: {reason}"), notices).into()),
     };
     notices.push(Notice::new(
         Level::Info,
@@ -94,7 +106,7 @@ pub fn parse_text(path: &str, text: impl AsRef<[u8]>, mut notices: Vec<Notice>) 
     finish(values, &extras, notices)
 }
 
-fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Failure> {
+fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Rejection> {
     notices.extend(notices::deprecations(&values));
     notices.extend(leftovers::apply(&mut values, extras));
     let mut log = LogConfig::default();
@@ -110,7 +122,9 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
             notices.extend(archive::notice(&values));
             Ok(Command::Serve { config: Box::new(config), notices })
         }
-        Err(failure) => Err(Failure::Refused { message: failure.0, notices, log }),
+        Err(ConfigError { message, mistake }) => {
+            Err(Rejection { failure: Failure::Refused { message, notices, log }, mistake })
+        }
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn options(values: &Values, prefix: &str) -> Result<TlsOptions, Confi
 }
 
 fn versions(values: &Values) -> Result<Versions, ConfigError> {
-    let version = |name: &str| TlsVersion::parse(&values.text(name)).map_err(ConfigError);
+    let version = |name: &str| TlsVersion::parse(&values.text(name)).map_err(ConfigError::new);
     let min = version("tls-min-version")?;
     let max = version("tls-max-version")?;
     Ok(Versions { min, max, cipher_suites: values.texts("cipher-suites") })
@@ -81,7 +81,7 @@ impl Config {
 
     pub(super) fn validate_tls(&self) -> Result<(), ConfigError> {
         for side in self.tls_sides() {
-            side.options.versions.check().map_err(ConfigError)?;
+            side.options.versions.check().map_err(ConfigError::new)?;
             if side.is_used() {
                 side.check_enforced()?;
             }
@@ -212,7 +212,7 @@ impl Side<'_> {
         if self.options.is_empty() || !is_used {
             return Ok(());
         }
-        self.options.check_pairs().map_err(ConfigError)
+        self.options.check_pairs().map_err(ConfigError::new)
     }
 }
 

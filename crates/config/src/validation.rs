@@ -6,7 +6,7 @@ use kvorum_base::golang::quote;
 use kvorum_base::urls::{self, Scheme, Url};
 
 use super::types::Config;
-use super::{ConfigError, error};
+use super::{ConfigError, Mistake, error};
 
 /// The longest election timeout that etcd accepts.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(50_000);
@@ -67,12 +67,13 @@ impl Config {
             ));
         }
         if self.listen.advertise_client_urls.is_empty() {
-            return error("--advertise-client-urls is required when --listen-client-urls is set explicitly");
+            let message = "--advertise-client-urls is required when --listen-client-urls is set explicitly".to_owned();
+            return Err(ConfigError { message, mistake: Some(Mistake::ClientUrlNotAdvertised) });
         }
         if let Some(traces) = &self.traces {
-            traces
-                .check_sampling_rate()
-                .map_err(|reason| ConfigError(format!("distributed tracing configurition is not valid: ({reason})")))?;
+            traces.check_sampling_rate().map_err(|reason| {
+                ConfigError::new(format!("distributed tracing configurition is not valid: ({reason})"))
+            })?;
         }
         if self.feature_gates.lease_checkpoint_persist && !self.feature_gates.lease_checkpoint {
             return error(

@@ -213,7 +213,7 @@ impl Generation {
     /// Opens the environment in `directory`, creating it if necessary. A process cannot open the same folder twice.
     pub fn open(directory: &Path, options: LmdbOptions) -> Result<Self, BackendError> {
         let disk_error = |error: DiskError| BackendError(error.to_string());
-        let fail = |error| backend_error("open", directory, error);
+        let fail = |error| open_error(directory, error);
         create_durable_directories(&RealFileSystem, directory).map_err(disk_error)?;
         if !directory.join(DATA_FILE).exists() {
             create(directory, options)?;
@@ -400,6 +400,14 @@ fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
     let target = directory.join(DATA_FILE);
     RealFileSystem.rename(&source, &target).map_err(DiskError::at("rename", &source)).map_err(disk_error)?;
     remove()
+}
+
+/// Says what to do if the file is damaged or not an LMDB file.
+fn open_error(directory: &Path, error: heed::Error) -> BackendError {
+    let is_damage =
+        matches!(error, heed::Error::Mdb(MdbError::Invalid | MdbError::Corrupted | MdbError::VersionMismatch));
+    let error = backend_error("open", directory, error);
+    if is_damage { BackendError(format!("{}. {}", error.0, crate::REPLACE)) } else { error }
 }
 
 fn backend_error(operation: &str, directory: &Path, error: heed::Error) -> BackendError {

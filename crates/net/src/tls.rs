@@ -30,7 +30,7 @@ pub use error::SetupError;
 pub use incoming::{Accepted, Checks, IncomingTls};
 pub use lifetimes::{Lifetime, Lifetimes, Origin};
 pub use options::TlsOptions;
-pub use outgoing::OutgoingTls;
+pub use outgoing::{OutgoingTls, is_unknown_authority};
 pub use self_signed::self_signed;
 pub use versions::{TlsVersion, Versions};
 

@@ -19,7 +19,7 @@ use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
 use kvorum_replica::{Machine, Raft, ReplicaConfig, SharedReplica};
-use kvorum_store::{Backend, BackendError, Restored, StoreConfig, Version};
+use kvorum_store::{Backend, Restored, StoreConfig, Version};
 use tracing::info;
 
 use crate::member::background::SnapshotPolicy;
@@ -368,7 +368,7 @@ fn identify(config: &Config, dialer: &Dialer, logged: Option<Logged>) -> Result<
         let peers = HttpPeers(dialer.clone());
         bootstrap::plan(&cluster, logged, &peers, &SystemResolver).await
     });
-    let bootstrap = bootstrap.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+    let bootstrap = bootstrap.map_err(|error| failed(&error))?.map_err(|error| StartError::bootstrap(&error))?;
     Ok(match bootstrap {
         BootstrapPlan::New { cluster_id, member_id, members } => {
             let bootstrap_members = members.into_iter().map(bootstrap_member).collect();
@@ -390,17 +390,11 @@ const REMOVED_IS_FORCED: &str = "--force-new-cluster: this member was removed fr
                                  DATA-DIR/member/snap/db --skip-hash-check`";
 
 fn open_backend(directory: &Path, options: LmdbOptions) -> Result<LmdbBackend, StartError> {
-    let failed = |error: BackendError| {
-        let text = error.to_string();
-        // LMDB's errors for a file that is damaged or not an LMDB file.
-        let is_damage = ["MDB_INVALID", "MDB_CORRUPTED", "MDB_VERSION_MISMATCH"].iter().any(|name| text.contains(name));
-        StartError::of(if is_damage { format!("{text}. {REPLACE}") } else { text })
-    };
-    for path in LmdbBackend::unused_folders(directory).map_err(failed)? {
+    for path in LmdbBackend::unused_folders(directory).map_err(StartError::of)? {
         tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
             it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
     }
-    LmdbBackend::open(directory, options).map_err(failed)
+    LmdbBackend::open(directory, options).map_err(StartError::of)
 }
 
 fn reopen_log(

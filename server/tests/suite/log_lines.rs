@@ -362,6 +362,17 @@ fn a_person_at_a_terminal_sees_what_is_wrong() {
     let expected =
         "flag provided but not defined: -data-dri\nDid you mean --data-dir?\n`kvorum --help` explains all flags.\n";
     assert_eq!(shown, expected);
+
+    let own_peer = "--listen-peer-urls=http://127.0.0.1:0";
+    let other_peer = "--initial-cluster=default=http://127.0.0.1:1";
+    for (arguments, hint) in [
+        (&["start"][..], "`kvorum` alone starts a server"),
+        (&[clients[0]], "set it to the URL at which clients reach this machine"),
+        (&[clients[0], clients[1], own_peer, other_peer, &data], "set --initial-advertise-peer-urls to the URL"),
+    ] {
+        let shown = shown_on_terminal(arguments, ("NO_COLOR", "1"), "\0");
+        assert!(shown.contains(hint), "{shown}");
+    }
 }
 
 /// A full named pipe stands for a container runtime that has stopped reading, and for a file on a stalled disk.

@@ -78,9 +78,20 @@ impl OutgoingTls {
     }
 }
 
+/// Whether [`OutgoingTls::connect`] failed because no trusted authority signed the other member's certificate.
+#[must_use]
+pub fn is_unknown_authority(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<UnknownAuthority>())
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct UnknownAuthority(String);
+
 /// Explains common handshake failures for which rustls's text does not say what to change. Alerts have Go's text.
 fn explain_handshake_error(error: io::Error) -> io::Error {
-    let reason = match error.get_ref().and_then(|error| error.downcast_ref()) {
+    let cause = error.get_ref().and_then(|error| error.downcast_ref());
+    let reason = match cause {
         Some(TlsError::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             Some("the member speaks plain http, but its peer URL says https".to_owned())
         }
@@ -89,6 +100,9 @@ fn explain_handshake_error(error: io::Error) -> io::Error {
         _ => None,
     };
     match reason {
+        Some(reason) if cause == Some(&TlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            io::Error::new(error.kind(), UnknownAuthority(reason))
+        }
         Some(reason) => io::Error::new(error.kind(), reason),
         None => in_go_words(error),
     }

@@ -10,7 +10,7 @@ use kvorum_base::calendar::utc_text;
 use kvorum_base::urls::Url;
 use kvorum_net::certificate::CertificateFields;
 use kvorum_net::identity;
-use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, TlsOptions, self_signed};
+use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, TlsOptions, is_unknown_authority, self_signed};
 use tokio::io::AsyncReadExt;
 
 use super::{Findings, Verdict};
@@ -66,19 +66,11 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
     let outgoing = OutgoingTls::new(options.clone())?;
     let incoming = load(&options, findings)?;
     for url in listen.initial_advertise_peer_urls.iter().filter(|url| is_secure(url) && !url.host().is_empty()) {
-        let outcome =
-            wait_for(async || shake_hands(&incoming, &outgoing, url).await.map_err(|error| error.to_string()));
-        if let Err(reason) = outcome? {
-            let text = format!("a member with the same settings cannot connect to this one at {url}: {reason}");
+        if let Err(error) = wait_for(async || shake_hands(&incoming, &outgoing, url).await)? {
+            let text = format!("a member with the same settings cannot connect to this one at {url}: {error}");
             // Each member may trust only the authorities of the others.
-            findings.add(
-                if is_alone || reason.contains("signed by unknown authority") {
-                    Verdict::Warning
-                } else {
-                    Verdict::Refused
-                },
-                text,
-            );
+            let verdict = if is_alone || is_unknown_authority(&error) { Verdict::Warning } else { Verdict::Refused };
+            findings.add(verdict, text);
             return Ok(());
         }
     }

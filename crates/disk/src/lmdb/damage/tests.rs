@@ -180,3 +180,11 @@ fn random_bytes_never_hang_or_crash() {
         drop(use_all(&directory));
     }
 }
+
+#[test]
+fn a_file_that_lmdb_refuses_gets_the_same_advice() {
+    let folder = tempfile::tempdir().expect("a folder");
+    std::fs::write(folder.path().join(crate::lmdb::DATA_FILE), [7; 65_536]).expect("a file");
+    let error = crate::lmdb::Generation::open(folder.path(), LmdbOptions::default()).err().expect("it is refused");
+    assert!(error.0.contains("MDB_INVALID") && error.0.ends_with(crate::REPLACE), "{error}");
+}
