@@ -93,9 +93,9 @@ async fn a_cancelled_lock_request_leaves_the_queue(world: World) {
 
 async fn a_lost_session_loses_the_lock(world: World) {
     let direct = Client::connect([world.direct_url()]).await.unwrap();
+    let other = Session::new(&direct, 30).await.unwrap();
     let session = Session::new(&world.client, 3).await.unwrap();
     let guard = Mutex::new(&session, "lock").lock().await.unwrap();
-    let other = Session::new(&direct, 30).await.unwrap();
     world.proxy.set(Mode::Swallow);
     assert!(matches!(guard.lost().await, LeaseEnd::Expired));
     // The other session gets the lock, and a late write of the first one is refused.

@@ -5,15 +5,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_client::{Client, Code, Config, ErrorKind, EtcdError, Permission, Tls};
+use kvorum_client::transport::Http2;
+use kvorum_client::{Client, Code, Config, Connection, ErrorKind, EtcdError, Permission, Tls};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{Folder, embed, process, tools};
 
 use crate::world::LONG;
-
-/// The dial timeout of clients that are always refused.
-const REFUSED: Duration = Duration::from_millis(500);
 
 enum Server {
     Kvorum(#[allow(dead_code)] Box<embed::Member>),
@@ -147,7 +145,7 @@ async fn check_certificates(server: &Secured) {
     let unchecked = server.with_identity().insecure_skip_verify();
     Client::connect_with(server.config("127.0.0.1").tls(unchecked).unwrap()).await.unwrap();
 
-    let plain = Config::new(format!("http://localhost:{}", server.port)).dial_timeout(REFUSED);
+    let plain = Config::new(format!("http://localhost:{}", server.port)).dial_timeout(LONG);
     refusal(&plain, "does the server want https?").await;
 
     let misnamed = trusting().server_name("other.test");
@@ -155,7 +153,7 @@ async fn check_certificates(server: &Secured) {
     let anonymous = Tls::new().ca_pem(server.read("ca.crt"));
     let stranger = anonymous.clone().identity_pem(server.read("stranger.crt"), server.read("stranger.key"));
     for (tls, cause) in [(misnamed, ""), (untrusted, "UnknownIssuer"), (anonymous, ""), (stranger, "")] {
-        let error = refusal(&server.config("localhost").dial_timeout(REFUSED).tls(tls).unwrap(), cause).await;
+        let error = refusal(&server.config("localhost").tls(tls).unwrap(), cause).await;
         assert_eq!(error.code(), Code::DeadlineExceeded);
         assert!(error.text().contains("localhost"), "{error}");
         for hint in ["UnknownIssuer", "--cacert"] {
@@ -164,13 +162,14 @@ async fn check_certificates(server: &Secured) {
     }
 }
 
-/// The error of a client that is never let in. It lacks the cause if [`REFUSED`] ends before the first handshake.
+/// The error of a client that is never let in. Its deadline begins only when a connection has failed.
 async fn refusal(config: &Config, cause: &str) -> kvorum_client::Error {
-    until(&format!("the refusal names {cause:?}"), async || {
-        let error = Client::connect_with(config.clone()).await.err().expect("the client is refused");
-        if error.text().contains(cause) { Ok(error) } else { Err(error) }
-    })
-    .await
+    let transport = Http2::start(config).unwrap();
+    until("a connection fails", async || transport.failure().ok_or("it is being opened, or open")).await;
+    let connection = Connection::over(transport, config.clone().dial_timeout(Duration::from_millis(1)));
+    let error = connection.ready().await.expect_err("the client is refused");
+    assert!(error.text().contains(cause), "{error}");
+    error
 }
 
 /// A renewed certificate and a new authority take effect without a new client.
@@ -184,14 +183,13 @@ async fn files_are_read_again_for_every_connection() {
     Client::connect_with(config.clone()).await.unwrap().put("a", "1").await.unwrap();
     let expired = server.authority.issue(CertificateSpec { years: (2000, 2001), ..CertificateSpec::default() });
     write_pair(server.folder.path(), "client", &expired);
-    let refused = config.clone().dial_timeout(REFUSED);
-    Client::connect_with(refused.clone()).await.err().expect("the expired certificate is sent, and refused");
+    refusal(&config, "").await;
     write_pair(server.folder.path(), "client", &server.authority.issue(CertificateSpec::default()));
     Client::connect_with(config.clone()).await.unwrap();
     write(server.folder.path(), "ca.crt", server.read("stranger-ca.crt"));
-    Client::connect_with(refused.clone()).await.err().expect("only the other authority is trusted now");
+    refusal(&config, "UnknownIssuer").await;
     fs::remove_file(server.path("ca.crt")).unwrap();
-    refusal(&refused, "ca.crt").await;
+    refusal(&config, "ca.crt").await;
 }
 
 /// `openssl req -x509` creates a CA certificate. Go's clients accept it as a server's certificate if it is trusted.
@@ -204,8 +202,7 @@ async fn a_server_may_be_trusted_by_its_own_certificate() {
     let client = Client::connect_with(config(url.clone(), Tls::new().ca_file(&own))).await.unwrap();
     client.put("a", "1").await.unwrap();
     let other_host = url.replace("127.0.0.1", "localhost");
-    let refused = config(other_host, Tls::new().ca_file(&own)).dial_timeout(REFUSED);
-    Client::connect_with(refused).await.err().expect("the certificate is not for this host");
+    refusal(&config(other_host, Tls::new().ca_file(&own)), "not valid for name").await;
 }
 
 #[test]

@@ -56,6 +56,8 @@ pub struct TracesConfig {
     pub sampling_rate_per_million: i64,
     /// How long ended calls wait for others, to be sent together. There is no flag for it.
     pub gathering_time: Duration,
+    /// How long the collector may take for a batch; by default as in OpenTelemetry's exporters. There is no flag for it.
+    pub export_time_max: Duration,
 }
 
 impl Default for TracesConfig {
@@ -66,6 +68,7 @@ impl Default for TracesConfig {
             instance_id: String::new(),
             sampling_rate_per_million: 0,
             gathering_time: Duration::from_secs(1),
+            export_time_max: Duration::from_secs(10),
         }
     }
 }

@@ -1,6 +1,6 @@
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::MemberId;
@@ -90,17 +90,35 @@ fn idle_streams_outlive_the_timeouts() {
 /// `--raft-read-timeout`
 #[test]
 fn a_member_that_sends_nothing_is_disconnected_after_the_read_timeout() {
+    wait_for_disconnection(Duration::from_millis(50), PATIENCE).expect("the node closes the connection");
+}
+
+#[test]
+fn a_longer_read_timeout_replaces_the_default() {
+    let waited = wait_for_disconnection(100 * PATIENCE, READ_TIMEOUT_MIN + Duration::from_secs(1));
+    assert_eq!(waited.map_err(|error| error.kind()), Err(io::ErrorKind::WouldBlock));
+}
+
+/// Plays a member that accepts a stream and never answers. No timeout of the node but `read_timeout` ends during a test.
+fn wait_for_disconnection(read_timeout: Duration, longest: Duration) -> io::Result<()> {
+    const STREAM_REQUEST: &[u8] = b"GET /raft/stream";
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let node = Node::start_with(CLUSTER, 1, listener, Duration::from_millis(50));
+    let node = Node::start_on_all(CLUSTER, 1, vec![listener], |config| {
+        config.read_timeout = read_timeout;
+        config.write_timeout = 100 * PATIENCE;
+        config.dial_timeout = 100 * PATIENCE;
+    });
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", silent.local_addr().expect("an address"));
-    let began = Instant::now();
     node.transport.add_peer(MemberId(2), &[url]).expect("a URL");
-    let (mut stream, _) = silent.accept().expect("the node dials its streams");
-    let mut request = String::new();
-    stream.read_to_string(&mut request).expect("the node closes the connection");
-    assert!(request.starts_with("GET /raft/stream"), "{request}");
-    assert!(began.elapsed() < READ_TIMEOUT_MIN);
+    // Probes have their own connections.
+    let is_stream = |mut connection: &TcpStream| {
+        let mut request = [0; STREAM_REQUEST.len()];
+        connection.read_exact(&mut request).is_ok() && request == STREAM_REQUEST
+    };
+    let mut stream = silent.incoming().flatten().find(|connection| is_stream(connection)).expect("the port stays open");
+    stream.set_read_timeout(Some(longest))?;
+    stream.read_to_end(&mut Vec::new()).map(drop)
 }
 
 #[test]

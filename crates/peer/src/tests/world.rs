@@ -236,11 +236,7 @@ impl Node {
     }
 
     pub fn start_on(cluster_id: u64, id: u64, listener: TcpListener) -> Node {
-        Node::start_with(cluster_id, id, listener, READ_TIMEOUT_MIN)
-    }
-
-    pub fn start_with(cluster_id: u64, id: u64, listener: TcpListener, read_timeout: Duration) -> Node {
-        Node::start_on_all(cluster_id, id, vec![listener], |config| config.read_timeout = read_timeout)
+        Node::start_on_all(cluster_id, id, vec![listener], |_| ())
     }
 
     pub fn start_on_all(

@@ -20,9 +20,6 @@ use crate::metrics::Metrics;
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
-/// How long the collector may take for a batch, as in OpenTelemetry's exporters.
-const EXPORT_TIME_MAX: Duration = Duration::from_secs(10);
-
 /// Why traces were dropped.
 #[derive(Debug, thiserror::Error)]
 enum Dropped {
@@ -56,7 +53,8 @@ impl Collector {
     /// Fails if the address is invalid. Connects later.
     pub fn new(config: &TracesConfig, member: &MemberNames, metrics: Arc<Metrics>) -> Result<Self, StartError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let options = Config::new(config.address.as_str()).require_leader(false).request_timeout(EXPORT_TIME_MAX);
+        let options =
+            Config::new(config.address.as_str()).require_leader(false).request_timeout(config.export_time_max);
         let options = options.proxy_from_environment(true);
         let connection = {
             let _context = runtime.enter();

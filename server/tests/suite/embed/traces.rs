@@ -1,11 +1,10 @@
 //! Distributed tracing (`--enable-distributed-tracing`).
 
-use std::time::Instant;
-
 use http::HeaderValue;
 use kvorum_base::ids::bytes_to_hex;
 use kvorum_server::config::TracesConfig;
 use kvorum_testkit::traces::{Collector, Span, attribute};
+use kvorum_testkit::wait::{LONG, in_time};
 use prost::Message;
 
 use super::raw::{Answer, Http2, frame};
@@ -167,22 +166,16 @@ fn a_member_needs_no_working_collector() {
         let silent = silent.local_addr().expect("a bound port").to_string();
         let other = start();
         for address in [silent.as_str(), "127.0.0.1:1", &other.client().address] {
-            // A stop that waits for the collector takes 10 s.
-            let took = time_to_stop(address).await;
-            assert!(took < Duration::from_secs(5), "{address}: {took:?}");
+            let traces = TracesConfig { export_time_max: 100 * LONG, ..traces_to(address, 1_000_000) };
+            let mut member = start_with(|config| config.traces = Some(traces));
+            let client = member.client();
+            for number in 0..10 {
+                client.put(&format!("key {number}"), "1").await;
+            }
+            let stop = tokio::task::spawn_blocking(move || member.stop());
+            in_time(&format!("the member stops without waiting for {address}"), stop).await.expect("a clean stop");
         }
     });
-}
-
-async fn time_to_stop(collector: &str) -> Duration {
-    let mut member = start_traced(collector, 1_000_000);
-    let client = member.client();
-    for number in 0..10 {
-        client.put(&format!("key {number}"), "1").await;
-    }
-    let began = Instant::now();
-    member.stop();
-    began.elapsed()
 }
 
 /// Traces, metrics and the list of the slowest requests have the same times.
