@@ -8,6 +8,7 @@ use std::path::Path;
 use kvorum_client::response::AlarmType;
 use kvorum_client::{Client, Config};
 use kvorum_interop::load;
+use kvorum_testkit::ports::free_url;
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, cluster_version};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
@@ -76,10 +77,11 @@ async fn wait_for_version(member: &Member, version: &str) {
     .await;
 }
 
-/// Lets Kvorum take over the directory of etcd, begins a downgrade, and stops. Returns the member and its [`state`], or None if
-/// the member has already lowered the cluster version, which it checks every four seconds.
-async fn stop_early_in_a_downgrade(etcd: &Path, kvorum: &Path) -> Option<(Member, String)> {
-    let mut member = Member::start(etcd, &["--bcrypt-cost=4"]).expect("etcd starts");
+#[tokio::test]
+async fn one_directory_there_and_back() {
+    let Some([kvorum, etcd_36]) = programs() else { return };
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let mut member = Member::start(&etcd, &["--bcrypt-cost=4"]).expect("etcd starts");
     fill(&member).await;
     let client = root(&member).await;
     let id = client.maintenance().status().await.expect("a status").header.expect("a header").member_id;
@@ -87,30 +89,19 @@ async fn stop_early_in_a_downgrade(etcd: &Path, kvorum: &Path) -> Option<(Member
     let expected = state(&client).await;
     member.stop();
 
-    restart_as(&mut member, kvorum);
+    restart_as(&mut member, &kvorum.binary);
     let client = root(&member).await;
     assert_eq!(state(&client).await, expected, "taken over");
-    let logged = member.log().len();
+    // The cluster version is not lowered while the version of a member is unknown.
+    let absent = client.cluster().add_learner([free_url()]).await.expect("a learner").member.expect("its id").id;
     client.maintenance().enable_downgrade("3.6").await.expect("a downgrade begins");
     assert_eq!(member.stop(), None);
-    let is_lowered = member.log()[logged..].contains("updating cluster version");
-    (!is_lowered).then_some((member, expected))
-}
-
-#[tokio::test]
-async fn one_directory_there_and_back() {
-    let Some([kvorum, etcd_36]) = programs() else { return };
-    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let stopped = until("a member stops before it lowers the version", async || {
-        let stopped = stop_early_in_a_downgrade(&etcd, &kvorum.binary).await;
-        stopped.ok_or_else(|| tonic::Status::unavailable("the version was lowered before"))
-    });
-    let (mut member, expected) = stopped.await;
     // Etcd 3.6 would refuse data of the old cluster version.
     assert!(has_backend(&member) && !has_database(&member), "stopped too early");
     assert!(member.log().contains("the data directory is not converted for etcd"));
 
     restart_as(&mut member, &kvorum.binary);
+    root(&member).await.cluster().remove(absent).await.expect("the learner is removed");
     wait_for_version(&member, "3.6.0").await;
     member.kill();
     assert!(has_backend(&member) && !has_database(&member), "a crash converts nothing");
@@ -180,7 +171,7 @@ async fn a_cluster_goes_back_member_by_member() {
 #[tokio::test]
 async fn a_forced_new_cluster_goes_back() {
     let Some([kvorum, etcd_36]) = programs() else { return };
-    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false", QUICK_ELECTIONS]).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
     cluster.client(0).put("a", b"1").await;
     cluster.agree().await;
     let mut survivor = cluster.members.remove(0);
