@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-pub use self::cluster::{Cluster, Program, QUICK_ELECTIONS, cluster_version, start_together};
+pub use self::cluster::{
+    Cluster, Program, QUICK_ELECTIONS, cluster_version, form_cluster, initial_cluster, prepare_to_join, start_together,
+};
 pub use self::proxy::Proxy;
 pub use rustix::process::Signal;
 

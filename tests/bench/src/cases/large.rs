@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb::{MemberAddRequest, StatusRequest, StatusResponse};
+use kvorum_testkit::process::initial_cluster;
 use kvorum_testkit::usage;
 use prost::Message;
 
@@ -47,8 +48,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
 
     let mut joining = Server::prepare(&trial.program, &trial.folder)?;
     joining.member.name = "joining".to_owned();
-    let members = [&server.member, &joining.member].map(|member| format!("{}={}", member.name, member.peer_url()));
-    joining.member.set_initial_cluster(members.join(","), true);
+    joining.member.set_initial_cluster(initial_cluster([&server.member, &joining.member]), true);
     let add = MemberAddRequest { peer_urls: vec![joining.member.peer_url().to_owned()], is_learner: true };
     trial.call(&server, MEMBER_ADD, wire::frame(&add))?;
     let goal = status(trial, &server)?.raft_index;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvorum_api::{EtcdError, etcdserverpb as pb};
 use kvorum_testkit::network::{Network, source_address};
-use kvorum_testkit::process::Signal;
+use kvorum_testkit::process::{Signal, form_cluster, prepare_to_join};
 use kvorum_testkit::profile::Profile;
 use tokio::time::Instant;
 use tonic::Status;
@@ -60,10 +60,8 @@ impl Cluster {
         let network = Network::between(members.iter_mut().map(|process| &mut process.member));
         let network = network.map_err(|error| error.to_string())?;
         network.set_round_trip(setup.profile.round_trip);
-        let initial_cluster: Vec<String> =
-            members.iter().map(|member| format!("{}={}", member.name(), member.advertised_url())).collect();
-        for member in &mut members {
-            member.set_initial_cluster(initial_cluster.join(","), false);
+        form_cluster(&mut members.iter_mut().map(|process| &mut process.member).collect::<Vec<_>>());
+        for member in &members {
             member.syncs.set_sync_time(setup.profile.sync_time);
         }
         let mut cluster = Cluster { members, network, setup, login: Login::default(), channels: Vec::new() };
@@ -388,14 +386,8 @@ impl Cluster {
             });
             addition.await?;
         };
-        let names = members.iter().map(|found| {
-            let is_new = found.peer_urls.contains(&url);
-            let name = if is_new { self.members[member].name() } else { &found.name };
-            format!("{name}={}", found.peer_urls.first().map_or("", String::as_str))
-        });
-        let names = names.collect::<Vec<_>>().join(",");
         self.members[member].replace_disk(&self.setup.library)?;
-        self.members[member].set_initial_cluster(names, true);
+        prepare_to_join(&mut self.members[member].member, &members);
         self.members[member].may_have_exited = false;
         self.members[member].is_joining = true;
         self.start(member)

@@ -72,11 +72,6 @@ impl MemberProcess {
         self.member.peer_url().to_owned()
     }
 
-    /// Sets `--initial-cluster`, and whether that cluster exists already.
-    pub fn set_initial_cluster(&mut self, members: String, exists: bool) {
-        self.member.set_initial_cluster(members, exists);
-    }
-
     /// Gives the member a new, empty disk.
     pub fn replace_disk(&mut self, library: &Path) -> Result<(), String> {
         self.incarnation += 1;

@@ -12,7 +12,7 @@ use kvorum_testkit::Folder;
 
 use super::Programs;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
-use kvorum_testkit::process::Member;
+use kvorum_testkit::process::{Member, start_together};
 use kvorum_testkit::tools;
 
 /// Prefix of all keys; the clients' user has no permissions elsewhere.
@@ -38,6 +38,10 @@ pub struct MemberSlot {
 }
 
 impl MemberSlot {
+    fn new(member: Member) -> MemberSlot {
+        MemberSlot { name: member.name.clone(), process: Arc::new(Mutex::new(member)) }
+    }
+
     /// Runs blocking work on another thread.
     async fn with<T: Send + 'static>(&self, work: impl FnOnce(&mut Member) -> T + Send + 'static) -> T {
         let process = Arc::clone(&self.process);
@@ -87,30 +91,23 @@ impl Site {
         }
         all.extend_from_slice(flags);
         let mut site = Site { folder, flags: all, programs: programs.clone(), slots: Vec::new(), members_named: 0 };
-        let slots: Vec<MemberSlot> = (0..3).map(|_| site.prepare()).collect();
-        let mut initial = Vec::new();
-        for slot in &slots {
-            let peer_url = slot.with(|member| member.peer_url().to_owned()).await;
-            initial.push(format!("{}={peer_url}", slot.name));
-        }
-        let etcd = site.programs.etcd.clone();
-        let initial = initial.join(",");
-        let starts = slots.iter().map(|slot| start(slot, &etcd, Some((initial.clone(), false))));
-        for started in futures_util::future::join_all(starts).await {
-            started.expect("an initial member starts");
-        }
-        site.slots = slots;
+        let mut members: Vec<Member> = (0..3).map(|_| site.prepare()).collect();
+        let started = tokio::task::spawn_blocking(move || {
+            start_together(&mut members.iter_mut().collect::<Vec<_>>()).map(|()| members)
+        });
+        let members = started.await.expect("no panic").expect("the first members start");
+        site.slots = members.into_iter().map(MemberSlot::new).collect();
         site.enable_authentication().await;
         site
     }
 
-    fn prepare(&mut self) -> MemberSlot {
+    fn prepare(&mut self) -> Member {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         // Both programs run here in turn.
         let mut member = Member::prepare(&self.programs.etcd, &flags);
         self.members_named += 1;
         member.name = format!("m{}", self.members_named);
-        MemberSlot { name: member.name.clone(), process: Arc::new(Mutex::new(member)) }
+        member
     }
 
     async fn enable_authentication(&self) {
@@ -187,7 +184,7 @@ impl Site {
 
     /// Replaces a member by a new one that runs this program.
     pub async fn replace(&mut self, index: usize, binary: &Path) {
-        let new = self.prepare();
+        let new = MemberSlot::new(self.prepare());
         let peer_url = new.with(|member| member.peer_url().to_owned()).await;
         let arguments = ["add".to_owned(), new.name.clone(), peer_url, self.hook("start")];
         self.run_script(&arguments, &new, binary).await;
@@ -239,24 +236,19 @@ impl Site {
         }
     }
 
+    /// Starts a program in a slot. For a new member, the script has given the value of `--initial-cluster`.
     async fn start(&self, slot: &MemberSlot, binary: &Path) -> Result<(), String> {
         let initial_cluster = std::fs::read_to_string(self.folder.path().join("initial")).unwrap_or_default();
-        start(slot, binary, (!initial_cluster.is_empty()).then_some((initial_cluster, true))).await
+        let binary = binary.to_path_buf();
+        slot.with(move |member| {
+            member.set_program(&binary, &[]);
+            if !initial_cluster.is_empty() {
+                member.set_initial_cluster(initial_cluster, true);
+            }
+            member.restart().map(drop)
+        })
+        .await
     }
-}
-
-/// Starts a program in a slot. `cluster` is the value of `--initial-cluster` and whether that cluster exists already;
-/// None if the slot was part of it before.
-async fn start(slot: &MemberSlot, binary: &Path, cluster: Option<(String, bool)>) -> Result<(), String> {
-    let binary = binary.to_path_buf();
-    slot.with(move |member| {
-        member.set_program(&binary, &[]);
-        if let Some((initial_cluster, exists)) = cluster {
-            member.set_initial_cluster(initial_cluster, exists);
-        }
-        member.restart().map(drop)
-    })
-    .await
 }
 
 /// Stops the program in a slot; one that was removed from the cluster has exited by itself.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::process::Command;
 
 use kvorum_testkit::certificates::{Authority, write};
-use kvorum_testkit::process::{Member, start_together};
+use kvorum_testkit::process::{Member, initial_cluster, start_together};
 use kvorum_testkit::tools;
 
 use super::operator::{Operator, Typed};
@@ -200,8 +200,7 @@ impl Operator {
         let status: serde_json::Value = serde_json::from_str(&status).expect("the status is JSON");
         let revision = format!("--rev={}", status["revision"]);
         let mut restored = ["r1", "r2", "r3"].map(|name| self.prepare(name));
-        let all: Vec<String> = restored.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
-        let all = format!("--initial-cluster={}", all.join(","));
+        let all = format!("--initial-cluster={}", initial_cluster(&restored));
         for member in &restored {
             let own = [
                 format!("--name={}", member.name),

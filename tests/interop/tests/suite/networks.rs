@@ -289,7 +289,7 @@ fn calls_are_counted_by_the_version_of_their_client() {
 fn members_that_are_restored_in_place_one_by_one_keep_running() {
     use kvorum_api::etcdserverpb::RangeRequest;
     use kvorum_testkit::client::{key_range, watch_all};
-    use kvorum_testkit::process::{Cluster, Program};
+    use kvorum_testkit::process::{Cluster, Program, initial_cluster};
 
     let server = tools::server_under_test();
     run(async {
@@ -301,8 +301,7 @@ fn members_that_are_restored_in_place_one_by_one_keep_running() {
         tools::run(kvorumctl().args(["--endpoints", members[0].url(), "snapshot", "save", &file])).expect("saved");
         members[2].client().put("a", "later").await;
         let mut watch = members[2].client().watch(watch_all()).await;
-        let all = members.iter().map(|member| format!("{}={}", member.name, member.peer_url()));
-        let all = all.collect::<Vec<_>>().join(",");
+        let all = initial_cluster(&members);
         let restore = |member: &mut Member| {
             member.kill();
             let data = member.folder().file("data");

@@ -14,7 +14,7 @@ use crate::{Client, http};
 /// The default of every test cluster: with it, a busy machine causes no election.
 const STABLE_LEADER: &str = "--election-timeout=5000";
 
-/// etcd's default, for tests that need elections, short leases or requests that time out.
+/// etcd's default, only for tests that need elections, short leases or requests that time out.
 pub const QUICK_ELECTIONS: &str = "--election-timeout=1000";
 
 /// A program that can run as a member.
@@ -92,12 +92,7 @@ impl Cluster {
         });
         let added = added.await.into_inner();
         joiner.id = added.member.expect("the response contains the member").id;
-        let named = |member: &pb::Member| {
-            let name = if member.id == joiner.id { &joiner.name } else { &member.name };
-            member.peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
-        };
-        let initial_cluster: Vec<String> = added.members.iter().map(named).collect();
-        joiner.set_initial_cluster(initial_cluster.join(","), true);
+        prepare_to_join(&mut joiner, &added.members);
         // Starting blocks the thread, and other tasks must keep running.
         let started = tokio::task::spawn_blocking(move || joiner.restart().map(|_| joiner));
         self.members.push(started.await.expect("no panic").expect("a joining member starts"));
@@ -232,13 +227,35 @@ impl Cluster {
     }
 }
 
-/// Bootstraps a cluster of these members, under the names they have, and waits until all serve.
-pub fn start_together(members: &mut [&mut Member]) -> Result<(), String> {
-    let all: Vec<String> = members.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
-    for member in members.iter_mut() {
-        member.set_initial_cluster(all.join(","), false);
-        member.launch()?;
+/// The value of `--initial-cluster` for these members, under the names they have.
+pub fn initial_cluster<'m>(members: impl IntoIterator<Item = &'m Member>) -> String {
+    let all: Vec<String> = members.into_iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
+    all.join(",")
+}
+
+/// Makes these members the first ones of a new cluster, without starting them.
+pub fn form_cluster(members: &mut [&mut Member]) {
+    let all = initial_cluster(members.iter().map(|member| &**member));
+    for member in members {
+        member.set_initial_cluster(all.clone(), false);
     }
+}
+
+/// Lets a member join a running cluster at its next start. `listed` is the member list after its addition.
+pub fn prepare_to_join(joiner: &mut Member, listed: &[pb::Member]) {
+    let mut all = Vec::new();
+    for member in listed {
+        let is_joiner = member.peer_urls.iter().any(|url| url == joiner.peer_url());
+        let name = if is_joiner { &joiner.name } else { &member.name };
+        all.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
+    }
+    joiner.set_initial_cluster(all.join(","), true);
+}
+
+/// Bootstraps a cluster of these members, and waits until all serve.
+pub fn start_together(members: &mut [&mut Member]) -> Result<(), String> {
+    form_cluster(members);
+    members.iter_mut().try_for_each(|member| member.launch())?;
     // No member is ready before a majority runs.
     members.iter_mut().try_for_each(|member| member.wait_until_ready(LONG).map(drop))
 }
