@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum_testkit::folder::Folder;
-use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
+use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::tools::{self, Browser};
 
 use tool::Tool;
@@ -27,7 +27,7 @@ async fn people_use_the_console() {
     let folder = Folder::new();
     let pictures = folder.path().join("pictures");
     for (script, members) in [("console.mjs", &[&member; 3][..]), ("editing.mjs", &[&member][..])] {
-        let cluster = Cluster::bootstrap(members, &[QUICK_ELECTIONS]).await;
+        let cluster = Cluster::bootstrap(members, &[]).await;
         let mut visit = visit(&browser, script, &cluster.urls()[0], &pictures);
         let visited = tokio::task::spawn_blocking(move || tools::run(&mut visit)).await.expect("no panic");
         visited.unwrap_or_else(|error| panic!("{error}"));

@@ -77,7 +77,7 @@ async fn compact(cluster: &Cluster, through: usize) {
 /// Damages the data of the member at `victim` while the one at `leader` leads, and waits until an alarm names the
 /// victim.
 async fn find_damage(programs: [&Program; 3], flags: &[&str], leader: usize, victim: usize) {
-    let mut cluster = Cluster::bootstrap(&programs, &[flags, &[QUICK_ELECTIONS]].concat()).await;
+    let mut cluster = Cluster::bootstrap(&programs, flags).await;
     cluster.client(0).put("a", b"1").await;
     cluster.client(1).put("marked", MARKED).await;
     cluster.client(2).put("b", b"2").await;
@@ -133,7 +133,7 @@ async fn etcd_finds_damage_in_a_compaction_of_kvorum() {
 #[tokio::test]
 async fn a_damaged_member_of_either_program_does_not_start() {
     let Some((kvorum, etcd)) = programs() else { return };
-    let mut cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], &[AT_START, &[QUICK_ELECTIONS]].concat()).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum, &etcd, &kvorum], AT_START).await;
     cluster.client(1).put("marked", MARKED).await;
     cluster.agree().await;
     for victim in [0, 1] {

@@ -201,8 +201,7 @@ async fn only_root_gets_a_diagnosis_without_a_leader_also_after_a_restart() {
 async fn a_member_that_missed_the_start_of_authentication_shows_nothing_of_the_others() {
     let kvorum = Program::new("m", &tools::kvorum());
     let between = |members: &mut [Member]| Network::between(members).expect("free ports");
-    let (mut cluster, network) =
-        process::Cluster::bootstrap_with(&[&kvorum; 3], &["--bcrypt-cost=4", QUICK_ELECTIONS], between).await;
+    let (mut cluster, network) = process::Cluster::bootstrap_with(&[&kvorum; 3], &["--bcrypt-cost=4"], between).await;
     let urls = cluster.urls();
     cluster.members[2].stop();
     until("two members have a leader", async || cluster.client(0).try_put(put("a", b"1")).await).await;
@@ -289,9 +288,9 @@ async fn a_member_that_was_restored_alone_has_different_data() {
     let restored = &cluster.members[2];
     let data = cluster.members[2].folder().join("data");
     std::fs::remove_dir_all(&data).expect("it exists");
-    let all: Vec<String> = cluster.members.iter().map(|one| format!("{}={}", one.name, one.peer_url())).collect();
+    let all = process::initial_cluster(&cluster.members);
     let mut restore = command::kvorumutl();
-    restore.args(["snapshot", "restore", &backup, "--name", &restored.name, "--initial-cluster", &all.join(",")]);
+    restore.args(["snapshot", "restore", &backup, "--name", &restored.name, "--initial-cluster", &all]);
     restore.args(["--initial-advertise-peer-urls", restored.peer_url(), "--data-dir"]).arg(data);
     tools::run(&mut restore).expect("a restore");
     cluster.members.iter_mut().for_each(|member| member.launch().expect("the member starts"));
@@ -300,9 +299,7 @@ async fn a_member_that_was_restored_alone_has_different_data() {
 
 #[tokio::test]
 async fn logins_are_no_failures_and_failed_ones_name_known_users() {
-    let cluster =
-        process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4", QUICK_ELECTIONS])
-            .await;
+    let cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4"]).await;
     let urls = cluster.urls();
     let run = async |line: &str| {
         let arguments: Vec<&str> = line.split(' ').chain(["--command-timeout=60s"]).collect();

@@ -15,7 +15,7 @@ use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_interop::random::Random;
 use kvorum_interop::{hostile, raw};
-use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
+use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
 use pb::auth_client::AuthClient;
@@ -187,7 +187,7 @@ async fn kvorum_and_etcd_interpret_log_entries_alike() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let kvorum = kvorum();
     let etcd = Program::new("etcd", &etcd);
-    let mut cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], &["--max-txn-ops=10000", QUICK_ELECTIONS]).await;
+    let mut cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], &["--max-txn-ops=10000"]).await;
     deep_txn(&cluster).await;
     let mut random = seed();
     attack_all(&cluster, &mut random).await;
@@ -287,7 +287,7 @@ async fn messages_accepted_by_etcd_3_6_stop_no_other_member() {
     let kvorum = kvorum();
     let Some(previous) = tools::or_skip(tools::previous_etcd()) else { return };
     let previous = Program::new("etcd36", &previous);
-    let cluster = Cluster::bootstrap(&[&previous, &kvorum, &kvorum], &[QUICK_ELECTIONS]).await;
+    let cluster = Cluster::bootstrap(&[&previous, &kvorum, &kvorum], &[]).await;
     attack_all(&cluster, &mut seed()).await;
     cluster.agree().await;
 }

@@ -225,7 +225,7 @@ async fn alarms_quotas_and_downgrades() {
     let kvorum = kvorum();
     let Some(etcd) = etcd() else { return };
     let flags = ["--strict-reconfig-check=false", "--quota-backend-bytes=4194304"];
-    let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &etcd], &[&flags[..], &[QUICK_ELECTIONS]].concat()).await;
+    let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &etcd], &flags).await;
     for leader in [0, 1] {
         cluster.move_leader(leader).await;
         fill_and_free(&cluster).await;

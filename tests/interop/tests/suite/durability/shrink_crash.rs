@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::disk::{Calls, Fault, ForgetfulDisk, Forgetting, Strike};
 use kvorum_interop::machine::Programs;
 use kvorum_interop::random::Random;
-use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
+use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::wait::until;
 use tokio::sync::Notify;
 
@@ -88,7 +88,7 @@ fn unfinished(cluster: &Cluster) -> usize {
 async fn a_member_is_killed_while_it_defragments() {
     let Some(programs) = Programs::find() else { return };
     let kvorum = Program::new("kvorum", &programs.server);
-    let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &kvorum], &[QUICK_ELECTIONS]).await;
+    let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &kvorum], &[]).await;
     let disk = ForgetfulDisk::new(&programs.library, cluster.members[VICTIM].folder()).expect("a folder");
     for (round, (name, kill)) in KILLS.iter().enumerate() {
         cluster.move_leader(0).await;
