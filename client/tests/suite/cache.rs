@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvorum_client::cache::{BACKLOG_BYTES_MAX, Cache, JsonExt, ResetReason, Subscription, Update, View};
 use kvorum_client::{Client, ErrorKind, EtcdError, EventExt, Header, KeyValue, KeyValueExt, Put};
-use kvorum_testkit::wait::eventually;
+use kvorum_testkit::wait::until_value;
 
 use crate::restorable::{Restorable, tests_with_restores};
 use crate::world::{LONG, Mode, World, retry_transient, tests_on};
@@ -170,15 +170,20 @@ async fn an_outage_shows_in_its_freshness(world: World) {
     direct.put("a", "new").await.unwrap();
     let written = std::time::Instant::now();
     assert_eq!(cache.consistent_view().await.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
-    eventually(|| cache.freshness().error.is_some()).await;
+    until_value("the cache has an error", || cache.freshness(), |seen| seen.error.is_some()).await;
     assert!(written.elapsed() <= cache.freshness().age);
     assert_eq!(cache.view().unwrap().get("a").unwrap().unwrap().value, "old");
     world.proxy.set(Mode::Pass);
-    eventually(|| cache.freshness().error.is_none()).await;
+    until_value("the cache recovers", || cache.freshness().error, Option::is_none).await;
     assert_eq!(cache.view().unwrap().get("a").unwrap().unwrap().value, "new");
     // It confirms itself again and again.
     let now = std::time::Instant::now();
-    eventually(|| now.elapsed() > cache.freshness().age).await;
+    until_value(
+        "the cache is confirmed again",
+        || (now.elapsed(), cache.freshness().age),
+        |(elapsed, age)| elapsed > age,
+    )
+    .await;
 }
 
 async fn a_user_with_permission_for_the_prefix_only(mut world: World) {

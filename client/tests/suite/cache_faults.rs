@@ -12,7 +12,7 @@ use kvorum_client::cache::{Cache, ResetReason, Update};
 use kvorum_client::{Client, Delete, EventExt, Header, KeyValue, Put};
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::{self, eventually};
+use kvorum_testkit::wait::{self, eventually, until_value};
 use parking_lot::Mutex;
 
 use crate::cache::assert_current;
@@ -142,7 +142,12 @@ async fn the_cache_equals_the_server(mut server: Restorable) {
     let observed = Arc::<Mutex<Observed>>::default();
     let subscriber = tokio::spawn(subscribe(cache.clone(), Arc::clone(&observed)));
     let sampler = tokio::spawn(sample(cache.clone(), Arc::clone(&observed)));
-    eventually(|| observed.lock().resets == [ResetReason::Subscribed]).await;
+    until_value(
+        "the subscriber has its first copy",
+        || observed.lock().resets.clone(),
+        |resets| *resets == [ResetReason::Subscribed],
+    )
+    .await;
 
     let restores = [
         Restore,

@@ -182,9 +182,9 @@ async fn only_a_verified_snapshot_gets_the_name(world: World) {
     let stalled = damaging_streams(world.config(), "Snapshot", Fault::Stall);
     tokio::select! {
         saved = stalled.maintenance().save_snapshot(&path) => panic!("{saved:?}"),
-        () = wait::eventually(|| files() == 2) => {}
+        () = wait::until_value("a temporary file appears", files, |count| *count == 2) => {}
     }
-    wait::eventually(|| files() == 1).await;
+    wait::until_value("the temporary file is removed", files, |count| *count == 1).await;
     assert_eq!(fs::read_to_string(&path).unwrap(), "the previous backup");
 
     let maintenance = world.client.maintenance();

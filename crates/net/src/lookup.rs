@@ -160,7 +160,7 @@ mod tests {
     use std::sync::Barrier;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use kvorum_testkit::wait::{eventually, soon};
+    use kvorum_testkit::wait::{soon, until_value};
     use tokio::time::timeout;
 
     use super::*;
@@ -190,7 +190,7 @@ mod tests {
             timeout(Duration::ZERO, LOOKUPS.find("dead")).await.expect_err("no answer");
         }
         assert_eq!(soon(LOOKUPS.find("alive")).await.expect("an answer"), 1);
-        eventually(|| BLOCKED.load(Ordering::SeqCst) == 1).await;
+        until_value("one lookup is blocked", || BLOCKED.load(Ordering::SeqCst), |count| *count == 1).await;
     }
 
     #[tokio::test]
@@ -206,7 +206,7 @@ mod tests {
         });
         let answer = async || {
             ANSWER.wait();
-            eventually(|| LOOKUPS.names().running.is_empty()).await;
+            until_value("no lookup runs", || LOOKUPS.names().running.len(), |count| *count == 0).await;
         };
         timeout(Duration::ZERO, LOOKUPS.find("slow")).await.expect_err("no answer yet");
         timeout(SLOW_LOOKUP_MIN, LOOKUPS.find("slow")).await.expect_err("no answer yet");

@@ -276,10 +276,15 @@ fn progress_never_contradicts_the_events_of_a_busy_watch() {
 fn new_endpoints_are_logged() {
     run(async {
         let program = Program::new("kvorum", &kvorum());
-        let cluster = Cluster::bootstrap(&[&program, &program], &[QUICK_ELECTIONS]).await;
+        let cluster = Cluster::bootstrap(&[&program, &program], &[]).await;
         let proxy = grpc_proxy(&[cluster.members[0].url()], &["--endpoints-auto-sync-interval=100ms"]);
         let is_logged = |line: &str| line.contains("Resolver state updated") && line.contains(cluster.members[1].url());
-        kvorum_testkit::wait::eventually(|| proxy.log().lines().any(is_logged)).await;
+        kvorum_testkit::wait::until_value(
+            "the proxy finds the other member",
+            || proxy.log(),
+            |log| log.lines().any(is_logged),
+        )
+        .await;
     });
 }
 

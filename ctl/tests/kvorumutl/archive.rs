@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use kvorum_testkit::command::{Outcome, finish, kvorumctl, kvorumutl};
 use kvorum_testkit::process::Member;
-use kvorum_testkit::wait::eventually;
+use kvorum_testkit::wait::until_value;
 use kvorum_testkit::{Folder, tools};
 
 /// A member that archives, and a folder in which the tools run. The archive is `archive` in it.
@@ -31,14 +31,19 @@ impl Site {
         let archive = format!("--archive={}", folder.file("archive"));
         let member = Member::start(&tools::kvorum(), &[&[&*archive], flags].concat()).expect("the member must start");
         let site = Self { member, folder };
-        eventually(|| site.run("kvorumutl archive verify").output.contains("equal the cluster's")).await;
+        until_value(
+            "the archive is verified",
+            || site.run("kvorumutl archive verify"),
+            |verified| verified.output.contains("equal the cluster's"),
+        )
+        .await;
         site
     }
 
     /// Waits until a timeline can be restored up to a revision.
     async fn wait_for(&self, timeline: u32, revision: i64) {
-        eventually(|| {
-            let listed = self.run(&format!("kvorumutl archive list -w json --timeline {timeline}"));
+        let list = || self.run(&format!("kvorumutl archive list -w json --timeline {timeline}"));
+        until_value(&format!("the archive has revision {revision}"), list, |listed| {
             let timeline = || listed.json()["timelines"][0].take();
             listed.code == 0
                 && timeline()["first"].is_object()

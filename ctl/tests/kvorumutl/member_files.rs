@@ -7,7 +7,7 @@ use crate::support::{fill, kvorumutl, run, save, state, succeed, text};
 use kvorum_api::LogIndex;
 use kvorum_interop::disk::tree;
 use kvorum_testkit::process::Member;
-use kvorum_testkit::wait::eventually;
+use kvorum_testkit::wait::until_value;
 use kvorum_testkit::{Folder, tools};
 
 fn printed(tool: &Path, arguments: &[&str]) -> String {
@@ -80,11 +80,11 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     let folder = Folder::new();
     let data = member.folder().join("data");
     let log = data.join("member/wal");
-    eventually(|| {
-        let read = kvorum_disk::wal::read_after(&kvorum_disk::RealFileSystem, &log, LogIndex(0));
-        read.is_ok_and(|log| log.hard_state.commit == LogIndex(status.raft_applied_index))
-    })
-    .await;
+    let commit_index = || {
+        kvorum_disk::wal::read_after(&kvorum_disk::RealFileSystem, &log, LogIndex(0)).map(|log| log.hard_state.commit)
+    };
+    let applied = LogIndex(status.raft_applied_index);
+    until_value("the log has the last commit", commit_index, |read| read.as_ref().ok() == Some(&applied)).await;
     member.kill();
     let own = data.join("member/snap/db");
     let copy = folder.join("copy.db");

@@ -15,7 +15,7 @@ use kvorum_api::kvorumpb::{DiagnoseRequest, ListRevisionsRequest};
 use kvorum_api::mvccpb::event::EventType;
 use kvorum_testkit::client::{key_range, put, watch_all};
 use kvorum_testkit::embed::{Cluster, Member};
-use kvorum_testkit::wait::{eventually, until};
+use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Client, Folder, process, run, tools};
 use pb::request_op::Request;
 use serde_json::Value;
@@ -269,8 +269,8 @@ fn lines_that_a_full_disk_loses_are_announced() {
         }
         let lost = client.status().await.raft_applied_index;
         free(&path);
-        let is_announced = |text: String| text.contains("\"Missing\"") && text.ends_with('\n');
-        eventually(|| fs::read_to_string(&path).is_ok_and(is_announced)).await;
+        let is_announced = |text: &String| text.contains("\"Missing\"") && text.ends_with('\n');
+        until_value("the gap is announced", || fs::read_to_string(&path).unwrap_or_default(), is_announced).await;
         client.put("after", "").await;
         let stored = stored(&client).await;
         drop(member);

@@ -11,7 +11,7 @@ use std::process::{Command, Output};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::process::{Member, Signal};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::{LONG, eventually, try_until, until};
+use kvorum_testkit::wait::{LONG, try_until, until, until_value};
 
 fn kvorum(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
     Command::new(tools::kvorum())
@@ -151,7 +151,12 @@ async fn signals_end_process_1_at_any_time() {
         let mut member = Member::prepare(unshare, flags);
         member.set_program(unshare, &[&AS_PROCESS_1[..], &[&kvorum]].concat());
         member.launch().expect("it starts");
-        eventually(|| member.log().contains(line) && (code != 0 || member.log().contains("now serving"))).await;
+        until_value(
+            "the start has come far enough",
+            || member.log(),
+            |log| log.contains(line) && (code != 0 || log.contains("now serving")),
+        )
+        .await;
         signal_child_of(member.process_id(), signal);
         assert_eq!(member.wait(), Ok(Some(code)), "{signal:?} after {line:?}");
     }
@@ -172,8 +177,12 @@ async fn signals_end_a_proxy_that_is_process_1() {
         command.args(AS_PROCESS_1).arg(tools::kvorum()).args(arguments);
         command.args(["--listen-addr=127.0.0.1:0", &format!("--endpoints={}", kvorum_testkit::ports::free_address())]);
         let mut proxy = command.stderr(std::fs::File::create(&log).expect("a file")).spawn().expect("it starts");
-        let logs = |text| std::fs::read_to_string(&log).is_ok_and(|log| log.contains(text));
-        eventually(|| logs("Running: ")).await;
+        until_value(
+            "the proxy runs",
+            || std::fs::read_to_string(&log).unwrap_or_default(),
+            |log| log.contains("Running: "),
+        )
+        .await;
         signal_child_of(proxy.id(), Signal::TERM);
         let ended = try_until("the proxy ends", LONG, async || {
             proxy.try_wait()?.ok_or_else(|| tonic::Status::unavailable("it still runs"))

@@ -35,12 +35,13 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_api::etcdserverpb::watch_client::WatchClient;
 use kvorum_api::mvccpb::Event;
 use kvorum_config::Config;
+use kvorum_server::member::core::Waiter;
 use kvorum_server::start::Running;
 use kvorum_testkit::client::{Fingerprint, Watch, key_range, put, watch_all, whole_range};
 use kvorum_testkit::embed::{Cluster, Member, url, with_quick_elections};
-use kvorum_testkit::wait::{POLL_INTERVAL, eventually, until};
+use kvorum_testkit::wait::{POLL_INTERVAL, eventually, until, until_value};
 use kvorum_testkit::{Client, run};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 /// Starts a member with the value budget of this run.
@@ -80,34 +81,33 @@ fn with_short_timeouts(config: &mut Config) {
     config.cluster.election_timeout = Duration::from_millis(100);
 }
 
-/// A lease that has got its keys before it expired.
-struct ShortLease {
-    /// What the member said about it then.
-    found: pb::LeaseTimeToLiveResponse,
-    /// The revision of its keys.
-    revision: i64,
-    asked_at: Instant,
-    applied_before: u64,
-}
+/// The id of the lease that [`short_lease`] grants.
+const SHORT_LEASE: i64 = 1;
 
-/// Grants a lease and puts keys with it. On a busy machine it may expire in between; then another one takes its place.
-async fn short_lease(client: &Client, ttl: i64, keys: &[&str]) -> ShortLease {
-    loop {
-        let applied_before = client.applied_index().await;
-        let asked_at = Instant::now();
-        let id = client.grant(ttl).await;
-        let puts = keys.iter().map(|key| pb::request_op::Request::RequestPut(leased(key, id)));
-        let success = puts.map(|request| pb::RequestOp { request: Some(request) }).collect();
-        let revision = match client.kv().txn(pb::TxnRequest { success, ..pb::TxnRequest::default() }).await {
-            Ok(answer) => answer.into_inner().header.expect("a header").revision,
-            Err(status) if status.code() == tonic::Code::NotFound => continue,
-            Err(status) => panic!("the keys of a lease are refused: {status}"),
-        };
-        let found = client.time_to_live(id).await;
-        if found.granted_ttl != 0 {
-            return ShortLease { found, revision, asked_at, applied_before };
-        }
+/// Grants a lease, puts keys with it, and returns their revision. Both enter the log in one step, so the lease cannot expire in
+/// between.
+async fn short_lease(member: &Member, ttl: i64, keys: &[&str]) -> i64 {
+    let puts = keys.iter().map(|key| pb::request_op::Request::RequestPut(leased(key, SHORT_LEASE)));
+    let success = puts.map(|request| pb::RequestOp { request: Some(request) }).collect();
+    let lease_grant = Some(pb::LeaseGrantRequest { id: SHORT_LEASE, ttl });
+    let txn = Some(pb::TxnRequest { success, ..Default::default() });
+    let core = member.core();
+    let mut proposals = Vec::new();
+    let mut outcomes = Vec::new();
+    for request in [
+        pb::InternalRaftRequest { lease_grant, ..Default::default() },
+        pb::InternalRaftRequest { txn, ..Default::default() },
+    ] {
+        let (sender, outcome) = oneshot::channel();
+        proposals.push(core.proposal(core.encode_with_id(request), Waiter::Channel(sender)));
+        outcomes.push(outcome);
     }
+    core.propose_all(&mut proposals);
+    let mut revision = 0;
+    for outcome in outcomes {
+        revision = outcome.await.expect("an answer").0.expect("the request is applied").revision;
+    }
+    revision
 }
 
 fn watch_after(revision: i64) -> pb::WatchCreateRequest {

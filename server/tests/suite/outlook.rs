@@ -13,7 +13,7 @@ use kvorum_testkit::client::put;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::slow_disk::SlowDisk;
-use kvorum_testkit::wait::{eventually, until};
+use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Folder, run, tools};
 
 const WARNING: f64 = 2.0;
@@ -195,7 +195,7 @@ fn certificates_are_reported_until_they_are_replaced() {
         watched.until_severity("client-certificate", "client port", WARNING).await;
         watched.until_severity("certificate", "--trusted-ca-file", WARNING).await;
         watched.until_severity("tls-files", "peers", CRITICAL).await;
-        eventually(|| watched.incidents("client-tls") == 1.0).await;
+        until_value("the refusal is an incident", || watched.incidents("client-tls"), |count| *count == 1.0).await;
         write(folder.path(), "peer.key", &lasting.key);
         watched.until_severity("certificate", "--peer-cert-file", 0.0).await;
         assert_eq!(watched.reserve("severity", "tls-files", "peers"), None);
@@ -210,7 +210,12 @@ fn incidents_outlast_restarts() {
         client.try_put(put("a", [0; 2000])).await.expect_err("too large");
         let alarm = pb::AlarmRequest { action: 1, member_id: 0, alarm: pb::AlarmType::Nospace.into() };
         client.maintenance().alarm(alarm).await.expect("the alarm is raised");
-        eventually(|| watched.incidents("large-requests") == 1.0 && watched.incidents("alarm") == 1.0).await;
+        until_value(
+            "both are incidents",
+            || ["large-requests", "alarm"].map(|kind| watched.incidents(kind)),
+            |counts| *counts == [1.0; 2],
+        )
+        .await;
         client.maintenance().alarm(pb::AlarmRequest { action: 2, ..alarm }).await.expect("the alarm is disarmed");
         watched.member.stop();
         watched = watched.start();
@@ -249,9 +254,14 @@ fn a_stalled_disk_is_noted_while_it_lasts() {
         disk.stall(".wal");
         let client = watched.member.client();
         tokio::spawn(async move { client.try_put(put("a", "1")).await });
-        eventually(|| watched.incidents("disk-stall") >= 1.0).await;
+        until_value("the stall is an incident", || watched.incidents("disk-stall"), |count| *count >= 1.0).await;
         disk.resume();
-        eventually(|| watched.metric("kvorum_recent_incidents_severity{kind=\"disk-stall\"}") >= Some(1.0)).await;
+        until_value(
+            "the stall has a severity",
+            || watched.metric("kvorum_recent_incidents_severity{kind=\"disk-stall\"}"),
+            |severity| *severity >= Some(1.0),
+        )
+        .await;
     });
 }
 
@@ -262,7 +272,8 @@ fn a_time_without_leader_is_noted() {
         let member = cluster.members.remove(0);
         let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member };
         cluster.members[0].kill();
-        eventually(|| watched.incidents("no-leader") >= 1.0).await;
+        until_value("the lack of a leader is an incident", || watched.incidents("no-leader"), |count| *count >= 1.0)
+            .await;
     });
 }
 
@@ -277,7 +288,7 @@ fn handovers_are_no_incidents() {
         killed.kill();
         let member = cluster.members.remove(0);
         let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member };
-        eventually(|| watched.incidents("leader-change") >= 1.0).await;
+        until_value("the election is an incident", || watched.incidents("leader-change"), |count| *count >= 1.0).await;
         // A busy machine may add elections, to both numbers.
         let incidents = watched.incidents("leader-change");
         let seen = watched.metric("etcd_server_leader_changes_seen_total").expect("a counter");
@@ -294,7 +305,7 @@ fn a_member_that_became_a_cluster_of_its_own_says_that_others_call_it() {
         std::fs::remove_dir_all(member.folder().join("data")).expect("it exists");
         member.set_initial_cluster(format!("{}={}", member.name, member.peer_url()), false);
         let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member }.start();
-        eventually(|| watched.incidents("stranger") >= 1.0).await;
+        until_value("the stranger is an incident", || watched.incidents("stranger"), |count| *count >= 1.0).await;
         watched.assert_diagnosed("recent-strangers", "of another cluster").await;
     });
 }

@@ -1,7 +1,7 @@
 //! Waiting for conditions: for an event if there is one, else by polling with [`until`]. Time limits only detect hangs; they
 //! are far above what any step takes. A wait that fails, or that the failure of its test ends, says what it awaited and last saw.
 
-use std::fmt::{self, Display};
+use std::fmt::{self, Debug, Display};
 use std::future::Future;
 use std::panic::Location;
 use std::pin::pin;
@@ -53,6 +53,15 @@ pub async fn try_until<T, E: Display>(
     };
     let answer = tokio::time::timeout(longest, polling).await;
     answer.map_err(|_| format!("gave up after {longest:?}: {wait}"))
+}
+
+/// [`until`] for a value that can be read at once.
+pub async fn until_value<T: Debug>(what: &str, read: impl Fn() -> T, is_awaited: impl Fn(&T) -> bool) {
+    until(what, async || {
+        let value = read();
+        if is_awaited(&value) { Ok(()) } else { Err(format!("{value:?}")) }
+    })
+    .await;
 }
 
 /// [`until`] for a condition that has no value to show. Its place in the source names it.

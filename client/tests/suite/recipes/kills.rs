@@ -75,7 +75,12 @@ async fn nothing_stays_and_nothing_is_doubled(server: &Path) {
     let faults = async {
         let progress = async || {
             let goal = (writes.get() + 2, popped.borrow().len() + 1);
-            wait::eventually(|| writes.get() >= goal.0 && popped.borrow().len() >= goal.1).await;
+            wait::until_value(
+                "writes and pops continue",
+                || (writes.get(), popped.borrow().len()),
+                |done| done.0 >= goal.0 && done.1 >= goal.1,
+            )
+            .await;
         };
         for mode in [Mode::SwallowAnswers, Mode::Swallow, Mode::Pass] {
             progress().await;

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use kvorum_base::calendar::utc_text;
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::{eventually, run};
+use kvorum_testkit::wait::{run, until_value};
 use serde_json::Value;
 
 use super::{Site, names_in};
@@ -97,7 +97,7 @@ fn an_archive_that_is_encrypted_from_its_second_copy_on() {
         let copies = |site: &Site| {
             site.run("kvorumutl archive list -w json").json()["timelines"][0]["copies"].as_array().map(Vec::len)
         };
-        eventually(|| copies(&site) == Some(2)).await;
+        until_value("there are two full copies", || copies(&site), |count| *count == Some(2)).await;
         site.put_archived("last", "").await;
         site.member.stop();
 

@@ -379,7 +379,12 @@ fn etcd_metrics_have_no_label_of_clients_choice() {
         // Some series begin with the first request, or with the first measurement after the start.
         client.put("a", "1").await;
         let reserves = &member.core().records.outlook.measured;
-        eventually(|| reserves.lock().reserves.iter().any(|reserve| reserve.name == "peer port")).await;
+        until_value(
+            "the peer port has a reserve",
+            || reserves.lock().reserves.clone(),
+            |all| all.iter().any(|reserve| reserve.name == "peer port"),
+        )
+        .await;
         let (_, _, before) = http1(&client.address, "GET", "/metrics").await;
         for number in 0..200 {
             let version = http::HeaderValue::from_str(&format!("chosen-{number}")).expect("a value");

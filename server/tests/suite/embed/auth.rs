@@ -326,9 +326,8 @@ fn callers_without_identity_are_refused_before_anything_else() {
         client.add_test_users().await;
         client.enable_auth().await;
         let core = member.core();
-        // Wait until the new member has published its attributes and the cluster version.
-        eventually(|| {
-            let membership = core.reader.members();
+        let members = || core.reader.members();
+        until_value("the member has published its attributes and the cluster version", members, |membership| {
             membership.cluster_version.is_some() && membership.members.values().all(|one| !one.client_urls.is_empty())
         })
         .await;
@@ -510,14 +509,14 @@ fn a_lease_expires_whatever_the_permissions_on_its_keys() {
         });
         let client = member.client();
         client.add_test_users().await;
-        let lease = short_lease(&client, 1, &["k"]).await;
+        let revision = short_lease(&member, 1, &["k"]).await;
         client.enable_auth().await;
         let root = client.login("root").await.expect("root");
         let (requests, receiver) = mpsc::unbounded_channel();
         let stream = with_token(UnboundedReceiverStream::new(receiver), &root);
         let responses = WatchClient::new(client.channel()).watch(stream).await.expect("a stream");
         let mut watch = Watch { requests, responses: responses.into_inner() };
-        watch.create(watch_after(lease.revision));
+        watch.create(watch_after(revision));
         assert!(watch.next().await.created);
         assert_eq!(watch.next().await.events[0].r#type, 1);
     });

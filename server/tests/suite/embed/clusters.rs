@@ -266,7 +266,7 @@ fn a_leader_that_stops_waits_until_its_successor_is_elected() {
         let slow_disk = core.log();
         let stopping = std::sync::Arc::clone(core);
         let mut transfer = tokio::task::spawn_blocking(move || transfer_leadership_before_stop(&stopping));
-        eventually(|| core.leader().is_none()).await;
+        until_value("the leader is lost", || core.leader(), Option::is_none).await;
         assert!(tokio::time::timeout(Duration::from_millis(300), &mut transfer).await.is_err(), "it left too early");
         drop(slow_disk);
         transfer.await.expect("no panic");

@@ -17,7 +17,7 @@ fn small_writes_share_a_commit_that_nobody_has_to_ask_for() {
         let before = backend.in_use_bytes();
         client.put("first", [0; 1_000]).await;
         client.put("second", [0; 1_000]).await;
-        eventually(|| backend.in_use_bytes() >= before + 2_000).await;
+        until_value("the backend has the value", || backend.in_use_bytes(), |bytes| *bytes >= before + 2_000).await;
         assert!(began.elapsed() >= DEFAULT_BACKEND_BATCH_INTERVAL);
     });
 }
@@ -29,7 +29,12 @@ fn audit_lines_do_not_wait_for_a_commit() {
         let file = folder.file("audit.log");
         let member = Member::start_with_flags(&["--backend-batch-interval=1h", &format!("--audit-log={file}")]);
         member.client().put("audited", "").await;
-        eventually(|| std::fs::read_to_string(&file).is_ok_and(|lines| lines.contains("audited"))).await;
+        until_value(
+            "the put is audited",
+            || std::fs::read_to_string(&file).unwrap_or_default(),
+            |lines| lines.contains("audited"),
+        )
+        .await;
     });
 }
 

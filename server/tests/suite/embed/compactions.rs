@@ -45,7 +45,7 @@ fn a_stop_does_not_wait_for_a_paused_compaction() {
         client.compact(last, false).await.expect("the compaction succeeds");
         // `Blocked` means that the compaction thread has started and has more than one step left.
         let step = || member.core().machine().writer().compaction_step(1).expect("the backend is read");
-        eventually(|| step() == CompactionStep::Blocked).await;
+        until_value("the compaction is blocked", &step, |step| *step == CompactionStep::Blocked).await;
         let (stopped, is_stopped) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || {
             member.stop();
@@ -154,7 +154,12 @@ fn a_physical_compaction_waits_for_a_reply_that_is_being_read() {
         let mut stream = member.client().kv().range_stream(whole_range()).await.expect("a stream").into_inner();
         let last = put_large_values(&client, b'b').await;
         let reading = async {
-            eventually(|| member.core().reader.compact_revision() == last).await;
+            until_value(
+                "the member compacts",
+                || member.core().reader.compact_revision(),
+                |compacted| *compacted == last,
+            )
+            .await;
             let mut values = 0;
             while let Some(piece) = stream.message().await.expect("the reply continues") {
                 let kvs = piece.range_response.expect("a range").kvs;
@@ -185,7 +190,12 @@ fn a_physical_compaction_does_not_wait_for_the_readers_of_a_later_one() {
         let earlier = begin_reading().await;
         let revision = client.put("other", "value").await;
         let compacting_again = async {
-            eventually(|| member.core().reader.compact_revision() == revision).await;
+            until_value(
+                "the member compacts",
+                || member.core().reader.compact_revision(),
+                |compacted| *compacted == revision,
+            )
+            .await;
             let later = begin_reading().await.into_inner();
             client.compact(put_large_values(&client, b'b').await, false).await.expect("the compaction succeeds");
             drop(earlier);

@@ -39,7 +39,12 @@ async fn cluster_with_damaged_member(change: fn(&mut Config)) -> (Cluster, usize
 /// Waits until all members have alarms, and asserts that they name only the damaged member.
 async fn check_alarms_name(cluster: &Cluster, victim: usize) {
     let core = |index: usize| cluster.members[index].core();
-    eventually(|| (0..3).all(|index| !core(index).reader.alarms().is_empty())).await;
+    until_value(
+        "all members have an alarm",
+        || [0, 1, 2].map(|index| core(index).reader.alarms()),
+        |all| !all.iter().any(Vec::is_empty),
+    )
+    .await;
     let member_id = core(victim).config.member_id;
     let alarms = core(victim).reader.alarms();
     assert_eq!(alarms, [pb::AlarmMember { member_id: member_id.0, alarm: pb::AlarmType::Corrupt as i32 }]);

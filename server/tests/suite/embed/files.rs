@@ -28,10 +28,15 @@ fn snapshots_are_written_and_old_files_purged() {
                 client.put(&format!("key-{number}"), &round.to_string()).await;
             }
             let newest_before = first_seen.last().cloned();
-            eventually(|| names(&snapshots, ".snap").last().cloned() > newest_before).await;
+            until_value(
+                "there is a newer snapshot file",
+                || names(&snapshots, ".snap"),
+                |names| names.last() > newest_before.as_ref(),
+            )
+            .await;
             first_seen = names(&snapshots, ".snap");
         }
-        eventually(|| names(&snapshots, ".snap").len() == 3).await;
+        until_value("three snapshot files are left", || names(&snapshots, ".snap"), |names| names.len() == 3).await;
         // The contents are for members of release 3.6, which start from them.
         let newest = names(&snapshots, ".snap").pop().expect("three of them");
         let contents = std::fs::read(snapshots.join(newest)).expect("a snapshot file");
@@ -73,7 +78,7 @@ fn large_entries_bring_snapshots_as_well() {
             client.put("key", &value).await;
         }
         let snapshots = member.data_dir().join("member/snap");
-        eventually(|| !names(&snapshots, ".snap").is_empty()).await;
+        until_value("there is a snapshot file", || names(&snapshots, ".snap"), |names| !names.is_empty()).await;
     });
 }
 
@@ -124,7 +129,12 @@ fn cve_2020_15113_files_are_private() {
         for number in 0..20 {
             client.put(&format!("key-{number}"), "1").await;
         }
-        eventually(|| !names(&data.join("member/snap"), ".snap").is_empty()).await;
+        until_value(
+            "there is a snapshot file",
+            || names(&data.join("member/snap"), ".snap"),
+            |names| !names.is_empty(),
+        )
+        .await;
         client.maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
         member.stop();
         let mut folders = 0;

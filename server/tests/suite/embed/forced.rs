@@ -84,7 +84,12 @@ fn force_new_cluster_works_for_a_learner() {
         cluster.members[1].restart();
         cluster.client(0).put("a", "1").await;
         let applied = |index: usize| cluster.members[index].core().reader.applied_index();
-        eventually(|| applied(1) == applied(0)).await;
+        until_value(
+            "both have applied the same entries",
+            || (applied(0), applied(1)),
+            |(first, second)| first == second,
+        )
+        .await;
         cluster.members[1].stop();
         cluster.members[0].stop();
         cluster.members[1].config.cluster.force_new_cluster = true;

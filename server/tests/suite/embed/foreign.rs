@@ -72,7 +72,12 @@ fn two_swapped_members_never_serve_although_they_are_a_majority() {
             let stopped = places.map(|place| members[place].core().lifecycle.failure().is_some());
             stopped[0] || members[places[0]].core().lifecycle.refuses_clients() || (stopped[1] && stopped[2])
         };
-        eventually(|| without_majority([0, 4, 5]) && without_majority([3, 1, 2])).await;
+        until_value(
+            "neither cluster has a majority",
+            || failures(&members),
+            |_| without_majority([0, 4, 5]) && without_majority([3, 1, 2]),
+        )
+        .await;
         members.iter().for_each(|member| member.core().stop());
         assert_eq!(served.map(|served| served.join().expect("no panic")), [false; 4], "{:?}", failures(&members));
     });
@@ -82,7 +87,7 @@ fn two_swapped_members_never_serve_although_they_are_a_majority() {
 fn all_members_swapped_find_no_majority() {
     run(async {
         let members = start_swapped(3).await;
-        eventually(|| failures(&members).iter().flatten().count() >= 4).await;
+        until_value("four members fail", || failures(&members), |all| all.iter().flatten().count() >= 4).await;
         for failure in failures(&members).into_iter().flatten() {
             assert!(failure.contains("which cannot have a majority"), "{failure}");
         }

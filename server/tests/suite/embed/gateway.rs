@@ -96,7 +96,7 @@ fn a_watch_ends_with_its_client() {
         assert_eq!(next_json(&mut watch).await["result"]["events"][0]["kv"]["value"], "PGI+");
         assert_eq!(running_watches(&member), 1);
         drop(watch);
-        eventually(|| running_watches(&member) == 0).await;
+        until_value("no watch runs", || running_watches(&member), |count| *count == 0).await;
     });
 }
 
@@ -182,9 +182,9 @@ fn a_lock_has_one_owner() {
         let leaving = stream(&member, "/v3/lock/lock", &lock(2)).await;
         let mut waiting = stream(&member, "/v3/lock/lock", &lock(3)).await;
         let revision = || member.core().reader.revision();
-        eventually(|| revision() == 4).await;
+        until_value("the revision is 4", revision, |seen| *seen == 4).await;
         drop(leaving);
-        eventually(|| revision() == 5).await;
+        until_value("the revision is 5", revision, |seen| *seen == 5).await;
         let (code, _) = post(&member, "/v3/lock/unlock", r#"{"key":"bS8x"}"#).await;
         assert_eq!(code, 200);
         assert_eq!(next_json(&mut waiting).await["key"], "bS8z");
@@ -206,10 +206,10 @@ fn a_caller_that_has_just_left_does_not_get_the_lock() {
     run(async {
         let member = start_locked().await;
         let leaving = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
-        eventually(|| running_watches(&member) == 2).await;
+        until_value("two watches run", || running_watches(&member), |count| *count == 2).await;
         drop(leaving);
         post(&member, "/v3/lock/unlock", r#"{"key":"bS8x"}"#).await;
-        eventually(|| member.core().reader.lease_keys(2).is_empty()).await;
+        until_value("the lease has no keys", || member.core().reader.lease_keys(2), Vec::is_empty).await;
     });
 }
 
@@ -219,9 +219,9 @@ fn a_repeated_call_that_gives_up_deletes_the_key_of_the_first() {
         let member = start_locked().await;
         member.client().try_put(leased("m/2", 2)).await.expect("the key of a call to a member that was killed");
         let leaving = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
-        eventually(|| running_watches(&member) == 2).await;
+        until_value("two watches run", || running_watches(&member), |count| *count == 2).await;
         drop(leaving);
-        eventually(|| member.core().reader.lease_keys(2).is_empty()).await;
+        until_value("the lease has no keys", || member.core().reader.lease_keys(2), Vec::is_empty).await;
     });
 }
 
@@ -230,7 +230,7 @@ fn a_member_that_stops_deletes_the_keys_of_waiting_callers() {
     run(async {
         let mut member = start_locked().await;
         let _waiting = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
-        eventually(|| running_watches(&member) == 2).await;
+        until_value("two watches run", || running_watches(&member), |count| *count == 2).await;
         member.stop();
         member.restart();
         assert_eq!([1, 2].map(|lease| member.core().reader.lease_keys(lease).len()), [1, 0]);
@@ -265,7 +265,7 @@ fn a_caller_whose_lease_ends_stops_waiting() {
     run(async {
         let member = start_locked().await;
         let mut waiting = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
-        eventually(|| running_watches(&member) == 2).await;
+        until_value("two watches run", || running_watches(&member), |count| *count == 2).await;
         assert_eq!(post(&member, "/v3/lease/revoke", r#"{"ID":"2"}"#).await.0, 200);
         assert_eq!(next_json(&mut waiting).await["message"], "mutex: session is expired");
     });
@@ -324,7 +324,7 @@ fn a_web_socket_carries_a_watch() {
         }
         assert_eq!(running_watches(&member), 2);
         socket.close(None).await.expect("the member is there");
-        eventually(|| running_watches(&member) == 0).await;
+        until_value("no watch runs", || running_watches(&member), |count| *count == 0).await;
         let (code, _, _) = http1_with(&address, "GET", "/v3/watch", &["Connection: Upgrade", headers[1]], "").await;
         assert_eq!(code, 400, "a key is missing");
     });

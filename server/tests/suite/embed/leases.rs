@@ -21,13 +21,12 @@ fn an_expired_lease_deletes_its_keys_in_one_revision() {
         let member = start_with(with_short_timeouts);
         let client = member.client();
         client.put("kept", "1").await;
-        let ShortLease { found, revision, .. } = short_lease(&client, 2, &["c", "a", "b"]).await;
-        assert_eq!((found.granted_ttl, found.keys.len()), (2, 3));
+        let revision = short_lease(&member, 2, &["c", "a", "b"]).await;
         let events = client.watch(watch_after(revision)).await.events().await;
         assert_eq!(deleted_keys(&events), ["a", "b", "c"]);
         let revisions: Vec<i64> = events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).collect();
         assert_eq!(revisions, [revision + 1; 3]);
-        let gone = client.time_to_live(found.id).await;
+        let gone = client.time_to_live(SHORT_LEASE).await;
         assert_eq!((gone.granted_ttl, gone.ttl, gone.keys.len()), (0, -1, 0));
         assert_eq!(client.fingerprint().await.leases, 0);
         assert_eq!(client.get("kept").await.as_deref(), Some("1"));
@@ -39,17 +38,16 @@ fn a_lease_lives_at_least_its_ttl_after_the_last_renewal() {
     run(async {
         let member = start_with(with_short_timeouts);
         let client = member.client();
-        let ShortLease { found, revision, asked_at, .. } = short_lease(&client, 1, &["a"]).await;
-        let lease = found.id;
+        let mut renewed = Instant::now();
+        let revision = short_lease(&member, 1, &["a"]).await;
         let mut watch = client.watch(watch_after(revision)).await;
         let mut stream = client.keep_alive().await;
         let began = Instant::now();
-        let mut renewed = asked_at;
         let mut expired = None;
         // Long enough for the lease to expire several times without renewals. On a busy machine, one may come too late.
         while expired.is_none() && began.elapsed() < Duration::from_millis(2_500) {
             let asked = Instant::now();
-            if stream.renew(lease).await == 0 {
+            if stream.renew(SHORT_LEASE).await == 0 {
                 break;
             }
             renewed = asked;
@@ -62,7 +60,7 @@ fn a_lease_lives_at_least_its_ttl_after_the_last_renewal() {
         let lived = renewed.elapsed();
         assert!(lived >= Duration::from_secs(1), "the lease expired {lived:?} after its renewal");
         assert_eq!(deleted_keys(&events), ["a"]);
-        assert_eq!(stream.renew(lease).await, 0);
+        assert_eq!(stream.renew(SHORT_LEASE).await, 0);
     });
 }
 
@@ -73,7 +71,11 @@ fn a_revocation_ends_renewals_but_not_keep_alive_streams() {
         let client = member.client();
         let lease = client.grant(100).await;
         let other = client.grant(200).await;
-        client.try_put(leased("a", lease)).await.expect("a put succeeds");
+        for key in ["c", "a", "b"] {
+            client.try_put(leased(key, lease)).await.expect("a put succeeds");
+        }
+        let found = client.time_to_live(lease).await;
+        assert_eq!((found.granted_ttl, found.keys.len()), (100, 3));
         let mut one = client.keep_alive().await;
         let mut two = client.keep_alive().await;
         assert_eq!((one.renew(lease).await, two.renew(lease).await), (100, 100));
@@ -96,15 +98,15 @@ fn a_late_renewal_waits_for_the_revocation() {
             config.cluster.election_timeout = Duration::from_millis(800);
         });
         let client = member.client();
-        let lease = short_lease(&client, 2, &["a"]).await.found.id;
+        short_lease(&member, 2, &["a"]).await;
         let mut watch = client.watch(watch_all()).await;
         let mut stream = client.keep_alive().await;
         // Polling with renewals would keep the lease alive, so poll its TTL until it has expired.
-        while client.time_to_live(lease).await.ttl > 0 {
+        while client.time_to_live(SHORT_LEASE).await.ttl > 0 {
             drop(tokio::time::timeout(Duration::from_millis(50), watch.next()).await);
         }
         drop(tokio::time::timeout(Duration::from_millis(1_000), watch.next()).await);
-        let ttl = stream.renew(lease).await;
+        let ttl = stream.renew(SHORT_LEASE).await;
         assert!(ttl == 0, "a lease was revived: {ttl}");
         assert_eq!(client.get("a").await, None);
     });
@@ -118,7 +120,7 @@ fn leases_survive_a_restart() {
         let long = client.grant(9_000_000_000).await;
         client.try_put(leased("long", long)).await.expect("a put succeeds");
         // The member must stop before this one expires.
-        let short = short_lease(&client, 10, &["short"]).await;
+        let revision = short_lease(&member, 10, &["short"]).await;
         member.stop();
         let began = Instant::now();
         member.restart();
@@ -126,7 +128,7 @@ fn leases_survive_a_restart() {
         let found = client.time_to_live(long).await;
         assert_eq!((found.granted_ttl, found.keys), (9_000_000_000, vec!["long".into()]));
         assert!(found.ttl + whole_seconds(began) >= 9_000_000_000, "{}", found.ttl);
-        let mut watch = client.watch(watch_after(short.revision)).await;
+        let mut watch = client.watch(watch_after(revision)).await;
         assert_eq!(deleted_keys(&watch.events().await), ["short"]);
         assert!(began.elapsed() >= Duration::from_secs(9), "the lease expired {:?} after the restart", began.elapsed());
         let mut stream = client.keep_alive().await;
@@ -160,9 +162,9 @@ fn unusual_leases_get_etcds_responses() {
         for ttl in [0, -1, i64::MIN, 1] {
             assert_eq!(grant(0, ttl).await.expect("granted").ttl, 2, "asked for {ttl}");
         }
-        assert_eq!(grant(-5, 10).await.expect("granted").id, -5);
+        assert_eq!(grant(-5, 1_000).await.expect("granted").id, -5);
         assert_eq!(
-            failure(grant(-5, 10).await),
+            failure(grant(-5, 1_000).await),
             refused(tonic::Code::FailedPrecondition, "etcdserver: lease already exists")
         );
         let missing = client.try_put(leased("a", 77)).await.expect_err("no such lease");
@@ -171,7 +173,7 @@ fn unusual_leases_get_etcds_responses() {
             (tonic::Code::NotFound, "etcdserver: requested lease not found")
         );
         let mut stream = client.keep_alive().await;
-        assert_eq!((stream.renew(77).await, stream.renew(0).await, stream.renew(-5).await), (0, 0, 10));
+        assert_eq!((stream.renew(77).await, stream.renew(0).await, stream.renew(-5).await), (0, 0, 1_000));
     });
 }
 
@@ -199,11 +201,12 @@ async fn restart_with_checkpoints(lease_checkpoint: bool, lease_checkpoint_persi
     let client = member.client();
     let lease = client.grant(100).await;
     // A second lease, longer than two checkpoint intervals, shows when they have passed.
-    let clock = short_lease(&client, 3, &["clock"]).await;
-    let mut watch = client.watch(watch_after(clock.revision)).await;
+    let applied_before = client.applied_index().await;
+    let revision = short_lease(&member, 3, &["clock"]).await;
+    let mut watch = client.watch(watch_after(revision)).await;
     assert_eq!(deleted_keys(&watch.events().await), ["clock"]);
     // The second lease's grant, put and revocation, and the checkpoints of both leases.
-    let entries = client.applied_index().await - clock.applied_before;
+    let entries = client.applied_index().await - applied_before;
     assert_eq!(entries > 3, lease_checkpoint, "{entries} entries");
     // Checkpoints do not change a running timer.
     assert!(client.time_to_live(lease).await.ttl < 97);

@@ -24,7 +24,8 @@ fn waiting_proposals_are_bounded_in_bytes() {
             let client = client.clone();
             let request = put(&format!("key-{number}"), &value);
             waiting.push(tokio::spawn(async move { client.try_put(request).await }));
-            eventually(|| member.core().pending_proposals() == number + 1).await;
+            until_value("the proposal is pending", || member.core().pending_proposals(), |count| *count == number + 1)
+                .await;
         }
         for key in ["key-4", "small"] {
             let refused = client.try_put(put(key, "1")).await.expect_err("the limit is reached");

@@ -46,7 +46,7 @@ fn a_snapshot_stream_ends_with_the_digest_of_its_blobs() {
         let file = BoltFile::open(&RealFileSystem, &saved).expect("a database");
         let status = snapshot::status(&file).expect("a complete database");
         assert_eq!((status.revision, status.total_keys), (revision, 41), "the snapshot has the newest revision");
-        eventually(|| open_copies(member.data_dir()) == 0).await;
+        until_value("no copy is open", || open_copies(member.data_dir()), |count| *count == 0).await;
         member.stop();
     });
 }
@@ -75,7 +75,12 @@ fn backups_that_nobody_reads_give_way_to_others() {
             unread.push(stream);
         }
         let metric = || member.core().metrics.open_read_transactions.value();
-        eventually(|| open_copies(member.data_dir()) == 4 && metric() == 4).await;
+        until_value(
+            "four copies are open and counted",
+            || (open_copies(member.data_dir()), metric()),
+            |counts| *counts == (4, 4),
+        )
+        .await;
         let mut backup = begin(&Client::new(&member.client_url())).await;
         while backup.message().await.expect("the backup is sent").is_some() {}
         // Only as many stalled backups are ended as needed.
@@ -94,7 +99,7 @@ fn backups_that_nobody_reads_give_way_to_others() {
             }
         }
         assert!(ended_early > 0);
-        eventually(|| metric() == 0).await;
+        until_value("no copy is counted", metric, |count| *count == 0).await;
     });
 }
 
@@ -137,7 +142,7 @@ fn disconnected_clients_leave_no_database_copies() {
             assert!(first.remaining_bytes > 0);
             assert!(open_copies(member.data_dir()) > 0);
         }
-        eventually(|| open_copies(member.data_dir()) == 0).await;
+        until_value("no copy is open", || open_copies(member.data_dir()), |count| *count == 0).await;
         let names = std::fs::read_dir(member.data_dir().join("member/snap")).expect("the folder exists");
         assert_eq!(names.count(), 0);
         // A snapshot in progress when the member stops ends with an error.

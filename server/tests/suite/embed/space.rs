@@ -82,7 +82,7 @@ fn a_full_store_refuses_writes_until_space_is_freed() {
         let now = deleted.header.expect("a header").revision;
         assert!(now > revision);
         client.compact(now, true).await.expect("compaction works");
-        eventually(|| member.core().reader.alarms().is_empty()).await;
+        until_value("the alarm is disarmed", || member.core().reader.alarms(), Vec::is_empty).await;
         assert_eq!(alarms(&client, AlarmAction::Get).await, []);
         assert_eq!(client.status().await.errors, Vec::<String>::new());
         client.put("a", "1").await;
@@ -179,7 +179,8 @@ fn operators_change_alarms_as_in_etcd() {
         // After a restart nobody knows who raised an alarm, so the member treats its own alarm as raised by itself.
         member.restart();
         let client = member.client();
-        eventually(|| !member.core().reader.alarms().contains(&own)).await;
+        until_value("its own alarm is disarmed", || member.core().reader.alarms(), |alarms| !alarms.contains(&own))
+            .await;
         assert_eq!(member.core().reader.alarms(), [foreign, corrupt]);
         for alarm in [foreign, corrupt] {
             let action = AlarmAction::Deactivate as i32;
@@ -212,7 +213,12 @@ fn every_member_of_a_full_cluster_clears_its_own_alarm() {
         let revision = deleted.expect("deletes work").into_inner().header.expect("a header").revision;
         client.compact(revision, true).await.expect("compaction works");
         let core = |index: usize| cluster.members[index].core();
-        eventually(|| (0..3).all(|index| core(index).reader.alarms().is_empty())).await;
+        until_value(
+            "no member has an alarm",
+            || [0, 1, 2].map(|index| core(index).reader.alarms()),
+            |all| all.iter().all(Vec::is_empty),
+        )
+        .await;
         for index in 0..3 {
             cluster.client(index).put("b", "1").await;
         }
@@ -229,7 +235,12 @@ fn the_alarm_of_a_member_that_is_gone_is_disarmed() {
             cluster.start_all();
             let large = put("a", "v".repeat(QUOTA_BYTES as usize));
             check_no_space(&cluster.client(1).try_put(large).await.expect_err("no space"));
-            eventually(|| !cluster.members[0].core().reader.alarms().is_empty()).await;
+            until_value(
+                "an alarm is raised",
+                || cluster.members[0].core().reader.alarms(),
+                |alarms| !alarms.is_empty(),
+            )
+            .await;
             if is_forced {
                 cluster.members.iter_mut().for_each(Member::stop);
                 cluster.members[0].config.cluster.force_new_cluster = true;
@@ -238,7 +249,7 @@ fn the_alarm_of_a_member_that_is_gone_is_disarmed() {
                 let removal = pb::MemberRemoveRequest { id: cluster.members[1].id() };
                 cluster.client(0).cluster().member_remove(removal).await.expect("a removal");
             }
-            eventually(|| cluster.members[0].core().reader.alarms().is_empty()).await;
+            until_value("the alarm is disarmed", || cluster.members[0].core().reader.alarms(), Vec::is_empty).await;
             cluster.client(0).put("a", "1").await;
         }
     });
@@ -256,7 +267,7 @@ fn an_alarm_from_an_earlier_cluster_is_disarmed() {
         check_no_space(&member.client().try_put(put("a", "1")).await.expect_err("no space"));
         member.stop();
         member.restart();
-        eventually(|| member.core().reader.alarms().is_empty()).await;
+        until_value("the alarm is disarmed", || member.core().reader.alarms(), Vec::is_empty).await;
         member.client().put("a", "1").await;
     });
 }

@@ -157,7 +157,7 @@ fn only_pages_of_named_origins_use_the_browsers_certificate() {
             let link = [("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "navigate")];
             assert_eq!(browser.http1("GET /console", &link, "").await, 200);
             let warnings = || member.log().matches("refused a request from a web page of another origin").count();
-            kvorum_testkit::wait::eventually(|| warnings() > 0).await;
+            kvorum_testkit::wait::until_value("the member warns", warnings, |count| *count > 0).await;
             assert!(warnings() <= 20, "{}", member.log());
         }
     });

@@ -14,7 +14,7 @@ use kvorum_testkit::client::whole_range;
 use kvorum_testkit::command;
 use kvorum_testkit::http;
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
-use kvorum_testkit::wait::{eventually, until};
+use kvorum_testkit::wait::{eventually, until, until_value};
 use kvorum_testkit::{Client, Folder, run, tools};
 
 const NEW_TIMELINE: &str = "began a new timeline in the archive";
@@ -75,7 +75,7 @@ fn archived(member: &Member) -> i64 {
 /// Puts a key, and waits until this member knows that the archive has it.
 async fn put_and_archive(member: &Member, key: &str) {
     let revision = put(member, key).await;
-    eventually(|| archived(member) >= revision).await;
+    until_value("the archive has the put", || archived(member), |archived| *archived >= revision).await;
 }
 
 async fn put(member: &Member, key: &str) -> i64 {

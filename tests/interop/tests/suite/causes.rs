@@ -8,7 +8,7 @@ use kvorum_testkit::http;
 use kvorum_testkit::process::{Cluster, Member, Program, Signal};
 use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::{eventually, until};
+use kvorum_testkit::wait::{until, until_value};
 use serde_json::Value;
 use tonic::Status;
 
@@ -61,8 +61,8 @@ async fn members_that_do_not_answer_are_named() {
     let client = cluster.client(0);
     let put = tokio::spawn(async move { client.put("slow", b"1").await });
     // The time counts from when the leader has the put.
-    let metrics = || http::get(cluster.members[0].url(), "/metrics").1;
-    eventually(|| !metrics().contains("\netcd_server_proposals_pending 0\n")).await;
+    let pending = || http::metric(cluster.members[0].url(), "etcd_server_proposals_pending");
+    until_value("the put is pending", pending, |count| *count > Some(0.0)).await;
     tokio::time::sleep(Duration::from_millis(400)).await;
     for follower in &mut cluster.members[1..] {
         follower.signal(Signal::CONT);

@@ -8,7 +8,7 @@ use std::process::Command;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::command;
 use kvorum_testkit::process::Member;
-use kvorum_testkit::wait::eventually;
+use kvorum_testkit::wait::until_value;
 use kvorum_testkit::{Client, Folder, tools, usage};
 
 const MEGABYTE: usize = 1_000_000;
@@ -166,8 +166,8 @@ async fn clients_of_many_threads_leave_the_log_its_descriptors() {
     };
     let _idle: Vec<TcpStream> = (0..300).map(connect).collect();
     let is_refusing =
-        || ["client connection limit reached", "failed to accept"].iter().any(|line| member.log().contains(line));
-    eventually(is_refusing).await;
+        |log: &String| ["client connection limit reached", "failed to accept"].iter().any(|line| log.contains(line));
+    until_value("the member is at its limit", || member.log(), is_refusing).await;
     put_megabytes(&member, 3).await;
     let open = usage::descriptors(member.process_id()).expect("the member runs");
     assert!(open < LIMIT - 100, "{open} descriptors are open");

@@ -15,7 +15,7 @@ use kvorum_interop::watching::{ARRIVAL, Seen, WatchStream};
 use kvorum_testkit::http;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::eventually;
+use kvorum_testkit::wait::until_value;
 use pb::request_op::Request;
 use prost::Message;
 
@@ -395,8 +395,12 @@ async fn downgrades() {
     // Each server changes the cluster's version some seconds after a step, and its answers depend on that.
     for (cluster, steps) in [("3.7", &steps[..]), ("3.6", &while_enabled), ("3.7", &[(cancel, "")])] {
         let wanted = format!("\"etcdcluster\":\"{cluster}.0\"");
-        eventually(|| [&left, &right].iter().all(|half| http::get(half.member.url(), "/version").1.contains(&wanted)))
-            .await;
+        until_value(
+            "both have changed their version",
+            || [&left, &right].map(|half| http::get(half.member.url(), "/version").1),
+            |pages| pages.iter().all(|page| page.contains(&wanted)),
+        )
+        .await;
         for &(action, version) in steps {
             let request = pb::DowngradeRequest { action, version: version.to_owned() };
             let body: Bytes = request.encode_to_vec().into();

@@ -54,7 +54,8 @@ async fn round(trouble: Trouble, mut random: Random) -> (Duration, bool) {
         load.allow_compaction(cluster.members.iter().map(archived).max().unwrap_or(0));
         tokio::time::sleep(Duration::from_millis(milliseconds.unsigned_abs())).await;
     };
-    eventually(|| cluster.members.iter().any(|member| archived(member) > 0)).await;
+    until_value("the archive has begun", || cluster.members.iter().map(archived).max(), |newest| *newest > Some(0))
+        .await;
     pass(&cluster, random.between(0, 1_000)).await;
     match trouble {
         Trouble::None => {}
@@ -71,8 +72,12 @@ async fn round(trouble: Trouble, mut random: Random) -> (Duration, bool) {
         }
         Trouble::Outage => {
             store.set_reachable(false);
-            eventually(|| cluster.members.iter().any(|member| metric(member, "kvorum_archive_failures_total") > 0))
-                .await;
+            until_value(
+                "the outage is noticed",
+                || cluster.members.iter().map(|member| metric(member, "kvorum_archive_failures_total")).max(),
+                |failures| *failures > Some(0),
+            )
+            .await;
             match random.below(3) {
                 0 => cluster.move_leader((leader + 1) % 3).await,
                 1 => restart(&mut cluster.members, Signal::TERM),
@@ -83,7 +88,12 @@ async fn round(trouble: Trouble, mut random: Random) -> (Duration, bool) {
     }
     if trouble != Trouble::None && random.chance(70) {
         let revision = put(&cluster.members[0], "recovered").await;
-        eventually(|| cluster.members.iter().any(|member| archived(member) >= revision)).await;
+        until_value(
+            "the archive has caught up",
+            || cluster.members.iter().map(archived).max(),
+            |newest| *newest >= Some(revision),
+        )
+        .await;
     }
     pass(&cluster, random.between(0, 1_500)).await;
 

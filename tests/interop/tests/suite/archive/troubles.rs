@@ -40,7 +40,8 @@ fn an_outage_and_the_gap_after_it_are_reported() {
         put_and_archive(&member, "after the gap").await;
         finding(&member, "archive-gap").await;
         assert_eq!(metric(&member, "kvorum_archive_gaps_total"), 1);
-        eventually(|| metric(&member, "kvorum_archive_lag_seconds") == 0).await;
+        until_value("the archive has caught up", || metric(&member, "kvorum_archive_lag_seconds"), |lag| *lag == 0)
+            .await;
         store.assert_restores(&[], &member).await;
     });
 }
@@ -82,7 +83,7 @@ fn a_folder_that_hangs_delays_neither_writes_nor_a_stop() {
         eventually(|| disk.has_stalled_sync()).await;
         member.client().fill(200, 150, 100, 70).await;
         member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
-        eventually(|| metric(&member, "kvorum_archive_lag_seconds") > 0).await;
+        until_value("the archive lags", || metric(&member, "kvorum_archive_lag_seconds"), |lag| *lag > 0).await;
         member.stop();
         assert!(member.log().contains("stopped before the archive had all changes"));
 
@@ -113,7 +114,8 @@ fn folders_that_are_not_shared_are_reported_and_each_is_right() {
         }
         // The third member shares the leader's folder.
         let revision = put(&cluster.members[2], "last").await;
-        eventually(|| archived(&cluster.members[2]) == revision).await;
+        until_value("the archive has the put", || archived(&cluster.members[2]), |archived| *archived == revision)
+            .await;
         assert_eq!(metric(&cluster.members[2], "kvorum_archive_lag_seconds"), 0);
         let summary = finding(&cluster.members[0], "archive-not-written").await;
         assert!(summary.contains("member-2") && summary.contains("archive lacks the changes"), "{summary}");

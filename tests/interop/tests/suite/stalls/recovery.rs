@@ -30,7 +30,7 @@ async fn a_member_needs_one_database_although_its_transfer_outlasts_the_retentio
     network.set_where(Flow::Held, |pipe| pipe.traffic == Traffic::Posts);
     cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
     let copies = || cluster.members[LEADER].log().matches("sending database snapshot").count();
-    eventually(|| copies() > 0).await;
+    until_value("a copy appears", copies, |count| *count > 0).await;
     write_through_purges(cluster).await;
     network.heal();
     wait_for_write(&cluster.client(OTHER_FOLLOWER)).await;
