@@ -13,7 +13,7 @@ use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::network::Network;
 use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS};
 use kvorum_testkit::slow_disk::SlowDisk;
-use kvorum_testkit::wait::{eventually, in_time, until, until_value};
+use kvorum_testkit::wait::{eventually, in_time, until};
 use kvorum_testkit::{Client, tools};
 
 /// The roles at the start of a test.

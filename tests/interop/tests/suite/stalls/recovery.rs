@@ -1,9 +1,10 @@
 //! A member recovers while writes go on, at a bounded cost.
 
-use kvorum_testkit::network::{Flow, Traffic};
 use kvorum_testkit::slow_disk::BACKEND_FILES;
 
 use super::*;
+
+const INCOMING_DATABASES: &str = "/member/snap/tmp";
 
 async fn revision(cluster: &Cluster, member: usize) -> i64 {
     cluster.client(member).status().await.header.expect("a header").revision
@@ -22,17 +23,18 @@ async fn write_through_purges(cluster: &Cluster) {
 #[tokio::test]
 async fn a_member_needs_one_database_although_its_transfer_outlasts_the_retention_of_the_log() {
     let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--wal-segment-bytes=5000"];
-    let Some(Stage { cluster, network, .. }) = &mut Stage::start(3, &flags).await else {
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, &flags).await else {
         return;
     };
     cluster.members[OTHER_FOLLOWER].kill();
     write_through_purges(cluster).await;
-    network.set_where(Flow::Held, |pipe| pipe.traffic == Traffic::Posts);
+    // The leader waits for minutes for the receiver's disk. A request that the network holds is closed after 5 s.
+    disks[OTHER_FOLLOWER].stall(INCOMING_DATABASES);
     cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
     let copies = || cluster.members[LEADER].log().matches("sending database snapshot").count();
-    until_value("a copy appears", copies, |count| *count > 0).await;
+    eventually(|| disks[OTHER_FOLLOWER].has_stalled_sync()).await;
     write_through_purges(cluster).await;
-    network.heal();
+    disks[OTHER_FOLLOWER].resume();
     wait_for_write(&cluster.client(OTHER_FOLLOWER)).await;
     assert_eq!(copies(), 1);
 }
