@@ -4,7 +4,7 @@
 //! - [`reserves`]: when a reserve is low, and what to tell the operator. [`system`] and [`certificates`] measure those that
 //!   are not the member's own counters, and [`forecast`] adds the time left and writes the log.
 //! - [`incidents`]: the list of the last hour. [`journal`] keeps it across restarts, and [`recent`] judges it.
-//! - [`pauses`]: when its process did not run. [`syncs`]: when its disk is slow or has stalled.
+//! - [`pauses`]: when its process did not run. [`syncs`]: when its disk is slow or has stalled. [`processors`]: when they are busy.
 //! - [`others`]: what the member has noticed about the other members.
 //!
 //! Only [`system`], [`certificates`] and [`journal`] touch files, and never while they hold a lock that a reader needs.
@@ -15,6 +15,7 @@ pub mod incidents;
 pub mod journal;
 pub mod others;
 pub mod pauses;
+pub mod processors;
 pub mod recent;
 pub mod reserves;
 pub mod syncs;

@@ -281,8 +281,3 @@ pub fn names<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
     names.dedup();
     listed(&names)
 }
-
-/// How much of the last minute was measured, in microseconds; never 0.
-pub fn measured(condition: &Condition) -> u64 {
-    u64::from(condition.milliseconds.max(1)) * 1000
-}

@@ -7,9 +7,10 @@ use kvorum_api::kvorumpb::{Condition, LaggingWatcher, SlowRequest, Stage};
 use kvorum_base::golang::quote;
 use kvorum_base::units::{count, size};
 
-use super::cluster::{Cluster, Member, measured};
+use super::cluster::{Cluster, Member};
 use crate::findings::words::{took, who};
 use crate::findings::{Cause, Finding, Subject, warning_if};
+use crate::outlook::processors::measured;
 
 /// A reply of this size, or a delete of so many keys, is huge.
 const HUGE_REPLY_BYTES: u64 = 1_000_000;

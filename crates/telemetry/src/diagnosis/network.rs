@@ -4,9 +4,9 @@
 use kvorum_api::kvorumpb::{Severity, Stage};
 
 use super::cluster::{Cluster, Member, names};
-use super::processors::is_busy;
 use crate::findings::words::{sentences, took};
 use crate::findings::{Cause, Finding, Subject, warning_if};
+use crate::outlook::processors::is_busy;
 
 /// A member's network is slow if its fastest connection is this slow, and this many times slower than others in the cluster.
 const SLOW_ROUND_TRIP_MICROSECONDS: u64 = 25_000;

@@ -6,21 +6,15 @@ use kvorum_api::kvorumpb::{Condition, Severity, Stage, Usage};
 use kvorum_base::golang::quote;
 use kvorum_base::units::{count, time};
 
-use super::cluster::{Cluster, Member, measured};
+use super::cluster::{Cluster, Member};
 use crate::findings::words::took;
 use crate::findings::{Cause, Finding, Subject};
+use crate::outlook::processors::{is_busy, measured, uses_all_processors};
 
-/// Threads that wait longer for a processor than this share of the time during which they want to run, and at least so much
-/// of the last minute, slow down requests.
-const WAITING_PERCENT: u64 = 25;
-const WAITING_OF_MINUTE_PERCENT: u64 = 10;
-const USED_PERCENT: u64 = 85;
 /// Requests that need less than this on average for what needs a processor are not slow because of it.
 const DELAY_MICROSECONDS_MIN: u64 = 5_000;
 /// A few requests say little, and may be the diagnosis's own.
 const DELAYED_CALLS_MIN: u64 = 20;
-/// Every process is busy while it starts.
-const BUSY_MILLISECONDS_MIN: u32 = 3_000;
 
 /// A prefix is hot if this share of all requests is for it.
 const HOT_PERCENT: u64 = 50;
@@ -46,20 +40,6 @@ fn paused(member: &Member) -> Option<Finding> {
         time(paused.age.max(Duration::from_secs(1)))
     );
     Some(Finding::warning(Cause::PausedMember, member.subject(), summary).with_cost(paused.microseconds_max()))
-}
-
-fn uses_all_processors(condition: &Condition) -> bool {
-    let available = measured(condition) * u64::from(condition.processors.max(1));
-    condition.processor_microseconds * 100 >= available * USED_PERCENT
-}
-
-/// Whether the member uses all its processors, or its threads often have to wait for one.
-pub fn is_busy(condition: &Condition) -> bool {
-    let waited = condition.processor_wait_microseconds;
-    let wanted = waited + condition.processor_microseconds;
-    let waits_often =
-        waited * 100 >= wanted * WAITING_PERCENT && waited * 100 >= measured(condition) * WAITING_OF_MINUTE_PERCENT;
-    condition.milliseconds >= BUSY_MILLISECONDS_MIN && (uses_all_processors(condition) || waits_often)
 }
 
 /// `None` if the processor is not busy, or if requests do not notice.
