@@ -109,6 +109,8 @@ causes! {
     RecentNoLeader = "recent-no-leader",
     RecentDiskStall = "recent-disk-stall",
     RecentSlowDisk = "recent-slow-disk",
+    RecentSlowNetwork = "recent-slow-network",
+    RecentBusyProcessor = "recent-busy-processor",
     RecentPause = "recent-pause",
     RecentAlarm = "recent-alarm",
     RecentShortage = "recent-shortage",

@@ -5,6 +5,7 @@
 //!   are not the member's own counters, and [`forecast`] adds the time left and writes the log.
 //! - [`incidents`]: the list of the last hour. [`journal`] keeps it across restarts, and [`recent`] judges it.
 //! - [`pauses`]: when its process did not run. [`syncs`]: when its disk is slow or has stalled. [`processors`]: when they are busy.
+//!   [`round_trips`]: when its network is slow.
 //! - [`others`]: what the member has noticed about the other members.
 //!
 //! Only [`system`], [`certificates`] and [`journal`] touch files, and never while they hold a lock that a reader needs.
@@ -18,6 +19,7 @@ pub mod pauses;
 pub mod processors;
 pub mod recent;
 pub mod reserves;
+pub mod round_trips;
 pub mod syncs;
 pub mod system;
 #[cfg(test)]
@@ -34,10 +36,14 @@ use kvorum_base::units;
 use parking_lot::Mutex;
 
 use incidents::Incidents;
+use round_trips::SLOW_ROUND_TRIP_MICROSECONDS;
 use syncs::{LONG_SYNC_MIN, SLOW_SYNC_MICROSECONDS, SlowSyncs};
 
 /// A long sync is judged this long after its end, when pauses and a change of the leader have been noticed.
 const SETTLING: Duration = Duration::from_secs(1);
+
+/// A busy processor is no incident this soon after a start.
+const STARTING_MILLISECONDS: u32 = 30_000;
 
 /// Reserves, and what could not be measured.
 #[derive(Clone, Default)]
@@ -133,6 +139,33 @@ impl OutlookRecords {
             );
             self.incidents.lock().add_span(Kind::SlowDisk, (before(now, interval), now), &detail);
         }
+    }
+
+    /// Remembers a busy processor for longer than the minute that the condition covers.
+    pub fn note_processors(&self, now: i64, condition: &Condition) {
+        let is_busy = condition.milliseconds >= STARTING_MILLISECONDS && processors::is_busy(condition);
+        let share = |microseconds: u64| microseconds as f64 / processors::measured(condition) as f64;
+        let own = condition.processor_microseconds;
+        let detail = is_busy.then(|| {
+            format!(
+                "it used {:.1} of {} processors, and other programs on the machine {:.1}",
+                share(own),
+                condition.processors,
+                share(condition.machine_processor_microseconds.saturating_sub(own))
+            )
+        });
+        self.incidents.lock().observe(Kind::BusyProcessor, now, detail.as_deref().map(|detail| (now, detail)));
+    }
+
+    /// Remembers a slow network. `slowest` is the longest round trip to a connected member, with that member's name.
+    pub fn note_round_trip(&self, now: i64, slowest: Option<(Duration, String)>, tolerated: Duration) {
+        if self.pauses.lock().of_last_minute(now).spoils_round_trips() {
+            return;
+        }
+        let limit = tolerated.max(Duration::from_micros(SLOW_ROUND_TRIP_MICROSECONDS));
+        let slow = slowest.filter(|(took, _)| *took > limit);
+        let detail = slow.map(|(took, name)| format!("a round trip to {name} took {}", units::time(took)));
+        self.incidents.lock().observe(Kind::SlowNetwork, now, detail.as_deref().map(|detail| (now, detail)));
     }
 
     pub fn note_buffered(&self, thread: usize, bytes: usize) {

@@ -22,6 +22,8 @@ use prost::Message;
 use crate::member::core::Core;
 use kvorum_base::KVORUM_VERSION;
 use kvorum_telemetry::condition::{READING_INTERVAL, Reading};
+use kvorum_telemetry::findings::words;
+use kvorum_telemetry::outlook::round_trips;
 use kvorum_telemetry::unix_now;
 
 /// How long another member may take to answer.
@@ -74,9 +76,22 @@ pub async fn watch_condition(core: &Core) {
         let reading = read_counters(core);
         core.records.readings.add(reading);
         let condition = core.records.readings.since_oldest(&reading);
-        core.records.outlook.note_condition(unix_now(), READING_INTERVAL, &condition, core.sync_time());
+        let outlook = &core.records.outlook;
+        let now = unix_now();
+        outlook.note_condition(now, READING_INTERVAL, &condition, core.sync_time());
+        outlook.note_processors(now, &condition);
+        let tolerated = round_trips::tolerated(core.config.heartbeat_interval, core.config.election_timeout);
+        outlook.note_round_trip(now, slowest_round_trip(core), tolerated);
         tokio::time::sleep(READING_INTERVAL).await;
     }
+}
+
+/// With the name of the member at its other end.
+fn slowest_round_trip(core: &Core) -> Option<(Duration, String)> {
+    let connected = links(core).into_iter().filter(|link| link.is_connected);
+    let slowest = connected.max_by_key(|link| link.round_trip_microseconds)?;
+    let name = words::plain(&core.reader.members().members.get(&MemberId(slowest.member_id))?.name);
+    Some((Duration::from_micros(slowest.round_trip_microseconds), name))
 }
 
 fn read_counters(core: &Core) -> Reading {

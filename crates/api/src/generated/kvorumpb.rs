@@ -211,6 +211,10 @@ pub mod incident {
         ArchiveGap = 16,
         /// A state: the syncs of the log were slow.
         SlowDisk = 17,
+        /// A state: a round trip to another member was too long for the timeouts.
+        SlowNetwork = 18,
+        /// A state: the member used all its processors, or often waited for one.
+        BusyProcessor = 19,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -237,6 +241,8 @@ pub mod incident {
                 Self::ArchiveFailure => "ARCHIVE_FAILURE",
                 Self::ArchiveGap => "ARCHIVE_GAP",
                 Self::SlowDisk => "SLOW_DISK",
+                Self::SlowNetwork => "SLOW_NETWORK",
+                Self::BusyProcessor => "BUSY_PROCESSOR",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -260,6 +266,8 @@ pub mod incident {
                 "ARCHIVE_FAILURE" => Some(Self::ArchiveFailure),
                 "ARCHIVE_GAP" => Some(Self::ArchiveGap),
                 "SLOW_DISK" => Some(Self::SlowDisk),
+                "SLOW_NETWORK" => Some(Self::SlowNetwork),
+                "BUSY_PROCESSOR" => Some(Self::BusyProcessor),
                 _ => None,
             }
         }

@@ -1,21 +1,20 @@
 //! A network between the members that is slow, or loses packets. Distance alone is no fault: it is a warning only if the
 //! timeouts are too short for it.
 
+use std::time::Duration;
+
 use kvorum_api::kvorumpb::{Severity, Stage};
 
 use super::cluster::{Cluster, Member, names};
 use crate::findings::words::{sentences, took};
 use crate::findings::{Cause, Finding, Subject, warning_if};
 use crate::outlook::processors::is_busy;
+use crate::outlook::round_trips::{SLOW_ROUND_TRIP_MICROSECONDS, tolerated};
 
-/// A member's network is slow if its fastest connection is this slow, and this many times slower than others in the cluster.
-const SLOW_ROUND_TRIP_MICROSECONDS: u64 = 25_000;
+/// A member's network is slow if its fastest connection is slow, and this many times slower than others in the cluster.
 const SLOWER_THAN_OTHERS: u64 = 4;
-/// The same for the connection between two members whose other connections are fast.
+/// The connection between two members whose other connections are fast is slow from this round trip on.
 const SLOW_PAIR_MICROSECONDS: u64 = 100_000;
-
-/// As etcd advises, the election timeout should be at least so many round trips.
-const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u64 = 10;
 
 /// The defaults, for members that do not report their settings.
 const HEARTBEAT_MILLISECONDS: u64 = 100;
@@ -67,7 +66,8 @@ fn tolerated_by(member: &Member) -> u64 {
     let milliseconds = |flag, default: u64| member.setting(flag).and_then(|text| text.parse().ok()).unwrap_or(default);
     let heartbeat = milliseconds("--heartbeat-interval", HEARTBEAT_MILLISECONDS);
     let election_timeout = milliseconds("--election-timeout", ELECTION_TIMEOUT_MILLISECONDS);
-    heartbeat.min(election_timeout / ROUND_TRIPS_PER_ELECTION_TIMEOUT).saturating_mul(1000)
+    let longest = tolerated(Duration::from_millis(heartbeat), Duration::from_millis(election_timeout));
+    u64::try_from(longest.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn slow_network(cluster: &Cluster, waited: u64) -> Option<Finding> {

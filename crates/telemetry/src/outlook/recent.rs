@@ -33,8 +33,10 @@ fn rule(kind: Kind) -> Option<Rule> {
         Kind::LeaderChange => from(2, Some(6), usual(Cause::RecentLeaderChanges, "saw the leader change")),
         Kind::NoLeader => usual(Cause::RecentNoLeader, "had no leader"),
         Kind::DiskStall => usual(Cause::RecentDiskStall, "had a stalled disk"),
-        // A disk may hover around the threshold.
+        // These may hover around their thresholds.
         Kind::SlowDisk => from(1, None, usual(Cause::RecentSlowDisk, "had a slow disk")),
+        Kind::SlowNetwork => from(1, None, usual(Cause::RecentSlowNetwork, "had a slow network")),
+        Kind::BusyProcessor => from(1, None, usual(Cause::RecentBusyProcessor, "had a busy processor")),
         Kind::Pause => usual(Cause::RecentPause, "was paused"),
         Kind::Alarm => usual(Cause::RecentAlarm, "saw an alarm"),
         Kind::Shortage => usual(Cause::RecentShortage, "had used up a reserve"),
@@ -88,7 +90,13 @@ pub fn finding(outlook: &Outlook, kind: Kind, subject: Subject, member: &str) ->
     };
     let age = lasted(outlook.now_milliseconds.abs_diff(latest.ended_milliseconds));
     let duration = match kind {
-        Kind::NoLeader | Kind::DiskStall | Kind::SlowDisk | Kind::Pause | Kind::Alarm | Kind::Shortage => {
+        Kind::NoLeader
+        | Kind::DiskStall
+        | Kind::SlowDisk
+        | Kind::SlowNetwork
+        | Kind::Pause
+        | Kind::Alarm
+        | Kind::Shortage => {
             format!(", for {}{}", lasted(sum(incidents::lasted)), if all.len() > 1 { " in total" } else { "" })
         }
         _ => String::new(),

@@ -305,6 +305,44 @@ fn short_pauses_that_repeated_and_a_slow_disk_are_remembered() {
     assert_eq!(slow, [expected]);
 }
 
+#[test]
+fn a_slow_network_is_remembered_once_it_has_ended_unless_the_timeouts_suit_it() {
+    let after = |last_milliseconds, tolerated_milliseconds| {
+        remembered(|records| {
+            for (second, milliseconds) in [(85, 1), (90, 300), (100, 300), (105, last_milliseconds)] {
+                let slowest = Some((Duration::from_millis(milliseconds), "m3".to_owned()));
+                records.note_round_trip(second * SECOND, slowest, Duration::from_millis(tolerated_milliseconds));
+            }
+        })
+    };
+    let expected =
+        "Notice recent-slow-network: m1 had a slow network 70 s ago, for 10 s: a round trip to m3 took 300 ms.";
+    assert_eq!(after(1, 100), [expected]);
+    assert_eq!([after(300, 100).len(), after(1, 500).len()], [0, 0]);
+}
+
+#[test]
+fn a_busy_processor_is_remembered_unless_the_member_was_starting() {
+    let after = |milliseconds: u32| {
+        let busy = Condition {
+            milliseconds,
+            processors: 2,
+            processor_microseconds: u64::from(milliseconds) * 500,
+            processor_wait_microseconds: u64::from(milliseconds) * 500,
+            machine_processor_microseconds: u64::from(milliseconds) * 2_000,
+            ..Condition::default()
+        };
+        remembered(|records| {
+            records.note_processors(100 * SECOND, &busy);
+            records.note_processors(105 * SECOND, &Condition { processor_wait_microseconds: 0, ..busy });
+        })
+    };
+    let expected = "Notice recent-busy-processor: m1 had a busy processor 70 s ago: it used 0.5 of 2 processors, and other \
+                    programs on the machine 1.5.";
+    assert_eq!(after(60_000), [expected]);
+    assert_eq!(after(5_000).len(), 0);
+}
+
 /// Starts a member at this second and ends it: with a stop, a failure, or neither. Returns what `why` says after the start.
 fn run(folder: &Path, member_id: u64, second: i64, end: Option<Option<&str>>) -> Vec<String> {
     let incidents = Mutex::new(Incidents::default());

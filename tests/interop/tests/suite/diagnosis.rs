@@ -18,7 +18,7 @@ use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{self, Member, Program, Proxy, QUICK_ELECTIONS, Signal};
 use kvorum_testkit::profile::Profile;
 use kvorum_testkit::slow_disk::{BACKEND_FILES, LOG_FILES, SlowDisk};
-use kvorum_testkit::wait::until;
+use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Client, Folder, tools};
 use serde_json::Value;
 use tonic::Status;
@@ -135,6 +135,19 @@ async fn stalled_disks() {
         disk.resume();
         write.abort();
     }
+}
+
+#[tokio::test]
+async fn a_slow_network_that_has_ended_is_remembered() {
+    let kvorum = Program::new("m", &tools::kvorum());
+    let between = |members: &mut [Member]| Network::between(members).expect("free ports");
+    let (cluster, network) = process::Cluster::bootstrap_with(&[&kvorum; 2], &[], between).await;
+    let url = cluster.members[0].url();
+    network.set_round_trip(std::time::Duration::from_millis(300));
+    let incidents = || kvorum_testkit::http::metric(url, "kvorum_recent_incidents{kind=\"slow-network\"}");
+    until_value("the member notices", incidents, |count| *count >= Some(1.0)).await;
+    network.set_round_trip(std::time::Duration::ZERO);
+    expect(&[url], "recent-slow-network", &["had a slow network", "a round trip to m-"]).await;
 }
 
 #[tokio::test]
