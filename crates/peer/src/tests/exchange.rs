@@ -116,7 +116,7 @@ fn wait_for_disconnection(read_timeout: Duration, longest: Duration) -> io::Resu
         let mut request = [0; STREAM_REQUEST.len()];
         connection.read_exact(&mut request).is_ok() && request == STREAM_REQUEST
     };
-    let mut stream = silent.incoming().flatten().find(|connection| is_stream(connection)).expect("the port stays open");
+    let mut stream = silent.incoming().flatten().find(is_stream).expect("the port stays open");
     stream.set_read_timeout(Some(longest))?;
     stream.read_to_end(&mut Vec::new()).map(drop)
 }

@@ -45,7 +45,7 @@ fn a_stop_does_not_wait_for_a_paused_compaction() {
         client.compact(last, false).await.expect("the compaction succeeds");
         // `Blocked` means that the compaction thread has started and has more than one step left.
         let step = || member.core().machine().writer().compaction_step(1).expect("the backend is read");
-        until_value("the compaction is blocked", &step, |step| *step == CompactionStep::Blocked).await;
+        until_value("the compaction is blocked", step, |step| *step == CompactionStep::Blocked).await;
         let (stopped, is_stopped) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || {
             member.stop();
