@@ -4,6 +4,7 @@
 
 use std::task::{Context, Poll};
 
+use kvorum_api::HistoryName;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -31,6 +32,9 @@ pub trait Owner {
 
     /// Called when a new stream is open. Requests sent on the previous stream get no answer on this one.
     fn on_open(&mut self);
+
+    /// Called before the first answer on a stream.
+    fn on_history(&mut self, _name: Option<HistoryName>) {}
 
     /// Called when the stream is closed.
     fn on_close(&mut self);
@@ -181,7 +185,9 @@ async fn serve<O: Owner>(
             }
             Event::Time => Ok(()),
             Event::Answer(Ok(Some(answer))) => {
-                was_answered = true;
+                if !std::mem::replace(&mut was_answered, true) {
+                    owner.on_history(stream.receive.history().and_then(HistoryName::parse));
+                }
                 owner.handle_answer(answer, connection)
             }
             Event::Answer(Ok(None)) => {

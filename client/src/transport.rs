@@ -139,4 +139,10 @@ pub trait SendHalf: Send {
 pub trait ReceiveHalf: Send {
     /// The next message; None at the end with status OK. No message may be lost if the caller stops waiting.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>>;
+
+    /// The response's header `kvorum-history`, once a message has arrived. Without it, watches
+    /// [notice fewer restores](crate::watcher#another-history).
+    fn history(&self) -> Option<&str> {
+        None
+    }
 }

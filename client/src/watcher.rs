@@ -25,14 +25,14 @@
 //! A cluster that is restored from a snapshot uses revisions a second time, so a watch that simply resumed would miss
 //! events. It ends with [`WatchError::HistoryChanged`] instead, if
 //!
-//! - the cluster's id has changed,
+//! - the cluster's id has changed, or the name that Kvorum gives each restore and forced new cluster,
 //! - the cluster's revision is lower than one that the watch has seen, or
 //! - the watch's last event is not in the cluster's history.
 //!
 //! For the last two, a resumed watch makes up to two linearizable reads of one key, and holds its answers back until
 //! they have succeeded or failed. A member that only lags is therefore never reported: the watch waits for it.
 //!
-//! A restore is **not noticed** if the cluster keeps its id and has passed the old revision when the watch resumes,
+//! A restore is **not noticed** if the cluster keeps its id and name, as when a snapshot is restored a second time, and has passed the old revision when the watch resumes,
 //! unless the last event gives it away. It does not if there was none, or if it is in the snapshot, or compacted,
 //! or if the watch leaves out puts or deletions.
 //! Behind etcd's gRPC proxy a watch is not resumed, so it notices only the id, with the next event. A restore with

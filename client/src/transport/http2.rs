@@ -219,6 +219,7 @@ impl HttpConnection {
             send.send_frame(Frame::new(message), true)?;
         }
         let receive = Receiver {
+            history: None,
             response: Some(response),
             body: None,
             messages: Messages::new(self.message_bytes_max),
@@ -313,6 +314,7 @@ impl SendHalf for Sender {
 
 struct Receiver {
     response: Option<ResponseFuture>,
+    history: Option<http::HeaderValue>,
     body: Option<RecvStream>,
     messages: Messages,
     ended: bool,
@@ -336,6 +338,7 @@ impl Receiver {
             if head.status != http::StatusCode::OK {
                 return Poll::Ready(Err(http_failure(head.status)));
             }
+            self.history = head.headers.get(kvorum_api::HistoryName::HEADER).cloned();
             self.body = Some(body);
         }
         let Some(body) = &mut self.body else { return Poll::Ready(Ok(None)) };
@@ -365,6 +368,10 @@ impl Receiver {
 }
 
 impl ReceiveHalf for Receiver {
+    fn history(&self) -> Option<&str> {
+        self.history.as_ref()?.to_str().ok()
+    }
+
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
         if self.ended {
             return Poll::Ready(Ok(None));

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_api::HistoryName;
 use tokio::task::AbortHandle;
 
 use super::{Item, WatchError};
@@ -22,6 +23,8 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 pub struct History {
     /// The cluster, and the highest revision that a member has reported.
     seen: ResponseHeader,
+    /// The first name that a member has given it.
+    name: Option<HistoryName>,
     last_event: Option<Witness>,
     /// The latest check, and the event that it looks for.
     check: Option<(AbortHandle, Option<Witness>)>,
@@ -36,6 +39,41 @@ impl History {
             self.seen = ResponseHeader { revision: self.seen.revision.max(header.revision), ..header };
         }
         Ok(())
+    }
+
+    /// Fails if the history has had another name. The same name proves nothing: one snapshot may be restored twice.
+    pub fn record_name(&mut self, name: Option<HistoryName>) -> Result<()> {
+        self.name = self.name.or(name);
+        match self.name.zip(name) {
+            Some((seen, name)) if seen != name => {
+                Err(Error::history_changed(format!("its name is {name} instead of {seen}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends a watch of `key` that has reached another history. If its next revision is compacted there, as after a restore with
+    /// `--mark-compacted`, the member ends it with that error, on which programs read all keys again.
+    pub fn end(
+        &mut self,
+        error: Error,
+        key: &Bytes,
+        next_revision: i64,
+        connection: &Connection,
+        buffer: &Buffer<Item>,
+    ) {
+        let read = Kv::new(connection).get(readable(key)).at_revision(next_revision).count_only();
+        let hold = buffer.hold();
+        let buffer = buffer.clone();
+        let task = tokio::spawn(async move {
+            if !read.await.is_err_and(|error| error.is(EtcdError::Compacted)) {
+                buffer.abort(Err(WatchError::HistoryChanged(error)));
+            }
+            drop(hold);
+        });
+        if let Some((earlier, _)) = self.check.replace((task.abort_handle(), None)) {
+            earlier.abort();
+        }
     }
 
     pub fn record_event(&mut self, event: &Event) {
@@ -53,7 +91,7 @@ impl History {
         // Events that arrived during an unfinished check prove nothing.
         let witness = unfinished.as_ref().map_or(&self.last_event, |(_, witness)| witness).clone();
         if is_behind || witness.is_some() {
-            let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() };
+            let key = readable(key);
             let check = Check { kv: Kv::new(connection), key, seen: self.seen, witness: witness.clone(), is_behind };
             self.check = Some((tokio::spawn(check.run(buffer.clone(), buffer.hold())).abort_handle(), witness));
         }
@@ -69,6 +107,11 @@ impl Drop for History {
             task.abort();
         }
     }
+}
+
+/// The first key of a watch, as a read accepts it.
+fn readable(key: &Bytes) -> Bytes {
+    if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() }
 }
 
 /// Fails unless `current`, the header of a linearizable read, can follow `seen` in one history.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kvorum_api::HistoryName;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse as Message,
@@ -82,6 +83,8 @@ pub struct Task {
     last_id: i64,
     outgoing: VecDeque<RequestUnion>,
     has_stream: bool,
+    /// That of the stream, if its member names it.
+    history_name: Option<HistoryName>,
 }
 
 impl Owner for Task {
@@ -141,6 +144,10 @@ impl Owner for Task {
             .map(|(&number, _)| number)
             .collect();
         waiting.into_iter().for_each(|number| self.create(number));
+    }
+
+    fn on_history(&mut self, name: Option<HistoryName>) {
+        self.history_name = name;
     }
 
     fn on_close(&mut self) {
@@ -219,6 +226,7 @@ impl Task {
             last_id: 0,
             outgoing: VecDeque::new(),
             has_stream: false,
+            history_name: None,
         }
     }
 
@@ -279,7 +287,10 @@ impl Task {
             self.leave_history(number, error);
             return Ok(());
         }
-        if std::mem::take(&mut entry.is_interrupted) {
+        let is_interrupted = std::mem::take(&mut entry.is_interrupted);
+        if let Err(error) = entry.history.record_name(self.history_name) {
+            entry.history.end(error, &entry.request.key, entry.next_revision, connection, &entry.buffer);
+        } else if is_interrupted {
             entry.history.check(header, &entry.request.key, connection, &entry.buffer);
         }
         if entry.next_revision == 0 {

@@ -68,8 +68,9 @@ async fn restores_are_reported(mut server: Restorable) {
     assert!(matches!(listing.next().await, Some(Ok(Update::Listed { revision: 6, .. }))));
     server.restore(&[]).await;
     server.reconnect();
+    let evidence = if server.kind == Kind::Kvorum { "its name is" } else { "it is at revision 2, after revision" };
     for watch in [&mut put, &mut deleted, &mut idle] {
-        assert_reported(watch, "it is at revision 2, after revision").await;
+        assert_reported(watch, evidence).await;
     }
     assert!(matches!(listing.next().await, Some(Ok(Update::Listed { revision: 2, .. }))));
 
@@ -92,6 +93,29 @@ async fn restores_are_reported(mut server: Restorable) {
     while server.put("app/idle", "new").await <= idle.created().revision {}
     server.reconnect();
     assert_reported(&mut idle, "its id is").await;
+}
+
+/// Neither revisions nor events give these restores away.
+#[test]
+fn a_restore_of_kvorum_ends_a_watch_without_events() {
+    wait::run(async {
+        let mut server = Restorable::start(Kind::Kvorum).await.unwrap();
+        for flags in [&[][..], &["--bump-revision=1000", "--mark-compacted"]] {
+            server.put("a", "saved").await;
+            server.save().await;
+            server.put("a", "lost").await;
+            let mut idle = server.client.watch("idle").await.unwrap();
+            server.restore(flags).await;
+            server.put("idle", "missed").await;
+            server.reconnect();
+            server.put("idle", "later").await;
+            if flags.is_empty() {
+                assert_reported(&mut idle, "its name is").await;
+            } else {
+                assert!(matches!(idle.next().await, Some(Err(WatchError::Compacted { .. }))));
+            }
+        }
+    });
 }
 
 async fn restores_behind_a_grpc_proxy_are_reported(mut server: Restorable) {

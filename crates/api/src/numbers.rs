@@ -34,6 +34,14 @@ pub struct HistoryName(pub u64);
 impl HistoryName {
     /// Of a cluster that was founded without data, or that ran before histories had names.
     pub const ORIGINAL: Self = Self(1);
+
+    /// The header in which a member of Kvorum names the history of a Watch stream.
+    pub const HEADER: &str = "kvorum-history";
+
+    /// Reads what `Display` writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        u64::from_str_radix(text, 16).ok().map(Self)
+    }
 }
 
 impl fmt::Display for HistoryName {

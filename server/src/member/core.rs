@@ -605,6 +605,10 @@ impl Core {
         self.shared.expected() + raft.held_requests()
     }
 
+    pub fn history_name(&self) -> Option<kvorum_api::HistoryName> {
+        self.raft().consensus().history_name()
+    }
+
     pub fn is_stopping(&self) -> bool {
         self.lifecycle.is_stopping()
     }

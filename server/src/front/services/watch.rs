@@ -121,7 +121,7 @@ pub struct Watch {
 impl Watch {
     /// Starts a Watch stream, which lasts until the client disconnects or the member stops.
     pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
-        let Some(stream) = respond.stream() else { return };
+        let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
         let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
         let requests = Requests {

@@ -13,7 +13,7 @@ use h2::SendStream;
 use http::HeaderValue;
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
-use kvorum_api::{Code, GrpcMethod};
+use kvorum_api::{Code, GrpcMethod, HistoryName};
 use kvorum_net::bursts::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use kvorum_store::{Header, Reply};
@@ -202,10 +202,19 @@ impl Responder {
 
     /// Starts a response stream; `None` if the client has disconnected.
     pub fn stream(self) -> Option<StreamResponder> {
+        self.stream_of(None)
+    }
+
+    /// Also tells the client which history the responses belong to.
+    pub fn stream_of(self, history: Option<HistoryName>) -> Option<StreamResponder> {
         let trace = self.record.and_then(|record| record.into_stream_trace());
         let sink = match self.receiver {
             Receiver::Connection { mut respond, content_type } => {
-                let stream = respond.send_response(head_of(content_type), false).ok()?;
+                let mut head = head_of(content_type);
+                if let Some(name) = history.and_then(|name| HeaderValue::try_from(name.to_string()).ok()) {
+                    head.headers_mut().insert(HistoryName::HEADER, name);
+                }
+                let stream = respond.send_response(head, false).ok()?;
                 StreamSink::Connection { stream, buffered: self.buffered }
             }
             Receiver::Member(sender) => StreamSink::Member(sender),
