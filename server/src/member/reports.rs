@@ -87,6 +87,7 @@ pub async fn own(core: &Core) -> MemberReport {
         auth_revision: auth_revision(core),
         is_not_serving: !core.lifecycle.is_ready() || core.lifecycle.refuses_clients(),
         is_forced: core.config.is_forced,
+        history_name: core.history_name().map_or(0, |name| name.0),
         database_commits,
         database_commit_microseconds,
         advertised_peer_urls: core.config.advertised_peer_urls.clone(),

@@ -771,6 +771,9 @@ pub struct MemberReport {
     /// The prefixes that use the most space, largest first. Empty while the database is far from its quota.
     #[prost(message, repeated, tag = "34")]
     pub largest_prefixes: ::prost::alloc::vec::Vec<PrefixShare>,
+    /// Differs after a restore or a forced new cluster; 0 if the member knows none.
+    #[prost(uint64, tag = "35")]
+    pub history_name: u64,
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,

@@ -1,5 +1,6 @@
-//! Members that hold different data: by the alarm of the checks for corruption, or by their revisions.
+//! Members that hold different data: by the alarm of the checks for corruption, by their histories or by their revisions.
 
+use kvorum_api::HistoryName;
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::Position;
 use kvorum_base::units::count;
@@ -14,7 +15,7 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let suspects = cluster.alarmed(AlarmType::Corrupt);
     // Without a majority that agrees, the alarm has the id 0.
     let alarms = suspects.iter().map(|id| corrupt(cluster, Some(*id).filter(|id| *id != 0), suspects.len()));
-    alarms.chain(different_revisions(cluster)).collect()
+    alarms.chain(different_histories(cluster).or_else(|| different_revisions(cluster))).collect()
 }
 
 fn corrupt(cluster: &Cluster, suspect: Option<u64>, suspects: usize) -> Finding {
@@ -29,6 +30,24 @@ fn corrupt(cluster: &Cluster, suspect: Option<u64>, suspects: usize) -> Finding 
         _ => keep_all(),
     };
     Finding::critical(Cause::Corrupt, suspect.map_or(Subject::Cluster, Subject::Member), summary).with_advice(advice)
+}
+
+/// Members that were forced apart are not each other's any longer, and have findings of their own.
+fn different_histories(cluster: &Cluster) -> Option<Finding> {
+    let named: Vec<&Member> = cluster.answering().filter(|member| member.report.history_name != 0).collect();
+    let first = named.first()?;
+    let are_apart = named.iter().any(|member| member.report.members.len() != first.report.members.len());
+    if are_apart || named.iter().all(|member| member.report.history_name == first.report.history_name) {
+        return None;
+    }
+    let described = |member: &&Member| format!("{} has {}", member.name, HistoryName(member.report.history_name));
+    let summary = format!(
+        "The members' data are of different histories, so they ignore each other: {}. They were not all restored, or not from \
+         the same point.",
+        listed(&named.iter().map(described).collect::<Vec<_>>())
+    );
+    let advice = "Keep a copy of each data directory. Then stop all members, and restore each from the same snapshot.";
+    Some(Finding::critical(Cause::DifferentData, Subject::Cluster, summary).with_advice(advice))
 }
 
 /// An entry raises the revision by one at most.

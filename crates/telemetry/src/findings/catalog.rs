@@ -93,7 +93,7 @@ pub fn entry(cause: Cause) -> Entry {
             .explains(&[RemovedMember, UnreachableMember, MemberWithoutLeader, BrokenLink, LaggingMember]),
         Corrupt => row("The alarm [CORRUPT](../problems/corrupt-cluster.md) is raised.", COMPARE_DATA)
             .explains(&[FailingRequests, DifferentData]).cluster_wide(),
-        DifferentData => row("Members have [different revisions](../problems/corrupt-cluster.md) after the same log.", COMPARE_DATA),
+        DifferentData => row("Members have different histories, or [different revisions](../problems/corrupt-cluster.md) after the same log.", COMPARE_DATA),
 
         StalledDisk => row("A write to the log, or a commit of the database, does not end.",
             "Look at that disk: `dmesg`, `iostat -x 1`, a frozen file system, or a volume that has lost its connection. The \

@@ -141,6 +141,19 @@ fn revisions_that_one_log_cannot_explain() {
 }
 
 #[test]
+fn members_of_different_histories() {
+    let with = |names: [u64; 3]| {
+        findings_after(|reports| reports.iter_mut().zip(names).for_each(|(report, name)| report.history_name = name))
+    };
+    assert_eq!([with([7, 7, 7]), with([0, 7, 7])], [[], []]);
+    expect(
+        &with([7, 0, 8]),
+        "different-data",
+        &["m1 has 0000000000000007", "m3 has 0000000000000008", "the same snapshot"],
+    );
+}
+
+#[test]
 fn a_notice_hides_no_warning_about_another_member() {
     let mut members = healthy();
     members.iter_mut().for_each(|member| member.prefixes.clear());
