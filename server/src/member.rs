@@ -11,6 +11,7 @@
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
 //! - [`archive_tap`] collects what entries changed, and [`archive_thread`] writes it to the archive.
 //! - [`outlook`]: watches what may run out, and notes incidents.
+//! - [`history`]: keeps the name of the history, and how far the others have come.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`]; [`fatal`] has the other reasons.
 
 pub mod archive_tap;
