@@ -13,7 +13,9 @@ use kvorum_api::Term;
 use kvorum_api::etcdserverpb::LeaseCheckpoint;
 use kvorum_base::clock::MemberTime;
 
-use crate::limits::{LEASE_CHECKPOINTS_PER_PROPOSAL_MAX, LEASE_EXPIRIES_PER_CHECK_MAX};
+use crate::limits::{
+    LEASE_CHECKPOINTS_PER_PROPOSAL_MAX, LEASE_CREDIT_ELECTION_TIMEOUTS_MAX, LEASE_EXPIRIES_PER_CHECK_MAX,
+};
 
 /// How long a proposed revocation may take before it is proposed again.
 pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
@@ -33,13 +35,48 @@ struct Timer {
     remaining_ttl_seconds: i64,
     /// `None` while this member is not the leader.
     deadline: Option<MemberTime>,
-    /// When the lease is checked next; later than the deadline while a revocation is in flight.
+    /// The timers' waits when the deadline was set, and the credit that the lease brought from the previous leader.
+    waited_before: Duration,
+    inherited_credit: Duration,
+    /// When the lease is checked next; later than the deadline while it has credit, or a revocation is in flight.
     due: Option<MemberTime>,
     checkpoint_due: Option<MemberTime>,
     /// The last term in which this member, as the leader, granted or renewed the lease.
     renewed_in_term: Option<Term>,
     /// Its revocation was proposed, or is next.
     is_expired: bool,
+}
+
+/// How long renewals were held up in all. A lease gets the part since its last renewal as credit: it ends that much later.
+#[derive(Clone, Copy, Debug, Default)]
+struct Waits {
+    total: Duration,
+    credit_max: Duration,
+}
+
+impl Timer {
+    fn credit(&self, waits: Waits) -> Duration {
+        (self.inherited_credit + (waits.total - self.waited_before)).min(waits.credit_max)
+    }
+
+    fn end(&self, waits: Waits) -> Option<MemberTime> {
+        Some(self.deadline? + self.credit(waits))
+    }
+
+    fn set_deadline(&mut self, deadline: MemberTime, inherited_credit: Duration, waits: Waits) {
+        self.deadline = Some(deadline);
+        self.due = self.deadline;
+        self.waited_before = waits.total;
+        self.inherited_credit = inherited_credit;
+    }
+}
+
+/// What a leader passes on to its successor. The lease ends `credit` after `at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deadline {
+    pub id: i64,
+    pub at: MemberTime,
+    pub credit: Duration,
 }
 
 /// The outcome of a renewal.
@@ -67,6 +104,7 @@ pub struct LeaseTimers {
     term: Option<Term>,
     /// `None` if checkpoints are off.
     checkpoint_interval: Option<Duration>,
+    waits: Waits,
     /// How many timers [`Self::demote`] has stopped.
     #[cfg(test)]
     stopped: usize,
@@ -85,6 +123,8 @@ impl LeaseTimers {
             ttl_seconds,
             remaining_ttl_seconds,
             deadline: None,
+            waited_before: self.waits.total,
+            inherited_credit: Duration::ZERO,
             due: None,
             checkpoint_due: None,
             renewed_in_term: self.term,
@@ -120,53 +160,62 @@ impl LeaseTimers {
         self.term == Some(term)
     }
 
-    /// This member became the leader of `term`: every lease gets its remaining time again, plus `extension`.
+    /// This member became the leader of `term`: every lease gets its remaining time again, plus an election timeout.
     /// Further calls in the same term change nothing.
-    pub fn promote(&mut self, term: Term, now: MemberTime, extension: Duration) {
+    pub fn promote(&mut self, term: Term, now: MemberTime, election_timeout: Duration) {
         if self.term.replace(term) == Some(term) {
             return;
         }
+        self.waits.credit_max = LEASE_CREDIT_ELECTION_TIMEOUTS_MAX * election_timeout;
         let interval = self.checkpoint_interval;
         for timer in self.timers.values_mut() {
             let left =
                 if timer.renewed_in_term == Some(term) { timer.ttl_seconds } else { remaining_ttl_seconds(timer) };
             let left = duration_of(left);
-            timer.deadline = Some(now + left + extension);
-            timer.due = timer.deadline;
+            timer.set_deadline(now + left + election_timeout, Duration::ZERO, self.waits);
             timer.is_expired = false;
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
         self.rebuild_due_sets();
         if self.timers.len() >= REVOKES_PER_SECOND {
-            self.spread_out(now, extension);
+            self.spread_out(now, election_timeout);
             self.rebuild_due_sets();
         }
     }
 
+    /// Renewals were held up for `time`, which counts against no lease, up to [`LEASE_CREDIT_ELECTION_TIMEOUTS_MAX`].
+    pub fn add_wait(&mut self, time: Duration) {
+        self.waits.total += time;
+    }
+
     /// Running timers take the deadlines that the previous leader had for them, unless they were restarted since.
-    pub fn shorten(&mut self, deadlines: &[(i64, MemberTime)]) {
-        for (id, deadline) in deadlines {
+    pub fn shorten(&mut self, deadlines: &[Deadline]) {
+        for Deadline { id, at, credit } in deadlines {
             if let Some(timer) = self.timers.get_mut(id)
                 && timer.renewed_in_term != self.term
                 && !timer.is_expired
+                && let Some(own) = timer.deadline
             {
-                timer.deadline = timer.deadline.min(Some(*deadline));
-                timer.due = timer.deadline;
+                timer.set_deadline(own.min(*at), *credit, self.waits);
             }
         }
         self.rebuild_due_sets();
     }
 
     /// The deadlines at the end of `term`. `inherited` are those of the previous leader, if the timers do not have them yet.
-    pub fn final_deadlines(&mut self, term: Term, mut inherited: Vec<(i64, MemberTime)>) -> Vec<(i64, MemberTime)> {
+    pub fn final_deadlines(&mut self, term: Term, mut inherited: Vec<Deadline>) -> Vec<Deadline> {
         if !self.run_in(term) {
-            inherited.retain(|(id, _)| self.timers.get(id).is_none_or(|timer| timer.renewed_in_term != Some(term)));
+            inherited
+                .retain(|lease| self.timers.get(&lease.id).is_none_or(|timer| timer.renewed_in_term != Some(term)));
             return inherited;
         }
         if !inherited.is_empty() {
             self.shorten(&inherited);
         }
-        self.timers.iter().filter_map(|(id, timer)| Some((*id, timer.deadline?))).collect()
+        let deadline = |(id, timer): (&i64, &Timer)| {
+            Some(Deadline { id: *id, at: timer.deadline?, credit: timer.credit(self.waits) })
+        };
+        self.timers.iter().filter_map(deadline).collect()
     }
 
     /// Rebuilds both sets of due times from all timers. In bulk, because the new leader's first heartbeats wait for it.
@@ -205,7 +254,7 @@ impl LeaseTimers {
             timer.renewed_in_term = Some(term);
             return renewed;
         }
-        if !timer.is_expired && timer.deadline.is_some_and(|deadline| deadline <= expired_until) {
+        if !timer.is_expired && timer.end(self.waits).is_some_and(|end| end <= expired_until) {
             // It is revoked first, because its holder waits for the answer.
             timer.is_expired = true;
             self.expiries.remove_due(timer.due.replace(MemberTime::START), id);
@@ -222,7 +271,7 @@ impl LeaseTimers {
     /// The granted TTL and the seconds left, rounded as by etcd: towards zero, and negative after expiry.
     pub fn time_to_live(&self, now: MemberTime, id: i64) -> Option<(i64, i64)> {
         let timer = self.timers.get(&id)?;
-        let left = match timer.deadline {
+        let left = match timer.end(self.waits) {
             Some(deadline) if deadline >= now => whole_seconds(deadline - now),
             Some(_) if !timer.is_expired => 0,
             Some(deadline) => -whole_seconds(now - deadline),
@@ -239,12 +288,15 @@ impl LeaseTimers {
                 break;
             }
             self.expiries.pop_first();
-            let again = now + REVOKE_RETRY;
-            self.expiries.insert((again, id));
             let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
+            let later_end = timer.end(self.waits).filter(|end| *end > now && !timer.is_expired);
+            let again = later_end.unwrap_or(now + REVOKE_RETRY);
+            self.expiries.insert((again, id));
             timer.due = Some(again);
-            timer.is_expired = true;
-            expired.push(id);
+            if later_end.is_none() {
+                timer.is_expired = true;
+                expired.push(id);
+            }
         }
         expired
     }
@@ -259,7 +311,7 @@ impl LeaseTimers {
             self.checkpoints.pop_first();
             let timer = self.timers.get_mut(&id).expect("a checkpoint belongs to a timer");
             timer.checkpoint_due = None;
-            let left = timer.deadline.map_or(Duration::ZERO, |deadline| deadline - now);
+            let left = timer.end(self.waits).map_or(Duration::ZERO, |end| end - now);
             let remaining = whole_seconds(left) + i64::from(left.subsec_nanos() > 0);
             if !left.is_zero() && remaining < timer.ttl_seconds {
                 checkpoints.push(LeaseCheckpoint { id, remaining_ttl: remaining });
@@ -277,8 +329,8 @@ impl LeaseTimers {
 
     fn set_deadline(&mut self, id: i64, deadline: MemberTime) {
         let timer = self.timers.get_mut(&id).expect("the caller checked that the lease exists");
-        let previous = timer.due.replace(deadline);
-        timer.deadline = Some(deadline);
+        let previous = timer.due;
+        timer.set_deadline(deadline, Duration::ZERO, self.waits);
         self.expiries.remove_due(previous, id);
         self.expiries.insert((deadline, id));
     }

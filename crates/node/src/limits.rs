@@ -32,6 +32,9 @@ pub const APPLY_STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Expired leases proposed for revocation in one expiry check; the rest waits for the next check.
 pub const LEASE_EXPIRIES_PER_CHECK_MAX: usize = 500;
 
+/// Election timeouts by which a lease ends later because renewals were held up since its last one. Further waits count against it.
+pub const LEASE_CREDIT_ELECTION_TIMEOUTS_MAX: u32 = 10;
+
 /// Checkpoints in one proposal, as in etcd; the rest goes into the next one.
 pub const LEASE_CHECKPOINTS_PER_PROPOSAL_MAX: usize = 1_000;
 

@@ -10,6 +10,7 @@ mod remaining_times;
 mod unapplied;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::DerefMut;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
@@ -129,6 +130,7 @@ impl<W> LeaseKeeper<W> {
         if let Some(message) = self.received.take() {
             self.inherited = Inherited::from_message(now, &message);
         }
+        self.credit_waits(now, || shared.leases());
         if let Some(inherited) = &mut self.inherited {
             self.arrived.iter().flat_map(|(_, ids, _)| ids).for_each(|id| inherited.note_renewal(*id));
             if !consensus.has_committed_in_term() {
@@ -230,6 +232,7 @@ impl<W> LeaseKeeper<W> {
         timers: &mut LeaseTimers,
         revoker: Caller<'_>,
     ) -> usize {
+        self.credit_waits(now, || &mut *timers);
         if !timers.run_in(self.term) || timers.next_due().is_none_or(|due| due > now) {
             return 0;
         }
@@ -254,11 +257,20 @@ impl<W> LeaseKeeper<W> {
         expired.len()
     }
 
+    /// Locks the timers only if renewals were held up.
+    fn credit_waits<T: DerefMut<Target = LeaseTimers>>(&mut self, now: MemberTime, timers: impl FnOnce() -> T) {
+        let waited = self.hold.take_waited(now);
+        if !waited.is_zero() {
+            timers().add_wait(waited);
+            self.inherited.iter_mut().for_each(|inherited| inherited.waited += waited);
+        }
+    }
+
     /// The time up to which deadlines count as passed.
     fn expired_until(&self, now: MemberTime, consensus: &Consensus) -> MemberTime {
         let is_postponed = now < self.postponed_until || self.has_lost_contact(now, consensus);
         let postponement = if is_postponed { POSTPONEMENT_MAX * self.config.election_timeout } else { Duration::ZERO };
-        (now - postponement).min(self.hold.since(now).unwrap_or(now))
+        now - postponement
     }
 
     /// Whether the next confirmation is half an election timeout overdue.
@@ -290,12 +302,11 @@ impl<W> LeaseKeeper<W> {
         if now >= until {
             return None;
         }
+        self.credit_waits(now, || shared.leases());
         let unapplied = self.unapplied.update(consensus)?;
         let inherited = self.inherited.map(Inherited::into_deadlines).unwrap_or_default();
         let mut deadlines = shared.leases().final_deadlines(self.term, inherited);
-        deadlines.retain(|(id, _)| !unapplied.revokes(*id));
-        let held = self.hold.since(now).map_or(Duration::ZERO, |since| now - since);
-        deadlines.iter_mut().for_each(|(_, deadline)| *deadline += held);
+        deadlines.retain(|lease| !unapplied.revokes(lease.id));
         (!deadlines.is_empty()).then_some((RemainingTimes { term: self.term, deadlines }, until))
     }
 

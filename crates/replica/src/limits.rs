@@ -21,10 +21,6 @@ pub const LAGGING_LOG_BYTES_MIN: u64 = 1024 * 1024 * 1024;
 /// Election timeouts after a handover during which the next one needs a stall of a request timeout.
 pub const HANDOVER_CAUTION_ELECTION_TIMEOUTS: u32 = 60;
 
-/// Election timeouts after renewals began to wait for the leader's log, within which a further wait also stops the time of
-/// leases. After that, the leases that are overdue end.
-pub const LEASE_HOLD_ELECTION_TIMEOUTS_MAX: u32 = 10;
-
 /// Changes of the membership that wait for their turn; more are refused with "too many requests", or dropped if another
 /// member forwarded them.
 pub const CHANGES_WAITING_MAX: usize = 64;

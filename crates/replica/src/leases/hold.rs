@@ -7,22 +7,19 @@ use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 
-use crate::limits::LEASE_HOLD_ELECTION_TIMEOUTS_MAX;
-
-/// Waits of renewals that follow each other closely. Each is for the entries that were in the log when it began.
+/// Measures the time in which renewals are held up. Each wait is for the entries that were in the log when it began.
 #[derive(Default)]
 pub(super) struct Hold {
-    /// When the first wait began.
-    since: MemberTime,
     /// The last wait.
     began: MemberTime,
     index: LogIndex,
-    /// Until then, the renewals that were held up may still arrive.
+    /// Renewals are held up until then, and the time before `counted` was taken.
     until: MemberTime,
+    counted: MemberTime,
 }
 
 impl Hold {
-    /// A renewal cannot be answered yet. That has no effect until it has waited for `harmless`.
+    /// A renewal cannot be answered yet. Its wait counts, from the beginning, once it has lasted for `harmless`.
     pub(super) fn note_waiting(
         &mut self,
         now: MemberTime,
@@ -31,22 +28,22 @@ impl Hold {
         election_timeout: Duration,
     ) {
         if consensus.applied_index() >= self.index {
-            if now >= self.until {
-                self.since = now;
-            }
-            if now >= self.since + LEASE_HOLD_ELECTION_TIMEOUTS_MAX * election_timeout {
-                return;
-            }
             self.began = now;
             self.index = consensus.last_index();
         }
         if now >= self.began + harmless {
-            self.until = now + election_timeout;
+            if now > self.until {
+                // An entry may stay unapplied while no renewal waits for it.
+                self.counted = self.counted.max(now - harmless);
+            }
+            // By then a caller that still waits has asked again.
+            self.until = now + election_timeout / 5;
         }
     }
 
-    /// The time after which no deadline counts as passed, if there is one.
-    pub(super) fn since(&self, now: MemberTime) -> Option<MemberTime> {
-        (now < self.until).then_some(self.since)
+    /// The time in which renewals were held up since the last call.
+    pub(super) fn take_waited(&mut self, now: MemberTime) -> Duration {
+        let end = now.min(self.until).max(self.counted);
+        end - std::mem::replace(&mut self.counted, end)
     }
 }

@@ -10,12 +10,13 @@ use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_api::{MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
+use kvorum_node::lease_timers::Deadline;
 use prost::Message as _;
 
 /// The deadlines of leases at the end of a term, by this member's clock.
 pub(crate) struct RemainingTimes {
     pub(super) term: Term,
-    pub(super) deadlines: Vec<(i64, MemberTime)>,
+    pub(super) deadlines: Vec<Deadline>,
 }
 
 /// The context of the message.
@@ -26,22 +27,27 @@ struct Context {
     /// Negative after the deadline.
     #[prost(sint64, repeated, tag = "2")]
     remaining_milliseconds: Vec<i64>,
+    #[prost(uint32, repeated, tag = "3")]
+    credit_milliseconds: Vec<u32>,
 }
 
 impl RemainingTimes {
     /// The message to the present leader.
     pub(crate) fn to_message(&self, now: MemberTime, consensus: &Consensus) -> Message {
         // One more, because both clocks round down.
-        let remaining = |(id, deadline): &(i64, MemberTime)| {
-            (*id, (deadline.as_millis() + 1).wrapping_sub(now.as_millis()).cast_signed())
+        let remaining = |lease: &Deadline| (lease.at.as_millis() + 1).wrapping_sub(now.as_millis()).cast_signed();
+        let credit = |lease: &Deadline| u32::try_from(lease.credit.as_millis()).unwrap_or(u32::MAX);
+        let context = Context {
+            ids: self.deadlines.iter().map(|lease| lease.id).collect(),
+            remaining_milliseconds: self.deadlines.iter().map(remaining).collect(),
+            credit_milliseconds: self.deadlines.iter().map(credit).collect(),
         };
-        let (ids, remaining_milliseconds) = self.deadlines.iter().map(remaining).unzip();
         Message {
             r#type: Some(MessageType::MsgTimeoutNow.into()),
             from: Some(consensus.id().0),
             to: Some(MemberId::to_wire(consensus.leader())),
             term: Some(self.term.0),
-            context: Some(Context { ids, remaining_milliseconds }.encode_to_vec().into()),
+            context: Some(context.encode_to_vec().into()),
             ..Message::default()
         }
     }
@@ -49,19 +55,24 @@ impl RemainingTimes {
 
 /// The deadlines of the previous leader, until the timers of this one run.
 pub(super) struct Inherited {
-    deadlines: BTreeMap<i64, MemberTime>,
+    deadlines: BTreeMap<i64, Deadline>,
     arrived: MemberTime,
     /// Time that does not count against the leases.
     delay: Duration,
+    /// How long renewals were held up since.
+    pub(super) waited: Duration,
 }
 
 impl Inherited {
     /// The time that the message took is added to every lease.
     pub(super) fn from_message(now: MemberTime, message: &Message) -> Option<Self> {
         let context = Context::decode(message.context.clone()?).ok()?;
-        let deadline = |left| MemberTime::from_millis(now.as_millis().saturating_add_signed(left));
-        let deadlines = context.remaining_milliseconds.into_iter().map(deadline);
-        Some(Self { deadlines: context.ids.into_iter().zip(deadlines).collect(), arrived: now, delay: Duration::ZERO })
+        let times = context.remaining_milliseconds.into_iter().zip(context.credit_milliseconds);
+        let deadlines = context.ids.into_iter().zip(times).map(|(id, (left, credit))| {
+            let at = MemberTime::from_millis(now.as_millis().saturating_add_signed(left));
+            (id, Deadline { id, at, credit: Duration::from_millis(credit.into()) })
+        });
+        Some(Self { deadlines: deadlines.collect(), arrived: now, delay: Duration::ZERO, waited: Duration::ZERO })
     }
 
     /// The leader has committed nothing yet, so it answers no renewal, and later ones may wait behind those. Only the first
@@ -75,7 +86,9 @@ impl Inherited {
         self.deadlines.remove(&id);
     }
 
-    pub(super) fn into_deadlines(self) -> Vec<(i64, MemberTime)> {
-        self.deadlines.into_iter().map(|(id, deadline)| (id, deadline + self.delay)).collect()
+    pub(super) fn into_deadlines(self) -> Vec<Deadline> {
+        let later =
+            |lease: Deadline| Deadline { at: lease.at + self.delay, credit: lease.credit + self.waited, ..lease };
+        self.deadlines.values().copied().map(later).collect()
     }
 }

@@ -527,8 +527,8 @@ fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>, millisecon
 
 #[test]
 fn successive_waits_of_renewals_count_against_no_lease_up_to_a_bound() {
-    // The fifth wait begins after more than ten election timeouts.
-    for (waits, milliseconds, ttl) in [(2, 3_000, 2), (4, 3_000, 2), (5, 3_000, 0), (40, 200, 2)] {
+    // The lease has its TTL and ten election timeouts.
+    for (waits, milliseconds, ttl) in [(2, 3_000, 2), (4, 2_900, 2), (4, 3_100, 0), (40, 200, 2)] {
         let mut cluster = Cluster::new(3);
         for id in 1..=waits {
             cluster.grant(1, id, 60);
@@ -537,6 +537,45 @@ fn successive_waits_of_renewals_count_against_no_lease_up_to_a_bound() {
         revoke_slowly(&mut cluster, 1..waits + 1, milliseconds);
         assert_eq!(cluster.renew_now(1, &[70]), renewed(&[ttl]), "after {waits} waits");
     }
+}
+
+/// The stream works off the renewals that have piled up, so the last ones come well after the wait.
+#[test]
+fn a_wait_is_not_counted_later_either() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 1, 60);
+    cluster.grant(1, 7, 5);
+    revoke_slowly(&mut cluster, 1..2, 6_000);
+    cluster.pass(4_500);
+    assert!(cluster.has_lease(2, 7));
+    cluster.pass(1_000);
+    assert!(!cluster.has_lease(2, 7));
+}
+
+#[test]
+fn waits_before_the_last_renewal_of_a_lease_use_up_none_of_its_bound() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 1, 60);
+    cluster.grant(1, 7, 2);
+    for _ in 0..9 {
+        revoke_slowly(&mut cluster, 1..2, 1_000);
+        assert_eq!(cluster.renew_now(1, &[7]), renewed(&[2]));
+    }
+    (0..9).for_each(|_| revoke_slowly(&mut cluster, 1..2, 1_000));
+    assert_eq!(cluster.renew_now(1, &[7]), renewed(&[2]));
+}
+
+#[test]
+fn waits_and_transfers_together_keep_no_abandoned_lease_alive_beyond_their_bounds() {
+    let mut cluster = Cluster::new(3);
+    cluster.grant(1, 1, 60);
+    cluster.grant(1, 7, 2);
+    for _ in 0..4 {
+        revoke_slowly(&mut cluster, 1..2, 4_000);
+        cluster.move_leader(1, 3);
+        cluster.move_leader(3, 1);
+    }
+    assert!(!cluster.has_lease(2, 7));
 }
 
 /// A client may await each answer, although its member does not.
