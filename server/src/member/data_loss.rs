@@ -32,7 +32,8 @@ pub fn describe(
     match loss {
         DataLoss::Here { confirmed, last } => format!(
             "data loss: this member confirmed log entries up to {confirmed}, as {sender} knows, but its log ends at {last}: \
-             {directory} was emptied or replaced by an older copy. To continue, {replace}"
+             {directory} was emptied or replaced by an older copy. To continue, {replace}. If no majority is left, \
+             start the member with the newest data with --force-new-cluster, and add the others again"
         ),
         DataLoss::AtTheLeader { index } => format!(
             "data loss in the cluster: the leader {sender} lacks the committed log entry {index}, which this member has, \

@@ -22,9 +22,14 @@ use super::{Consensus, Role};
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::limits::TERM_STARTS_MAX;
 
+/// Such a member has the name from its own restore. If it has entries and no name, it was not restored with the others. This
+/// is known only until a member of etcd or an earlier release takes part, and is never learned from others.
+const NOTHING: LogIndex = LogIndex(0);
+
 pub(super) struct History {
     /// `None` in a new member, and in data of etcd or an earlier release, until a leader names it.
     name: Option<HistoryName>,
+    /// [`NOTHING`] for a founder of a restored cluster that is known to have stored no entry of it.
     confirmed: BTreeMap<MemberId, LogIndex>,
     terms: BTreeMap<Term, TermStart>,
     /// Differs from start to start.
@@ -63,8 +68,9 @@ impl History {
     }
 
     fn confirm(&mut self, member_id: MemberId, index: LogIndex) {
-        let known = self.confirmed.entry(member_id).or_default();
-        *known = index.max(*known);
+        if index > self.confirmed.get(&member_id).copied().unwrap_or(NOTHING) {
+            self.confirmed.insert(member_id, index);
+        }
     }
 
     fn add_terms(&mut self, terms: impl Iterator<Item = (Term, TermStart)>) {
@@ -101,7 +107,10 @@ impl Consensus {
     /// all members that were restored from one point get the same.
     pub fn resume_history(&mut self, stored: &raftpb::History, store: &Reader) -> Result<(), ReadError> {
         if self.term() <= BOOTSTRAP_TERM && self.last_index() > LogIndex(0) {
-            self.history.name = Some(name_of_data(store)?);
+            let name = name_of_data(store)?;
+            self.history.name = Some(name);
+            let founders = self.voters().into_iter().filter(|_| name != HistoryName::ORIGINAL);
+            self.history.confirmed = founders.map(|founder| (founder, NOTHING)).collect();
             return Ok(());
         }
         self.history.name = stored.name.map(HistoryName);
@@ -134,7 +143,7 @@ impl Consensus {
         self.history.confirmed.retain(|member_id, _| members.get(member_id.0).is_some());
         if self.role() == Role::Leader {
             let committed = self.commit_index();
-            for (id, progress) in members.iter().filter(|(_, progress)| progress.matched > 0) {
+            for (id, progress) in members.iter() {
                 self.history.confirm(MemberId(*id), LogIndex(progress.matched).min(committed));
             }
             self.name_original_history();
@@ -179,8 +188,7 @@ impl Consensus {
             let progress = self.raw.raft.prs().get(message.recipient().0);
             let keeps_up = progress.is_some_and(|progress| progress.state == ProgressState::Replicate);
             message.history = match message.r#type() {
-                // Another member may pass these on.
-                MessageType::MsgProp | MessageType::MsgReadIndex => None,
+                kind if is_passed_on(kind) => None,
                 MessageType::MsgAppResp | MessageType::MsgHeartbeatResp => Some(self.history.name_only()),
                 MessageType::MsgHeartbeat if keeps_up && is_due => Some(self.history.to_message(1)),
                 kind if keeps_up && is_from_leader(kind) => Some(self.history.name_only()),
@@ -191,26 +199,44 @@ impl Consensus {
 
     /// A member that has another leader than the sender is part of a majority, and only ignores the sender.
     pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), Refusal> {
-        let Some(loss) = message.history.as_ref().and_then(|told| self.contradiction(told)) else { return Ok(()) };
-        let is_proof = is_from_leader(message.r#type()) || matches!(loss, DataLoss::Here { .. });
+        let Some(told) = &message.history else { return Ok(()) };
+        let Some(loss) = self.other_name(message, told).or_else(|| self.contradiction(told)) else { return Ok(()) };
+        // A sender without a name may be of the history before a restore.
+        let shares_history = told.name.is_some() || self.history.name.is_none_or(|name| name == HistoryName::ORIGINAL);
+        let is_proof = is_from_leader(message.r#type()) || (shares_history && matches!(loss, DataLoss::Here { .. }));
         if is_proof && self.leader().is_none_or(|leader| leader == message.sender()) {
             return Err(Refusal::DataLoss(loss));
         }
         Err(InvalidMessage::OtherHistory.into())
     }
 
+    fn other_name(&self, message: &raftpb::Message, told: &raftpb::History) -> Option<DataLoss> {
+        let kind = message.r#type();
+        let sender_has_entries = is_from_leader(kind) || matches!(kind, MessageType::MsgPreVote | MessageType::MsgVote);
+        let has_entries = || self.term_of_entry(self.last_index()) > Some(BOOTSTRAP_TERM);
+        let (own, other) = match (self.history.name, told.name.map(HistoryName)) {
+            (Some(own), Some(other)) => (own, other),
+            (Some(own), None)
+                if sender_has_entries && self.history.confirmed.get(&message.sender()) == Some(&NOTHING) =>
+            {
+                (own, HistoryName::ORIGINAL)
+            }
+            (None, Some(other)) if has_entries() && confirmations_in(told).any(|row| row == (self.id(), NOTHING)) => {
+                (HistoryName::ORIGINAL, other)
+            }
+            _ => return None,
+        };
+        (own != other).then_some(DataLoss::OtherHistory { own, other })
+    }
+
     fn contradiction(&self, told: &raftpb::History) -> Option<DataLoss> {
-        if let Some((own, other)) = self.history.name.zip(told.name.map(HistoryName))
-            && own != other
-        {
-            return Some(DataLoss::OtherHistory { own, other });
-        }
         let committed = self.commit_index();
         let committed_term = self.term_of_entry(committed).unwrap_or_default();
         let differs = |(term, start): (Term, TermStart)| {
             let overlapping =
                 self.history.terms.range(start.previous.next()..).next().filter(|(_, own)| own.previous < term);
             (committed >= start.index) != (committed_term >= term)
+                || (start.previous < committed_term && committed_term < term)
                 || overlapping.is_some_and(|own| own != (&term, &start))
         };
         if terms_in(told).any(differs) {
@@ -223,6 +249,9 @@ impl Consensus {
 
     /// For a message that has passed all checks.
     pub(super) fn learn_history(&mut self, message: &raftpb::Message) {
+        if message.history.is_none() && !is_passed_on(message.r#type()) {
+            self.history.confirmed.retain(|_, index| *index != NOTHING);
+        }
         let Some(told) = message.history.as_ref().filter(|told| !told.unverified()) else { return };
         let name = told.name.map(HistoryName);
         // A sender without this member's name may be of another history.
@@ -247,6 +276,11 @@ impl Consensus {
     }
 }
 
+/// Another member may pass these on, in the name of the first.
+fn is_passed_on(kind: MessageType) -> bool {
+    matches!(kind, MessageType::MsgProp | MessageType::MsgReadIndex)
+}
+
 fn is_from_leader(kind: MessageType) -> bool {
     use MessageType::{MsgApp, MsgHeartbeat, MsgReadIndexResp, MsgSnap, MsgTimeoutNow};
     matches!(kind, MsgApp | MsgHeartbeat | MsgReadIndexResp | MsgSnap | MsgTimeoutNow)
@@ -267,12 +301,18 @@ fn terms_in(history: &raftpb::History) -> impl Iterator<Item = (Term, TermStart)
 fn name_of_data(store: &Reader) -> Result<HistoryName, ReadError> {
     let leases = store.lease_ids();
     let auth_revision = store.auth().revision().max(1);
-    if store.revision() == 1 && leases.is_empty() && auth_revision == 1 {
+    let mut alarms: Vec<_> =
+        store.alarms().iter().map(|alarm| [alarm.member_id, alarm.alarm.cast_unsigned().into()]).collect();
+    alarms.sort_unstable();
+    if store.revision() == 1 && leases.is_empty() && auth_revision == 1 && alarms.is_empty() {
         return Ok(HistoryName::ORIGINAL);
     }
     let keys = store.hash_kv(0)?;
     let hash = if keys.is_comparable { keys.hash } else { 0 };
     let revisions = [keys.revision, keys.compact_revision.max(0)];
-    let numbers = revisions.into_iter().chain(leases).map(i64::cast_unsigned).chain([u64::from(hash), auth_revision]);
+    let numbers = revisions.into_iter().chain(leases).map(i64::cast_unsigned);
+    let has_authentication = store.auth_generation() != 0;
+    let numbers =
+        numbers.chain([hash.into(), auth_revision, has_authentication.into()]).chain(alarms.into_iter().flatten());
     Ok(HistoryName(numbers.fold(0, |name, number| mix(name ^ mix(number)))))
 }

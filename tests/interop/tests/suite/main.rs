@@ -16,6 +16,7 @@ mod refusals;
 mod corruption;
 mod discovery;
 mod downgrade;
+mod histories;
 mod hostile;
 mod mixed;
 mod snapshot;

@@ -1,0 +1,157 @@
+//! Members that are restored, or whose disks are rolled back, without the others. None may serve; those that are restored
+//! together must.
+
+use std::path::Path;
+use std::process::Command;
+
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, initial_cluster};
+use kvorum_testkit::wait::{LONG, run, until};
+use kvorum_testkit::{command, tools};
+
+async fn start(flags: &[&str]) -> Cluster {
+    let kvorum = Program::new("kvorum", &tools::kvorum());
+    Cluster::bootstrap(&[&kvorum; 3], &[&[QUICK_ELECTIONS], flags].concat()).await
+}
+
+async fn put(member: &Member, key: &str) {
+    let request = kvorum_testkit::client::put(key, "value");
+    until("a put succeeds", async || member.client().try_put(request.clone()).await).await;
+}
+
+/// Members hear with the leader's next tick how far the others have come. An expiry takes many.
+async fn until_all_know(member: &Member) {
+    let client = member.client();
+    let lease = client.grant(1).await;
+    until("the lease expires", async || match client.time_to_live(lease).await.ttl {
+        ..0 => Ok(()),
+        ttl => Err(ttl),
+    })
+    .await;
+}
+
+fn save(member: &Member, name: &str) -> String {
+    let file = member.folder().file(name);
+    let mut save = command::kvorumctl();
+    tools::run(save.args(["--endpoints", member.url(), "snapshot", "save", &file])).expect("a snapshot");
+    file
+}
+
+fn restore(cluster: &Cluster, index: usize, tool: &Path, snapshot: &str, flags: &[&str]) {
+    let member = &cluster.members[index];
+    let data = member.folder().file("data");
+    std::fs::remove_dir_all(&data).expect("the data are removed");
+    let mut restore = Command::new(tool);
+    restore.args(["snapshot", "restore", snapshot, "--data-dir", &data, "--name", &member.name]).args(flags);
+    restore.args(["--initial-cluster", &initial_cluster(&cluster.members)]);
+    tools::run(restore.args(["--initial-advertise-peer-urls", member.peer_url()])).expect("a restore");
+}
+
+fn copy(member: &Member, from: &str, to: &str) {
+    let [from, to] = [from, to].map(|name| member.folder().join(name));
+    std::fs::remove_dir_all(&to).ok();
+    tools::run(Command::new("cp").arg("-R").args([from, to])).expect("the folder is copied");
+}
+
+fn stop_all(members: &mut [Member]) {
+    members.iter_mut().for_each(|member| drop(member.stop()));
+}
+
+fn start_all(members: &mut [Member]) {
+    members.iter_mut().for_each(|member| member.launch().expect("it starts"));
+    members.iter_mut().for_each(|member| drop(member.wait_until_ready(LONG).expect("it serves")));
+}
+
+fn assert_stops(member: &mut Member, texts: &[&str]) {
+    let before = member.log().len();
+    member.launch().expect("it starts");
+    assert_eq!(member.wait(), Ok(Some(1)));
+    let log = member.log().split_off(before);
+    assert!(!log.contains("ready to serve client requests"), "{log}");
+    assert!(texts.iter().all(|text| log.contains(text)), "{log}");
+}
+
+#[test]
+fn a_member_that_was_restored_or_rolled_back_alone_stops_although_the_others_have_restarted() {
+    run(async {
+        let mut cluster = start(&[]).await;
+        put(&cluster.members[2], "early").await;
+        let snapshot = save(&cluster.members[2], "snapshot");
+        cluster.members[2].stop();
+        copy(&cluster.members[2], "data", "copy");
+        cluster.members[2].restart().expect("it starts");
+        put(&cluster.members[2], "late").await;
+        until_all_know(&cluster.members[2]).await;
+        stop_all(&mut cluster.members);
+        start_all(&mut cluster.members[..2]);
+
+        restore(&cluster, 2, &tools::kvorumutl(), &snapshot, &[]);
+        assert_stops(&mut cluster.members[2], &["data of another history", "kvorumctl member remove"]);
+        copy(&cluster.members[2], "copy", "data");
+        assert_stops(&mut cluster.members[2], &["data loss: this member confirmed", "kvorumctl member remove"]);
+        put(&cluster.members[0], "the others serve").await;
+    });
+}
+
+/// Both sides have elected a leader since the copies, often in the same term, and each has more than the other.
+#[test]
+fn a_member_with_newer_data_stops_beside_a_majority_of_older_copies() {
+    run(async {
+        for keys_after_the_rollback in [1, 100] {
+            let mut cluster = start(&["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
+            cluster.members.iter_mut().for_each(Member::kill);
+            cluster.members.iter().for_each(|member| copy(member, "data", "copy"));
+            start_all(&mut cluster.members);
+            for key in 0..40 {
+                put(&cluster.members[2], &format!("before {key}")).await;
+            }
+            until_all_know(&cluster.members[2]).await;
+            cluster.members.iter_mut().rev().for_each(|member| drop(member.stop()));
+            cluster.members[..2].iter().for_each(|member| copy(member, "copy", "data"));
+            start_all(&mut cluster.members[..2]);
+            for key in 0..keys_after_the_rollback {
+                put(&cluster.members[0], &format!("after {key}")).await;
+            }
+            assert_stops(&mut cluster.members[2], &["data loss in the cluster", "--force-new-cluster"]);
+            put(&cluster.members[0], "the others serve").await;
+        }
+    });
+}
+
+#[test]
+fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_tool_did_it() {
+    run(async {
+        let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
+        let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+        let kvorumutl = tools::kvorumutl();
+        for flags in [&[][..], &["--bump-revision=1000", "--mark-compacted"]] {
+            let mut cluster = start(&[]).await;
+            put(&cluster.members[0], "early").await;
+            let early = save(&cluster.members[0], "early");
+            put(&cluster.members[0], "late").await;
+            let late = save(&cluster.members[0], "late");
+            stop_all(&mut cluster.members);
+            restore(&cluster, 0, &kvorumutl, &late, flags);
+            restore(&cluster, 1, &etcdutl, &late, flags);
+            start_all(&mut cluster.members[..2]);
+
+            assert_stops(&mut cluster.members[2], &["data of another history"]);
+            // As in data of etcd or of release 49e52aa5.
+            std::fs::remove_file(cluster.members[2].folder().join("data/member/history")).expect("it is removed");
+            assert_stops(&mut cluster.members[2], &["data of another history"]);
+            restore(&cluster, 2, &kvorumutl, &early, flags);
+            assert_stops(&mut cluster.members[2], &["data of another history"]);
+            restore(&cluster, 2, &etcdutl, &late, flags);
+            start_all(&mut cluster.members[2..]);
+
+            // A member of etcd has no name, and gets that of its leader when Kvorum takes its data over.
+            let joined = cluster.join(&Program::new("etcd", &etcd), false, 0).await;
+            cluster.members[joined].stop();
+            cluster.members[joined].set_program(&tools::kvorum(), &[]);
+            cluster.members[joined].restart().expect("it serves");
+            cluster.move_leader(joined).await;
+            put(&cluster.members[joined], "last").await;
+            cluster.agree().await;
+            assert_eq!(cluster.client(2).get("late").await.as_deref(), Some("value"));
+        }
+    });
+}
