@@ -2,7 +2,6 @@
 
 mod archive;
 mod directory;
-mod file_backend;
 mod hashkv;
 mod new_member;
 mod replay;

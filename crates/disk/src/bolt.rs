@@ -5,6 +5,7 @@
 //! a file is never mapped or loaded completely. Nothing in a file is trusted: anything invalid is an error that names
 //! file and page. A file is never changed in place. `docs/formats.md` shows the bytes.
 
+mod backend;
 mod error;
 mod format;
 mod page_set;
@@ -12,6 +13,7 @@ mod reader;
 pub mod snapshot;
 mod writer;
 
+pub use backend::FileBackend;
 pub use error::BoltError;
 pub use reader::{BoltBucket, BoltCursor, BoltEntry, BoltFile, Walk};
 pub use writer::{BoltWriter, Layout};

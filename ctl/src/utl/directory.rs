@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::raftpb::EntryType;
-use kvorum_disk::bolt::BoltFile;
+use kvorum_disk::bolt::{BoltFile, FileBackend};
 use kvorum_disk::directory::{self, MemberPaths, StorageVersion};
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions, Shrink};
 use kvorum_disk::{RealFileSystem, wal};
@@ -18,7 +18,6 @@ use kvorum_store::{Backend, BackendError, Bucket, CommitBatch, Operation, Versio
 use prost::Message;
 use rustix::fs::FlockOperation;
 
-use super::file_backend::FileBackend;
 use super::{check_exists, log_info, to_failure, wait_for_lock};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Flag, Parsed};
 

@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kvorum_disk::bolt::FileBackend;
 use kvorum_disk::database_file::{self, DatabaseFile, Format};
 use kvorum_store::{Backend, HashKv, ReadError};
 use rustix::fs::FlockOperation;
 use serde::Serialize;
 
-use super::file_backend::FileBackend;
 use super::{OutputFormat, WRITE_OUT, check_exists, output_format, replay, to_failure, wait_for_lock};
 use crate::command::{EXIT_ERROR, Failure, Flag, Parsed};
 use crate::print;

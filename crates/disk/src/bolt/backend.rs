@@ -2,10 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use kvorum_disk::bolt::{BoltBucket, BoltError, BoltFile};
 use kvorum_store::{Backend, BackendError, Bucket, CommitBatch, ReadTransaction};
 
-pub(super) struct FileBackend(pub(super) BoltFile);
+use super::{BoltBucket, BoltError, BoltFile};
+
+pub struct FileBackend(pub BoltFile);
 
 impl Backend for FileBackend {
     fn read(
