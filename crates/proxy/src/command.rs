@@ -73,6 +73,11 @@ pub fn run(arguments: &[String], program: &Program) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let mut operands = parsed.operands.iter().map(|word| &**word);
+    if let Some(word) = operands.find(|word| *word != "help").filter(|word| *word != "start") {
+        eprintln!("Error: unknown command {word:?} for \"kvorum {name}\"\n{}", usage(subcommand));
+        return ExitCode::FAILURE;
+    }
     if parsed.operands.first() != Some(&Word::from("start")) {
         println!("{}", overview(subcommand));
         return ExitCode::SUCCESS;

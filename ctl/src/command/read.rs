@@ -10,7 +10,6 @@ use kvorum_base::flags::{FlagError, parse as parse_words};
 /// # Errors
 /// If the command line is invalid or the command fails.
 pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, Failure> {
-    let root = &program.root;
     let (path, rest) = find_command(program, arguments)?;
     let command = *path.last().expect("the path begins with the root");
     if path.len() == 1 && first_positional(&path, &rest) == Some(HELP_COMMAND) {
@@ -26,9 +25,8 @@ pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, 
         Action::Run(action) => action(&parsed),
         Action::Perform(action) => action(&parsed).map(|()| String::new()),
         Action::Group(_) => match parsed.operands.first() {
-            Some(word) if path.len() == 1 => Err(unknown_command(root, word)),
-            // Like etcd's tools: an unknown subcommand prints the group's help.
-            _ => Ok(help(program, &path)),
+            Some(word) => Err(unknown_command(&path, word)),
+            None => Ok(help(program, &path)),
         },
     }
 }
@@ -49,10 +47,7 @@ pub(super) fn find_command(
             break;
         }
         let Some(next) = by_name(commands, &rest[position], path.len() == 1, program.own_commands) else {
-            if path.len() == 1 {
-                return Err(unknown_command(root, &rest[position]));
-            }
-            break;
+            return Err(unknown_command(&path, &rest[position]));
         };
         rest.remove(position);
         path.push(next);
@@ -60,11 +55,13 @@ pub(super) fn find_command(
     Ok((path, rest))
 }
 
-fn unknown_command(root: &'static Command, word: &str) -> Failure {
-    let name = root.name;
+/// etcd's tools fail only at the root. Below it they print the help and exit with 0, which a script takes for success.
+fn unknown_command(path: &[&'static Command], word: &str) -> Failure {
+    let group = path.last().expect("the path begins with the root");
+    let name = path.iter().map(|command| command.name).collect::<Vec<_>>().join(" ");
     let text =
-        format!("unknown command {word:?} for {name:?}{}\nRun '{name} --help' for usage.", suggestions(root, word));
-    Failure::new(EXIT_ERROR, text)
+        format!("unknown command {word:?} for {name:?}{}\nRun '{name} --help' for usage.", suggestions(group, word));
+    Failure::new(EXIT_ERROR, text).with_detail(if path.len() > 1 { group.long } else { "" })
 }
 
 fn by_name(commands: &'static [Command], name: &str, is_root: bool, own: &[&str]) -> Option<&'static Command> {
@@ -112,17 +109,7 @@ pub(super) fn first_positional_index(path: &[&'static Command], words: &[Word]) 
 /// `help a b` prints the same as `a b --help`.
 fn run_help_command(program: &'static Program, words: &[Word]) -> Result<String, Failure> {
     let words: Vec<Word> = words.iter().filter(|word| !word.starts_with('-')).skip(1).cloned().collect();
-    match find_command(program, &words) {
-        Ok((path, _)) => Ok(help(program, &path)),
-        Err(_) => {
-            eprint!(
-                "Unknown help topic [`{}`]\n{}",
-                words.iter().map(|word| &**word).collect::<Vec<_>>().join("` `"),
-                usage(program, &[&program.root])
-            );
-            Ok(String::new())
-        }
-    }
+    find_command(program, &words).map(|(path, _)| help(program, &path))
 }
 
 /// Parses the arguments of one command, which may contain only its own flags. For commands that are read line by line.

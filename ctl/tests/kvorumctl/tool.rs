@@ -25,6 +25,28 @@ fn version_help_and_unknown_flags() {
     assert!(outcome.errors.starts_with("Error: unknown flag: --nosuch\nUsage:\n  kvorumctl get "), "{outcome:?}");
 }
 
+#[test]
+fn a_command_that_does_not_exist_fails() {
+    let run = |program: std::path::PathBuf, line: &str| {
+        let mut command = kvorum_testkit::command::of(&program);
+        command.args(line.split(' '));
+        finish(command, "")
+    };
+    for line in ["snapshot status file", "snapshot restore file --data-dir data", "snapshot status --help"] {
+        run(tools::kvorumctl(), line).check(1, &["unknown command", "`kvorumutl snapshot status`"]);
+    }
+    for line in ["member lost", "member -- list", "help member lost", "help lost"] {
+        run(tools::kvorumctl(), line).check(1, &["unknown command"]);
+    }
+    for line in ["snapshot save file", "archive check"] {
+        run(tools::kvorumutl(), line).check(1, &["unknown command"]);
+    }
+    for line in ["gateway run", "grpc-proxy run", "gateway help run"] {
+        run(tools::kvorum(), line).check(1, &["unknown command"]);
+    }
+    run(tools::kvorum(), "gateway help").check(0, &["Available Commands"]);
+}
+
 /// The command lines under `Examples:` in a command's help.
 fn examples(server: &TestServer, command: &str) -> Vec<String> {
     let help = server.output(&format!("{command} --help"));
