@@ -2,6 +2,7 @@
 
 mod asking;
 mod outside;
+mod separate;
 mod unexamined;
 
 use std::time::Duration;

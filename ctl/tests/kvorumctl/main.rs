@@ -12,3 +12,4 @@ mod tls;
 mod tool;
 mod txn;
 mod watch;
+mod why;

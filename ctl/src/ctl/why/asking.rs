@@ -1,7 +1,7 @@
 //! Gets one diagnosis from all members that this machine can reach, whichever of them the endpoints name and in whichever
 //! order. Each endpoint has a client of its own: a member that is silent must not hold up the others.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -18,6 +18,7 @@ use kvorum_client::{Client, Connection, Diagnostics, Error, ErrorKind, Transport
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
 
 use super::outside::{self, Ports, is_local};
+use super::separate::{self, Comparison};
 use super::unexamined;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 use crate::ctl::global::{Credentials, Settings, with_host};
@@ -51,6 +52,31 @@ async fn examine_once(settings: &Settings) -> Result<ExamineResponse, Failure> {
     let mut asking = Asking { settings, survey: Survey::default(), transports: HashMap::new(), ports: Ports::new() };
     let endpoints = settings.endpoints.iter().map(|endpoint| asking.connect(endpoint)).collect::<Result<_, _>>()?;
     let unanswered = asking.survey.ask(endpoints).await;
+    let compared = asking.to_compare(&unanswered);
+    let (answer, comparison) = join(diagnose(asking, unanswered), separate::compare(&compared)).await;
+    match (answer, comparison) {
+        (Ok(mut answer), Comparison::Incomplete) => {
+            answer.not_checked.push("whether all endpoints are one cluster".to_owned());
+            Ok(answer)
+        }
+        (answer, Comparison::Separate(finding)) => {
+            let mut answer = answer.unwrap_or_else(|failure| ExamineResponse {
+                summary: "Only the endpoints were compared.".to_owned(),
+                not_checked: vec![format!("everything inside the clusters: {}", failure.message)],
+                ..ExamineResponse::default()
+            });
+            if answer.findings.iter().all(|known| known.cause != finding.cause) {
+                let place = answer.findings.partition_point(|known| known.severity() > finding.severity());
+                answer.findings.insert(place, finding);
+            }
+            Ok(answer)
+        }
+        (answer, _) => answer,
+    }
+}
+
+async fn diagnose(mut asking: Asking<'_>, unanswered: Vec<Unanswered>) -> Result<ExamineResponse, Failure> {
+    let settings = asking.settings;
     if asking.survey.examiner().is_none() {
         asking.ask_beyond_etcd(&unanswered).await;
     }
@@ -138,7 +164,27 @@ struct Asking<'a> {
     ports: Ports,
 }
 
-impl Asking<'_> {
+impl<'a> Asking<'a> {
+    /// Clients for the endpoints that answer. None of them if the reports settle that these are one cluster: each endpoint
+    /// gave one with its own ids, and no term has two leaders.
+    fn to_compare(&self, unanswered: &[Unanswered]) -> Vec<(&'a str, Client)> {
+        let is_silent = |endpoint: &String| unanswered.iter().any(|one| one.endpoint == *endpoint && !is_older(one));
+        let answering: BTreeSet<&String> = self.settings.endpoints.iter().filter(|one| !is_silent(one)).collect();
+        let reports = self.survey.reports();
+        let leader_of = |report: &MemberReport| Some((report.term, report.activity.as_ref()?.leader));
+        let leaders: Vec<_> = reports.iter().filter_map(leader_of).filter(|(_, leader)| *leader != 0).collect();
+        let is_settled = answering.iter().all(|endpoint| reports.iter().any(|report| report.endpoint == **endpoint))
+            && leaders.iter().all(|one| leaders.iter().all(|other| one.0 != other.0 || one == other));
+        if is_settled || answering.len() < 2 {
+            return Vec::new();
+        }
+        answering.into_iter().filter_map(|endpoint| Some((&**endpoint, self.logging_in(endpoint)?))).collect()
+    }
+
+    fn logging_in(&self, endpoint: &str) -> Option<Client> {
+        Client::lazy(self.settings.config_at(&[endpoint.to_owned()]).ok()?).ok()
+    }
+
     /// A login needs a leader, so the password itself is the token.
     fn config(&self, endpoint: &str) -> Result<kvorum_client::Config, Failure> {
         let credentials = match &self.settings.credentials {
@@ -219,12 +265,7 @@ impl Asking<'_> {
 
     /// Clients that log in, for the endpoints that run etcd or an older version.
     fn older(&self, unanswered: &[Unanswered]) -> Vec<Client> {
-        let is_older =
-            |silent: &&Unanswered| silent.error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Unimplemented);
-        let client = |older: &Unanswered| {
-            Client::lazy(self.settings.config_at(std::slice::from_ref(&older.endpoint)).ok()?).ok()
-        };
-        unanswered.iter().filter(is_older).filter_map(client).collect()
+        unanswered.iter().filter(|one| is_older(one)).filter_map(|one| self.logging_in(&one.endpoint)).collect()
     }
 
     /// Asks the other members that the reports list. Returns whether one of them answered.
@@ -268,6 +309,11 @@ impl Asking<'_> {
         }
         Ok(outside::without_reports(&unanswered.iter().map(|silent| self.describe(silent, false)).collect::<Vec<_>>()))
     }
+}
+
+/// Whether the endpoint runs etcd, or a version without reports.
+fn is_older(silent: &Unanswered) -> bool {
+    silent.error.as_ref().is_some_and(|error| error.kind() == ErrorKind::Unimplemented)
 }
 
 /// Why the only endpoint of a transport is not connected, unless it is merely slow.

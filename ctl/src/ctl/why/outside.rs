@@ -52,7 +52,7 @@ pub fn is_local(url: &Url) -> bool {
     url.host() == "localhost" || url.host().parse().is_ok_and(is_local)
 }
 
-fn finding(severity: Severity, cause: Cause, member_id: u64, summary: String, advice: String) -> Finding {
+pub fn finding(severity: Severity, cause: Cause, member_id: u64, summary: String, advice: String) -> Finding {
     Finding { severity: severity.into(), cause: cause.name().to_owned(), summary, advice, member_id }
 }
 
