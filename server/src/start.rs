@@ -17,6 +17,7 @@ mod ports;
 pub mod recovery;
 mod running;
 mod srv_records;
+mod stored_log;
 mod stored_versions;
 mod take_over;
 

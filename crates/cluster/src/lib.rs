@@ -6,6 +6,7 @@
 
 pub mod addresses;
 pub mod bootstrap;
+pub mod flags;
 pub mod forced;
 pub mod foreign;
 pub mod monitor;

@@ -5,13 +5,14 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use kvorum_store::Backend;
+use kvorum_store::{Backend, BackendError};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::bolt::snapshot::{self, SnapshotStatus, StatusCounter};
 use crate::bolt::{BoltError, BoltFile};
+use crate::directory::MemberPaths;
 use crate::format::FormatError;
-use crate::lmdb::{Records, format_record, is_lmdb, live_file};
+use crate::lmdb::{LiveDatabase, LmdbBackend, Records, format_record, is_lmdb};
 use crate::{DiskError, ExchangeError, Generation, RealFileSystem};
 
 /// Enough to recognize each format.
@@ -32,6 +33,8 @@ const PACKED: [(&str, usize, &[u8], &str); 9] = [
 
 pub struct DatabaseFile {
     pub format: Format,
+    /// Set if this is the database that a member of Kvorum would start from, and not a copy.
+    pub member: Option<(MemberPaths, LiveDatabase)>,
     /// Keeps the member that the file belongs to from starting.
     _lock: Option<File>,
 }
@@ -56,12 +59,20 @@ pub enum DatabaseFileError {
     Invalid(ExchangeError),
 }
 
+/// Why a path stands for no file that may be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum LocateError {
+    /// The file, or the data directory whose database it is, has a format that this release does not know.
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    /// The data directory has several databases, or an incomplete one.
+    #[error(transparent)]
+    Unclear(#[from] BackendError),
+}
+
 /// The file that a path stands for. Instructions written for etcd name `member/snap/db`; in a data directory of Kvorum, that
 /// means the live database.
-///
-/// # Errors
-/// If the file, or the data directory whose database it is, has a format that this release does not know.
-pub fn locate(path: &Path) -> Result<PathBuf, FormatError> {
+pub fn locate(path: &Path) -> Result<PathBuf, LocateError> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let is_as_in_etcd = absolute.ends_with("snap/db");
     let member = absolute.ancestors().nth(2);
@@ -70,7 +81,8 @@ pub fn locate(path: &Path) -> Result<PathBuf, FormatError> {
     }
     format_record::check(path)?;
     let member = member.filter(|_| is_as_in_etcd && !path.exists());
-    Ok(member.and_then(|member| live_file(&member.join("backend")).ok()?).unwrap_or_else(|| path.to_owned()))
+    let live = member.map(|member| LmdbBackend::find_live(&member.join("backend"))).transpose()?;
+    Ok(live.flatten().map_or_else(|| path.to_owned(), |live| live.file))
 }
 
 /// Fails if the file is compressed, or an archive.
@@ -84,11 +96,13 @@ impl DatabaseFile {
         if !is_lmdb(&read_head(path)?) {
             let file =
                 BoltFile::open(&RealFileSystem, path).map_err(|error| DatabaseFileError::Invalid(error.into()))?;
-            return Ok(Self { format: Format::Bolt(file), _lock: None });
+            return Ok(Self { format: Format::Bolt(file), member: None, _lock: None });
         }
         let lock = lock_data_directory(path)?;
+        // First, because it may open the file, and LMDB opens none twice.
+        let member = member_of(path);
         let generation = Generation::open_read_only(path).map_err(|error| DatabaseFileError::Invalid(error.into()))?;
-        Ok(Self { format: Format::Lmdb(generation), _lock: lock })
+        Ok(Self { format: Format::Lmdb(generation), member, _lock: lock })
     }
 
     pub fn records(&self) -> &dyn Records {
@@ -121,6 +135,16 @@ fn read_head(path: &Path) -> Result<Vec<u8>, DatabaseFileError> {
         Some((what, _, _, command)) => Err(DatabaseFileError::Packed { path: path.to_owned(), what, command }),
         None => Ok(head),
     }
+}
+
+/// The member whose live database the file is, by its path or by where its links lead.
+fn member_of(path: &Path) -> Option<(MemberPaths, LiveDatabase)> {
+    [std::path::absolute(path), path.canonicalize()].into_iter().flatten().find_map(|path| {
+        let member = path.ancestors().nth(2)?;
+        let places = MemberPaths { member: member.to_owned(), wal: member.join("wal") };
+        let live = LmdbBackend::find_live(&places.backend()).ok()?.filter(|live| live.file == path)?;
+        Some((places, live))
+    })
 }
 
 /// Takes a shared lock on the data directory, if the file is `<data-dir>/member/backend*/data.mdb`, by its path or by where

@@ -7,6 +7,7 @@
 
 mod export;
 mod give_back;
+pub mod log_id;
 mod rewrite;
 mod staging;
 mod take_over;

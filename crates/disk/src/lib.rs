@@ -29,7 +29,7 @@ pub use incoming::IncomingDatabase;
 pub use lmdb::{
     ExchangeError, Exported, Generation, LmdbBackend, LmdbOptions, PreparedGeneration, RetiredGeneration, Shrink,
 };
-pub use reopen::{ReopenError, Reopened, reopen};
+pub use reopen::{Inspected, ReopenError, Reopened, inspect, reopen};
 pub use snap::{SnapDirectory, SnapError, SnapshotFile};
 pub use take_over_step::TakeOverStep;
 pub use wal::{Appended, HardState, Recovered, Repair, Wal, WalMetadata, WalOpenError, WalOptions, WalSnapshot};

@@ -38,7 +38,7 @@ use crate::{DiskError, FileSystem};
 pub use damage::{Damage, find_damage};
 pub use exchange::{ExchangeError, Exported, Records, import};
 pub(crate) use generations::Obsolete;
-pub use generations::{PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
+pub use generations::{LiveDatabase, PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
 pub use map_size::ADDRESS_SPACE_SHARES;
 pub use shrink::{SHRINK_SPARE_BYTES, Shrink};
 pub use sizes::record_bytes;

@@ -1,5 +1,5 @@
-//! Recovery of an existing member's log: chooses the snapshot to start from and reads the entries after it. The server
-//! and the simulator share this code. It never guesses: inconsistent data is an error.
+//! Recovery of an existing member's log: chooses the snapshot to start from and reads the entries after it. The server,
+//! the simulator and the tools share this code. It never guesses: inconsistent data is an error.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,8 +7,9 @@ use std::sync::Arc;
 use kvorum_api::Position;
 use kvorum_api::raftpb::ConfState;
 
+use crate::directory::MemberPaths;
 use crate::wal::{self, Recovered, Wal, WalOpenError, WalOptions, WalSnapshot};
-use crate::{DiskError, FileSystem, SnapDirectory, SnapshotFile};
+use crate::{DiskError, FileSystem, RealFileSystem, SnapDirectory, SnapshotFile};
 
 /// The log, open for writing, and the state recovered from it.
 pub struct Reopened {
@@ -22,6 +23,13 @@ pub struct Reopened {
     pub broken: Vec<(PathBuf, String)>,
     /// Whether the snapshot's file is missing, so that its record in the log was used instead.
     pub is_file_missing: bool,
+}
+
+/// The part of [`Reopened`] that only needs reading.
+pub struct Inspected {
+    pub recovered: Recovered,
+    pub snapshot: Position,
+    pub conf_state: ConfState,
 }
 
 /// The log could not be opened.
@@ -46,6 +54,16 @@ pub fn reopen(
     let (wal, recovered) = Wal::open(Arc::clone(file_system), directory, &from, options).map_err(ReopenError::Wal)?;
     let snapshot = Position { index: from.index, term: from.term };
     Ok(Reopened { wal, recovered, snapshot, conf_state, broken: loaded.broken, is_file_missing })
+}
+
+/// Reads what [`reopen`] would recover. Changes nothing and takes no lock.
+pub fn inspect(places: &MemberPaths) -> Result<Inspected, ReopenError> {
+    let known = wal::valid_snapshot_entries(&RealFileSystem, &places.wal).map_err(ReopenError::Wal)?;
+    let read = || SnapDirectory::read_newest(Arc::new(RealFileSystem), &places.snapshots(), &known);
+    let file = places.snapshots().exists().then(read).transpose().map_err(ReopenError::Snapshots)?;
+    let (from, conf_state, _) = newest_snapshot(file.flatten(), &known);
+    let recovered = wal::read_from(&RealFileSystem, &places.wal, &from).map_err(ReopenError::Wal)?;
+    Ok(Inspected { recovered, snapshot: Position { index: from.index, term: from.term }, conf_state })
 }
 
 /// Chooses the snapshot to start from: the newest snapshot file, or a newer snapshot that is recorded in the log but

@@ -1,8 +1,14 @@
-//! Recovery: combines a member's log and backend into the state that raft starts from. The server and the simulator
-//! both restart through this path. If log and backend do not belong together, that is an error, never a guess.
+//! Recovery: combines a member's log and backend into the state that raft starts from. The server, its check,
+//! the simulator and the tools all decide here which entries count.
+//! If log and backend do not belong together, that is an error, never a guess.
 
-use kvorum_api::{LogIndex, Position, Term, raftpb};
-use kvorum_store::Restored;
+use std::sync::Arc;
+
+use kvorum_api::raftpb::{ConfChange, EntryType};
+use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
+use kvorum_store::keyspace::meta;
+use kvorum_store::{Backend, BackendError, Bucket, MemberChange, OpenError, Restored, membership_of};
+use prost::Message as _;
 
 use crate::bootstrap::{BOOTSTRAP_TERM, BootstrapMember};
 use crate::conf_state::{self, UnreadableConfState};
@@ -17,9 +23,21 @@ pub enum RecoveryError {
     Members(UnreadableConfState),
     #[error(
         "database and write-ahead log do not belong together: the database holds entries up to {applied}, the log those \
-         from {first} to {last}. Wrong --wal-dir, or was one of them replaced?"
+         from {first} to {last}. Wrong --data-dir or --wal-dir, or was one of them replaced?"
     )]
     Mismatch { applied: LogIndex, first: LogIndex, last: LogIndex },
+    #[error(
+        "database and write-ahead log do not belong together: entry {index} has the term {in_database} in the database, and \
+         {in_log} in the log. Wrong --wal-dir, or was one of them replaced?"
+    )]
+    OtherTerm { index: LogIndex, in_database: Term, in_log: Term },
+    #[error(
+        "database and write-ahead log do not belong together: they have no member in common. Wrong --wal-dir, or was one of \
+         them replaced?"
+    )]
+    OtherCluster,
+    #[error("write-ahead log: {0}")]
+    Unreadable(Box<dyn std::error::Error + Send + Sync>),
     #[error(transparent)]
     Entry(kvorum_api::UnknownEntryType),
 }
@@ -46,13 +64,7 @@ impl RecoveredLog {
     ) -> Result<Option<(SnapshotPosition, HardState)>, RecoveryError> {
         let index = restored.consistent_index;
         let term = restored.consistent_term;
-        let entry = self.entries.iter().find(|entry| entry.index == Some(index.0));
-        let known = if index == self.snapshot.index {
-            Some(self.snapshot.term)
-        } else {
-            entry.and_then(|entry| entry.term.map(Term))
-        };
-        if known == Some(term) || index < self.snapshot.index {
+        if self.term_at(index) == Some(term) || index < self.snapshot.index {
             return Ok(None);
         }
         let json = restored.conf_state.as_deref().ok_or(RecoveryError::NoMembers)?;
@@ -65,18 +77,70 @@ impl RecoveredLog {
         Ok(Some((SnapshotPosition { index, term, conf_state }, self.hard_state)))
     }
 
-    /// Makes the log continue the backend: drops entries that a snapshot replaced, and takes the configuration from the
-    /// backend. Idempotent.
-    pub fn match_backend(&mut self, restored: &Restored) -> Result<(), RecoveryError> {
-        // Entries with an older term than the snapshot were in the log before the snapshot replaced it.
+    /// Checks that the log of the member `owner` belongs to the backend, and makes it continue there.
+    ///
+    /// A backend is older than the log's snapshot if its disk lost synced writes, or if a copy was put back. Only then
+    /// `read_since` is called, for all snapshots and the entries from the backend's position on.
+    pub fn continue_backend<E: std::error::Error + Send + Sync + 'static>(
+        &mut self,
+        owner: MemberId,
+        restored: &Restored,
+        read_since: impl FnOnce() -> Result<(Vec<Position>, Vec<raftpb::Entry>), E>,
+    ) -> Result<(), RecoveryError> {
+        let in_snapshot = self.conf_state.voters.iter().chain(&self.conf_state.learners);
+        let mut logged: Vec<MemberId> = in_snapshot.copied().map(MemberId).chain([owner]).collect();
+        if restored.consistent_index < self.snapshot.index {
+            let (snapshots, entries) = read_since().map_err(|error| RecoveryError::Unreadable(error.into()))?;
+            self.rewind(restored.consistent_index, &snapshots, entries);
+        }
+        // The owner alone proves nothing: a member that joins applies the entries before its own addition.
+        logged.extend(self.changes_after(LogIndex(0)).map(|change| change.id()));
+        let stored = &restored.membership;
+        let is_stored = |id| stored.members.contains_key(id) || stored.removed.contains(id);
+        if !stored.members.is_empty() && !logged.iter().any(is_stored) {
+            return Err(RecoveryError::OtherCluster);
+        }
+        self.match_backend(restored)
+    }
+
+    /// Lets the log begin after `applied`, if the entries lead from there to its snapshot.
+    fn rewind(&mut self, applied: LogIndex, snapshots: &[Position], mut entries: Vec<raftpb::Entry>) {
+        let term_of = |index: LogIndex| entries.iter().find(|entry| entry.index() == index.0).map(|at| Term(at.term()));
+        // What a restore or a leader has put into a database is in no entry. A restore records its snapshot in the term
+        // of the bootstrap; a leader sends one only if the log lacks its last entry.
+        let is_reached = |at: &Position| at.term > BOOTSTRAP_TERM && term_of(at.index) == Some(at.term);
+        let is_complete = snapshots.iter().chain([&self.snapshot]).filter(|at| at.index > applied).all(is_reached);
+        let recorded = snapshots.iter().rfind(|at| at.index == applied).map(|at| at.term);
+        let Some(term) = recorded.or_else(|| term_of(applied)).filter(|_| is_complete) else { return };
+        entries.retain(|entry| (applied.0 + 1..=self.snapshot.index.0).contains(&entry.index()));
+        self.drop_replaced_entries();
+        entries.append(&mut self.entries);
+        // The members are those of the backend; an empty one gets them from the entries.
+        let conf_state = raftpb::ConfState::default();
+        *self = Self { hard_state: self.hard_state, snapshot: Position { index: applied, term }, conf_state, entries };
+    }
+
+    /// Entries with an older term than the snapshot were in the log before the snapshot replaced it.
+    fn drop_replaced_entries(&mut self) {
         if let Some(stale) = self.entries.iter().position(|entry| Term(entry.term()) < self.snapshot.term) {
             self.entries.truncate(stale);
         }
+    }
+
+    /// Makes the log continue the backend: drops entries that a snapshot replaced, and takes the configuration from the
+    /// backend. Idempotent.
+    pub fn match_backend(&mut self, restored: &Restored) -> Result<(), RecoveryError> {
+        self.drop_replaced_entries();
         let first = self.snapshot.index;
         let last = self.last_index();
         let applied = restored.consistent_index;
         if applied > last || applied < first {
             return Err(RecoveryError::Mismatch { applied, first, last });
+        }
+        // etcd before 3.5 stored no term.
+        let in_database = restored.consistent_term;
+        if let Some(in_log) = self.term_at(applied).filter(|term| ![*term, Term(0)].contains(&in_database)) {
+            return Err(RecoveryError::OtherTerm { index: applied, in_database, in_log });
         }
         if let Some(json) = &restored.conf_state {
             self.conf_state = conf_state::of_database(json, &restored.membership).map_err(RecoveryError::Members)?;
@@ -84,10 +148,61 @@ impl RecoveredLog {
         Ok(())
     }
 
+    /// The entries after `applied` that are committed, or that the member `owner` will commit at its next start. The log
+    /// must continue the backend.
+    pub fn into_committed(self, owner: MemberId, applied: LogIndex) -> Vec<raftpb::Entry> {
+        let mut members = self.conf_state;
+        let is_committed = |entry: &raftpb::Entry| {
+            // The only voter commits an entry by storing it.
+            let is_committed = entry.index() <= self.hard_state.commit.0 || members.voters == [owner.0];
+            if let Some(change) = conf_change(entry) {
+                members = conf_state::after(&members, &change);
+            }
+            is_committed
+        };
+        self.entries.into_iter().skip_while(|entry| entry.index() <= applied.0).take_while(is_committed).collect()
+    }
+
+    /// The readable changes of the membership in the entries after `index`.
+    pub fn changes_after(&self, index: LogIndex) -> impl Iterator<Item = MemberChange> {
+        let entries = self.entries.iter().filter(move |entry| entry.index() > index.0);
+        entries.filter_map(|entry| MemberChange::from_conf_change(&conf_change(entry)?).ok())
+    }
+
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
+        if index == self.snapshot.index {
+            return Some(self.snapshot.term);
+        }
+        self.entries.iter().find(|entry| entry.index() == index.0).map(|entry| Term(entry.term()))
+    }
+
     /// The index of the last entry.
     pub fn last_index(&self) -> LogIndex {
         self.entries.last().map_or(self.snapshot.index, |entry| LogIndex(entry.index()))
     }
+}
+
+fn conf_change(entry: &raftpb::Entry) -> Option<ConfChange> {
+    (entry.r#type() == EntryType::EntryConfChange).then(|| ConfChange::decode(entry.data()).ok())?
+}
+
+/// What this module needs to know of a backend, for callers that do not open the store, which reads all keys.
+pub fn read_position(backend: &dyn Backend) -> Result<Restored, OpenError> {
+    let mut restored = Restored::default();
+    let mut membership = Ok(Default::default());
+    backend.read(&mut |transaction| {
+        let number = |key| {
+            let mut number = Ok(0);
+            transaction.fetch(Bucket::Meta, key, &mut |value| number = meta::parse_number(value))?;
+            number.map_err(|reason| BackendError(format!("{}: {reason}", key.escape_ascii())))
+        };
+        restored.consistent_index = LogIndex(number(meta::CONSISTENT_INDEX)?);
+        restored.consistent_term = Term(number(meta::TERM)?);
+        transaction.fetch(Bucket::Meta, meta::CONF_STATE, &mut |json| restored.conf_state = Some(json.to_vec()))?;
+        membership = membership_of(transaction);
+        Ok(())
+    })?;
+    Ok(Restored { membership: Arc::new(membership?), ..restored })
 }
 
 /// Decides how a member with this log and backend starts.
@@ -122,8 +237,6 @@ pub fn restart<E: From<RecoveryError>>(
 
 #[cfg(test)]
 mod tests {
-    use kvorum_api::MemberId;
-
     use super::*;
 
     fn entry(index: u64, term: u64) -> raftpb::Entry {
@@ -181,6 +294,46 @@ mod tests {
         let mut known = log(vec![entry(1, 1), entry(2, 1), entry(3, 2)]);
         assert_eq!(known.reset_to_backend(&restored(3, 2)).expect("a valid configuration"), None);
         assert!(restart(log(vec![entry(1, 1)]), &restored(9, 3), founder).is_err(), "the log ends before the backend");
+    }
+
+    /// Where a log with a snapshot at entry 5 of term 3 begins and ends for a backend at entry 2 of term 2.
+    fn rewound(snapshots: &[(u64, u64)], earlier: &[(u64, u64)]) -> Result<(u64, usize), RecoveryError> {
+        let at = |&(index, term): &(u64, u64)| Position { index: LogIndex(index), term: Term(term) };
+        let mut log = RecoveredLog { snapshot: at(&(5, 3)), ..log(vec![entry(6, 3)]) };
+        let entries = earlier.iter().map(|&(index, term)| entry(index, term)).collect();
+        let read = || Ok::<_, std::fmt::Error>((snapshots.iter().map(at).collect(), entries));
+        log.continue_backend(MemberId(1), &restored(2, 2), read)?;
+        Ok((log.snapshot.index.0, log.entries.len()))
+    }
+
+    #[test]
+    fn an_older_backend_needs_every_entry_since() {
+        let complete = [(2, 2), (3, 2), (4, 3), (5, 3), (6, 3)];
+        assert_eq!(rewound(&[(4, 3)], &complete).ok(), Some((2, 4)));
+        assert_eq!(rewound(&[(2, 2)], &complete[1..]).ok(), Some((2, 4)));
+        for (snapshots, earlier) in [(&[][..], &complete[..3]), (&[], &complete[1..]), (&[(3, 3)], &complete)] {
+            assert!(matches!(rewound(snapshots, earlier), Err(RecoveryError::Mismatch { .. })), "{earlier:?}");
+        }
+        let of_another_leader = rewound(&[], &[(2, 3), (3, 3), (4, 3), (5, 3)]);
+        assert!(matches!(of_another_leader, Err(RecoveryError::OtherTerm { .. })));
+    }
+
+    #[test]
+    fn entries_beyond_the_commit_index_count_only_while_their_owner_votes_alone() {
+        let counted = |kind: raftpb::ConfChangeType, voters: &[u64]| {
+            let change = ConfChange { r#type: Some(kind.into()), node_id: Some(2), ..ConfChange::default() };
+            let change = raftpb::Entry {
+                r#type: Some(EntryType::EntryConfChange.into()),
+                data: Some(change.encode_to_vec().into()),
+                ..entry(2, 2)
+            };
+            let conf_state = raftpb::ConfState { voters: voters.to_vec(), ..raftpb::ConfState::default() };
+            let log = RecoveredLog { conf_state, ..log(vec![entry(1, 1), change, entry(3, 2)]) };
+            log.into_committed(MemberId(1), LogIndex(1)).len()
+        };
+        assert_eq!(counted(raftpb::ConfChangeType::ConfChangeAddNode, &[1]), 1);
+        assert_eq!(counted(raftpb::ConfChangeType::ConfChangeAddLearnerNode, &[1]), 2);
+        assert_eq!(counted(raftpb::ConfChangeType::ConfChangeRemoveNode, &[1, 2]), 2);
     }
 
     #[test]

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use kvorum_api::raftpb::{Entry, EntryType};
 use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_disk::database_file::{DatabaseFile, Format};
-use kvorum_disk::{Generation, RealFileSystem, wal};
-use kvorum_store::keyspace::meta;
-use kvorum_store::{
-    Backend, Bucket, Effects, Membership, Position, ReplyTo, StoreConfig, Writer, decode_deep_request, membership_of,
-};
+use kvorum_disk::directory::log_id::{self, OtherLog};
+use kvorum_disk::{Generation, Inspected, RealFileSystem, ReopenError, wal};
+use kvorum_node::{RecoveredLog, RecoveryError, restart};
+use kvorum_store::{Backend, Effects, OpenError, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
 
 use super::{log_info, log_warning, to_failure};
 use crate::command::Failure;
@@ -22,11 +21,11 @@ const STACK_BYTES: usize = 64 * 1024 * 1024;
 /// The committed entries that follow the database in `path`; none for a backup or a database of etcd.
 pub(super) fn missing_entries(path: &Path, file: &DatabaseFile) -> Vec<Entry> {
     let Format::Lmdb(database) = &file.format else { return Vec::new() };
-    read_log(path, database).unwrap_or_else(|reason| {
+    read_log(file, database).unwrap_or_else(|reason| {
         let message = "cannot read the member's log. If the member was killed, this database lacks its last writes, by \
                        default those of up to 5 seconds. To include them, name the database in a data directory that \
                        has the log, or a link to it, as member/wal";
-        log_warning(message, &[("path", path.display().to_string()), ("error", reason)]);
+        log_warning(message, &[("path", path.display().to_string()), ("error", reason.to_string())]);
         Vec::new()
     })
 }
@@ -69,34 +68,34 @@ pub(super) fn commit_entries(database: Generation, entries: &[Entry]) -> Result<
     Ok(Arc::into_inner(database).expect("the store is closed"))
 }
 
-fn read_log(path: &Path, database: &Generation) -> Result<Vec<Entry>, String> {
-    let paths = [std::path::absolute(path), path.canonicalize()];
-    let mut folders = paths.iter().flatten().filter_map(|path| Some(path.ancestors().nth(2)?.join("wal")));
-    let folder = folders.find(|folder| folder.exists()).ok_or("there is no log beside the database's folder")?;
-    let mut index = Ok(0);
-    let mut membership = Ok(Membership::default());
-    let read = database.read(&mut |transaction| {
-        membership = membership_of(transaction);
-        transaction
-            .fetch(Bucket::Meta, meta::CONSISTENT_INDEX, &mut |value| index = meta::parse_number(value))
-            .map(drop)
-    });
-    read.map_err(|error| error.to_string())?;
-    let index = index.map_err(|error| error.to_string())?;
-    let membership = membership.map_err(|error| error.to_string())?;
-    let log = wal::read_after(&RealFileSystem, &folder, LogIndex(index)).map_err(|error| error.to_string())?;
-    let owner = log.metadata.node_id;
-    let is_known = membership.members.contains_key(&owner) || membership.removed.contains(&owner);
-    if !is_known && index > 0 && !log.entries.is_empty() {
-        return Err(format!("{} is the log of a member that the database does not list", folder.display()));
+/// Why a database has no log.
+#[derive(Debug, thiserror::Error)]
+enum NoLog {
+    #[error("the file is a copy, not the database that a member would start from")]
+    Copy,
+    #[error(transparent)]
+    Other(#[from] OtherLog),
+    #[error(transparent)]
+    Database(#[from] OpenError),
+    #[error(transparent)]
+    Unreadable(#[from] ReopenError),
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+}
+
+fn read_log(file: &DatabaseFile, database: &Generation) -> Result<Vec<Entry>, NoLog> {
+    let (places, live) = file.member.as_ref().ok_or(NoLog::Copy)?;
+    let Inspected { recovered, snapshot, conf_state } = kvorum_disk::inspect(places)?;
+    log_id::check(places)?;
+    let restored = restart::read_position(database)?;
+    let applied = restored.consistent_index;
+    let owner = recovered.metadata.node_id;
+    let mut log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
+    if live.is_received {
+        log.reset_to_backend(&restored)?;
     }
-    // The only voter commits an entry by storing it.
-    let mut is_alone = membership.voters().map(|voter| voter.id).eq([owner]);
-    let is_committed = |entry: &Entry| {
-        is_alone &= entry.r#type() == EntryType::EntryNormal;
-        is_alone || entry.index() <= log.hard_state.commit.0
-    };
-    Ok(log.entries.into_iter().take_while(is_committed).collect())
+    log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
+    Ok(log.into_committed(owner, applied))
 }
 
 fn apply(writer: &mut Writer, entry: &Entry) -> Result<(), String> {

@@ -7,6 +7,7 @@ mod crashes;
 mod data_format;
 mod etcdutl;
 mod member_files;
+mod member_log;
 mod operators_files;
 mod releases;
 mod restore;

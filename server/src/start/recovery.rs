@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kvorum_api::{LogEntry, LogIndex, MemberId, Position, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::REPLACE;
+use kvorum_disk::directory::log_id;
 use kvorum_disk::file::sync_name;
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
@@ -19,7 +20,7 @@ use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
 use kvorum_replica::{Machine, Raft, ReplicaConfig, SharedReplica};
-use kvorum_store::{Backend, Restored, StoreConfig, Version};
+use kvorum_store::{Backend, Membership, Restored, StoreConfig, Version};
 use tracing::info;
 
 use crate::member::background::SnapshotPolicy;
@@ -32,7 +33,7 @@ use crate::start::blocking::wait_for;
 use crate::start::srv_records::find_members;
 use crate::start::stored_versions::{check_format, check_stored_versions};
 use crate::start::{StartError, clamp};
-use crate::start::{descriptors, discovery_service, take_over};
+use crate::start::{descriptors, discovery_service, stored_log, take_over};
 use kvorum_base::golang::quote;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
@@ -125,10 +126,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let store_config = StoreConfig { member_id: log.metadata.node_id, ..store_config };
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
     let (writer, reader, restored) = kvorum_store::open(store_config, store_backend).map_err(StartError::of)?;
-    check_membership(&reader, config)?;
-    if config.cluster.force_new_cluster && reader.members().removed.contains(&log.metadata.node_id) {
-        return Err(StartError::of(REMOVED_IS_FORCED));
-    }
+    check_membership(&restored.membership, config)?;
     let newest_snapshot = log.snapshot.index;
     let start = log.into_start(&restored, config, &backend)?;
     let consensus_config = ConsensusConfig {
@@ -157,6 +155,9 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     if let Err(error) = kvorum_disk::format::write_if_missing(&*file_system, &config.member_dir()) {
         // A member on a full disk must start, so that data can be deleted.
         tracing::warn!(error = %error, "cannot write the number of the data format; the next start tries again");
+    }
+    if let Err(error) = log_id::write(&*file_system, &config.member_paths(), SystemTime::now()) {
+        tracing::warn!(error = %error, "cannot record which log this member uses; until the next start, kvorumutl may ignore it");
     }
     info!(
         local_member_id = %to_hex(start.metadata.node_id),
@@ -257,10 +258,26 @@ pub fn checkpoint_interval(config: &Config) -> Option<Duration> {
 
 /// Checks the cluster that a restarting member finds in its data, as etcd does: it must not have more learners than
 /// allowed, or a newer version than this member.
-fn check_membership(reader: &kvorum_store::Reader, config: &Config) -> Result<(), StartError> {
-    bootstrap::check_learners(reader.members().learners(), config.cluster.max_learners).map_err(StartError::of)?;
-    let version = reader.cluster_version().and_then(|text| text.parse::<Version>().ok());
+pub(super) fn check_membership(membership: &Membership, config: &Config) -> Result<(), StartError> {
+    let learners = membership.learners();
+    bootstrap::check_learners(learners, config.cluster.max_learners)
+        .map_err(|error| StartError::of(format_args!("{error}: set --max-learners to {learners}")))?;
+    let version = membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());
     versions::check_cluster_version(version.as_ref()).map_err(StartError::of)
+}
+
+/// Only an empty database may get a new log.
+pub(super) fn check_without_log(restored: &Restored, config: &Config) -> Result<(), StartError> {
+    if restored.consistent_index == LogIndex(0) {
+        return Ok(());
+    }
+    Err(StartError::of(format!(
+        "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
+         lost, remove this member from its cluster, add it again, and start it on an empty data directory; if it is \
+         the only member, restore a snapshot",
+        restored.consistent_index,
+        config.effective_wal_dir().display()
+    )))
 }
 
 fn unix_milliseconds() -> u64 {
@@ -384,11 +401,6 @@ fn identify(config: &Config, dialer: &Dialer, logged: Option<Logged>) -> Result<
     })
 }
 
-/// Ids of removed members are never reused, so a removed member cannot continue with its log.
-const REMOVED_IS_FORCED: &str = "--force-new-cluster: this member was removed from its cluster and cannot continue under its id. To \
-                                 use its data, create a new cluster from them with `kvorumutl snapshot restore \
-                                 DATA-DIR/member/snap/db --skip-hash-check`";
-
 fn open_backend(directory: &Path, options: LmdbOptions) -> Result<LmdbBackend, StartError> {
     for path in LmdbBackend::unused_folders(directory).map_err(StartError::of)? {
         tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
@@ -444,15 +456,7 @@ impl Log {
         backend: &LmdbBackend,
     ) -> Result<StartedLog, StartError> {
         let Some(recovered) = self.recovered.take() else {
-            if restored.consistent_index > LogIndex(0) {
-                return Err(StartError::of(format!(
-                    "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
-                     lost, remove this member from its cluster, add it again, and start it on an empty data directory; if it is \
-                     the only member, restore a snapshot",
-                    restored.consistent_index,
-                    config.effective_wal_dir().display()
-                )));
-            }
+            check_without_log(restored, config)?;
             let founders = || Ok::<_, StartError>(self.bootstrap_members);
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
@@ -470,6 +474,9 @@ impl Log {
             }
             backend.clear_received_mark().map_err(StartError::of)?;
         }
+        for warning in stored_log::reconcile(config, self.metadata, &mut log, restored).map_err(StartError::of)? {
+            tracing::warn!("{warning}");
+        }
         if config.cluster.force_new_cluster {
             log = self.force(log, restored)?;
         }
@@ -480,8 +487,7 @@ impl Log {
 
     /// Implements `--force-new-cluster`: all entries of the log are kept and count as committed, followed by changes
     /// that remove all other members. These are written to the log before anything else happens.
-    fn force(&mut self, mut log: RecoveredLog, restored: &Restored) -> Result<RecoveredLog, StartError> {
-        log.match_backend(restored).map_err(StartError::of)?;
+    fn force(&mut self, log: RecoveredLog, restored: &Restored) -> Result<RecoveredLog, StartError> {
         let RecoveredLog { snapshot, hard_state: before, .. } = log;
         let conf_state = log.conf_state.clone();
         let own = self.metadata.node_id;

@@ -18,8 +18,8 @@ use kvorum_node::conf_state;
 use kvorum_store::{Received, StoreConfig};
 
 use crate::service_manager;
-use crate::start::StartError;
 use crate::start::stored_versions::check_stored_versions;
+use crate::start::{StartError, stored_log};
 use kvorum_config::Config;
 
 /// Time between two log lines about the progress.
@@ -60,6 +60,7 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
+                    stored_log::foresee(config, Some(generation), false).map_err(|error| error.to_string())?;
                     check_store(config, generation)
                 },
                 progress: &mut |step| progress.report(step),
@@ -129,7 +130,7 @@ fn make_private(folder: &Path) -> io::Result<()> {
 }
 
 /// Reads the whole store in the same way as the start will.
-fn check_store(config: &Config, generation: &Generation) -> Result<(), String> {
+pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<(), String> {
     let store = StoreConfig {
         member_id: MemberId(0),
         value_budget_bytes: 0,

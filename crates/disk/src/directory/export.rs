@@ -36,6 +36,9 @@ pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Res
         let reason = "its database came from another member just before the stop. Start Kvorum on it once, stop it, and try again";
         return Err(DirectoryError::refused(data_directory, reason));
     }
+    if *places == MemberPaths::new(data_directory, None) {
+        super::log_id::check(places).map_err(|error| DirectoryError::refused(data_directory, error.to_string()))?;
+    }
     let staging = StagedMember::begin(target, None)?;
     let exported = write(&backend, places, staging.paths())?;
     staging.finish()?;
@@ -68,6 +71,10 @@ fn commit_log(target: &MemberPaths, exported: &Exported) -> Result<(), Directory
         let last = log.last_index();
         let reason =
             format!("log and database do not belong together: the log ends at entry {last}, the database at {index}");
+        return Err(DirectoryError::refused(&target.wal, reason));
+    }
+    if exported.consistent_index < from.index {
+        let reason = "the database is older than the log, so etcd would not start. Start Kvorum on it once, stop it, and try again";
         return Err(DirectoryError::refused(&target.wal, reason));
     }
     if commit < exported.consistent_index {

@@ -107,14 +107,20 @@ pub fn settle(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Sett
     Ok(Settled::Undone)
 }
 
-/// Removes etcd's database if no entry of the log was ever applied to it. Returns whether there was one.
-fn remove_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
-    let folder = places.snapshots();
+/// Whether there is a database of etcd to which no entry of the log was ever applied. A damaged file is left for an operator
+/// to see.
+pub(super) fn has_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
     let database = places.database();
     let is_there = file_system.exists(&database).map_err(DiskError::at("look for", &database))?;
     let index = || super::take_over::consistent_index(&BoltFile::open(file_system, &database)?);
-    // A damaged file is left for an operator to see.
-    if !is_there || !matches!(index(), Ok(LogIndex(0))) {
+    Ok(is_there && matches!(index(), Ok(LogIndex(0))))
+}
+
+/// Returns whether there was one.
+fn remove_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
+    let folder = places.snapshots();
+    let database = places.database();
+    if !has_empty_database(file_system, places)? {
         return Ok(false);
     }
     file_system.remove_file(&database).map_err(DiskError::at("remove", &database))?;

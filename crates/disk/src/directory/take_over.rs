@@ -12,6 +12,7 @@ use kvorum_api::{LogIndex, raftpb};
 use kvorum_store::backend::{Bucket, CommitBatch, Operation};
 use kvorum_store::keyspace::meta;
 
+use super::give_back::{has_empty_database, is_given_back};
 use super::{DirectoryError, MemberPaths, lock};
 use crate::bolt::BoltFile;
 use crate::error::REPLACE;
@@ -57,17 +58,19 @@ pub struct Source {
     pub release: &'static str,
 }
 
-/// Determines what a directory contains. Changes nothing.
+/// Determines what a directory contains, or will contain after [`settle`](super::settle). Changes nothing.
 ///
 /// # Errors
 /// If there are two databases, since either could be the current one, or a database of etcd without a log.
 pub fn find(places: &MemberPaths) -> Result<DirectoryContents, DirectoryError> {
     let database = places.database();
     let has_backend = LmdbBackend::exists(&places.backend())?;
+    let is_empty = has_backend && has_empty_database(&RealFileSystem, places)?;
+    let has_backend = has_backend && (is_empty || !is_given_back(&RealFileSystem, places)?);
     if has_backend && LmdbBackend::has_taken_over_mark(&places.backend())? {
         return Ok(DirectoryContents::TakenOver);
     }
-    if !RealFileSystem.exists(&database).map_err(DiskError::at("look for", &database))? {
+    if is_empty || !RealFileSystem.exists(&database).map_err(DiskError::at("look for", &database))? {
         return Ok(DirectoryContents::Nothing);
     }
     if has_backend {
@@ -170,7 +173,8 @@ pub fn examine(
     Ok(Source { file, release })
 }
 
-/// Opens the database that etcd would start from: `db`, or the one received with the `newest` snapshot.
+/// Opens the database that etcd would start from: `db`, or the one received with the `newest` snapshot. etcd stops at an older
+/// `db` even if the log has the entries since; whether those belong to it is for the caller to decide.
 fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, DirectoryError> {
     let path = places.database();
     let file = BoltFile::open(&RealFileSystem, &path)?;
@@ -180,6 +184,10 @@ fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, Dir
     }
     let received = database_path(&places.snapshots(), newest);
     if !RealFileSystem.exists(&received).map_err(DiskError::at("look for", &received))? {
+        let (_, entries) = wal::read_since(&RealFileSystem, &places.wal, index)?;
+        if entries.iter().any(|entry| entry.index() == newest.0) {
+            return Ok(file);
+        }
         let reason = format!(
             "it holds entries up to {index}, but the log begins after {newest}: the database of that snapshot ({}) is missing. \
              {REPLACE}",

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 
 use kvorum_api::LogIndex;
 use kvorum_store::backend::BackendError;
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::exchange::{ExchangeError, import, import_with_progress};
 use super::{DATA_FILE, Generation, LmdbBackend, LmdbOptions};
@@ -39,8 +40,18 @@ const RECEIVED_MARK: &str = "received";
 /// that database has its final name, the environment is obsolete.
 const GIVEN_BACK_MARK: &str = "given-back";
 
+const LOCK_FILE: &str = "lock.mdb";
+
 /// All files of an environment. Without the first, a folder is no environment.
-const OWN_FILES: [&str; 5] = [DATA_FILE, "lock.mdb", TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK];
+const OWN_FILES: [&str; 5] = [DATA_FILE, LOCK_FILE, TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK];
+
+/// The files of a live environment.
+pub struct LiveDatabase {
+    pub file: PathBuf,
+    pub lock_file: PathBuf,
+    /// See [`LmdbBackend::has_received_mark`].
+    pub is_received: bool,
+}
 
 /// A new environment, complete and durable, but not live yet. If dropped without [`LmdbBackend::switch`], it is
 /// removed.
@@ -198,6 +209,20 @@ impl LmdbBackend {
     /// Whether [`Self::open`] would find an environment in `directory`.
     pub fn exists(directory: &Path) -> Result<bool, BackendError> {
         Ok(newest(directory)?.is_some_and(|folder| folder.join(DATA_FILE).exists()))
+    }
+
+    /// The database that [`Self::open`] would use, if there is one. Changes nothing.
+    pub fn find_live(directory: &Path) -> Result<Option<LiveDatabase>, BackendError> {
+        let folder = checked_live_folder(directory)?;
+        let file = folder.join(DATA_FILE);
+        let is_received = folder.join(RECEIVED_MARK).exists();
+        Ok(file.exists().then(|| LiveDatabase { file, lock_file: folder.join(LOCK_FILE), is_received }))
+    }
+
+    /// Whether another process has the live environment open, also one in another container. Takes no lock.
+    pub fn is_in_use(directory: &Path) -> bool {
+        let file = newest(directory).ok().flatten().and_then(|folder| std::fs::File::open(folder.join(LOCK_FILE)).ok());
+        file.is_some_and(|file| fcntl_getlk(file, &FlockType::WriteLock.into()).is_ok_and(|lock| lock.is_some()))
     }
 
     /// The folders `<directory>.<n>.tmp`. The releases f1c0894 and 966bc37 build environments under these names, but an
@@ -363,23 +388,24 @@ fn siblings(file_system: &dyn FileSystem, first: &Path) -> Result<Vec<PathBuf>, 
 
 /// Finds the live folder, and removes older and unfinished ones.
 pub(super) fn clean_up(first: &Path) -> Result<PathBuf, BackendError> {
-    let mut numbers = Vec::new();
+    let live = checked_live_folder(first)?;
     for path in siblings(&RealFileSystem, first)? {
-        if let Some(number) = number_of(first, &path) {
-            numbers.push(number);
-        } else if has_number_and(TEMPORARY_SUFFIX, first, &path) {
+        if path != live && (number_of(first, &path).is_some() || has_number_and(TEMPORARY_SUFFIX, first, &path)) {
             remove_if_present(&path)?;
         }
     }
+    Ok(live)
+}
+
+fn checked_live_folder(first: &Path) -> Result<PathBuf, BackendError> {
+    let numbers: Vec<u64> =
+        siblings(&RealFileSystem, first)?.iter().filter_map(|path| number_of(first, path)).collect();
     let newest = numbers.iter().copied().max().unwrap_or(0);
     if newest > 0 && !generation_directory(first, newest).join(DATA_FILE).exists() {
         // A folder gets its name only when it is complete, so somebody has removed the file.
         return Err(BackendError(format!("{} has no {DATA_FILE}", generation_directory(first, newest).display())));
     }
     check_succession(first, &numbers, newest)?;
-    for number in numbers.into_iter().filter(|number| *number != newest) {
-        remove_if_present(&generation_directory(first, number))?;
-    }
     Ok(generation_directory(first, newest))
 }
 

@@ -15,7 +15,7 @@ use super::{Generation, OTHER, PAGE_BYTES_MAX, map_size};
 impl Generation {
     /// Checks the file and opens it. Commits fail. The caller ensures that no member runs on it.
     #[allow(unsafe_code)]
-    pub(crate) fn open_read_only(file: &Path) -> Result<Self, BackendError> {
+    pub fn open_read_only(file: &Path) -> Result<Self, BackendError> {
         let path = file.display();
         if let Some(truncation) = truncation_of(file.to_owned())? {
             let has = truncation.file_bytes;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_api::raftpb::EntryType;
-use kvorum_api::{LogIndex, MemberId, Term, etcdserverpb, raftpb, walpb};
+use kvorum_api::{LogIndex, MemberId, Position, Term, etcdserverpb, raftpb, walpb};
 use prost::Message;
 use prost::encoding::decode_varint;
 
@@ -123,16 +123,48 @@ pub fn valid_snapshot_entries(
     Ok(reader.snapshots.into_iter().filter(|snapshot| snapshot.index <= commit).collect())
 }
 
-/// Reads the entries after `index`, which is that of a database. Changes nothing and takes no lock.
-pub fn read_after(file_system: &dyn FileSystem, directory: &Path, index: LogIndex) -> Result<Recovered, WalOpenError> {
-    let mut reader = Reader::new(index);
-    reader.read_segments(file_system, &select_segments(segment_files(file_system, directory)?, directory, index)?)?;
-    // A snapshot may have replaced the entries before it, and no database is older than a snapshot in its own log.
-    if reader.snapshots.iter().any(|snapshot| snapshot.index > index) {
-        return Err(WalOpenError::NoSegmentFor { directory: directory.to_owned(), index });
-    }
+/// Reads what [`Wal::open`] would. Changes nothing and takes no lock.
+pub(crate) fn read_from(
+    file_system: &dyn FileSystem,
+    directory: &Path,
+    from: &WalSnapshot,
+) -> Result<Recovered, WalOpenError> {
+    let reader = read_after(file_system, directory, from.index, from.index)?;
+    reader.check_snapshot(from)?;
     let metadata = reader.metadata.expect("every segment that was read has metadata");
     Ok(Recovered { metadata, hard_state: reader.hard_state, entries: reader.entries, repair: None })
+}
+
+/// Reads the log for a database that is older than its newest snapshot: the positions of all snapshots, and the entries from
+/// the database's last one on, or after it if a snapshot records that one. No entries if some are missing in between.
+pub fn read_since(
+    file_system: &dyn FileSystem,
+    directory: &Path,
+    applied: LogIndex,
+) -> Result<(Vec<Position>, Vec<raftpb::Entry>), WalOpenError> {
+    let snapshots = valid_snapshot_entries(file_system, directory)?.into_iter();
+    let snapshots: Vec<Position> = snapshots.map(|at| Position { index: at.index, term: at.term }).collect();
+    let is_recorded = snapshots.iter().any(|snapshot| snapshot.index == applied);
+    let after = if is_recorded { applied } else { LogIndex(applied.0.saturating_sub(1)) };
+    match read_after(file_system, directory, after + 1, after) {
+        Ok(reader) => Ok((snapshots, reader.entries)),
+        Err(WalOpenError::NoSegmentFor { .. } | WalOpenError::Corrupt { reason: CorruptReason::EntryOrder, .. }) => {
+            Ok((snapshots, Vec::new()))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads the segments from the one with the entry `first` on, and collects the entries after `after`.
+fn read_after(
+    file_system: &dyn FileSystem,
+    directory: &Path,
+    first: LogIndex,
+    after: LogIndex,
+) -> Result<Reader, WalOpenError> {
+    let mut reader = Reader::new(after);
+    reader.read_segments(file_system, &select_segments(segment_files(file_system, directory)?, directory, first)?)?;
+    Ok(reader)
 }
 
 pub(super) struct NamedSegment {
@@ -356,6 +388,7 @@ impl Reader {
         let entry = decode_entry(data).ok_or(CorruptReason::Content)?;
         self.last_index = entry.index;
         if entry.index <= self.from_index {
+            self.entries.clear();
             return Ok(());
         }
         let position = entry.index - self.from_index - 1;

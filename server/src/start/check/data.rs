@@ -1,4 +1,4 @@
-//! Reads the data directory as a take-over would, without its lock. A running etcd reuses pages and appends to its log
+//! Reads the data directory as a start or a take-over would, without its lock. A running etcd reuses pages and appends to its log
 //! meanwhile, so what cannot be read is tried again, and counts as damaged only if nobody writes.
 
 use std::convert::Infallible;
@@ -6,21 +6,24 @@ use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use kvorum_api::LogIndex;
 use kvorum_base::units;
 use kvorum_cluster::{bootstrap, versions};
-use kvorum_disk::bolt::{BoltError, BoltFile};
+use kvorum_disk::bolt::{BoltError, BoltFile, FileBackend};
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
-use kvorum_disk::{ExchangeError, LmdbBackend, REPLACE, RealFileSystem, WalOpenError, wal};
+use kvorum_disk::lmdb::LiveDatabase;
+use kvorum_disk::{ExchangeError, Generation, LmdbBackend, REPLACE, RealFileSystem, ReopenError, WalOpenError};
+use kvorum_node::restart;
 use kvorum_store::backend::Bucket;
 use kvorum_store::keyspace::{alarm, cluster, members};
-use kvorum_store::{Member, Version};
+use kvorum_store::{Backend, Member, Version};
 
 use super::resources::Sizes;
-use super::{Findings, Verdict, check_writable};
+use super::{Findings, check_writable};
 use crate::member::data_loss;
-use crate::start::is_first_start;
-use crate::start::take_over::check_entry;
+use crate::start::stored_log::{self, Refusal, Warning};
+use crate::start::stored_versions::check_stored_versions;
+use crate::start::take_over::{check_entry, check_store};
+use crate::start::{StartError, is_first_start, recovery};
 use kvorum_config::{ClusterState, Config};
 
 /// How often files are read that etcd is changing.
@@ -49,6 +52,8 @@ enum ReadError {
     Database(#[from] ExchangeError),
     #[error("{path}: bucket {}: {reason}", .bucket.name())]
     Record { path: PathBuf, bucket: Bucket, reason: String },
+    #[error(transparent)]
+    Position(kvorum_store::OpenError),
     #[error("write-ahead log: {0}")]
     Log(WalOpenError),
 }
@@ -77,37 +82,67 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
     {
         findings.refuse(note);
     }
-    let has_own = LmdbBackend::exists(&places.backend()).unwrap_or(false);
     match directory::find(&places) {
-        Ok(DirectoryContents::Etcd) => return check_etcd(config, &places, findings),
-        // A start first finishes or undoes a conversion, and removes a database that etcd created by mistake.
-        Err(error) if has_own => findings.warn(format!("unless it is empty or from an interrupted stop: {error}")),
-        Err(error) => findings.refuse(error),
-        Ok(_) if has_own && is_first_start(config).unwrap_or(false) => findings.refuse(format!(
-            "there is no write-ahead log in {} for the database: name the log's directory with --wal-dir",
-            places.wal.display()
-        )),
-        Ok(_) if has_own => {
-            findings.confirm(format!("{} holds data of Kvorum, which were not read", data_dir.display()))
+        Ok(DirectoryContents::Etcd) => check_etcd(config, &places, findings),
+        Ok(DirectoryContents::Nothing | DirectoryContents::TakenOver) => {
+            if let Err(reason) = check_own(config, &places, findings) {
+                findings.refuse(reason);
+            }
+            None
         }
-        Ok(_) if !is_first_start(config).unwrap_or(true) => {
-            // Only a log without a snapshot still has all entries.
-            let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal);
-            let is_whole =
-                snapshots.is_ok_and(|snapshots| snapshots.iter().all(|snapshot| snapshot.index == LogIndex(0)));
-            let log = places.wal.display();
-            let data = data_dir.display();
-            let text = format!("{log} holds a log, but {data} no database: check --data-dir");
-            findings.add(if is_whole { Verdict::Warning } else { Verdict::Refused }, text);
-        }
-        Ok(_) if config.cluster.initial_cluster_state == ClusterState::Existing => {
-            findings.warn(format!("{} holds no data: the member would join as a new one", shown(data_dir)));
-        }
-        Ok(_) => {
-            findings.warn(format!("{} holds no data: the member would start with an empty store", shown(data_dir)))
+        Err(error) => {
+            findings.refuse(error);
+            None
         }
     }
-    None
+}
+
+/// The steps of [`crate::start::recovery::open`] that can refuse data of Kvorum, on files that are only read.
+fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Result<(), StartError> {
+    let data_dir = shown(&config.files.data_dir);
+    if LmdbBackend::is_in_use(&places.backend()) {
+        if is_first_start(config)? {
+            let log = places.wal.display();
+            let text =
+                format!("there is no write-ahead log in {log} for the database: name its directory with --wal-dir");
+            return Err(StartError::of(text));
+        }
+        findings.confirm(format!("{data_dir} holds data of Kvorum, which were not read because a member runs on them"));
+        return Ok(());
+    }
+    let live = LmdbBackend::find_live(&places.backend()).map_err(StartError::of)?;
+    let database = live.as_ref().map(|live| open_own(config, live)).transpose()?;
+    let database = database.as_ref().map(|database| database as &dyn Backend);
+    let restored = database.map(restart::read_position).transpose().map_err(StartError::of)?.unwrap_or_default();
+    recovery::check_membership(&restored.membership, config)?;
+    if is_first_start(config)? {
+        recovery::check_without_log(&restored, config)?;
+        findings.warn(match config.cluster.initial_cluster_state {
+            ClusterState::Existing => format!("{data_dir} holds no data: the member would join as a new one"),
+            ClusterState::New => format!("{data_dir} holds no data: the member would start with an empty store"),
+        });
+        return Ok(());
+    }
+    let is_received = live.as_ref().is_some_and(|live| live.is_received);
+    if live.is_none() {
+        findings.warn(format!("{} holds a log, but {data_dir} no database: check --data-dir", places.wal.display()));
+    }
+    for warning in stored_log::foresee(config, database, is_received).map_err(StartError::of)? {
+        findings.warn(warning);
+    }
+    if live.is_some() {
+        findings.confirm(format!("{data_dir} holds data of Kvorum (members: {})", restored.membership.members.len()));
+    }
+    Ok(())
+}
+
+fn open_own(config: &Config, live: &LiveDatabase) -> Result<Generation, StartError> {
+    [&live.file, &live.lock_file].into_iter().try_for_each(|file| check_writable(file)).map_err(StartError::of)?;
+    let database = Generation::open_read_only(&live.file);
+    let database = database.map_err(|error| StartError::of(format_args!("{error}. {REPLACE}")))?;
+    check_stored_versions(&database, &live.file).map_err(StartError::of)?;
+    check_store(config, &database).map_err(StartError::of)?;
+    Ok(database)
 }
 
 /// A relative path depends on where the check runs.
@@ -121,8 +156,8 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     let facts = reading.repeat(|| read_facts(&open(&path)?))?;
     let sizes = reading.repeat(|| measure(&open(&path)?));
     let sizes = sizes.or_else(|| open(&path).ok().map(|file| Sizes::of_unread_file(file.size_bytes())));
-    let release = reading.repeat(|| examine(places));
-    let release = release.and_then(|release| release.map_err(|reason| findings.refuse(reason)).ok());
+    let examined = reading.repeat(|| examine(config, places));
+    let examined = examined.and_then(|examined| examined.map_err(|reason| findings.refuse(reason)).ok());
     if let Err(reason) = versions::check_cluster_version(facts.cluster_version.as_ref()) {
         findings.refuse(format!("{}: {reason}: downgrade the cluster first", path.display()));
     }
@@ -133,7 +168,8 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     for alarm in &facts.alarms {
         findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
     }
-    if let Some(release) = release {
+    if let Some((release, warnings)) = examined {
+        warnings.into_iter().for_each(|warning| findings.warn(warning));
         let size = units::size(sizes.map_or(0, |sizes| sizes.file_bytes));
         let members = facts.members.len();
         findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
@@ -215,13 +251,22 @@ fn measure(file: &BoltFile) -> Result<Sizes, ReadError> {
     Ok(sizes)
 }
 
-/// The release of etcd that wrote the data, or why a take-over would refuse them. The outer error may be temporary.
-fn examine(places: &MemberPaths) -> Result<Result<&'static str, DirectoryError>, ReadError> {
-    match directory::examine(places, &check_entry, 1) {
-        Ok(source) => Ok(Ok(source.release)),
+/// The release of etcd that wrote the data and the warnings of a start, or why a take-over would refuse them.
+type Examined = Result<(&'static str, Vec<Warning>), StartError>;
+
+/// The error may be temporary.
+fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError> {
+    let source = match directory::examine(places, &check_entry, 1) {
+        Ok(source) => source,
         // Without the advice for damage, which this may not be.
-        Err(DirectoryError::Database(error)) => Err(error.into()),
-        Err(DirectoryError::Log(error)) => Err(ReadError::Log(error)),
-        Err(refusal) => Ok(Err(refusal)),
+        Err(DirectoryError::Database(error)) => return Err(error.into()),
+        Err(DirectoryError::Log(error)) => return Err(ReadError::Log(error)),
+        Err(refusal) => return Ok(Err(StartError::of(refusal))),
+    };
+    match stored_log::foresee(config, Some(&FileBackend(source.file)), false) {
+        Ok(warnings) => Ok(Ok((source.release, warnings))),
+        Err(Refusal::Database(error)) => Err(ReadError::Position(error)),
+        Err(Refusal::Log(ReopenError::Wal(error))) => Err(ReadError::Log(error)),
+        Err(refusal) => Ok(Err(StartError::of(refusal))),
     }
 }

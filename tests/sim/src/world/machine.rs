@@ -214,6 +214,10 @@ impl Machine {
             self.has_received_mark = false;
         }
         let snapshot_newest = found.recovered.as_ref().map_or(LogIndex(0), |log| log.snapshot.index);
+        if let Some(log) = &mut found.recovered {
+            let read = || kvorum_disk::wal::read_since(&*file_system, Path::new(LOG_FOLDER), restored.consistent_index);
+            log.continue_backend(self.id, &restored, read).map_err(text)?;
+        }
         let written =
             found.recovered.as_ref().map(|log| LogExtent { term: log.hard_state.term, index: log.last_index() });
         let founders = || Ok::<_, RecoveryError>(self.initial_members.clone());

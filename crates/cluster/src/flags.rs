@@ -1,0 +1,151 @@
+//! Compares the cluster that a restarting member's flags describe with the one in its data. The data decide, so a difference
+//! is only a warning. Flags are written once, and members come, go and move afterwards: what such changes explain is no
+//! difference. Nor is another token, which a restore often has.
+
+use std::collections::BTreeMap;
+
+use kvorum_api::MemberId;
+use kvorum_base::ids;
+use kvorum_store::{Member, MemberChange, Membership};
+
+use crate::bootstrap::InitialCluster;
+
+/// How the flags differ from the data.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FlagsDiffer {
+    #[error("they are those of {stored}, but the flags have the peer URL of {configured}")]
+    OtherMember { stored: Member, configured: Member },
+    #[error("they have the members {}, and no trace of {} in --initial-cluster", listed(.stored), listed(.unknown))]
+    UnknownMembers { stored: Vec<Member>, unknown: Vec<Member> },
+}
+
+fn listed(members: &[Member]) -> String {
+    let pairs = members.iter().flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// `changes` are those in the log that `stored` lacks.
+pub fn compare(
+    flags: &InitialCluster,
+    own_id: MemberId,
+    stored: &Membership,
+    changes: impl Iterator<Item = MemberChange>,
+) -> Result<(), FlagsDiffer> {
+    let mut members = stored.members.clone();
+    let mut removed = stored.removed.clone();
+    for change in changes {
+        if let MemberChange::Remove { id } = change {
+            removed.insert(id);
+        }
+        apply(&mut members, change);
+    }
+    // A member that joins has not reached its own addition yet. Later starts do not need a valid --initial-cluster.
+    let Some((own, named)) = members.get(&own_id).zip(flags.named_members().ok()) else { return Ok(()) };
+    let advertised: Vec<String> = flags.advertised_peer_urls.iter().map(ToString::to_string).collect();
+    let is_at = |member: &Member, urls: &[String]| member.peer_urls.iter().any(|url| urls.contains(url));
+    if let Some(other) = members.values().find(|other| is_at(other, &advertised) && other.name == flags.name)
+        && !is_at(own, &advertised)
+    {
+        return Err(FlagsDiffer::OtherMember { stored: own.clone(), configured: other.clone() });
+    }
+    let configured = named.into_iter().map(|(name, urls)| {
+        let peer_urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
+        Member { id: MemberId(ids::member_id(&peer_urls, &flags.token, None)), name, peer_urls, ..Member::default() }
+    });
+    let configured: Vec<Member> = configured.collect();
+    let is_known = |one: &Member| {
+        members.contains_key(&one.id)
+            || removed.contains(&one.id)
+            || members.values().any(|member| is_at(member, &one.peer_urls))
+    };
+    let mut unknown: Vec<Member> = configured.iter().filter(|one| !is_known(one)).cloned().collect();
+    // Different clusters often have the same names, so these count only if something else ties the flags to the data.
+    if unknown.len() < configured.len() || is_at(own, &advertised) {
+        unknown.retain(|one| one.name != flags.name && members.values().all(|member| member.name != one.name));
+        // Of a member that joined and was removed, only an id remains that no flag has.
+        let nameless = removed.iter().filter(|id| configured.iter().all(|one| one.id != **id));
+        if unknown.len() <= nameless.count() {
+            return Ok(());
+        }
+    }
+    match unknown.is_empty() {
+        true => Ok(()),
+        false => Err(FlagsDiffer::UnknownMembers { stored: members.into_values().collect(), unknown }),
+    }
+}
+
+fn apply(members: &mut BTreeMap<MemberId, Member>, change: MemberChange) {
+    match change {
+        MemberChange::Add { id, name, peer_urls, .. } => {
+            members.entry(id).or_insert(Member { id, name, peer_urls, ..Member::default() });
+        }
+        MemberChange::Update { id, peer_urls } => {
+            members.entry(id).and_modify(|member| member.peer_urls = peer_urls);
+        }
+        MemberChange::Remove { id } => drop(members.remove(&id)),
+        MemberChange::Promote { .. } => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_base::urls::Url;
+
+    use super::*;
+    use crate::bootstrap::ClusterState;
+
+    fn url(host: &str) -> String {
+        format!("http://{host}:2380")
+    }
+
+    fn founder(host: &str) -> MemberId {
+        MemberId(ids::member_id(&[url(host)], "token", None))
+    }
+
+    fn add(id: MemberId, name: &str, host: &str) -> MemberChange {
+        MemberChange::Add { id, name: name.to_owned(), peer_urls: vec![url(host)], learner: false }
+    }
+
+    /// Starts the data of m1, of a cluster that m1 and m2 founded at a and b, as the first member in `pairs`.
+    fn judged(pairs: &[(&str, &str)], changes: &[MemberChange]) -> Result<(), FlagsDiffer> {
+        let flags = InitialCluster {
+            name: pairs[0].0.to_owned(),
+            data_dir: Default::default(),
+            state: ClusterState::New,
+            members: pairs.iter().map(|(name, host)| format!("{name}={},", url(host))).collect(),
+            token: "token".to_owned(),
+            advertised_peer_urls: vec![Url::parse(&url(pairs[0].1)).expect("a URL")],
+            max_learners: 1,
+            request_timeout: Default::default(),
+        };
+        let founders = [add(founder("a"), "m1", "a"), add(founder("b"), "m2", "b")];
+        compare(&flags, founder("a"), &Membership::default(), founders.iter().chain(changes).cloned())
+    }
+
+    #[test]
+    fn changes_of_the_membership_explain_old_flags() {
+        let founders = [("m1", "a"), ("m2", "b")];
+        let three = [("m1", "a"), ("m2", "b"), ("m3", "c")];
+        let moved = |id, host| MemberChange::Update { id, peer_urls: vec![url(host)] };
+        let joined = add(MemberId(3), "m3", "c");
+        assert_eq!(judged(&founders[..1], &[]), Ok(()));
+        assert_eq!(judged(&founders, &[joined.clone(), MemberChange::Remove { id: founder("b") }]), Ok(()));
+        assert_eq!(judged(&founders, &[moved(founder("a"), "x"), moved(founder("b"), "y")]), Ok(()));
+        assert_eq!(judged(&three, &[joined.clone(), moved(MemberId(3), "z")]), Ok(()));
+        assert_eq!(judged(&three, &[joined, MemberChange::Remove { id: MemberId(3) }]), Ok(()));
+        assert_eq!(judged(&[("renamed", "a"), ("m2", "b")], &[]), Ok(()));
+    }
+
+    #[test]
+    fn flags_of_another_member_or_cluster_are_noticed() {
+        assert!(matches!(judged(&[("m2", "b"), ("m1", "a")], &[]), Err(FlagsDiffer::OtherMember { .. })));
+        let unknown = |pairs, changes| match judged(pairs, changes) {
+            Err(FlagsDiffer::UnknownMembers { unknown, .. }) => unknown.len(),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(unknown(&[("m1", "x"), ("m2", "y")], &[]), 2);
+        assert_eq!(unknown(&[("m1", "a"), ("m3", "c")], &[]), 1);
+        let removal = [MemberChange::Remove { id: founder("b") }];
+        assert_eq!(unknown(&[("m1", "a"), ("m2", "b"), ("m3", "c")], &removal), 1);
+    }
+}
