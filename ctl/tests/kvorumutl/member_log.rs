@@ -7,8 +7,10 @@ use std::sync::Arc;
 use crate::support::{kvorumutl, run, save, state, succeed, text};
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::raftpb::EntryType;
-use kvorum_api::{HardState, LogEntry, LogIndex};
-use kvorum_disk::{FileSystem, RealFileSystem, SnapDirectory, WalOptions};
+use kvorum_api::{HardState, LogEntry, LogIndex, MemberId};
+use kvorum_disk::{FileSystem, LmdbBackend, LmdbOptions, RealFileSystem, SnapDirectory, WalOptions};
+use kvorum_store::keyspace::members;
+use kvorum_store::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_testkit::client::put;
 use kvorum_testkit::command::Outcome;
 use kvorum_testkit::ports::free_address;
@@ -211,9 +213,28 @@ async fn the_check_refuses_the_data_that_a_start_refuses() {
     }
     check(&member).check(0, &["holds data of Kvorum"]);
 
+    let of_etcd = inside(&other, "snap/db");
+    fs::remove_dir_all(inside(&other, "backend")).expect("it can be removed");
+    copy(&folder.join("etcd/member/snap/db"), &of_etcd);
+    assert_both_refuse(&mut other, "do not belong together");
+    assert!(of_etcd.exists() && !inside(&other, "backend.1").exists(), "nothing is taken over");
+
     fs::write(&database, foreign).expect("it can be written");
     let (restored, said) = restore(&database);
     assert!(restored.client().get("key").await.is_none() && said.contains(WITHOUT_LOG), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_check_refuses_a_member_that_was_removed() {
+    let mut member = start(&[]);
+    let id = MemberId(member.client().status().await.header.expect("a header").member_id);
+    member.stop();
+    let backend = LmdbBackend::open(&inside(&member, "backend"), LmdbOptions::default()).expect("an intact database");
+    let value = members::REMOVED.into();
+    let operations = vec![Operation::Put { bucket: Bucket::MembersRemoved, key: members::key(id), value }];
+    backend.commit(&CommitBatch { sequence: 1, operations }).expect("a working disk");
+    drop(backend);
+    check(&member).check(1, &["was removed from its cluster"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

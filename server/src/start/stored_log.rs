@@ -17,6 +17,11 @@ pub enum Warning {
          member catches up from its log. Unless the database was replaced, check --data-dir, and that the disk honours syncs"
     )]
     OlderDatabase { applied: LogIndex, snapshot: LogIndex },
+    #[error(
+        "this member was removed from its cluster, so it cannot serve. To use this machine again, run `kvorumctl member add`, \
+         and start it on an empty data directory"
+    )]
+    Removed,
     #[error(transparent)]
     OtherLog(#[from] OtherLog),
     #[error(
@@ -52,13 +57,15 @@ pub fn reconcile(
 ) -> Result<Vec<Warning>, Refusal> {
     let places = config.member_paths();
     let own_id = metadata.node_id;
-    if config.cluster.force_new_cluster && restored.membership.removed.contains(&own_id) {
+    let is_removed = restored.membership.removed.contains(&own_id);
+    if config.cluster.force_new_cluster && is_removed {
         return Err(Refusal::RemovedIsForced);
     }
     let applied = restored.consistent_index;
     let snapshot = log.snapshot.index;
     log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
     let mut warnings = Vec::from_iter((applied < snapshot).then_some(Warning::OlderDatabase { applied, snapshot }));
+    warnings.extend(is_removed.then_some(Warning::Removed));
     warnings.extend(log_id::check(&places).err().map(Warning::from));
     // With discovery, the flags name no members.
     if !config.cluster.initial_cluster.is_empty() {

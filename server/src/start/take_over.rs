@@ -57,10 +57,10 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
                 places: &places,
                 options: LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync },
                 check_entry: &check_entry,
+                check_log: &|database| Ok(stored_log::foresee(config, Some(database), false).map(drop)?),
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
-                    stored_log::foresee(config, Some(generation), false).map_err(|error| error.to_string())?;
                     check_store(config, generation)
                 },
                 progress: &mut |step| progress.report(step),

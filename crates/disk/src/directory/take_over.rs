@@ -9,12 +9,12 @@ use std::io;
 use std::sync::Arc;
 
 use kvorum_api::{LogIndex, raftpb};
-use kvorum_store::backend::{Bucket, CommitBatch, Operation};
+use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_store::keyspace::meta;
 
 use super::give_back::{has_empty_database, is_given_back};
 use super::{DirectoryError, MemberPaths, lock};
-use crate::bolt::BoltFile;
+use crate::bolt::{BoltFile, FileBackend};
 use crate::error::REPLACE;
 use crate::file::RealFileSystem;
 use crate::incoming::{database_path, is_database_name};
@@ -37,6 +37,8 @@ pub enum DirectoryContents {
     TakenOver,
 }
 
+type CheckLog<'a> = dyn Fn(&dyn Backend) -> Result<(), Box<dyn std::error::Error>> + 'a;
+
 /// The parameters of [`take_over`].
 pub struct TakeOver<'a> {
     pub places: &'a MemberPaths,
@@ -44,6 +46,8 @@ pub struct TakeOver<'a> {
     /// Checks that an entry in the log that the database does not include yet can be applied; returns the reason if
     /// not.
     pub check_entry: &'a dyn Fn(&raftpb::Entry) -> Result<(), String>,
+    /// Checks that the log belongs to etcd's database and continues it.
+    pub check_log: &'a CheckLog<'a>,
     /// Encodes a configuration as the backend stores it.
     pub conf_state_json: &'a dyn Fn(&raftpb::ConfState) -> Vec<u8>,
     /// Checks that the store can be opened on the new environment; returns the reason if not.
@@ -93,11 +97,14 @@ pub fn find(places: &MemberPaths) -> Result<DirectoryContents, DirectoryError> {
 
 /// Takes a directory over. The caller must prevent other members from using it.
 pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
-    let TakeOver { places, options, check_entry, conf_state_json, check_store, progress } = request;
+    let TakeOver { places, options, check_entry, check_log, conf_state_json, check_store, progress } = request;
     let database = places.database();
     // etcd holds this lock while it runs.
     let _lock = lock(&database, "etcd")?;
     let Source { file, .. } = examine(places, check_entry, u64::MAX)?;
+    let backend = FileBackend(file);
+    check_log(&backend).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
+    let FileBackend(file) = backend;
     let missing = missing_configuration(places, &file)?;
     progress(TakeOverStep::Begun { database: file.path().to_owned(), bytes: file.size_bytes() });
     let complete = |generation: &Generation| {
@@ -138,8 +145,8 @@ pub fn finish(places: &MemberPaths) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-/// Checks that a supported release wrote the database, that the log continues where it ends, and that the entries after
-/// that can be applied. Changes nothing and takes no lock. If etcd is running, `reads_max` keeps this from following its log
+/// Checks that a supported release wrote the database, and that the entries of the log after its last one
+/// can be applied. Changes nothing and takes no lock. If etcd is running, `reads_max` keeps this from following its log
 /// without end: it limits how often a batch of entries is read.
 pub fn examine(
     places: &MemberPaths,
@@ -152,17 +159,9 @@ pub fn examine(
     let file = open_database(places, newest)?;
     let release = release_of(&file)?;
     let index = consistent_index(&file)?;
-    let read = |from, until, bytes| wal::read_entries(&RealFileSystem, &places.wal, from, until, bytes);
-    if index > newest && read(index, index + 1, 1)?.is_empty() {
-        let reason = format!(
-            "log and database do not belong together: {} holds entries up to {index}, which the log lacks. Wrong --wal-dir?",
-            file.path().display()
-        );
-        return Err(DirectoryError::refused(&places.wal, reason));
-    }
     let mut next = index + 1;
     for _ in 0..reads_max {
-        let entries = read(next, LogIndex::MAX, TAIL_BYTES)?;
+        let entries = wal::read_entries(&RealFileSystem, &places.wal, next, LogIndex::MAX, TAIL_BYTES)?;
         let Some(last) = entries.last() else { break };
         next = LogIndex(last.index() + 1);
         for entry in &entries {

@@ -75,6 +75,7 @@ fn request<'a>(places: &'a MemberPaths, progress: &'a mut dyn FnMut(TakeOverStep
         places,
         options: LmdbOptions::default(),
         check_entry: &|_| Ok(()),
+        check_log: &|_| Ok(()),
         conf_state_json: &|conf_state| format!("{{\"voters\":{:?}}}", conf_state.voters).into_bytes(),
         check_store: &|_| Ok(()),
         progress,
@@ -162,11 +163,19 @@ fn a_newer_database_received_with_a_snapshot_is_used() {
     let received = places.snapshots().join("0000000000000004.snap.db");
     fs::rename(places.database(), &received).unwrap();
     // etcd's own database is older than the snapshot.
-    let (_, older) = etcd_member(&folder.path().join("older"), LogIndex(3));
+    let (_, older) = etcd_member(&folder.path().join("older"), LogIndex(4));
+    with_version(&older.database(), Some("3.7.0"), LogIndex(3));
     fs::copy(older.database(), places.database()).unwrap();
     let expected = fs::read(&received).unwrap();
     assert!(start(&places) == expected);
     assert!(!received.exists());
+    assert!(examine(&older, &|_| Ok(()), 1).is_ok(), "the log has the entries that it lacks");
+    // As after the leader has sent that snapshot.
+    fs::remove_dir_all(&older.wal).unwrap();
+    let mut log = Wal::create(Arc::new(RealFileSystem), &older.wal, METADATA, WalOptions::default()).unwrap();
+    log.append(&[], Some(&HardState { term: Term(2), vote: None, commit: LogIndex(4) })).unwrap();
+    log.save_snapshot(&WalSnapshot { index: LogIndex(4), term: Term(2), conf_state: Some(Default::default()) })
+        .unwrap();
     let error = take_over(request(&older, &mut |_| {})).unwrap_err().to_string();
     assert!(error.contains("0000000000000004.snap.db) is missing"), "{error}");
 }
@@ -245,10 +254,6 @@ fn unsuitable_files_are_named_and_left_unchanged() {
     contains(
         refused(|places| with_version(&places.database(), None, LogIndex(7))),
         &["snap/db", "3.4 or older", "etcd 3.5"],
-    );
-    contains(
-        refused(|places| with_version(&places.database(), Some("3.6.0"), LogIndex(70))),
-        &["wal", "do not belong together"],
     );
     contains(
         refused(|places| fs::remove_dir_all(&places.wal).unwrap()),

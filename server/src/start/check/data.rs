@@ -18,7 +18,7 @@ use kvorum_store::keyspace::{alarm, cluster, members};
 use kvorum_store::{Backend, Member, Version};
 
 use super::resources::Sizes;
-use super::{Findings, check_writable};
+use super::{Findings, Verdict, check_writable};
 use crate::member::data_loss;
 use crate::start::stored_log::{self, Refusal, Warning};
 use crate::start::stored_versions::check_stored_versions;
@@ -127,13 +127,18 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
     if live.is_none() {
         findings.warn(format!("{} holds a log, but {data_dir} no database: check --data-dir", places.wal.display()));
     }
-    for warning in stored_log::foresee(config, database, is_received).map_err(StartError::of)? {
-        findings.warn(warning);
-    }
+    report(stored_log::foresee(config, database, is_received).map_err(StartError::of)?, findings);
     if live.is_some() {
         findings.confirm(format!("{data_dir} holds data of Kvorum (members: {})", restored.membership.members.len()));
     }
     Ok(())
+}
+
+/// A removed member starts, but only to stop again.
+fn report(warnings: Vec<Warning>, findings: &mut Findings<'_>) {
+    for warning in warnings {
+        findings.add(if matches!(warning, Warning::Removed) { Verdict::Refused } else { Verdict::Warning }, warning);
+    }
 }
 
 fn open_own(config: &Config, live: &LiveDatabase) -> Result<Generation, StartError> {
@@ -169,7 +174,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
         findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
     }
     if let Some((release, warnings)) = examined {
-        warnings.into_iter().for_each(|warning| findings.warn(warning));
+        report(warnings, findings);
         let size = units::size(sizes.map_or(0, |sizes| sizes.file_bytes));
         let members = facts.members.len();
         findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
