@@ -11,7 +11,7 @@
 # STOP, START and CHECK are shell commands, e.g. "ssh m1 systemctl stop etcd". CHECK runs `kvorum --check` with the member's
 # flags on its machine; if it fails, nothing is changed. On the way back to etcd, CHECK is `true`. START and CHECK of `add`
 # find NAME and INITIAL_CLUSTER in their environment. MIGRATE_CTL is the tool to ask with (kvorumctl; etcdctl 3.5 or later
-# does as well), MIGRATE_PATIENCE the seconds that anything may take (120).
+# does as well, with curl), MIGRATE_PATIENCE the seconds that anything may take (120).
 set -euo pipefail
 
 ctl=${MIGRATE_CTL:-kvorumctl}
@@ -109,12 +109,84 @@ member() {
     members | awk -F', ' -v name="$1" -v column="$2" '$3 == name { print $column }'
 }
 
+# Which program answers at the client URL $1. Both report a version of etcd, but only Kvorum has `top` and metrics of its own.
+program() {
+    local version said name=etcd
+    version=$(ask "$1" endpoint status -w fields) || return 1
+    if "$ctl" help 2>&1 | grep -E '^ +top ' >/dev/null; then
+        said=$(ask "$1" top --once 2>&1) && name=Kvorum || (($? == 4)) || { echo "$said" >&2; return 1; }
+    else
+        said=$(curl -fsSm 10 ${ETCDCTL_CACERT:+--cacert "$ETCDCTL_CACERT"} ${ETCDCTL_CERT:+--cert "$ETCDCTL_CERT"} \
+            ${ETCDCTL_KEY:+--key "$ETCDCTL_KEY"} "$1/metrics") || { echo "no metrics: let MIGRATE_CTL be kvorumctl" >&2; return 1; }
+        [[ $said != *$'\nkvorum_'* ]] || name=Kvorum
+    fi
+    echo "$name $(values Version "$version" | tr -d '"')"
+}
+
+# A line for each member, such as `8e9e05c52164694d now runs etcd 3.7.1`.
+programs() {
+    local list id urls name
+    list=$("$ctl" member list) || return 1
+    while read -r id urls; do
+        name=$(program "${urls%%,*}") || return 1
+        echo "$id now runs $name"
+    done < <(awk -F', ' '{ print $1, $5 }' <<<"$list" | sort)
+}
+
+# Prints the members that run another program than in $1, and fails if there is none.
+changed_programs() {
+    local now
+    now=$(programs) || return 1
+    grep -vxF "$1" <<<"$now" || { echo "every member runs the same program as before: see STOP and START"; return 1; }
+}
+
+statuses() {
+    await ask "$(endpoints "$(members)" "")" endpoint status -w fields
+    echo "$answer"
+}
+
+# The compacted revision and the hash of some member at revision $1; nothing if that is compacted.
+hash_at() {
+    { ask "$(members | awk -F', ' 'NR == 1 { print $5 }')" endpoint hashkv --rev "$1" -w json 2>/dev/null || true; } |
+        sed -n 's/.*"hash":\([0-9]*\)\(,"compact_revision":[-0-9]*\)\{0,1\}.*/\2 \1/p'
+}
+
+lost() {
+    echo "migrate.sh: $1. Stop the member that was started, and compare its --data-dir and --wal-dir with those before" >&2
+    exit 1
+}
+
 in_place() {
+    local ran before after field old new revision old_hash new_hash
     check
     check_member "$3"
+    await programs
+    ran=$(grep ' now runs ' <<<"$answer")
+    before=$(statuses)
+    revision=$(values Revision "$before" | sort -n | tail -1)
+    old_hash=$(hash_at "$revision")
     operate "stopping" "$1"
     operate "starting" "$2"
-    check
+    # First, because the old program may still answer.
+    await changed_programs "$ran"
+    ran=$answer
+    await whole
+    after=$(statuses)
+    for field in ClusterID MemberID; do
+        [[ $(values $field "$after") == "$(values $field "$before")" ]] || lost "these are not the same members as before"
+    done
+    for field in Revision RaftIndex; do
+        old=$(values $field "$before" | sort -n | tail -1)
+        new=$(values $field "$after" | sort -n | tail -1)
+        ((new >= old)) || lost "data are missing: $field went back from $old to $new"
+    done
+    new_hash=$(hash_at "$revision")
+    # Hashes are comparable only without a compaction in between.
+    if [[ -n $old_hash && -n $new_hash && ${new_hash% *} == "${old_hash% *}" && $new_hash != "$old_hash" ]]; then
+        lost "the data at revision $revision are not those from before"
+    fi
+    echo "$ran"
+    echo "the cluster is whole"
 }
 
 # A cluster that just changed takes no further change for some seconds. One whose answer got lost must not be asked for twice.

@@ -110,8 +110,8 @@ async fn the_check_works_beside_etcd_and_predicts_the_take_over() {
 }
 
 #[tokio::test]
-async fn the_check_refuses_a_log_whose_database_is_elsewhere() {
-    let mut member = Member::start(&tools::kvorum(), &["--snapshot-count=1"]).expect("the member starts");
+async fn the_check_warns_of_a_log_whose_database_is_elsewhere() {
+    let mut member = Member::start(&tools::kvorum(), &["--snapshot-count=5"]).expect("the member starts");
     let snapshots = member.folder().join("data/member/snap");
     // A second file shows that the first is recorded in the log.
     let files = || std::fs::read_dir(&snapshots).expect("a folder").flatten().map(|file| file.path());
@@ -124,7 +124,8 @@ async fn the_check_refuses_a_log_whose_database_is_elsewhere() {
     member.stop();
     let elsewhere =
         ["--data-dir", &member.folder().file("other"), "--wal-dir", &member.folder().file("data/member/wal")];
-    assert_finding(&flags(&member, &elsewhere), 1, "REFUSED data", "check --data-dir");
+    assert_finding(&flags(&member, &elsewhere), 0, "warning data", "no database: check --data-dir");
+    assert_finding(&flags(&member, &elsewhere), 0, "warning data", "catches up from its log");
 }
 
 #[test]
@@ -270,6 +271,8 @@ fn settings_of_an_older_etcd_that_cannot_work_prevent_no_start() {
 fn migrate(member: &Member, arguments: &[&str], input: Stdio) -> (bool, String) {
     let mut script = Command::new(tools::workspace_root().join("docs/migrate.sh"));
     script.args(arguments).env("MIGRATE_CTL", tools::kvorumctl()).env("ETCDCTL_ENDPOINTS", member.url());
+    // A step that changes nothing fails after this time.
+    script.env("MIGRATE_PATIENCE", "2");
     let output = script.stdin(input).output().expect("it runs");
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).expect("text"))
 }
@@ -288,7 +291,8 @@ fn the_migration_script_runs_the_check_first() {
     let in_place = ["in-place", "echo CHANGED", "true"];
     let own = flags(&member, &[]).join(" ");
     assert_eq!(run(&in_place, &format!("{own} --auth-token=unknown")), (false, false));
-    assert_eq!(run(&in_place, &own), (true, true));
+    // It goes on, and then finds that the same program still runs.
+    assert_eq!(run(&in_place, &own), (false, true));
 
     let peer_url = format!("http://{}", free_address());
     let add = ["add", "new", &peer_url, "echo CHANGED; exit 1"];
@@ -313,15 +317,52 @@ fn the_migration_script_asks_a_person_before_it_goes_on_without_a_check() {
     let run = |input| {
         let (succeeded, shown) = migrate(&member, &["in-place", "echo CHANGED", "true"], input);
         assert!(shown.contains("kvorum --check"), "{shown}");
-        (succeeded, shown.contains("CHANGED"))
+        assert!(!succeeded, "no program was changed: {shown}");
+        shown.contains("CHANGED")
     };
-    assert_eq!(run(Stdio::null()), (true, true));
+    assert!(run(Stdio::null()));
     for (answer, goes_on) in [("\n", false), ("y\n", true)] {
         let keyboard = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal");
         pty::unlockpt(&keyboard).expect("a new terminal");
         let name = pty::ptsname(&keyboard, Vec::new()).expect("a name");
         let terminal = rustix::fs::open(&*name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty());
         rustix::io::write(&keyboard, answer.as_bytes()).expect("typed");
-        assert_eq!(run(terminal.expect("its other end").into()), (goes_on, goes_on));
+        assert_eq!(run(terminal.expect("its other end").into()), goes_on);
+    }
+}
+
+/// Lets the script replace etcd by `program` with these flags.
+async fn migrate_in_place(tool: &Path, etcd: &Path, program: &Path, flags: &[String]) -> command::Outcome {
+    let mut member = Member::start(etcd, &[]).expect("etcd starts");
+    member.client().put("key", "precious").await;
+    let asked = member.folder().join("asked");
+    let stop = format!("mkdir '{0}'; while [ -d '{0}' ]; do sleep 0.02; done", asked.display());
+    let mut script = command::of(&tools::workspace_root().join("docs/migrate.sh"));
+    script.args(["in-place", &stop, "true", "true"]).env("MIGRATE_CTL", tool).env("MIGRATE_PATIENCE", "5");
+    script.env("ETCDCTL_ENDPOINTS", member.url());
+    let script = tokio::spawn(command::finish_in_background(script));
+    kvorum_testkit::wait::eventually(|| asked.exists()).await;
+    member.stop();
+    member.set_program(program, &[]);
+    member.set_flags(flags.to_vec());
+    member.restart().expect("the member starts");
+    std::fs::remove_dir(&asked).expect("the script only waits for that");
+    script.await.expect("no panic")
+}
+
+#[tokio::test]
+async fn a_migration_step_needs_the_same_member_the_other_program_and_the_data() {
+    let Some(_tools) = tools::or_skip(tools::program("bash").and(tools::program("curl"))) else { return };
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let Some(etcdctl) = tools::or_skip(tools::etcdctl()) else { return };
+    let kvorum = tools::kvorum();
+    for tool in [tools::kvorumctl(), etcdctl] {
+        let folder = Folder::new();
+        let empty = [format!("--data-dir={}", folder.file("empty"))];
+        let other = [format!("--data-dir={}", folder.file("other")), "--initial-cluster-token=other".to_owned()];
+        migrate_in_place(&tool, &etcd, &kvorum, &empty).await.check(1, &["went back from 2 to 1"]);
+        migrate_in_place(&tool, &etcd, &kvorum, &other).await.check(1, &["not the same members"]);
+        migrate_in_place(&tool, &etcd, &etcd, &[]).await.check(1, &["runs the same program as before"]);
+        migrate_in_place(&tool, &etcd, &kvorum, &[]).await.check(0, &["now runs Kvorum"]);
     }
 }
