@@ -14,7 +14,7 @@ use crate::bootstrap::InitialCluster;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FlagsDiffer {
     #[error("they are those of {stored}, but the flags have the peer URL of {configured}")]
-    OtherMember { stored: Member, configured: Member },
+    OtherMember { stored: Box<Member>, configured: Box<Member> },
     #[error("they have the members {}, and no trace of {} in --initial-cluster", listed(.stored), listed(.unknown))]
     UnknownMembers { stored: Vec<Member>, unknown: Vec<Member> },
 }
@@ -46,7 +46,7 @@ pub fn compare(
     if let Some(other) = members.values().find(|other| is_at(other, &advertised) && other.name == flags.name)
         && !is_at(own, &advertised)
     {
-        return Err(FlagsDiffer::OtherMember { stored: own.clone(), configured: other.clone() });
+        return Err(FlagsDiffer::OtherMember { stored: own.clone().into(), configured: other.clone().into() });
     }
     let configured = named.into_iter().map(|(name, urls)| {
         let peer_urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
