@@ -281,18 +281,22 @@ impl World {
 
     pub(super) fn commit_now(&mut self, machine: usize, commit: Commit) -> Result<Committed, Violation> {
         let backend = self.machines[machine].backend.clone();
-        let index_before = consistent_index(&backend);
+        let before = kvorum_node::restart::read_position(&*backend).expect("memory can be read");
         let committed = commit.commit(&*backend, &self.running(machine).reader);
         let committed = committed.map_err(|error| Violation::new("members keep running", error.to_string()))?;
-        self.corrupt_consistent_index(&backend, index_before);
+        self.corrupt_consistent_index(&backend, &before);
         let in_use = backend.size_in_use_bytes();
         self.running(machine).store.writer().set_backend_size(in_use);
         Ok(committed)
     }
 
-    fn corrupt_consistent_index(&self, backend: &MemoryBackend, index_before: LogIndex) {
+    fn corrupt_consistent_index(&self, backend: &MemoryBackend, before: &kvorum_store::Restored) {
         let corrupted = match self.options.bug {
-            Some(Bug::DuplicateApply) => index_before,
+            Some(Bug::DuplicateApply) => {
+                // With the newer term, a start would refuse the database.
+                backend.put(Bucket::Meta, b"term", &before.consistent_term.0.to_be_bytes());
+                before.consistent_index
+            }
             Some(Bug::SkippedEntry) => consistent_index(backend) + 1,
             _ => return,
         };
