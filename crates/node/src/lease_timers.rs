@@ -473,10 +473,11 @@ mod tests {
         let mut timers = LeaseTimers::new(None);
         (1..=2).for_each(|id| timers.insert(at(0), id, 10, 4));
         timers.renew(Term(2), at(0), at(0), 1);
-        let inherited = vec![(1, at(500)), (2, at(500))];
-        assert_eq!(timers.final_deadlines(Term(2), inherited.clone()), [(2, at(500))]);
+        let ends = |id, milliseconds| Deadline { id, at: at(milliseconds), credit: Duration::ZERO };
+        let inherited = vec![ends(1, 500), ends(2, 500)];
+        assert_eq!(timers.final_deadlines(Term(2), inherited.clone()), [ends(2, 500)]);
         timers.promote(Term(2), at(0), Duration::from_millis(1_000));
-        assert_eq!(timers.final_deadlines(Term(2), inherited), [(1, at(11_000)), (2, at(500))]);
+        assert_eq!(timers.final_deadlines(Term(2), inherited), [ends(1, 11_000), ends(2, 500)]);
     }
 
     #[test]

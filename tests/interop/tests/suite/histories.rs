@@ -53,12 +53,12 @@ fn copy(member: &Member, from: &str, to: &str) {
 }
 
 fn stop_all(members: &mut [Member]) {
-    members.iter_mut().for_each(|member| drop(member.stop()));
+    members.iter_mut().for_each(|member| _ = member.stop());
 }
 
 fn start_all(members: &mut [Member]) {
     members.iter_mut().for_each(|member| member.launch().expect("it starts"));
-    members.iter_mut().for_each(|member| drop(member.wait_until_ready(LONG).expect("it serves")));
+    members.iter_mut().for_each(|member| _ = member.wait_until_ready(LONG).expect("it serves"));
 }
 
 fn assert_stops(member: &mut Member, texts: &[&str]) {
@@ -105,7 +105,7 @@ fn a_member_with_newer_data_stops_beside_a_majority_of_older_copies() {
                 put(&cluster.members[2], &format!("before {key}")).await;
             }
             until_all_know(&cluster.members[2]).await;
-            cluster.members.iter_mut().rev().for_each(|member| drop(member.stop()));
+            cluster.members.iter_mut().rev().for_each(|member| _ = member.stop());
             cluster.members[..2].iter().for_each(|member| copy(member, "copy", "data"));
             start_all(&mut cluster.members[..2]);
             for key in 0..keys_after_the_rollback {
