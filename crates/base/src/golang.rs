@@ -7,7 +7,8 @@ mod numbers;
 mod quoting;
 
 pub use numbers::{
-    NumberError, NumberErrorReason, duration_text, out_of_range, parse_bool, parse_duration, parse_int, parse_uint,
+    NumberError, NumberErrorReason, duration_text, out_of_range, parse_bool, parse_duration, parse_duration_with_days,
+    parse_int, parse_uint,
 };
 pub use quoting::{UnquoteError, printable, quote, unquote_first};
 

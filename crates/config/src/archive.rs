@@ -30,7 +30,7 @@ pub(super) fn config(values: &Values) -> Result<Option<ArchiveConfig>, ConfigErr
     let retention = match u64::try_from(values.signed("archive-retention")).map(Duration::from_nanos) {
         Ok(Duration::ZERO) => None,
         Ok(retention) if retention >= RETENTION_MIN => Some(retention),
-        _ => return error("--archive-retention must be at least 1s, such as 168h for a week; 0 keeps everything"),
+        _ => return error("--archive-retention must be at least 1s, such as 12h or 7d; 0 keeps everything"),
     };
     let recipients = values.texts("archive-recipient");
     // Usually a variable that was not set. The data must not leave the machine unencrypted because of that.

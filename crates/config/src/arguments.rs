@@ -323,7 +323,10 @@ fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, ValueError
             }
         }
         Kind::Duration => {
-            Value::Signed(golang::parse_duration(text).map_err(|_| ValueError::Unparsable(NumberErrorReason::Syntax))?)
+            // etcd's flags refuse what etcd refuses.
+            let parse =
+                if flag.group == flags::Group::Own { golang::parse_duration_with_days } else { golang::parse_duration };
+            Value::Signed(parse(text).map_err(|_| ValueError::Unparsable(NumberErrorReason::Syntax))?)
         }
         // An empty text is allowed and keeps the old value.
         Kind::Urls if text.is_empty() => old.clone(),

@@ -278,6 +278,7 @@ impl Reader<'_> {
             _ if matches!(node.value, Value::Null) => return Ok(()),
             Kind::Bool => bool(name, node)?.to_string(),
             Kind::Unsigned | Kind::Unsigned32 | Kind::Signed => integer(name, node)?.to_string(),
+            Kind::Duration if flag.group == flags::Group::Own && integer(name, node).is_err() => text(name, node)?,
             Kind::Duration => format!("{}ns", nanoseconds(name, node)?),
             Kind::TextSet if !matches!(name, "cors" | "host-whitelist") => {
                 return texts(name, node).map(|texts| self.values.set_texts(flag, texts));

@@ -236,7 +236,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("value-budget-bytes", K::Unsigned, "2147483648", Real, G::Own, "Memory for current values, in bytes. Other values are read from the database. Unless given, it is at most a quarter of what the memory limit of the process has above 256 MiB."),
     flag("wal-segment-bytes", K::Unsigned, "64000000", Real, G::Own, "Size of one file of the write-ahead log, in bytes."),
     flag("archive", K::Text, "", Real, G::Own, "Back up every change, about once a second, to this folder or bucket: a path, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Give all members the same one; a folder must be shared between them. If empty, there is no archive."),
-    flag("archive-retention", K::Duration, "168h", Real, G::Own, "How far back a restore from the archive can go. What only earlier points need is removed (0: nothing is removed)."),
+    flag("archive-retention", K::Duration, "168h", Real, G::Own, "How far back a restore from the archive can go, such as 12h or 30d. What only earlier points need is removed (0: nothing is removed)."),
     flag("archive-recipient", K::TextSet, "", Real, G::Own, "Encrypt the archive for these public keys of age (age1...), or those in these files, separated by commas. A restore needs one of the private keys."),
     flag("archive-instance-credentials", K::Bool, "false", Real, G::Own, "Let the archive use the credentials of the cloud instance, container or pod. Otherwise they must be in the provider's usual variables or files."),
     flag("audit-log", K::Text, "", Real, G::Own, "File in which this member records who changed what: one line of JSON for each entry of the log, without values and secrets. If empty, there is none."),

@@ -140,6 +140,19 @@ fn parse_magnitude(text: &str, base: u32) -> Result<u64, NumberErrorReason> {
 /// # Errors
 /// Go's error text.
 pub fn parse_duration(text: &str) -> Result<i64, String> {
+    parse_duration_in(text, &NANOSECONDS)
+}
+
+/// Like [`parse_duration`], and also with days of 24 hours and weeks, which Go lacks: `7d`, `1d12h`, `2w`.
+///
+/// # Errors
+/// Go's text.
+pub fn parse_duration_with_days(text: &str) -> Result<i64, String> {
+    const DAY: i64 = 24 * 3_600 * 1_000_000_000;
+    parse_duration_in(text, &[&NANOSECONDS[..], &[("d", DAY), ("w", 7 * DAY)]].concat())
+}
+
+fn parse_duration_in(text: &str, units: &[(&str, i64)]) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -165,11 +178,11 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         if unit.is_empty() {
             return Err(format!("time: missing unit in duration {}", quote(text)));
         }
-        let scale = NANOSECONDS.iter().find(|(name, _)| *name == unit).map(|(_, scale)| i128::from(*scale));
+        let scale = units.iter().find(|(name, _)| *name == unit).map(|(_, scale)| i128::from(*scale));
         let scale = scale.ok_or_else(|| format!("time: unknown unit {} in duration {}", quote(unit), quote(text)))?;
         let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| invalid())? };
         total = whole.checked_mul(scale).and_then(|part| total.checked_add(part)).ok_or_else(invalid)?;
-        // Further digits are worth less than a nanosecond, even of an hour.
+        // Further digits are worth less than a nanosecond, even of a week.
         let fraction = &fraction[..fraction.len().min(18)];
         if !fraction.is_empty() {
             let part: i128 = fraction.parse().map_err(|_| invalid())?;

@@ -26,6 +26,10 @@ fn flags_variables_and_files_give_the_same_archive() {
     let retention = |line| config(line).archive.map(|archive| archive.retention);
     assert_eq!(retention(""), None);
     assert_eq!(retention("--archive a"), Some(Some(Duration::from_secs(7 * 24 * 3600))));
+    assert_eq!(retention("--archive a --archive-retention 1w"), retention("--archive a"));
+    assert_eq!(retention("--archive a --archive-retention 1d12h"), Some(Some(Duration::from_secs(36 * 3600))));
+    let days = from_file("archive: a\narchive-retention: 7d").expect("a valid file").0;
+    assert_eq!(days.archive, config("--archive a").archive);
     assert_eq!(retention("--archive a --archive-retention 0"), Some(None));
 }
 
@@ -35,7 +39,7 @@ fn settings_that_would_lose_or_expose_the_archive_are_refused() {
     assert!(refusal("--archive a --archive-retention -1h").starts_with("1: --archive-retention must be at least 1s"));
     assert!(refusal("--archive a --archive-recipient=").starts_with("1: --archive-recipient is empty"));
     let days = from_file("archive: a\narchive-retention: 7").expect_err("nanoseconds are refused");
-    assert!(days.contains("such as 168h"), "{days}");
+    assert!(days.contains("such as 12h or 7d"), "{days}");
     for file in ["archive-retention: 0", "archive: ''"] {
         let (_, notices) = from_file(file).expect("a valid file");
         assert!(notices.iter().any(|notice| notice.message.starts_with("nothing is archived")), "{notices:?}");
