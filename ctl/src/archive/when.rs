@@ -58,7 +58,7 @@ impl When {
         } else if let Some(age) = age(text) {
             now.checked_sub(age).map(certain).map_err(|_| InvalidWhen::Form)
         } else {
-            calendar_time(text, now)
+            calendar_time(from_date_command(text).as_deref().unwrap_or(text), now)
         }
     }
 }
@@ -77,10 +77,26 @@ pub fn system_time(time: &ZonedDateTime) -> SystemTime {
 }
 
 /// `-10m`, `10m` or `10 minutes ago`. A day has 24 hours.
-fn age(text: &str) -> Option<SignedDuration> {
+pub fn age(text: &str) -> Option<SignedDuration> {
     // `14:05:30` would be read as hours, minutes and seconds.
     let span: Span = Some(text).filter(|text| !text.contains(':') && !text.starts_with('+'))?.parse().ok()?;
     span.abs().to_duration(SpanRelativeTo::days_are_24_hours()).ok()
+}
+
+/// Rewrites what `date` and systemd print in English, such as `Fri Jan  2 02:05:30 PM CET 2026` or `Fri, 02 Jan 2026
+/// 14:05:30 +0100`, as `2026-01-02 14:05:30 CET`.
+fn from_date_command(text: &str) -> Option<String> {
+    let text = text.replace(',', " ");
+    let mut words: Vec<&str> = text.split_whitespace().collect();
+    let is_zone = |word: &&str| {
+        let is_name = word.bytes().all(|letter| letter.is_ascii_uppercase()) && !["AM", "PM"].contains(word);
+        is_name || word.starts_with(['+', '-'])
+    };
+    let zone = words.iter().position(is_zone).map_or("", |position| words.remove(position));
+    let rest = words.join(" ");
+    let forms = ["%a %b %d T %Y", "%a %d %b T %Y", "%a %d %b %Y T", "%a %Y-%m-%d T"];
+    let mut formats = forms.iter().flat_map(|form| ["%H:%M:%S", "%I:%M:%S %p"].map(|time| form.replace('T', time)));
+    formats.find_map(|format| DateTime::strptime(format, &rest).ok()).map(|time| format!("{time} {zone}"))
 }
 
 /// A date, a time of day or both, and perhaps a zone.
@@ -98,7 +114,9 @@ fn calendar_time(text: &str, now: &ZonedDateTime) -> Result<When, InvalidWhen> {
         time if time.contains(':') => time.parse().map_err(|_| InvalidWhen::Form)?,
         _ => return Err(InvalidWhen::Form),
     };
-    let named = zone(rest[end..].trim())?;
+    let name = rest[end..].trim();
+    let local = date.and_then(|date| abbreviated_zone(name, date.to_datetime(time), now.time_zone()));
+    let named = local.map_or_else(|| zone(name), |zone| Ok(Some(zone)))?;
     let is_zone_assumed = named.is_none();
     let now = named.map_or_else(|| now.clone(), |zone| now.with_time_zone(zone));
     // Without a day, the last time that clocks showed this.
@@ -114,6 +132,15 @@ fn split_date(text: &str) -> (Option<Date>, &str) {
         Some(date) if date.year() >= 1970 => (Some(date), rest.trim_start()),
         _ => (None, text),
     }
+}
+
+/// An abbreviation such as `CST` means several zones, so only those of this machine's zone at that time are known.
+fn abbreviated_zone(name: &str, shown: DateTime, own: &TimeZone) -> Option<TimeZone> {
+    let readings = own.to_ambiguous_timestamp(shown);
+    let mut moments = [readings.earlier(), readings.later()].into_iter().flatten();
+    moments
+        .find(|moment| own.to_offset_info(*moment).abbreviation() == name)
+        .map(|moment| TimeZone::fixed(own.to_offset(moment)))
 }
 
 /// `Z`, `UTC`, `+01:00`, `+0100 CET` as Go prints it, or `Europe/Berlin`.
@@ -180,6 +207,14 @@ mod tests {
             ("2026-07-01T14:05:30-0700", "2026-07-01T14:05:30-07:00", false),
             ("2026-07-01 14:05:30+02", "2026-07-01T14:05:30+02:00", false),
             ("2026-07-01 14:05:30 +0530 IST", "2026-07-01T14:05:30+05:30", false),
+            ("Wed Jul  1 14:05:30 UTC 2026", "2026-07-01T14:05:30Z", false),
+            ("Wed Jul  1 02:05:30 PM CEST 2026", "2026-07-01T14:05:30+02:00", false),
+            ("Wed 01 Jul 2026 12:05:30 AM +04", "2026-07-01T00:05:30+04:00", false),
+            ("Wed  1 Jul 14:05:30 2026", "2026-07-01T14:05:30+02:00", true),
+            ("Wed, 01 Jul 2026 14:05:30 -0700", "2026-07-01T14:05:30-07:00", false),
+            ("Sun Oct 25 02:30:00 CEST 2026", "2026-10-25T02:30:00+02:00", false),
+            ("Sun Oct 25 02:30:00 CET 2026", "2026-10-25T02:30:00+01:00", false),
+            ("Wed 2026-07-01 14:05:30 CEST", "2026-07-01T14:05:30+02:00", false),
             ("2026-10-25T02:30:00+02:00", "2026-10-25T02:30:00+02:00", false),
         ] {
             let Ok(When::Time { time, is_zone_assumed }) = parse(text) else { panic!("{text}: {:?}", parse(text)) };
@@ -205,6 +240,7 @@ mod tests {
             ("2:30", "twice"),
             ("2026-03-29 02:30", "skipped this time: use 2026-03-29T02:30:00+02:00 for the earlier"),
             ("2:30 pm", "\"pm\" is no time zone"),
+            ("Wed Jul  1 14:05:30 IST 2026", "\"IST\" is no time zone"),
             ("14:05 Mars/Olympus", "is no time zone"),
         ] {
             assert!(parse(text).is_err_and(|error| error.contains(advice)), "{text}: {:?}", parse(text));
