@@ -1,8 +1,10 @@
 //! What the commands of both tools that read an archive share: flags, the choice of a point, and errors that say which
 //! arguments to use instead. The format is in `kvorum-archive`.
 
+mod patient;
 pub mod when;
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use jiff::tz::TimeZone;
@@ -10,11 +12,12 @@ use jiff::{Timestamp, ZonedDateTime};
 use kvorum_api::LogIndex;
 use kvorum_archive::encryption::{self, Identities, Recipients};
 use kvorum_archive::location::{Access, Location};
-use kvorum_archive::{Archive, At, Error, Fault, ObjectError, Point, Timeline};
+use kvorum_archive::{Archive, At, CLOCK_TOLERANCE, Chosen, Error, Fault, ObjectError, Point, Timeline};
 use kvorum_base::{golang, ids};
 use serde_json::{Value, json};
 
 use crate::command::{EXIT_ERROR, EXIT_INVALID_INPUT, Failure, Flag, Parsed};
+use patient::Patient;
 use when::When;
 
 pub const ARCHIVE: Flag = Flag::text("archive", "the folder or URL that the members have in their --archive");
@@ -70,7 +73,7 @@ impl Source {
         let files: Vec<&str> = parsed.value(&IDENTITY).split(',').filter(|file| !file.is_empty()).collect();
         let identities = Identities::load(&files).map_err(|error| refused(&IDENTITY, error.0))?;
         let cipher = encryption::cipher(Recipients::default(), identities);
-        Ok(Self { archive: Archive::new(objects, cipher), location })
+        Ok(Self { archive: Archive::new(Arc::new(Patient::new(objects)), cipher), location })
     }
 
     /// At least one.
@@ -92,42 +95,60 @@ impl Source {
         {
             chosen = self.archive.choose(wanted.at, Some(own.number)).await;
         }
-        let chosen = chosen.map_err(|error| self.failure_at(&error, wanted))?;
+        let chosen = match chosen {
+            Ok(chosen) => chosen,
+            Err(error) => return Err(self.failure_with(&error, wanted.flags, &self.refused_offers(&error).await)),
+        };
         eprintln!("--{}: chose {}", wanted.flags.0.name, point_text(&chosen.point));
-        if let Some(doubt) = chosen.doubt {
-            eprintln!("Warning: {doubt}");
-        }
+        eprint!("{}", warnings(&chosen, wanted, SystemTime::now()));
         Ok(chosen.point)
     }
 
+    /// The points that an error takes from headers may have been pruned, or lack a full copy.
+    async fn refused_offers(&self, error: &Error) -> Vec<Point> {
+        let ends = match error {
+            Error::OutOfRange { first, last } => [*first, *last],
+            Error::Gap(gap) => [Some(gap.after), Some(gap.before)],
+            _ => [None, None],
+        };
+        let mut refused = Vec::new();
+        for point in ends.into_iter().flatten() {
+            let at = if point.is_exact { At::Entry(point.index) } else { At::Revision(point.revision) };
+            if self.archive.choose(at, Some(point.timeline)).await.is_err() {
+                refused.push(point);
+            }
+        }
+        refused
+    }
+
     pub fn failure(&self, error: &Error) -> Failure {
-        self.failure_with(error, (&AT, &TIMELINE))
+        self.failure_with(error, (&AT, &TIMELINE), &[])
     }
 
     pub fn failure_at(&self, error: &Error, wanted: &Wanted) -> Failure {
-        self.failure_with(error, wanted.flags)
+        self.failure_with(error, wanted.flags, &[])
     }
 
-    fn failure_with(&self, error: &Error, flags: (&Flag, &Flag)) -> Failure {
-        let offer =
-            |what: &str, point: &Point| format!("{what} is {}:\n  {}", point_text(point), arguments_with(point, flags));
+    fn failure_with(&self, error: &Error, flags: (&Flag, &Flag), refused: &[Point]) -> Failure {
+        let offer = |what: &str, point: &Point| (!refused.contains(point)).then(|| offer(what, point, flags));
         let first = "The first point that can be restored";
         let last = "The last point that can be restored";
         let advice: Vec<String> = match error {
             Error::Receiver(text) => return Failure::new(EXIT_ERROR, text),
             Error::Object { error, last_good } => {
                 let remedy = remedy(&error.fault).map(str::to_owned);
-                let last = last_good.map(|point| offer(last, &point));
+                let last = last_good.and_then(|point| offer(last, &point));
                 let none =
                     || "No earlier point of this timeline is known to be sound: see `kvorumutl archive verify`.".into();
                 remedy.into_iter().chain(last.or_else(|| is_damage(error).then(none))).collect()
             }
             Error::OutOfRange { first: oldest, last: newest } => {
                 let ends = [(first, oldest), (last, newest)];
-                ends.iter().filter_map(|(what, point)| Some(offer(what, point.as_ref()?))).collect()
+                ends.iter().filter_map(|(what, point)| offer(what, point.as_ref()?)).collect()
             }
             Error::Gap(gap) => {
-                vec![offer("The last point before the gap", &gap.after), offer("The first one after it", &gap.before)]
+                let ends = [("The last point before the gap", &gap.after), ("The first one after it", &gap.before)];
+                ends.into_iter().filter_map(|(what, point)| offer(what, point)).collect()
             }
             Error::SeveralTimelines(timelines) => {
                 let line = |it: &Timeline| format!("  --{} {}  {}", flags.1.name, it.number, timeline_text(it));
@@ -150,6 +171,28 @@ impl Source {
         };
         Failure::new(exit_code, golang::printable(&format!("{}: {text}", self.location))).with_detail(advice.join("\n"))
     }
+}
+
+fn offer(what: &str, point: &Point, flags: (&Flag, &Flag)) -> String {
+    format!("{what} is {}:\n  {}", point_text(point), arguments_with(point, flags))
+}
+
+/// Lines that say why the point may be another than the wanted one, and name those around it.
+fn warnings(chosen: &Chosen, wanted: &Wanted, now: SystemTime) -> String {
+    let mut lines: Vec<String> = chosen.doubts.iter().map(|doubt| format!("Warning: {doubt}")).collect();
+    if let (At::Time(_), Some(last)) = (wanted.at, chosen.last.filter(|last| last.time > now + CLOCK_TOLERANCE)) {
+        let end = time_text(last.time);
+        lines.push(format!(
+            "Warning: the archive ends in the future, with revision {} of {end}: this machine's clock is behind, or the \
+             leader's was ahead. Check the point with `kvorumctl archive diff`, or choose by revision",
+            last.revision
+        ));
+    }
+    lines.extend(chosen.next.map(|next| format!("The next change is {}.", point_text(&next))));
+    lines.extend(
+        chosen.others.iter().map(|other| format!("A clock also passed this time after {}.", point_text(other))),
+    );
+    lines.into_iter().map(|line| line + "\n").collect()
 }
 
 /// Whether the archive is at fault, and not what this program was given to read it.
@@ -227,4 +270,26 @@ pub fn point_json(point: &Point) -> Value {
 fn timeline_text(timeline: &Timeline) -> String {
     let end = timeline.last.map(|last| format!(", until revision {} of {}", last.revision, time_text(last.time)));
     format!("cluster {}, {}{}", ids::to_hex(timeline.cluster_id), timeline.beginning, end.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_time_is_in_doubt_if_this_clock_is_behind_the_archive() {
+        let point =
+            json!({"timeline": 1, "index": 9, "term": 2, "revision": 7, "time": 9_000_000_000_u64, "is_exact": true});
+        let point: Point = serde_json::from_value(point).expect("a point");
+        let chosen = Chosen { point, doubts: Vec::new(), next: None, others: Vec::new(), last: Some(point) };
+        let warned = |at, now| warnings(&chosen, &Wanted { at, timeline: None, flags: (&AT, &TIMELINE) }, now);
+        let behind = point.time - Duration::from_secs(60);
+        assert!(
+            warned(At::Time(behind), behind).starts_with("Warning: the archive ends in the future, with revision 7")
+        );
+        assert_eq!(warned(At::Time(behind), point.time), "");
+        assert_eq!(warned(At::Revision(7), behind), "");
+    }
 }

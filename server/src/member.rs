@@ -9,11 +9,14 @@
 //!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
 //! - [`diagnostics`]: what this member can tell about itself; [`reports`]: that of all members, for a diagnosis.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
-//! - [`archive_tap`] collects what entries changed, and [`archive_thread`] writes it to the archive.
+//! - [`archive_tap`] collects what entries changed, and [`archive_thread`] writes it to the archive, with the
+//!   times of `archive_clock`; `archive_folder` keeps a folder from blocking it.
 //! - [`outlook`]: watches what may run out, and notes incidents.
 //! - [`history`]: keeps the name of the history, and how far the others have come.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`]; [`fatal`] has the other reasons.
 
+mod archive_clock;
+mod archive_folder;
 pub mod archive_tap;
 pub mod archive_thread;
 pub mod background;

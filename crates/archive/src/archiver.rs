@@ -2,11 +2,13 @@
 //! number is free, and hold only committed entries, so two that believe they lead write one chain.
 //!
 //! In each term, [`attach`] finds the timeline to continue or begins one. Then [`segments`] extends its chain, while
-//! [`upkeep`] writes full copies and hashes, merges and prunes. [`follow`] is what the other members do.
+//! [`upkeep`] writes full copies and hashes, merges and prunes; they share a [`session`]. [`follow`] is what the other
+//! members do.
 
 mod attach;
 mod context;
 mod copy;
+mod dating;
 mod follow;
 mod segments;
 mod session;

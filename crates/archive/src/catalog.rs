@@ -1,6 +1,7 @@
 //! What an archive holds, from names, manifests and the last segment of each timeline. It needs no key.
 
 use crate::chain::Segments;
+use crate::clock::Jump;
 use crate::fault::{Fault, ObjectError, Unreadable};
 use crate::frame::Frame;
 use crate::headers::{Identity, Manifest, Segment};
@@ -100,17 +101,23 @@ pub(crate) struct Described {
     pub(crate) timeline: Timeline,
     pub(crate) identity: Option<Identity>,
     pub(crate) copies: Copies,
+    /// Those among the points that can be restored, oldest first.
+    pub(crate) jumps: Vec<Jump>,
 }
 
 /// All timelines, in the order of their numbers.
 pub(crate) async fn describe_all(objects: &dyn Objects) -> Result<Vec<Described>, StoreError> {
     let mut all: Vec<Described> = Vec::new();
     for listing in Listing::of_all(objects).await? {
-        let described = describe(objects, listing).await?;
+        let mut described = describe(objects, listing).await?;
         // One that was written to after its successor began is a branch of its own.
-        let after = described.timeline.gap.map(|gap| gap.after);
-        for earlier in all.iter_mut().filter(|earlier| after.is_some() && earlier.timeline.last == after) {
-            earlier.timeline.is_continued = true;
+        for earlier in &mut all {
+            if let Some((gap, last)) = described.timeline.gap.as_mut().zip(earlier.timeline.last)
+                && gap.after == last.as_stored()
+            {
+                earlier.timeline.is_continued = true;
+                gap.after = last;
+            }
         }
         all.push(described);
     }
@@ -145,6 +152,8 @@ pub(crate) async fn describe(objects: &dyn Objects, listing: Listing) -> Result<
         Beginning::Gap { after } => Some(Gap { after, before: first.unwrap_or(identity.began) }),
         _ => None,
     });
+    let mut jumps = head.as_ref().map(|head| head.jumps.clone()).unwrap_or_default();
+    jumps.retain(|jump| first.is_some_and(|first| jump.rank() >= first.rank()));
     let timeline = Timeline {
         number: listing.timeline,
         cluster_id: identity.as_ref().map_or(0, |identity| identity.cluster_id),
@@ -159,5 +168,5 @@ pub(crate) async fn describe(objects: &dyn Objects, listing: Listing) -> Result<
         bytes: listing.objects().fold(0, |sum, object| object.size_bytes.saturating_add(sum)),
         problems,
     };
-    Ok(Described { timeline, identity, copies })
+    Ok(Described { timeline, identity, copies, jumps })
 }

@@ -184,11 +184,14 @@ impl<'a> Chain<'a> {
         }
         let mut rest = &body[..];
         let mut last = self.link.end;
+        let mut position = 0;
         while !rest.is_empty() {
             match take_record(&mut rest, last.timeline).ok_or_else(|| Fault::damaged("a record is malformed"))? {
                 Record::Operation(operation) => self.unfinished.push(operation),
                 Record::End(End { point, is_late, replaces_buckets }) => {
                     let operations = std::mem::take(&mut self.unfinished);
+                    let point = Point { time: header.readings.time(position, &point), ..point };
+                    position += 1;
                     let entry = Entry { point, operations, replaces_buckets, is_late };
                     if !follows(&entry, &last) {
                         return Err(Fault::damaged("its entries are out of order"));
@@ -199,7 +202,7 @@ impl<'a> Chain<'a> {
                 }
             }
         }
-        if last != header.end {
+        if last.as_stored() != header.end.as_stored() {
             return Err(Fault::damaged("its header and its body end at different points"));
         }
         Ok(())
@@ -225,5 +228,7 @@ fn follows(entry: &Entry, before: &Point) -> bool {
         Some(0) => true,
         Some(step) => step == 1 && before.is_exact && point.is_exact,
     };
-    is_next_index && point.time >= before.time && before.revision.checked_add(writes.min(1)) == Some(point.revision)
+    is_next_index
+        && point.stored_microseconds >= before.stored_microseconds
+        && before.revision.checked_add(writes.min(1)) == Some(point.revision)
 }

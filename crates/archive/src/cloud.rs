@@ -1,7 +1,8 @@
 //! An archive in S3, Google Cloud Storage or Azure Blob Storage, through the crate `object_store`.
 //!
 //! In reading order: the URL (`address`), variables and files (`settings`), what each provider makes of them (`s3`,
-//! `google`, `azure`), requests (`transport`) over connections (`dial`), and the texts of failures (`error`, `failure`).
+//! `google`, `azure`), requests (`transport`) over connections (`dial`), keys of others (`foreign`), and the texts of
+//! failures (`error`, `failure`).
 //!
 //! It contacts only the store and the service that its chosen credentials need, follows no redirect, and puts no secret
 //! into an error.
@@ -11,6 +12,7 @@ mod azure;
 mod dial;
 mod error;
 mod failure;
+mod foreign;
 mod google;
 mod s3;
 mod settings;
@@ -21,25 +23,26 @@ mod transport;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt as _;
 use futures_util::future::BoxFuture;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode};
 
 use crate::access::Access;
-use crate::objects::{Creation, Listed, Objects, StoreError};
+use crate::objects::{Creation, ListRequest, Listed, Objects, Page, StoreError};
 pub use address::Address;
 use address::Provider;
 use dial::{Dial, Network};
 pub use error::{AddressError, OpenError};
 use settings::Settings;
 
-/// Most names in one list. That is over three months of segments that were never merged.
-const LISTED_MAX: usize = 10_000_000;
+trait Store: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> Store for T {}
 
 /// The objects below a prefix. Not `Debug`: the library's types would print their credentials.
 pub struct Bucket {
-    store: Box<dyn ObjectStore>,
+    store: Box<dyn Store>,
     prefix: Path,
 }
 
@@ -59,7 +62,7 @@ impl Bucket {
     }
 
     fn path(&self, name: &str) -> Result<Path, StoreError> {
-        let name = Path::parse(name).map_err(|error| StoreError(error.to_string()))?;
+        let name = Path::parse(name).map_err(|error| StoreError::refused(error.to_string()))?;
         Ok(self.prefix.parts().chain(name.parts()).collect())
     }
 }
@@ -86,23 +89,26 @@ impl Objects for Bucket {
         })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+    fn list<'a>(&'a self, request: ListRequest<'a>) -> BoxFuture<'a, Result<Page, StoreError>> {
         Box::pin(async move {
+            let ListRequest { folder, after, token, count_max } = request;
+            let prefix = Some(self.path(folder)?).filter(|path| !path.is_root()).map(|path| format!("{path}/"));
+            let options = PaginatedListOptions {
+                offset: Some(self.path(after)?.to_string()).filter(|_| !after.is_empty() && token.is_none()),
+                page_token: token.map(str::to_owned),
+                max_keys: Some(count_max),
+                ..PaginatedListOptions::default()
+            };
             let what = if folder.is_empty() { "the archive" } else { folder };
-            let mut objects = self.store.list(Some(&self.path(folder)?));
-            let mut listed = Vec::new();
-            while let Some(object) = objects.try_next().await.map_err(|error| failed("list", what, &error))? {
-                if listed.len() == LISTED_MAX {
-                    return Err(StoreError(format!("cannot list {what}: it has more than {LISTED_MAX} objects")));
-                }
+            let answer = self.store.list_paginated(prefix.as_deref(), options).await;
+            let answer = answer.map_err(|error| failed("list", what, &error))?;
+            let mut objects = Vec::new();
+            for object in answer.result.objects {
                 let name: Path = object.location.prefix_match(&self.prefix).into_iter().flatten().collect();
-                // A provider's web page makes an empty object with the name of a new folder.
-                if name.as_ref() != folder.trim_end_matches('/') && !name.as_ref().is_empty() {
-                    listed.push(Listed { name: name.into(), size_bytes: object.size });
-                }
+                objects.push(Listed { name: name.into(), size_bytes: object.size });
             }
-            listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-            Ok(listed)
+            objects.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            Ok(Page { objects, token: answer.page_token.filter(|token| !token.is_empty()) })
         })
     }
 
@@ -117,5 +123,6 @@ impl Objects for Bucket {
 }
 
 fn failed(action: &str, name: &str, error: &Error) -> StoreError {
-    StoreError(format!("cannot {action} {name}: {}", failure::describe(error)))
+    let StoreError { trouble, text } = failure::describe(error);
+    StoreError { trouble, text: format!("cannot {action} {name}: {text}") }
 }

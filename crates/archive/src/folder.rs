@@ -1,9 +1,12 @@
 //! An archive in a folder. An object is written and synced under a temporary name, and then linked to its own, which
 //! fails if that is taken. Every call blocks the thread that polls it.
+//!
+//! Files and folders are private, unless the folder in which they are made lets its group write: members may have
+//! different user ids.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,13 +16,24 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kvorum_disk::{DiskError, FileSystem, RealFileSystem, create_durable_directories};
 
-use crate::objects::{Creation, Listed, OBJECT_BYTES_MAX, Objects, StoreError};
+use crate::names::{self, Name};
+use crate::objects::{Creation, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError, Trouble};
 
 /// The folder of the files that are being written.
 const INCOMING: &str = ".incoming";
 
 /// An incoming file of this age was left by a writer that crashed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
+
+/// The permissions of a group to list and to change a folder.
+const GROUP_ALL: u32 = 0o070;
+const GROUP_READ: u32 = 0o040;
+
+/// The mode of a folder like `/tmp`, whose group means nothing.
+const PUBLIC: u32 = 0o1002;
+
+/// The error of a network file system that gives up, beside those that have an [`ErrorKind`].
+const EIO: i32 = 5;
 
 pub struct Folder {
     root: PathBuf,
@@ -36,15 +50,14 @@ impl Folder {
     fn create_file(&self, path: &Path, content: &[u8]) -> Result<Creation, DiskError> {
         let parent = path.parent().expect("the path is below the root");
         let (incoming, mut file) = self.open_incoming()?;
+        share(&incoming, GROUP_READ);
         let written = file.write_all(content).and_then(|()| file.sync_all()).map_err(DiskError::at("write", path));
         let linked =
-            written.and_then(|()| create_durable_directories(&RealFileSystem, parent)).and_then(
-                |()| match fs::hard_link(&incoming, path) {
-                    Ok(()) => Ok(Creation::Created),
-                    Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Creation::Exists),
-                    Err(error) => Err(DiskError::new("create the hard link", path, error)),
-                },
-            );
+            written.and_then(|()| create_folders(parent)).and_then(|()| match fs::hard_link(&incoming, path) {
+                Ok(()) => Ok(Creation::Created),
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Creation::Exists),
+                Err(error) => Err(DiskError::new("create the hard link", path, error)),
+            });
         let removed = fs::remove_file(&incoming).map_err(DiskError::at("remove", &incoming));
         let creation = linked?;
         // Also if the name exists: its writer may have failed before this step.
@@ -54,7 +67,7 @@ impl Folder {
 
     fn open_incoming(&self) -> Result<(PathBuf, File), DiskError> {
         let folder = self.root.join(INCOMING);
-        create_durable_directories(&RealFileSystem, &folder)?;
+        create_folders(&folder)?;
         self.swept.call_once(|| remove_abandoned(&folder));
         loop {
             let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
@@ -67,20 +80,35 @@ impl Folder {
         }
     }
 
-    fn list_below(&self, folder: &str, found: &mut Vec<Listed>) -> Result<(), DiskError> {
+    /// It touches nothing that has another name than a timeline gives.
+    fn list_below(
+        &self,
+        folder: &str,
+        after: &str,
+        count_max: usize,
+        found: &mut Vec<Listed>,
+    ) -> Result<(), DiskError> {
         let path = self.root.join(folder);
         let failed = |error| DiskError::new("list", &path, error);
-        for entry in unless_absent(fs::read_dir(&path)).map_err(failed)?.into_iter().flatten() {
-            let entry = entry.map_err(failed)?;
-            let Ok(name) = entry.file_name().into_string() else { continue };
-            if name.starts_with('.') || name == "lost+found" {
-                continue;
-            }
-            let name = if folder.is_empty() { name } else { format!("{folder}/{name}") };
-            match unless_absent(fs::metadata(entry.path())).map_err(failed)? {
-                Some(metadata) if metadata.is_dir() => self.list_below(&name, found)?,
-                Some(metadata) if metadata.is_file() => found.push(Listed { name, size_bytes: metadata.len() }),
-                _ => {}
+        let mut names = Vec::new();
+        let entries = match unless_absent(fs::read_dir(&path)) {
+            // A file of somebody else has the name of a timeline.
+            Err(error) if error.kind() == ErrorKind::NotADirectory && self.root.is_dir() => None,
+            entries => entries.map_err(failed)?,
+        };
+        for entry in entries.into_iter().flatten() {
+            let Ok(name) = entry.map_err(failed)?.file_name().into_string() else { continue };
+            names.push(if folder.is_empty() { name } else { format!("{folder}/{name}") });
+        }
+        names.sort();
+        for name in names {
+            if found.len() >= count_max {
+                break;
+            } else if names::is_own_folder(&name) && (*name > *after || after.starts_with(&name)) {
+                self.list_below(&name, after, count_max, found)?;
+            } else if *name > *after && Name::parse(&name).is_some() {
+                let metadata = unless_absent(fs::metadata(self.root.join(&name))).map_err(failed)?;
+                found.extend(metadata.filter(|it| it.is_file()).map(|it| Listed { name, size_bytes: it.len() }));
             }
         }
         Ok(())
@@ -99,12 +127,12 @@ impl Objects for Folder {
         })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+    fn list<'a>(&'a self, request: ListRequest<'a>) -> BoxFuture<'a, Result<Page, StoreError>> {
         Box::pin(async move {
+            let ListRequest { folder, after, token, count_max } = request;
             let mut found = Vec::new();
-            self.list_below(folder, &mut found).map_err(to_store_error)?;
-            found.sort_by(|a, b| a.name.cmp(&b.name));
-            Ok(found)
+            self.list_below(folder, token.unwrap_or(after), count_max, &mut found).map_err(to_store_error)?;
+            Ok(Page::ending_with_name(found, count_max))
         })
     }
 
@@ -117,6 +145,24 @@ impl Objects for Folder {
             parents.all(|parent| fs::remove_dir(parent).is_ok());
             Ok(())
         })
+    }
+}
+
+fn create_folders(path: &Path) -> Result<(), DiskError> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|folder| !folder.exists()).collect();
+    create_durable_directories(&RealFileSystem, path)?;
+    missing.into_iter().rev().for_each(|folder| share(folder, GROUP_ALL));
+    Ok(())
+}
+
+/// Gives something new to the group of its folder, if that may write there. It stays private if this process is not in
+/// the group, or the file system has no owners.
+fn share(path: &Path, group_mode: u32) {
+    let (Ok(own), Ok(folder)) = (fs::metadata(path), fs::metadata(path.with_file_name("."))) else { return };
+    let is_shared = folder.mode() & GROUP_ALL == GROUP_ALL && folder.mode() & PUBLIC != PUBLIC;
+    if is_shared && (own.gid() == folder.gid() || chown(path, None, Some(folder.gid())).is_ok()) {
+        // Without the set-group-ID bit, which systemd forbids a hardened service to set.
+        fs::set_permissions(path, Permissions::from_mode(own.mode() & 0o700 | group_mode)).ok();
     }
 }
 
@@ -148,5 +194,32 @@ fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 fn to_store_error(error: DiskError) -> StoreError {
-    StoreError(error.to_string())
+    use ErrorKind::{
+        HostUnreachable, NetworkUnreachable, NotConnected, PermissionDenied, StaleNetworkFileHandle, TimedOut,
+    };
+    let (trouble, remedy) = match error.cause.kind() {
+        // On NFS, also when another machine removes a file while it is read.
+        StaleNetworkFileHandle => (Trouble::Busy, ""),
+        HostUnreachable | NetworkUnreachable | NotConnected | TimedOut => (Trouble::Unreachable, ""),
+        _ if error.cause.raw_os_error() == Some(EIO) => (Trouble::Unreachable, ""),
+        PermissionDenied => (
+            Trouble::Refused,
+            "; users with different ids need a common group: run `chgrp -R GROUP` and `chmod -R g+rwX` on the archive",
+        ),
+        _ => (Trouble::Refused, ""),
+    };
+    StoreError { trouble, text: format!("{error}{remedy}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_a_network_file_system_are_worth_waiting_for() {
+        let trouble = |error: io::Error| to_store_error(DiskError::new("read", Path::new("a"), error)).trouble;
+        assert_eq!(trouble(ErrorKind::StaleNetworkFileHandle.into()), Trouble::Busy);
+        assert_eq!(trouble(io::Error::from_raw_os_error(EIO)), Trouble::Unreachable);
+        assert_eq!(trouble(ErrorKind::PermissionDenied.into()), Trouble::Refused);
+    }
 }

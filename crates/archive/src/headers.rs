@@ -3,11 +3,13 @@
 use kvorum_api::LogIndex;
 use serde::{Deserialize, Serialize};
 
+use crate::clock::{Jump, Readings, SteadyTime};
 use crate::hashes::Hashes;
 use crate::origin::Origin;
 use crate::point::{Beginning, Point};
 
-/// Every segment and manifest repeats it, so that no single object holds a timeline together.
+/// Every segment and manifest repeats it, so that no single object holds a timeline together. Earlier releases drop
+/// what they do not know when they repeat it, so its points are [`Point::as_stored`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// Random. It tells the objects of this timeline from those with the same number in another archive.
@@ -35,6 +37,13 @@ pub(crate) struct Segment {
     pub(crate) total_bytes: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hashes: Option<Hashes>,
+    #[serde(default)]
+    pub(crate) steady_time: Option<SteadyTime>,
+    /// The last ones of the timeline, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) jumps: Vec<Jump>,
+    #[serde(default, skip_serializing_if = "Readings::is_empty")]
+    pub(crate) readings: Readings,
 }
 
 /// What lets a member prove that its history passes through the end of a segment.
@@ -83,4 +92,13 @@ pub(crate) struct Manifest {
     pub(crate) body_bytes: u64,
     /// A hash of the recipients, if the parts are encrypted.
     pub(crate) recipients: Option<String>,
+    #[serde(default)]
+    pub(crate) steady_time: Option<SteadyTime>,
+}
+
+impl Manifest {
+    /// When the copy was complete.
+    pub(crate) fn steady_time(&self) -> SteadyTime {
+        self.steady_time.unwrap_or_else(|| SteadyTime::of(&self.first))
+    }
 }

@@ -6,9 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use kvorum_api::{LogIndex, Term};
+use kvorum_base::calendar::utc_text;
+use kvorum_base::clock::MemberTime;
 use kvorum_disk::{FileSystem, wal};
 use kvorum_store::{Backend, Reader};
 
+use crate::clock::Jump;
 use crate::point::Beginning;
 use crate::tail::fingerprint;
 
@@ -29,7 +32,11 @@ pub trait Member: Send + Sync {
 
     fn reader(&self) -> Reader;
 
+    /// The clock that dates entries. It may be wrong, and may jump.
     fn now(&self) -> SystemTime;
+
+    /// The clock that measures pauses and ages.
+    fn uptime(&self) -> MemberTime;
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
 
@@ -68,6 +75,7 @@ pub enum Event {
         objects: usize,
         bytes: u64,
     },
+    ClockJumped(Jump),
     /// Reported again only if the reason changes.
     Failed {
         reason: String,
@@ -98,6 +106,14 @@ impl fmt::Display for Event {
             }
             Self::Pruned { objects, bytes } => {
                 write!(formatter, "pruned {objects} objects with {bytes} bytes from the archive")
+            }
+            Self::ClockJumped(Jump { revision, from, to, .. }) => {
+                let from = utc_text(*from);
+                write!(
+                    formatter,
+                    "the archive's time jumped from {from} to {} after revision {revision}",
+                    utc_text(*to)
+                )
             }
             Self::Failed { reason } => write!(formatter, "archiving failed and is retried: {reason}"),
             Self::Recovered => write!(formatter, "archiving works again"),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use crate::objects::{Creation, Listed, Objects, StoreError};
+use crate::objects::{Creation, ListRequest, Listed, Objects, Page, StoreError};
 
 #[derive(Debug, Default)]
 pub struct MemoryObjects(Mutex<BTreeMap<String, Bytes>>);
@@ -39,12 +39,15 @@ impl Objects for MemoryObjects {
         Box::pin(async move { Ok(self.0.lock().get(name).cloned()) })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+    fn list<'a>(&'a self, request: ListRequest<'a>) -> BoxFuture<'a, Result<Page, StoreError>> {
         Box::pin(async move {
+            let ListRequest { folder, after, token, count_max } = request;
             let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
             let objects = self.0.lock();
-            let below = objects.iter().filter(|(name, _)| name.starts_with(&prefix));
-            Ok(below.map(|(name, content)| Listed { name: name.clone(), size_bytes: content.len() as u64 }).collect())
+            let below =
+                objects.iter().filter(|(name, _)| name.starts_with(&prefix) && ***name > *token.unwrap_or(after));
+            let listed = below.map(|(name, content)| Listed { name: name.clone(), size_bytes: content.len() as u64 });
+            Ok(Page::ending_with_name(listed.take(count_max).collect(), count_max))
         })
     }
 

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::objects::{Listed, Objects, StoreError};
+use crate::objects::Listed;
+
+pub(crate) const TIMELINE_MAX: u32 = 999_999;
+pub(crate) const SEQUENCE_MAX: u64 = 999_999_999_999;
 
 const TIMELINE_DIGITS: usize = 6;
 const SEQUENCE_DIGITS: usize = 12;
@@ -14,17 +17,34 @@ pub(crate) fn timeline_folder(timeline: u32) -> String {
     format!("{timeline:0TIMELINE_DIGITS$}")
 }
 
+/// Sorts after the objects of this timeline, and before those of the next.
+pub(crate) fn after_timeline(timeline: u32) -> String {
+    format!("{}/z", timeline_folder(timeline))
+}
+
+pub(crate) fn segments_folder(timeline: u32) -> String {
+    format!("{}/segments", timeline_folder(timeline))
+}
+
+pub(crate) fn merged_folder(timeline: u32) -> String {
+    format!("{}/merged", timeline_folder(timeline))
+}
+
+pub(crate) fn copies_folder(timeline: u32) -> String {
+    format!("{}/copies", timeline_folder(timeline))
+}
+
 pub(crate) fn segment(timeline: u32, sequence: u64) -> String {
-    format!("{}/segments/{sequence:0SEQUENCE_DIGITS$}", timeline_folder(timeline))
+    format!("{}/{sequence:0SEQUENCE_DIGITS$}", segments_folder(timeline))
 }
 
 pub(crate) fn merged(timeline: u32, first: u64, last: u64) -> String {
-    format!("{}/merged/{first:0SEQUENCE_DIGITS$}-{last:0SEQUENCE_DIGITS$}", timeline_folder(timeline))
+    format!("{}/{first:0SEQUENCE_DIGITS$}-{last:0SEQUENCE_DIGITS$}", merged_folder(timeline))
 }
 
 /// The random number keeps the parts of two attempts apart.
 pub(crate) fn copy_folder(timeline: u32, anchor: u64, random: u64) -> String {
-    format!("{}/copies/{anchor:0SEQUENCE_DIGITS$}-{random:016x}", timeline_folder(timeline))
+    format!("{}/{anchor:0SEQUENCE_DIGITS$}-{random:016x}", copies_folder(timeline))
 }
 
 pub(crate) fn part(copy: &str, number: usize) -> String {
@@ -38,6 +58,46 @@ pub(crate) fn manifest(copy: &str) -> String {
 /// Exists while a copy is being removed, whose manifest is then not lost.
 pub(crate) fn pruned_mark(copy: &str) -> String {
     format!("{copy}/{PRUNED}")
+}
+
+/// Whether a timeline may have objects below this folder.
+pub(crate) fn is_own_folder(folder: &str) -> bool {
+    match folder.split('/').collect::<Vec<_>>()[..] {
+        [timeline] | [timeline, "segments" | "merged" | "copies"] => number(timeline, TIMELINE_DIGITS).is_some(),
+        _ => Name::parse(&manifest(folder)).is_some(),
+    }
+}
+
+/// What an object is by its name.
+pub(crate) enum Name<'a> {
+    Single(u64),
+    Merged { first: u64, last: u64 },
+    OfCopy { copy: String, anchor: u64, file: &'a str },
+}
+
+impl<'a> Name<'a> {
+    /// With its timeline; `None` for any other name.
+    pub(crate) fn parse(name: &'a str) -> Option<(u32, Self)> {
+        let path: Vec<&str> = name.split('/').collect();
+        let timeline = number(path[0], TIMELINE_DIGITS)? as u32;
+        let parsed = match path[1..] {
+            ["segments", sequence] => Self::Single(number(sequence, SEQUENCE_DIGITS)?),
+            ["merged", range] => {
+                let (first, last) = range.split_once('-')?;
+                let first = number(first, SEQUENCE_DIGITS)?;
+                let last = number(last, SEQUENCE_DIGITS).filter(|last| *last >= first)?;
+                Self::Merged { first, last }
+            }
+            ["copies", folder, file] if [MANIFEST, PRUNED].contains(&file) || number(file, PART_DIGITS).is_some() => {
+                let (anchor, random) = folder.split_once('-')?;
+                let anchor = number(anchor, SEQUENCE_DIGITS)?;
+                let copy = copy_folder(timeline, anchor, u64::from_str_radix(random, 16).ok()?);
+                copy.ends_with(folder).then_some(Self::OfCopy { copy, anchor, file })?
+            }
+            _ => return None,
+        };
+        Some((timeline, parsed))
+    }
 }
 
 /// An object that holds the segments `first..=last`.
@@ -56,7 +116,7 @@ pub(crate) struct CopyFolder {
     pub(crate) is_pruned: bool,
 }
 
-/// The objects of one timeline, each kind in ascending order.
+/// The objects of one timeline, each kind in ascending order. The module `listing` fills it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listing {
     pub(crate) timeline: u32,
@@ -66,14 +126,8 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    pub(crate) async fn of_all(objects: &dyn Objects) -> Result<Vec<Self>, StoreError> {
-        Ok(sort(objects.list("").await?))
-    }
-
-    pub(crate) async fn of(objects: &dyn Objects, timeline: u32) -> Result<Self, StoreError> {
-        let listings = sort(objects.list(&timeline_folder(timeline)).await?);
-        let found = listings.into_iter().find(|listing| listing.timeline == timeline);
-        Ok(found.unwrap_or(Self { timeline, ..Self::default() }))
+    pub(crate) fn new(timeline: u32) -> Self {
+        Self { timeline, ..Self::default() }
     }
 
     /// A merged object comes first: a writer that was paused may have used the freed name of a single one.
@@ -128,47 +182,30 @@ impl Listing {
         manifests.chain(parts).chain(self.spans().map(|span| &span.object))
     }
 
-    fn add(&mut self, path: &[&str], object: Listed) -> Option<()> {
-        match *path {
-            ["segments", sequence] => {
-                let sequence = number(sequence, SEQUENCE_DIGITS)?;
-                self.singles.push(Span { first: sequence, last: sequence, object });
-            }
-            ["merged", range] => {
-                let (first, last) = range.split_once('-')?;
-                let first = number(first, SEQUENCE_DIGITS)?;
-                let last = number(last, SEQUENCE_DIGITS)?;
-                self.merged.push((first <= last).then_some(Span { first, last, object })?);
-            }
-            ["copies", copy, file] if [MANIFEST, PRUNED].contains(&file) || number(file, PART_DIGITS).is_some() => {
-                let (anchor, random) = copy.split_once('-')?;
-                let anchor = number(anchor, SEQUENCE_DIGITS)?;
-                let name = copy_folder(self.timeline, anchor, u64::from_str_radix(random, 16).ok()?);
-                let name = name.ends_with(copy).then_some(name)?;
-                let folder = self.copies.entry(name).or_insert(CopyFolder { anchor, ..CopyFolder::default() });
+    /// To be followed by [`Self::sort`].
+    pub(crate) fn add(&mut self, object: Listed) {
+        match Name::parse(&object.name).filter(|(timeline, _)| *timeline == self.timeline).map(|(_, name)| name) {
+            Some(Name::Single(sequence)) => self.singles.push(Span { first: sequence, last: sequence, object }),
+            Some(Name::Merged { first, last }) => self.merged.push(Span { first, last, object }),
+            Some(Name::OfCopy { copy, anchor, file }) => {
+                let folder = self.copies.entry(copy).or_insert(CopyFolder { anchor, ..CopyFolder::default() });
                 match file {
                     MANIFEST => folder.manifest = Some(object),
                     PRUNED => folder.is_pruned = true,
                     _ => folder.parts.push(object),
                 }
             }
-            _ => {}
+            None => {}
         }
-        Some(())
     }
-}
 
-fn sort(mut objects: Vec<Listed>) -> Vec<Listing> {
-    objects.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut listings = BTreeMap::new();
-    for object in objects {
-        let name = object.name.clone();
-        let path: Vec<&str> = name.split('/').collect();
-        if let Some(timeline) = number(path[0], TIMELINE_DIGITS).map(|number| number as u32) {
-            listings.entry(timeline).or_insert(Listing { timeline, ..Listing::default() }).add(&path[1..], object);
+    pub(crate) fn sort(&mut self) {
+        for spans in [&mut self.singles, &mut self.merged] {
+            spans.sort_by_key(|span| (span.first, span.last));
+            spans.dedup_by_key(|span| (span.first, span.last));
         }
+        self.copies.values_mut().for_each(|copy| copy.parts.sort_by(|a, b| a.name.cmp(&b.name)));
     }
-    listings.into_values().filter(|listing| !listing.is_empty()).collect()
 }
 
 fn number(text: &str, digits: usize) -> Option<u64> {

@@ -8,6 +8,9 @@ use futures_util::future::BoxFuture;
 /// No larger object is written or read, and no body unpacks to more.
 pub const OBJECT_BYTES_MAX: u64 = 256 << 20;
 
+/// The most names that S3 returns at once.
+pub(crate) const PAGE_OBJECTS_MAX: usize = 1_000;
+
 /// The slowest transfer that is waited for.
 const BYTES_PER_SECOND_MIN: u64 = 100_000;
 
@@ -18,8 +21,28 @@ pub(crate) fn transfer_time(bytes: u64) -> Duration {
 
 /// A request to the store failed or was not answered in time. It may have taken effect, or take effect later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct StoreError(pub String);
+#[error("{text}")]
+pub struct StoreError {
+    pub trouble: Trouble,
+    pub text: String,
+}
+
+impl StoreError {
+    pub fn refused(text: impl Into<String>) -> Self {
+        Self { trouble: Trouble::Refused, text: text.into() }
+    }
+}
+
+/// Whether waiting may help.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// The same request will fail again, until somebody changes something.
+    Refused,
+    /// There was no answer: an outage, or a wrong address.
+    Unreachable,
+    /// The store throttles, or has an error of its own.
+    Busy,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Creation {
@@ -34,6 +57,34 @@ pub struct Listed {
     pub size_bytes: u64,
 }
 
+/// Asks for the first objects below a folder, at any depth.
+#[derive(Clone, Copy, Debug)]
+pub struct ListRequest<'a> {
+    /// Empty for the whole archive.
+    pub folder: &'a str,
+    /// Only names that sort after this one are wanted.
+    pub after: &'a str,
+    /// That of the page before, whose request had the same folder and `after`.
+    pub token: Option<&'a str>,
+    pub count_max: usize,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// Ordered by name. There may be none, although a page follows.
+    pub objects: Vec<Listed>,
+    /// `None` on the last page.
+    pub token: Option<String>,
+}
+
+impl Page {
+    /// For a store whose tokens are names.
+    pub(crate) fn ending_with_name(objects: Vec<Listed>, count_max: usize) -> Self {
+        let token = objects.last().filter(|_| objects.len() >= count_max).map(|last| last.name.clone());
+        Self { objects, token }
+    }
+}
+
 /// A folder or a bucket. Names are relative to the archive, with `/` between their parts. An object is seen whole or
 /// not at all, and fits in memory.
 pub trait Objects: Send + Sync {
@@ -43,8 +94,8 @@ pub trait Objects: Send + Sync {
     /// `None` if there is no such object.
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>>;
 
-    /// All objects below the folder, at any depth, ordered by name. The empty folder is the whole archive.
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>>;
+    /// It may leave out names that no timeline has, and never fails because of one.
+    fn list<'a>(&'a self, request: ListRequest<'a>) -> BoxFuture<'a, Result<Page, StoreError>>;
 
     /// An absent object is no error.
     fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>>;

@@ -12,14 +12,16 @@ const MICROSECONDS_MAX: u64 = 253_402_300_799_999_999;
 
 /// The state after an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredPoint", into = "StoredPoint")]
 pub struct Point {
     pub timeline: u32,
     pub index: LogIndex,
     pub term: Term,
     pub revision: i64,
-    /// The entry was committed no later than this. Within a timeline, times never go backwards.
-    #[serde(with = "as_microseconds")]
+    /// By the leader's clock, the entry was committed no later than this. Times go backwards only at a jump.
     pub time: SystemTime,
+    /// The latest time of the timeline so far.
+    pub(crate) stored_microseconds: u64,
     /// False inside a catch-up: the keys are those of `revision`, but index, leases and users are those from before it.
     pub is_exact: bool,
 }
@@ -28,6 +30,39 @@ impl Point {
     /// Orders the states of a timeline.
     pub(crate) fn rank(&self) -> (LogIndex, i64) {
         (self.index, self.revision)
+    }
+
+    /// As it is after a release that knows only stored times has copied it.
+    pub(crate) fn as_stored(&self) -> Self {
+        Self { time: from_microseconds(self.stored_microseconds), ..*self }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredPoint {
+    timeline: u32,
+    index: LogIndex,
+    term: Term,
+    revision: i64,
+    time: u64,
+    is_exact: bool,
+    /// What the clock showed, if that was earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reading: Option<u64>,
+}
+
+impl From<Point> for StoredPoint {
+    fn from(Point { timeline, index, term, revision, time, stored_microseconds, is_exact }: Point) -> Self {
+        let reading = Some(to_microseconds(time)).filter(|reading| *reading != stored_microseconds);
+        Self { timeline, index, term, revision, time: stored_microseconds, is_exact, reading }
+    }
+}
+
+impl From<StoredPoint> for Point {
+    fn from(StoredPoint { timeline, index, term, revision, time, is_exact, reading }: StoredPoint) -> Self {
+        let stored_microseconds = time.min(MICROSECONDS_MAX);
+        let time = from_microseconds(reading.unwrap_or(time));
+        Self { timeline, index, term, revision, time, stored_microseconds, is_exact }
     }
 }
 
@@ -55,7 +90,8 @@ impl At {
             Self::Latest => true,
             Self::Time(time) => point.time <= time,
             Self::Revision(revision) => point.revision <= revision,
-            Self::Entry(index) => point.index <= index,
+            // The points inside a catch-up have the index of the entry before them.
+            Self::Entry(index) => point.index < index || self.is_met_by(point),
         }
     }
 
@@ -127,16 +163,16 @@ pub(crate) fn from_microseconds(microseconds: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_micros(microseconds.min(MICROSECONDS_MAX))
 }
 
-mod as_microseconds {
+pub(crate) mod as_microseconds {
     use std::time::SystemTime;
 
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(time: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(time: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u64(super::to_microseconds(*time))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SystemTime, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SystemTime, D::Error> {
         u64::deserialize(deserializer).map(super::from_microseconds)
     }
 }

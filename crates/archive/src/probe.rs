@@ -17,5 +17,5 @@ pub async fn probe(objects: &dyn Objects) -> Result<(), StoreError> {
     }
     let reason = "the store overwrote an object that it was asked to create only if absent; use a store that supports \
                   conditional writes";
-    Err(StoreError(reason.to_owned()))
+    Err(StoreError::refused(reason))
 }

@@ -1,6 +1,6 @@
 //! Removes what no kept point needs. It touches one timeline, and needs no key.
 
-use std::time::SystemTime;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -21,17 +21,19 @@ pub struct Pruned {
     pub first: Option<Point>,
 }
 
-/// Keeps the newest sound copy from before `keep_from`, and all that follows it.
+/// Keeps the newest sound copy that is old, and all that follows it. A copy is old only if all before it are,
+/// because its time may come from a clock that was behind.
 pub(crate) async fn prune(
     objects: &dyn Objects,
     copies: &Copies,
-    keep_from: SystemTime,
+    is_old: impl Fn(&Manifest) -> bool,
     is_dry_run: bool,
 ) -> Result<Pruned, StoreError> {
     let Copies { listing, manifests, .. } = copies;
     let mut oldest = manifests.first();
     let mut floor = 0;
-    for manifest in manifests.iter().skip(1).rev().filter(|manifest| manifest.first.time < keep_from) {
+    let old = &manifests[..manifests.iter().position(|manifest| !is_old(manifest)).unwrap_or(manifests.len())];
+    for manifest in old.iter().skip(1).rev() {
         if Unreadable::split(check_parts(objects, manifest).await)?.is_ok() {
             oldest = Some(manifest);
             floor = manifest.anchor.sequence;
@@ -43,16 +45,41 @@ pub(crate) async fn prune(
     unneeded.copies.retain(|_, copy| copy.anchor < floor || (copy.manifest.is_none() && copy.anchor < newest));
     unneeded.singles.retain(|span| span.last < floor);
     unneeded.merged.retain(|span| span.last < floor);
-    Ok(Pruned { first: oldest.map(|manifest| manifest.first), ..remove(objects, &unneeded, is_dry_run).await? })
+    let first = oldest.map(|manifest| manifest.first);
+    let from = listing.spans().map(|span| span.first).min().unwrap_or(floor);
+    Ok(Pruned { first, ..remove(objects, &unneeded, from..floor, is_dry_run).await? })
 }
 
-pub(crate) async fn remove(objects: &dyn Objects, listing: &Listing, is_dry_run: bool) -> Result<Pruned, StoreError> {
+/// Removes what is listed, and then the single segments in `sequences` that a merge has left behind.
+pub(crate) async fn remove(
+    objects: &dyn Objects,
+    listing: &Listing,
+    sequences: Range<u64>,
+    is_dry_run: bool,
+) -> Result<Pruned, StoreError> {
     let mut pruned = Pruned::default();
+    remove_listed(objects, listing, is_dry_run, &mut pruned).await?;
+    let mut rest = Listing::new(listing.timeline);
+    if !sequences.is_empty() {
+        rest.add_singles(objects, sequences).await?;
+    }
+    rest.singles.retain(|span| listing.singles.binary_search_by_key(&span.first, |span| span.first).is_err());
+    remove_listed(objects, &rest, is_dry_run, &mut pruned).await?;
+    Ok(pruned)
+}
+
+async fn remove_listed(
+    objects: &dyn Objects,
+    listing: &Listing,
+    is_dry_run: bool,
+    pruned: &mut Pruned,
+) -> Result<(), StoreError> {
     let mut marks = Vec::new();
     for (copy, folder) in &listing.copies {
         if !is_dry_run && (folder.manifest.is_some() || folder.is_pruned) {
             let mark = names::pruned_mark(copy);
-            objects.create(&mark, Bytes::from_static(b"This copy is being removed.\n")).await?;
+            // A full store refuses it. Readers then report the manifest as missing until the parts are gone too.
+            objects.create(&mark, Bytes::from_static(b"This copy is being removed.\n")).await.ok();
             marks.push(mark);
         }
     }
@@ -67,7 +94,7 @@ pub(crate) async fn remove(objects: &dyn Objects, listing: &Listing, is_dry_run:
     for mark in marks {
         objects.remove(&mark).await?;
     }
-    Ok(pruned)
+    Ok(())
 }
 
 pub(crate) async fn read_part(

@@ -2,6 +2,8 @@
 //! the exact state or an error.
 
 mod choose;
+mod compacted;
+mod doubt;
 mod restore;
 mod verify;
 
@@ -17,7 +19,9 @@ use crate::names::Listing;
 use crate::objects::Objects;
 use crate::prune::{self, Pruned};
 
-pub use choose::{Chosen, Doubt};
+pub use choose::Chosen;
+pub use compacted::remove_compacted;
+pub use doubt::Doubt;
 pub use restore::{Progress, Step};
 pub use verify::Verified;
 
@@ -47,11 +51,11 @@ impl Archive {
     /// Removes what no point from `keep_from` on needs. The newest sound copy and all that follows it always stay.
     pub async fn prune(&self, timeline: u32, keep_from: SystemTime, is_dry_run: bool) -> Result<Pruned, Error> {
         let copies = Copies::read(&*self.objects, self.listing(timeline).await?).await?;
-        Ok(prune::prune(&*self.objects, &copies, keep_from, is_dry_run).await?)
+        Ok(prune::prune(&*self.objects, &copies, |copy| copy.first.time < keep_from, is_dry_run).await?)
     }
 
     pub async fn remove_timeline(&self, timeline: u32, is_dry_run: bool) -> Result<Pruned, Error> {
-        Ok(prune::remove(&*self.objects, &self.listing(timeline).await?, is_dry_run).await?)
+        Ok(prune::remove(&*self.objects, &self.listing(timeline).await?, 0..u64::MAX, is_dry_run).await?)
     }
 
     async fn listing(&self, timeline: u32) -> Result<Listing, Error> {

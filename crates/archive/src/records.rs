@@ -60,7 +60,7 @@ pub(crate) fn put_end(End { point, is_late, replaces_buckets }: &End, body: &mut
         | (u64::from(*is_late) * IS_LATE)
         | (u64::from(*replaces_buckets) * REPLACES_BUCKETS);
     body.push(END);
-    for number in [flags, point.index.0, point.term.0, point.revision as u64, to_microseconds(point.time)] {
+    for number in [flags, point.index.0, point.term.0, point.revision as u64, point.stored_microseconds] {
         encode_varint(number, body);
     }
 }
@@ -90,8 +90,16 @@ fn take_end(body: &mut &[u8], timeline: u32) -> Option<End> {
     let term = take_number(body)?;
     let revision = take_revision(body)?;
     let time = from_microseconds(take_number(body)?);
-    let point =
-        Point { timeline, index: LogIndex(index), term: Term(term), revision, time, is_exact: flags & IS_EXACT != 0 };
+    let is_exact = flags & IS_EXACT != 0;
+    let point = Point {
+        timeline,
+        index: LogIndex(index),
+        term: Term(term),
+        revision,
+        time,
+        stored_microseconds: to_microseconds(time),
+        is_exact,
+    };
     Some(End { point, is_late: flags & IS_LATE != 0, replaces_buckets: flags & REPLACES_BUCKETS != 0 })
 }
 

@@ -1,5 +1,5 @@
-//! Probes one other member every few seconds for its round-trip time and its clock, for the metrics, the diagnosis and
-//! two log messages. Nothing else depends on the results.
+//! Probes one other member every few seconds for its round-trip time and its clock, for the metrics, the diagnosis, the
+//! archive's times and two log messages. Nothing else depends on the results.
 
 use std::io;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! `archive list`, `verify` and `prune`: what an archive holds, whether it can be restored, and removing its old part.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-use kvorum_archive::{Error, Fault, ObjectError, Point, Pruned, Timeline, Verified};
+use kvorum_archive::{Error, Fault, ObjectError, Point, Pruned, SILENCE_MAX, Timeline, Verified};
 use kvorum_base::{golang, ids, units};
 use kvorum_disk::{LmdbBackend, LmdbOptions};
 use kvorum_store::Backend;
@@ -250,7 +251,15 @@ fn prune(parsed: &Parsed) -> Result<(), Failure> {
         };
         Some(when::system_time(&time))
     };
+    let age = when::age(parsed.value(&BEFORE).trim()).map(|age| age.unsigned_abs());
     run(parsed, async |source, timelines| {
+        let before = match before.zip(age) {
+            Some((time, age)) => {
+                let end = source.timelines().await?.iter().filter_map(|timeline| Some(timeline.last?.time)).max();
+                Some(limit_to_archive(time, age, end))
+            }
+            None => before,
+        };
         let mut results = Vec::new();
         for &Timeline { number, .. } in timelines {
             let pruned = match before {
@@ -272,4 +281,31 @@ fn prune(parsed: &Parsed) -> Result<(), Failure> {
         let json = json!({ "dryRun": is_dry_run, "timelines": results });
         if is_json { print_bytes(format!("{json}\n").as_bytes()) } else { Ok(()) }
     })
+}
+
+/// An age counts from the end of the archive if that is long ago: this machine's clock may be ahead.
+fn limit_to_archive(before: SystemTime, age: Duration, end: Option<SystemTime>) -> SystemTime {
+    let limit = end.and_then(|end| (end + SILENCE_MAX).checked_sub(age)).filter(|limit| *limit < before);
+    let Some((end, limit)) = end.zip(limit) else { return before };
+    eprintln!(
+        "Warning: the archive ends at {}, so this machine's clock may be ahead. Pruning only before {}; to remove more, give \
+         --before a time",
+        time_text(end),
+        time_text(limit)
+    );
+    limit
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_ahead_does_not_prune_the_last_days() {
+        let week = Duration::from_secs(7 * 24 * 3_600);
+        let end = SystemTime::UNIX_EPOCH + 100 * week;
+        let limited = |now: SystemTime| limit_to_archive(now - week, week, Some(end));
+        assert_eq!(limited(end + Duration::from_secs(300)), end + Duration::from_secs(300) - week);
+        assert_eq!(limited(end + 52 * week), end + SILENCE_MAX - week);
+    }
 }

@@ -1,8 +1,9 @@
 //! `snapshot restore --archive`: makes a data directory or a snapshot file from a point of an archive.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use kvorum_archive::{Origin, Point, Step};
+use kvorum_archive::{Origin, Point, Step, remove_compacted};
 use kvorum_base::{golang, ids, units};
 use kvorum_disk::bolt::snapshot;
 use kvorum_disk::directory::{INCOMPLETE_SUFFIX, StagedMember};
@@ -146,7 +147,9 @@ impl Restore<'_> {
         if self.bump() > 0 {
             commit(&generation, new_member::raise_revision(self.revision)).map_err(|error| to_failure(&error))?;
         }
-        Ok(generation)
+        let generation = Arc::new(generation);
+        remove_compacted(Arc::clone(&generation) as _).map_err(|error| self.source.failure(&error))?;
+        Ok(Arc::into_inner(generation).expect("the store is closed"))
     }
 
     fn bump(&self) -> i64 {

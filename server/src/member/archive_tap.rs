@@ -2,7 +2,7 @@
 //! no write waits for the store. [`super::archive_thread`] does the rest.
 
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use kvorum_api::kvorumpb::{Reserve, reserve::Kind};
 use kvorum_archive::{Archiver, Status, TAIL_BYTES_DEFAULT, Tail};
@@ -11,11 +11,14 @@ use kvorum_telemetry::metrics::Metrics;
 use kvorum_telemetry::outlook::reserves::reserve;
 use parking_lot::Mutex;
 
+use crate::member::archive_clock::ArchiveClock;
+
 /// From this lag on, the outlook warns.
 pub const LAG_MAX: Duration = Duration::from_secs(10);
 
 pub struct ArchiveTap {
     pub tail: Arc<Tail>,
+    pub(super) clock: Arc<ArchiveClock>,
     /// Set before the member's threads start.
     pub archiver: OnceLock<Arc<Archiver>>,
     /// Since when this member leads without a full copy, from which its segments could be restored.
@@ -25,14 +28,14 @@ pub struct ArchiveTap {
 impl Default for ArchiveTap {
     fn default() -> Self {
         let tail = Arc::new(Tail::new(TAIL_BYTES_DEFAULT));
-        Self { tail, archiver: OnceLock::new(), copy_missing_since: Mutex::default() }
+        Self { tail, clock: Arc::default(), archiver: OnceLock::new(), copy_missing_since: Mutex::default() }
     }
 }
 
 impl ArchiveTap {
     /// `fingerprints` has one for each entry in `changes`. The tail notices a received database by the jump of the index.
     pub fn note(&self, changes: Vec<Change>, fingerprints: &[u32]) {
-        let time = SystemTime::now();
+        let time = self.clock.now();
         let mut fingerprints = fingerprints.iter();
         for change in changes {
             if let Change::Entry(entry) = change {

@@ -1,21 +1,25 @@
 //! The thread that writes the archive while this member leads, and reads its end while it follows. A folder may block
-//! this thread forever, so it holds no lock of the member, and a stop waits for it only briefly.
+//! its threads forever, so they hold no lock of the member, and a stop waits for them only briefly.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak, mpsc};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::BoxFuture;
 use kvorum_api::kvorumpb::incident;
 use kvorum_api::{LogIndex, Term};
 use kvorum_archive::location::Location;
 use kvorum_archive::{Archiver, Beginning, Cipher, Config, Event, Member, Objects, Origin};
+use kvorum_base::clock::MemberTime;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_disk::{LmdbBackend, RealFileSystem};
+use kvorum_peer::metrics::PeerMetrics;
 use kvorum_store::{Backend, Reader};
 use tokio::sync::oneshot;
 
+use crate::member::archive_clock::ArchiveClock;
+use crate::member::archive_folder::ThreadedFolder;
 use crate::member::archive_tap::{ArchiveTap, LAG_MAX};
 use crate::member::core::{Core, Waiter};
 use kvorum_telemetry::unix_now;
@@ -43,18 +47,23 @@ impl Destination {
     pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, log_folder: PathBuf, origin: Option<Origin>) {
         let tap = core.archive.as_ref().expect("a member with an archive has a tap");
         core.machine().writer().record_changes();
-        let Self { location, objects, cipher, retention } = self;
+        let Self { location, mut objects, cipher, retention } = self;
         let archive = location.to_string();
         tracing::info!(archive, encrypted = cipher.is_some(), "archiving all changes while this member leads");
         let mut config = Config { origin, retention, ..Config::new(core.config.cluster_id) };
         if location.folder().is_some() {
             config.look_interval = FOLDER_LOOK_INTERVAL;
+            // Its file system may be mounted or unmounted at any moment.
+            config.check_interval = Duration::ZERO;
+            objects = Arc::new(ThreadedFolder::new(objects));
         }
         let member = Arc::new(ArchivedMember {
             core: Arc::downgrade(core),
             backend: Arc::clone(backend),
             log_folder,
             reader: core.reader.clone(),
+            clock: Arc::clone(&tap.clock),
+            started: Instant::now(),
             archive,
             failure_lines: RepeatLimit::per_minute(3),
             routine_lines: RepeatLimit::per_minute(10),
@@ -111,6 +120,8 @@ struct ArchivedMember {
     backend: Arc<LmdbBackend>,
     log_folder: PathBuf,
     reader: Reader,
+    clock: Arc<ArchiveClock>,
+    started: Instant,
     /// The location, for the log.
     archive: String,
     failure_lines: RepeatLimit,
@@ -153,7 +164,18 @@ impl Member for ArchivedMember {
     }
 
     fn now(&self) -> SystemTime {
-        SystemTime::now()
+        if let Some(core) = self.core.upgrade() {
+            let behind = |peer: &Arc<PeerMetrics>| match peer.active.value() {
+                0 => 0,
+                _ => peer.probes.clock_behind_milliseconds.value(),
+            };
+            self.clock.compare(core.peer_metrics().iter().map(behind).collect());
+        }
+        self.clock.now()
+    }
+
+    fn uptime(&self) -> MemberTime {
+        MemberTime::START + self.started.elapsed()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
@@ -199,6 +221,9 @@ impl Member for ArchivedMember {
             Event::Began { timeline, .. } => {
                 tracing::info!(archive, timeline, reason, "began a new timeline in the archive")
             }
+            Event::ClockJumped(_) => self.failure_lines.report(|repeated| {
+                tracing::warn!(archive, reason, repeated, "a clock is wrong or was set; restores to a time will warn");
+            }),
             _ => self.routine_lines.report(|repeated| tracing::info!(archive, repeated, "{reason}")),
         }
     }

@@ -2,7 +2,6 @@
 //! through the end of it; otherwise it begins a new one, and leaves the others as they are.
 
 use std::cmp::Reverse;
-use std::sync::atomic::Ordering;
 
 use kvorum_api::{LogIndex, Term};
 
@@ -11,11 +10,10 @@ use super::segments::SegmentWriter;
 use crate::catalog::read_segment;
 use crate::fault::{Fault, Unreadable};
 use crate::headers::{Identity, Segment};
+use crate::listing;
 use crate::member::Event;
-use crate::names::Listing;
 use crate::origin::Origin;
-use crate::point::{Beginning, Gap, Point};
-use crate::probe::probe;
+use crate::point::{Beginning, Gap, Point, to_microseconds};
 use crate::source::View;
 
 enum Verdict {
@@ -28,17 +26,16 @@ enum Verdict {
 /// For a new timeline, also returns the backend at its first point.
 pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWriter<'_>, Option<View>), Stop> {
     let config = &context.config;
-    if !context.is_probed.load(Ordering::Relaxed) {
-        probe(context).await?;
-        context.is_probed.store(true, Ordering::Relaxed);
-    }
-    let listings = Listing::of_all(context).await?;
+    let timelines = listing::timelines(context).await?;
     let mut heads = Vec::new();
     let mut is_any_unsound = false;
-    for listing in listings.iter().rev() {
+    for timeline in timelines.iter().rev() {
+        let listing = &context.list_end(*timeline).await?;
         let Some(sequence) = listing.last_sequence() else { continue };
         match Unreadable::split(read_segment(context, listing, sequence).await)? {
-            Ok(head) if head.header.timeline.cluster_id == config.cluster_id => heads.push((head.header, head.hash)),
+            Ok(head) if head.header.timeline.cluster_id == config.cluster_id => {
+                heads.push((head.header, head.hash, listing.merged_of(sequence).is_none()));
+            }
             Ok(_) => {}
             // Another writer has merged it, so it was not the last.
             Err(error) if error.fault == Fault::Missing => return Err(Stop::Outdated),
@@ -49,32 +46,34 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
     let index = context.confirm().await?;
 
     // A history also passes through the end of the timeline that it was restored from, so the furthest comes first.
-    heads.sort_by_key(|(head, _)| Reverse((head.end.revision, head.end.index)));
+    heads.sort_by_key(|(head, ..)| Reverse((head.end.revision, head.end.index)));
     let mut before_gap: Option<&Segment> = None;
-    for (head, hash) in &heads {
+    for (head, hash, is_single) in &heads {
         match judge(context, head, index).await? {
             Verdict::Same => {
                 announce(context, &head.timeline, head.end);
                 context.member.report(Event::Continued { timeline: head.end.timeline, revision: head.end.revision });
-                return Ok((SegmentWriter::after(context, term, head, hash.clone()), None));
+                return Ok((SegmentWriter::after(context, term, head, hash.clone(), *is_single), None));
             }
             Verdict::Gap => before_gap = before_gap.or(Some(head)),
             Verdict::Different => {}
         }
     }
 
-    let is_origin_new = heads.iter().all(|(head, _)| head.timeline.origin != config.origin);
+    let is_origin_new = heads.iter().all(|(head, ..)| head.timeline.origin != config.origin);
     let beginning = match (before_gap, config.origin.filter(|_| is_origin_new)) {
-        (Some(head), _) => Beginning::Gap { after: head.end },
+        (Some(head), _) => Beginning::Gap { after: head.end.as_stored() },
         (None, Some(Origin::Restored { timeline, revision })) => Beginning::Restored { timeline, revision },
         (None, Some(Origin::Forced { .. })) => Beginning::Forced,
         (None, None) if heads.is_empty() && !is_any_unsound => Beginning::First,
         (None, None) => Beginning::Unproven,
     };
     let view = context.view(index).await?;
-    let timeline = listings.last().map_or(1, |listing| listing.timeline + 1);
-    let time = before_gap.map_or(context.now(), |head| head.end.time.max(context.now()));
-    let began = Point { timeline, index: view.index, term: view.term, revision: view.revision, time, is_exact: true };
+    let timeline = timelines.last().map_or(1, |last| last + 1);
+    let time = context.now();
+    let stored_microseconds = to_microseconds(time);
+    let View { index, revision, .. } = view;
+    let began = Point { timeline, index, term: view.term, revision, time, stored_microseconds, is_exact: true };
     let origin = before_gap.map_or(config.origin, |head| head.timeline.origin);
     let identity = Identity { id: context.member.random(), cluster_id: config.cluster_id, origin, beginning, began };
     let writer = SegmentWriter::begin(context, term, identity.clone(), context.witness(view.index)).await?;

@@ -1,5 +1,6 @@
 //! What all tasks of an archiver share: settings, status, the member, and the store behind a timeout.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,15 +11,18 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, poll_fn, select};
 use futures_util::task::AtomicWaker;
 use kvorum_api::{LogIndex, Term};
+use kvorum_base::clock::MemberTime;
 use kvorum_store::BackendError;
 use parking_lot::Mutex;
 
 use crate::cipher::Cipher;
 use crate::headers::Witness;
 use crate::member::{Event, Member};
-use crate::objects::{Creation, Listed, Objects, StoreError, transfer_time};
+use crate::names::Listing;
+use crate::objects::{Creation, ListRequest, Objects, Page, StoreError, Trouble, transfer_time};
 use crate::origin::Origin;
 use crate::point::{Gap, Point, from_microseconds, to_microseconds};
+use crate::probe::probe;
 use crate::source::{Position, View};
 use crate::tail::Tail;
 
@@ -47,7 +51,10 @@ pub struct Config {
     pub upkeep_interval: Duration,
     /// How often a follower checks that the leader archives, and the leader that it was not overtaken.
     pub look_interval: Duration,
-    /// How long a request may take, apart from the time for its bytes.
+    /// After this long, the leader reads its last segment again before it writes, to be sure that it has the same
+    /// store.
+    pub check_interval: Duration,
+    /// How long a request, or one page of a list, may take apart from the time for its bytes.
     pub store_timeout: Duration,
     /// The size of a segment or a part of a copy before compression; exceeded by at most one record.
     pub object_bytes: usize,
@@ -68,6 +75,7 @@ impl Config {
             hash_interval: Duration::from_secs(3_600),
             upkeep_interval: Duration::from_secs(300),
             look_interval: Duration::from_secs(30),
+            check_interval: Duration::from_secs(30),
             store_timeout: Duration::from_secs(60),
             object_bytes: 4 << 20,
             merged_segments: 300,
@@ -106,7 +114,7 @@ pub(super) enum Stop {
 
 impl From<StoreError> for Stop {
     fn from(error: StoreError) -> Self {
-        Self::Failed(error.0)
+        Self::Failed(error.text)
     }
 }
 
@@ -116,11 +124,15 @@ impl From<BackendError> for Stop {
     }
 }
 
-/// The success of one task must not hide the failure of the other.
+/// The success of one task must not hide the failure of another.
 #[derive(Clone, Copy)]
 pub(super) enum Task {
     Segments,
-    Upkeep,
+    Copies,
+    Inspection,
+    Prune,
+    Merge,
+    Look,
 }
 
 pub(super) struct Context {
@@ -128,7 +140,7 @@ pub(super) struct Context {
     pub(super) tail: Arc<Tail>,
     pub(super) member: Arc<dyn Member>,
     pub(super) cipher: Option<Arc<dyn Cipher>>,
-    pub(super) is_probed: AtomicBool,
+    is_probed: AtomicBool,
     objects: Arc<dyn Objects>,
     /// The largest object that was listed or sent. A read, which does not know its size, gets the time for this one.
     largest_bytes: AtomicU64,
@@ -140,7 +152,9 @@ pub(super) struct Context {
 #[derive(Default)]
 struct Observed {
     status: Status,
-    failures: [Option<String>; 2],
+    failures: [Option<String>; 6],
+    /// For each timeline, the last segment that this member has written or listed.
+    sequences: BTreeMap<u32, u64>,
     /// A change from this time was not in the archive when a follower looked.
     missed_since: Option<SystemTime>,
 }
@@ -237,9 +251,8 @@ impl Context {
         from_microseconds(to_microseconds(self.member.now()))
     }
 
-    /// Also true if the clock was set back by that much.
-    pub(super) fn has_passed(&self, duration: Duration, since: SystemTime) -> bool {
-        self.now().duration_since(since).unwrap_or_else(|error| error.duration()) >= duration
+    pub(super) fn has_passed(&self, duration: Duration, since: MemberTime) -> bool {
+        self.member.uptime() - since >= duration
     }
 
     /// Ends the current or next [`Self::rest`].
@@ -292,21 +305,25 @@ impl Context {
         Witness { entry: Some((LogIndex::default(), 0)) }
     }
 
-    /// Repeats the request until the store answers. False if the name holds something else.
-    pub(super) async fn store(&self, task: Task, name: &str, content: &Bytes) -> bool {
-        loop {
-            let stored = match self.create(name, content.clone()).await {
-                Ok(Creation::Created) => Ok(true),
-                // An attempt that seemed to fail may have succeeded.
-                Ok(Creation::Exists) => self.read(name).await.map(|found| found.as_ref() == Some(content)),
-                Err(error) => Err(error),
-            };
-            self.set_failure(task, stored.as_ref().err().map(ToString::to_string));
-            match stored {
-                Ok(is_own) => return is_own,
-                Err(_) => self.member.sleep(self.config.interval).await,
-            }
+    /// Must have succeeded before anything of a timeline is written.
+    pub(super) async fn probe(&self) -> Result<(), StoreError> {
+        if !self.is_probed.load(Ordering::Relaxed) {
+            probe(self).await?;
+            self.is_probed.store(true, Ordering::Relaxed);
         }
+        Ok(())
+    }
+
+    /// Lists the last segments of a timeline: with one short request, if this member has seen them before.
+    pub(super) async fn list_end(&self, timeline: u32) -> Result<Listing, StoreError> {
+        let known = self.observed.lock().sequences.get(&timeline).copied();
+        let listing = Listing::of_end(self, timeline, known).await?;
+        listing.last_sequence().inspect(|sequence| self.note_sequence(timeline, *sequence));
+        Ok(listing)
+    }
+
+    pub(super) fn note_sequence(&self, timeline: u32, sequence: u64) {
+        self.observed.lock().sequences.insert(timeline, sequence);
     }
 
     async fn request<T>(&self, bytes: u64, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
@@ -315,7 +332,10 @@ impl Context {
         let timeout = self.config.store_timeout + Duration::from_secs(transfer_time(bytes).as_secs());
         let result = match select(request, self.member.sleep(timeout)).await {
             Either::Left((result, _)) => result,
-            Either::Right(_) => Err(StoreError(format!("the store did not answer within {timeout:?}"))),
+            Either::Right(_) => {
+                let text = format!("the store did not answer within {timeout:?}");
+                Err(StoreError { trouble: Trouble::Unreachable, text })
+            }
         };
         result.inspect_err(|_| self.update(|status| status.failed_requests += 1))
     }
@@ -341,12 +361,12 @@ impl Objects for Context {
         Box::pin(self.request(self.largest_bytes.load(Ordering::Relaxed), self.objects.read(name)))
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
+    fn list<'a>(&'a self, request: ListRequest<'a>) -> BoxFuture<'a, Result<Page, StoreError>> {
         Box::pin(async move {
-            let listed = self.request(0, self.objects.list(folder)).await?;
-            let largest = listed.iter().map(|object| object.size_bytes).max();
+            let page = self.request(0, self.objects.list(request)).await?;
+            let largest = page.objects.iter().map(|object| object.size_bytes).max();
             self.largest_bytes.fetch_max(largest.unwrap_or(0), Ordering::Relaxed);
-            Ok(listed)
+            Ok(page)
         })
     }
 

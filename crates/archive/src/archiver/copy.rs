@@ -27,7 +27,7 @@ pub(super) async fn write_copy(
 ) -> Result<Manifest, Stop> {
     let backend = context.member.backend();
     let copy = names::copy_folder(anchor.end.timeline, anchor.sequence, context.member.random());
-    let mut parts = Parts { context, copy, body_bytes: 0, stored_bytes: 0 };
+    let mut parts = Parts { context, session, copy, body_bytes: 0, stored_bytes: 0 };
     let mut hashes = Vec::new();
     let mut body = Vec::new();
     for (position, record) in view.records.iter().enumerate() {
@@ -71,8 +71,9 @@ pub(super) async fn write_copy(
         parts: hashes,
         body_bytes: parts.body_bytes,
         recipients: recipients(context),
+        steady_time: Some(session.steady_time(context)),
     };
-    store(context, &names::manifest(&manifest.copy), &frame::encode(&manifest, &[]).0).await?;
+    session.store(context, Task::Copies, &names::manifest(&manifest.copy), &frame::encode(&manifest, &[]).0).await?;
     context.member.report(Event::Copied { revision: view.revision, bytes: parts.stored_bytes });
     Ok(manifest)
 }
@@ -116,6 +117,7 @@ async fn hash(context: &Context, view: &View) -> Option<Hashes> {
 
 struct Parts<'a> {
     context: &'a Context,
+    session: &'a Session,
     copy: String,
     body_bytes: u64,
     stored_bytes: u64,
@@ -130,15 +132,8 @@ impl Parts<'_> {
         self.body_bytes += body.len() as u64;
         self.stored_bytes += content.len() as u64;
         drop(body);
-        store(self.context, &names::part(&self.copy, number), &content).await?;
+        self.session.store(self.context, Task::Copies, &names::part(&self.copy, number), &content).await?;
         self.context.member.sleep(PAUSE).await;
         Ok(hash)
-    }
-}
-
-async fn store(context: &Context, name: &str, content: &bytes::Bytes) -> Result<(), Stop> {
-    match context.store(Task::Upkeep, name, content).await {
-        true => Ok(()),
-        false => Err(Stop::Failed(format!("object {name} was written by somebody else"))),
     }
 }

@@ -6,7 +6,7 @@ use kvorum_api::LogIndex;
 use super::context::{Context, Task};
 use crate::catalog::read_segment;
 use crate::fault::Unreadable;
-use crate::names::Listing;
+use crate::listing;
 use crate::objects::StoreError;
 use crate::point::Point;
 
@@ -34,7 +34,8 @@ pub(super) async fn run(context: &Context) {
 
 /// The end of the newest timeline of this cluster that is accepted.
 async fn find_end(context: &Context, accept: impl Fn(&Point) -> bool) -> Result<Option<Point>, StoreError> {
-    for listing in Listing::of_all(context).await?.iter().rev() {
+    for timeline in listing::timelines(context).await?.into_iter().rev() {
+        let listing = &context.list_end(timeline).await?;
         let Some(sequence) = listing.last_sequence() else { continue };
         let Ok(head) = Unreadable::split(read_segment(context, listing, sequence).await)? else { continue };
         let identity = &head.header.timeline;

@@ -2,17 +2,19 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use kvorum_api::{LogIndex, Term};
+use kvorum_base::clock::MemberTime;
 use kvorum_store::{Operation, Revision};
 
 use super::context::{Context, PAUSE, Stop, Task};
+use super::dating::Dating;
 use super::session::Session;
+use crate::clock::{Readings, SteadyTime};
 use crate::frame;
 use crate::headers::{Identity, Link, Segment, Witness};
 use crate::member::Event;
-use crate::names::{self, Listing};
+use crate::names;
 use crate::point::{Point, from_microseconds, to_microseconds};
 use crate::records::{End, put_end, put_operation};
 use crate::source;
@@ -23,15 +25,14 @@ pub(super) struct SegmentWriter<'a> {
     /// The header of the next segment, as of the last complete entry in `body`.
     next: Segment,
     body: Vec<u8>,
+    /// The number of entries that end in `body`.
+    entries: usize,
+    dating: Dating,
     /// Includes the entry that is being added.
     witness: Witness,
     /// From this index on, the chain has every entry.
     exact_index: LogIndex,
-    written_at: SystemTime,
-    /// When it was last seen that no other writer is ahead.
-    looked_at: Option<SystemTime>,
-    /// The last segment at that time.
-    looked_sequence: u64,
+    written_at: MemberTime,
 }
 
 impl<'a> SegmentWriter<'a> {
@@ -42,31 +43,49 @@ impl<'a> SegmentWriter<'a> {
         timeline: Identity,
         witness: Witness,
     ) -> Result<Self, Stop> {
-        let end = timeline.began;
-        let previous = String::new();
-        let resumes = false;
-        let is_sealed = false;
-        let hashes = None;
-        let first =
-            Segment { timeline, sequence: 0, previous, resumes, is_sealed, end, witness, total_bytes: 0, hashes };
+        let first = Segment {
+            end: timeline.began,
+            timeline,
+            sequence: 0,
+            previous: String::new(),
+            resumes: false,
+            is_sealed: false,
+            witness,
+            total_bytes: 0,
+            hashes: None,
+            steady_time: None,
+            jumps: Vec::new(),
+            readings: Readings::default(),
+        };
         let mut writer = Self::new(context, term, first);
         writer.write(true).await?;
+        context.set_failure(Task::Segments, None);
         Ok(writer)
     }
 
-    pub(super) fn after(context: &'a Context, term: Term, head: &Segment, previous: String) -> Self {
-        Self::new(context, term, Segment { sequence: head.sequence + 1, previous, resumes: false, ..head.clone() })
+    /// `is_single`: the head is an object of its own.
+    pub(super) fn after(context: &'a Context, term: Term, head: &Segment, previous: String, is_single: bool) -> Self {
+        let stored = is_single.then(|| (head.sequence, previous.clone()));
+        let sequence = head.sequence + 1;
+        let next = Segment { sequence, previous, resumes: false, readings: Readings::default(), ..head.clone() };
+        let writer = Self::new(context, term, next);
+        writer.session.exchange.lock().head = stored;
+        writer
     }
 
     fn new(context: &'a Context, term: Term, next: Segment) -> Self {
-        let session = Arc::new(Session { identity: next.timeline.clone(), term, exchange: Default::default() });
-        let witness = next.witness;
-        let exact_index = next.end.index;
-        let written_at = context.now();
-        let body = Vec::new();
-        let looked_at = None;
-        let looked_sequence = next.sequence;
-        Self { context, session, next, body, witness, exact_index, written_at, looked_at, looked_sequence }
+        let steady_time = next.steady_time.unwrap_or_else(|| SteadyTime::of(&next.end));
+        Self {
+            context,
+            session: Arc::new(Session::new(context, next.timeline.clone(), term, steady_time)),
+            body: Vec::new(),
+            entries: 0,
+            dating: Dating::new(context),
+            witness: next.witness,
+            exact_index: next.end.index,
+            written_at: context.member.uptime(),
+            next,
+        }
     }
 
     pub(super) fn session(&self) -> Arc<Session> {
@@ -78,13 +97,19 @@ impl<'a> SegmentWriter<'a> {
         loop {
             let is_asked = {
                 let exchange = self.session.exchange.lock();
+                if exchange.is_outdated {
+                    return Err(Stop::Outdated);
+                }
                 // The first segment of a session makes an earlier writer stop.
                 exchange.link.is_none() || exchange.hashes.is_some() || exchange.wanted_index > self.next.end.index
             };
             if is_asked || context.tail.summary().last_change.index > self.next.end.index {
                 self.add_applied().await?;
+                self.dating.has_stepped(context, &mut self.next);
                 self.write(true).await?;
-            } else if context.has_passed(context.config.idle_interval, self.written_at) {
+            } else if self.dating.has_stepped(context, &mut self.next)
+                || context.has_passed(context.config.idle_interval, self.written_at)
+            {
                 let time = context.now();
                 context.confirm().await?;
                 self.add_applied().await?;
@@ -177,7 +202,9 @@ impl<'a> SegmentWriter<'a> {
     }
 
     async fn end_entry(&mut self, point: Point, is_late: bool, replaces_buckets: bool) -> Result<(), Stop> {
-        let point = Point { time: point.time.max(self.next.end.time), ..point };
+        let point = self.dating.date(self.context, &mut self.next, point);
+        self.next.readings.add(self.entries, &point);
+        self.entries += 1;
         put_end(&End { point, is_late, replaces_buckets }, &mut self.body);
         self.next.end = point;
         self.next.witness = self.witness;
@@ -197,62 +224,42 @@ impl<'a> SegmentWriter<'a> {
             let is_reached = |index| is_whole && index <= next.end.index;
             let hashes = exchange.hashes.as_ref().filter(|hashes| is_reached(hashes.index));
             next.hashes = hashes.filter(|hashes| hashes.index >= self.exact_index).cloned();
+            next.jumps.retain(|jump| jump.index >= exchange.first_index);
             (exchange.link.is_none(), hashes.is_some())
         };
         if !self.body.is_empty() || is_first || next.hashes.is_some() {
+            let steady_time = self.session.steady_time(context);
+            next.steady_time = Some(steady_time);
             next.is_sealed = context.cipher.is_some();
             next.total_bytes = next.total_bytes.saturating_add(self.body.len() as u64);
             let packed =
                 frame::pack(&std::mem::take(&mut self.body), context.cipher.as_deref()).map_err(Stop::Failed)?;
             let (content, hash) = frame::encode(next, &packed);
-            if !context.store(Task::Segments, &names::segment(next.end.timeline, next.sequence), &content).await {
-                return Err(Stop::Outdated);
+            let Segment { sequence, end, total_bytes, .. } = *next;
+            let name = names::segment(end.timeline, sequence);
+            match sequence {
+                // After a failure, the store may be another one, in which the timeline's number is taken.
+                0 => self.session.try_store(context, &name, &content).await?,
+                _ => self.session.store(context, Task::Segments, &name, &content).await?,
             }
-            self.check_not_overtaken().await?;
-            let next = &mut self.next;
+            let mut exchange = self.session.exchange.lock();
+            exchange.head = Some((sequence, hash.clone()));
+            exchange.steady_time = steady_time;
             if is_whole {
-                let sequence = next.sequence;
-                let end = next.end;
-                let total_bytes = next.total_bytes;
-                self.session.exchange.lock().link = Some(Link { sequence, hash: hash.clone(), end, total_bytes });
+                exchange.link = Some(Link { sequence, hash: hash.clone(), end, total_bytes });
             }
             next.sequence += 1;
             next.previous = hash;
             next.resumes = !is_whole;
-            self.written_at = context.now();
-            context.note_archived(next.end);
+            next.readings = Readings::default();
+            self.entries = 0;
+            self.written_at = context.member.uptime();
+            context.note_sequence(end.timeline, sequence);
+            context.note_archived(end);
         }
         if is_due {
             self.session.exchange.lock().hashes = None;
         }
-        Ok(())
-    }
-
-    /// Merging and pruning free the names of old segments, so a writer that was paused can create one of them again.
-    /// Readers ignore it; the writer must notice that it writes in vain.
-    async fn check_not_overtaken(&mut self) -> Result<(), Stop> {
-        let context = self.context;
-        if self.looked_at.is_some_and(|time| !context.has_passed(context.config.look_interval, time)) {
-            return Ok(());
-        }
-        let now = context.now();
-        let listing = loop {
-            let listed = Listing::of(context, self.next.end.timeline).await;
-            context.set_failure(Task::Segments, listed.as_ref().err().map(ToString::to_string));
-            match listed {
-                Ok(listing) => break listing,
-                Err(_) => context.member.sleep(context.config.interval).await,
-            }
-        };
-        if listing.last_sequence() != Some(self.next.sequence) || listing.merged_of(self.next.sequence).is_some() {
-            return Err(Stop::Outdated);
-        }
-        // A folder that was not mounted for a moment has taken some segments with it.
-        if listing.first_hole(self.looked_sequence.saturating_sub(1), self.next.sequence).is_some() {
-            self.session.exchange.lock().has_hole = true;
-        }
-        self.looked_at = Some(now);
-        self.looked_sequence = self.next.sequence;
         Ok(())
     }
 }

@@ -1,122 +1,235 @@
-//! The leader's slow work on its timeline: full copies, hashes, merging and pruning. Segments do not wait for it.
+//! The leader's slow work on its timeline: looking for other writers, inspecting and writing full copies, merging, and
+//! pruning. Each is a task of its own, so that none waits for another, and segments wait for none.
 
 use std::convert::Infallible;
-use std::time::SystemTime;
+use std::time::Duration;
 
+use futures_util::future::join5;
 use kvorum_api::LogIndex;
+use kvorum_base::clock::MemberTime;
+use parking_lot::Mutex;
 
 use super::context::{Context, Stop, Task};
 use super::copy::{recipients, record_hashes, write_copy};
 use super::session::Session;
 use crate::catalog::Copies;
+use crate::fault::ObjectError;
 use crate::headers::{Link, Manifest};
 use crate::member::Event;
-use crate::merge::merge;
+use crate::merge::Merger;
 use crate::names::Listing;
 use crate::prune::prune;
 use crate::source::View;
 
 /// `first` is the backend and the segment at the first point of a timeline that has just begun.
 pub(super) async fn run(context: &Context, session: &Session, first: Option<(View, Link)>) -> Infallible {
-    let mut upkeep = Upkeep { context, session, newest: None, tidied_at: None, hashed: (context.now(), LogIndex(0)) };
-    let mut result = match first {
-        Some((view, anchor)) => upkeep.copy(anchor, view).await,
-        None => Ok(()),
-    };
-    loop {
-        if let Err(Stop::Failed(reason)) = result {
-            context.set_failure(Task::Upkeep, Some(reason));
-            context.member.sleep(context.config.interval * 10).await;
-        }
-        let link = session.exchange.lock().link.clone();
-        let pause = if link.is_some() { context.config.interval } else { context.config.interval / 10 };
-        result = match link {
-            Some(link) => upkeep.step(link).await,
-            None => Ok(()),
-        };
-        context.member.sleep(pause).await;
-    }
+    let upkeep = Upkeep { context, session, findings: &Mutex::default() };
+    let copying = upkeep.keep_copying(first);
+    join5(copying, upkeep.keep_looking(), upkeep.keep_inspecting(), upkeep.keep_merging(), upkeep.keep_pruning())
+        .await
+        .0
 }
 
+#[derive(Clone, Copy)]
 struct Upkeep<'a> {
     context: &'a Context,
     session: &'a Session,
-    /// The newest copy, unless something that a restore needs beside it is known to be lost.
-    newest: Option<Manifest>,
-    tidied_at: Option<SystemTime>,
-    /// When the state was last hashed, and an index from then.
-    hashed: (SystemTime, LogIndex),
+    findings: &'a Mutex<Findings>,
 }
 
+#[derive(Default)]
+struct Findings {
+    /// The newest copy, unless something that a restore needs beside it is known to be lost.
+    newest: Option<Manifest>,
+    /// How often `newest` was set. At 0, it is unknown.
+    updates: u64,
+    /// A recent segment may be missing, so the copies must be inspected at once.
+    has_hole: bool,
+}
+
+/// When the state was last hashed, and an index from then.
+type Hashed = (MemberTime, LogIndex);
+
 impl Upkeep<'_> {
-    async fn step(&mut self, link: Link) -> Result<(), Stop> {
-        let context = self.context;
-        let config = &self.context.config;
-        if std::mem::take(&mut self.session.exchange.lock().has_hole) {
-            self.tidied_at = None;
+    async fn keep_looking(self) -> Infallible {
+        let mut looked = None;
+        loop {
+            let sequence = self.link().await.sequence;
+            let result = if looked == Some(sequence) { Ok(()) } else { self.look(looked, sequence).await };
+            looked = if result.is_ok() { Some(sequence) } else { looked };
+            self.rest(Task::Look, result, self.context.config.look_interval).await;
         }
-        // Before the tidying, whose failure must not prevent a copy that is known to be due.
-        if self.tidied_at.is_some() && self.is_copy_due(&link) {
-            let view = context.view(link.end.index).await?;
-            self.copy(link, view).await?;
-        } else if link.end.index > self.hashed.1 && context.has_passed(config.hash_interval, self.hashed.0) {
-            self.hashed = (context.now(), record_hashes(context, self.session, link.end.index).await?.end.index);
-        } else if self.tidied_at.is_none_or(|time| context.has_passed(config.upkeep_interval, time)) {
-            self.tidy(&link).await?;
-            context.set_failure(Task::Upkeep, None);
+    }
+
+    async fn keep_inspecting(self) -> Infallible {
+        let context = self.context;
+        let mut inspected_at = None;
+        loop {
+            let is_due = inspected_at.is_none_or(|time| context.has_passed(context.config.upkeep_interval, time));
+            let has_hole = std::mem::take(&mut self.findings.lock().has_hole);
+            let mut result = Ok(());
+            if is_due || has_hole {
+                result = self.inspect(self.link().await).await;
+                inspected_at = result.is_ok().then(|| context.member.uptime());
+            }
+            self.rest(Task::Inspection, result, context.config.interval).await;
+        }
+    }
+
+    async fn keep_copying(self, first: Option<(View, Link)>) -> Infallible {
+        let mut hashed = (self.context.member.uptime(), LogIndex(0));
+        let mut result = match first {
+            Some((view, anchor)) => self.copy(anchor, view, &mut hashed).await,
+            None => Ok(()),
+        };
+        loop {
+            self.rest(Task::Copies, result, self.context.config.interval).await;
+            result = self.copy_or_hash(self.link().await, &mut hashed).await;
+        }
+    }
+
+    async fn keep_merging(self) -> Infallible {
+        let context = self.context;
+        let mut merger = Merger::new(&self.session.identity, context.config.merged_segments);
+        self.link().await;
+        loop {
+            let mut result = merger.merge(context).await.map_err(Stop::from);
+            let anchor = self.findings.lock().newest.as_ref().map(|copy| copy.anchor.sequence);
+            if let Some(unsound) = merger.unsound.take_if(|unsound| anchor.is_some_and(|it| unsound.sequence > it)) {
+                result = Err(self.note_loss(&unsound.error));
+            }
+            self.rest(Task::Merge, result, context.config.upkeep_interval).await;
+        }
+    }
+
+    /// It does not wait for a segment of this session, which a full store refuses.
+    async fn keep_pruning(self) -> Infallible {
+        let config = &self.context.config;
+        let retention = config.retention.unwrap_or(Duration::MAX);
+        let pause = config.upkeep_interval.min(retention.max(self.failure_pause()));
+        loop {
+            let result = self.prune(retention).await;
+            self.rest(Task::Prune, result, pause).await;
+        }
+    }
+
+    /// Merging and pruning free the names of old segments, so a writer that was paused can create one of them again.
+    /// Readers ignore it; the writer must notice that it writes in vain.
+    async fn look(self, looked: Option<u64>, sequence: u64) -> Result<(), Stop> {
+        let Self { context, session, findings } = self;
+        let from = looked.unwrap_or(sequence);
+        let mut listing = Listing::new(session.timeline());
+        listing.add_singles(context, from..u64::MAX).await?;
+        // The segment after the head may be on its way.
+        let own = session.exchange.lock().head.as_ref().map(|(sequence, _)| sequence + 1);
+        if listing.last_sequence() > own {
+            return Err(session.end(context));
+        }
+        if listing.first_hole(from, sequence).is_some() {
+            findings.lock().has_hole = true;
         }
         Ok(())
     }
 
-    fn is_copy_due(&self, link: &Link) -> bool {
-        let config = &self.context.config;
-        self.newest.as_ref().is_none_or(|copy| {
-            let changed_bytes = link.total_bytes.saturating_sub(copy.anchor.total_bytes);
-            link.end.time.duration_since(copy.first.time).is_ok_and(|age| age >= config.copy_interval)
-                || changed_bytes > copy.body_bytes.max(config.copy_after_bytes)
-                || copy.recipients != recipients(self.context)
-        })
+    async fn inspect(self, link: Link) -> Result<(), Stop> {
+        let updates = self.findings.lock().updates;
+        let copies = self.own_copies().await?;
+        let newest = copies.manifests.last();
+        let lost = newest.and_then(|copy| copies.first_missing(copy, link.sequence));
+        if newest.is_none() || lost.is_some() {
+            self.session.check(self.context).await?;
+        }
+        // Another task knows better.
+        if self.findings.lock().updates != updates {
+            return Ok(());
+        }
+        self.set_newest(newest.cloned());
+        lost.map_or(Ok(()), |error| Err(self.note_loss(&error)))
     }
 
-    async fn copy(&mut self, anchor: Link, view: View) -> Result<(), Stop> {
-        let previous = self.newest.as_ref().map(|copy| copy.copy.clone());
+    async fn copy_or_hash(self, link: Link, hashed: &mut Hashed) -> Result<(), Stop> {
+        let context = self.context;
+        if self.is_copy_due(&link) {
+            let view = context.view(link.end.index).await?;
+            self.copy(link, view, hashed).await?;
+        } else if link.end.index > hashed.1 && context.has_passed(context.config.hash_interval, hashed.0) {
+            *hashed = (context.member.uptime(), record_hashes(context, self.session, link.end.index).await?.end.index);
+        }
+        Ok(())
+    }
+
+    /// The calendar counts the time in which no leader wrote; the steady time counts on if a clock is set back.
+    fn is_copy_due(self, link: &Link) -> bool {
+        let config = &self.context.config;
+        let steady_time = self.session.exchange.lock().steady_time;
+        let findings = self.findings.lock();
+        let Some(copy) = &findings.newest else { return findings.updates > 0 };
+        let changed_bytes = link.total_bytes.saturating_sub(copy.anchor.total_bytes);
+        let age = link.end.time.duration_since(copy.first.time).unwrap_or_default();
+        age.max(steady_time.since(copy.steady_time())) >= config.copy_interval
+            || changed_bytes > copy.body_bytes.max(config.copy_after_bytes)
+            || copy.recipients != recipients(self.context)
+    }
+
+    async fn copy(self, anchor: Link, view: View, hashed: &mut Hashed) -> Result<(), Stop> {
+        let previous = self.findings.lock().newest.as_ref().map(|copy| copy.copy.clone());
         let manifest = write_copy(self.context, self.session, previous, anchor, view).await?;
-        self.hashed = (self.context.now(), manifest.first.index);
-        self.tidied_at = None;
+        *hashed = (self.context.member.uptime(), manifest.first.index);
         self.set_newest(Some(manifest));
         Ok(())
     }
 
-    fn set_newest(&mut self, newest: Option<Manifest>) {
-        self.context.update(|status| status.last_copy = newest.as_ref().map(|copy| copy.first.time));
-        self.newest = newest;
+    fn note_loss(self, error: &ObjectError) -> Stop {
+        self.set_newest(None);
+        Stop::Failed(format!("{error}; a new full copy follows"))
     }
 
-    async fn tidy(&mut self, link: &Link) -> Result<(), Stop> {
-        let context = self.context;
-        let identity = &self.session.identity;
-        let mut copies = Copies::read(context, Listing::of(context, link.end.timeline).await?).await?;
-        copies.manifests.retain(|copy| copy.timeline == *identity);
-        let newest = copies.manifests.last();
-        let lost = newest.and_then(|copy| copies.first_missing(copy, link.sequence));
-        self.set_newest(newest.filter(|_| lost.is_none()).cloned());
-        self.tidied_at = Some(context.now());
-        if let Some(error) = lost {
-            return Err(Stop::Failed(format!("{error}; a new full copy follows")));
-        }
+    fn set_newest(self, newest: Option<Manifest>) {
+        self.context.update(|status| status.last_copy = newest.as_ref().map(|copy| copy.first.time));
+        let mut findings = self.findings.lock();
+        findings.newest = newest;
+        findings.updates += 1;
+    }
 
-        let unsound = merge(context, identity, context.config.merged_segments).await?;
-        let is_needed = |sequence| newest.is_some_and(|copy| sequence > copy.anchor.sequence);
-        if let Some(unsound) = unsound.filter(|unsound| is_needed(unsound.sequence)) {
-            self.set_newest(None);
-            return Err(Stop::Failed(format!("{}; a new full copy follows", unsound.error)));
-        }
+    async fn own_copies(self) -> Result<Copies, Stop> {
+        let mut copies = Copies::read(self.context, Listing::of(self.context, self.session.timeline()).await?).await?;
+        copies.manifests.retain(|copy| copy.timeline == self.session.identity);
+        Ok(copies)
+    }
 
-        let keep_from = context.config.retention.and_then(|age| context.now().min(link.end.time).checked_sub(age));
-        let pruned = prune(context, &copies, keep_from.unwrap_or(SystemTime::UNIX_EPOCH), false).await?;
+    async fn prune(self, retention: Duration) -> Result<(), Stop> {
+        let Self { context, session, .. } = self;
+        let copies = self.own_copies().await?;
+        let now = session.steady_time(context);
+        let pruned = prune(context, &copies, |copy| now.since(copy.steady_time()) > retention, false).await?;
+        session.exchange.lock().first_index = pruned.first.map(|first| first.index).unwrap_or_default();
         if pruned.objects > 0 {
             context.member.report(Event::Pruned { objects: pruned.objects, bytes: pruned.bytes });
         }
         Ok(())
+    }
+
+    /// Waits for the first segment of the session.
+    async fn link(self) -> Link {
+        loop {
+            if let Some(link) = self.session.exchange.lock().link.clone() {
+                return link;
+            }
+            self.context.member.sleep(self.context.config.interval / 10).await;
+        }
+    }
+
+    async fn rest(self, task: Task, result: Result<(), Stop>, pause: Duration) {
+        let failure = match result {
+            Err(Stop::Failed(reason)) => Some(reason),
+            Ok(()) | Err(Stop::Outdated) => None,
+        };
+        let pause = if failure.is_some() { self.failure_pause() } else { pause };
+        self.context.set_failure(task, failure);
+        self.context.member.sleep(pause).await;
+    }
+
+    fn failure_pause(self) -> Duration {
+        self.context.config.interval * 10
     }
 }

@@ -25,6 +25,10 @@ pub struct Address {
     pub(super) ca_file: Option<PathBuf>,
     /// Of S3.
     pub(super) region: Option<String>,
+    /// Of S3: whether the bucket is in the host name, and not in the path.
+    pub(super) is_virtual: Option<bool>,
+    /// Of S3: whether uploads carry a checksum.
+    pub(super) has_checksum: Option<bool>,
     /// Of Azure.
     pub(super) account: Option<String>,
 }
@@ -33,7 +37,7 @@ impl Address {
     /// Reads what follows `s3://`, `gs://` or `az://`.
     pub fn parse(scheme: &str, rest: &str) -> Result<Self, AddressError> {
         let (provider, known) = match scheme {
-            "s3" => (Provider::S3, "endpoint, ca-file and region"),
+            "s3" => (Provider::S3, "endpoint, ca-file, region, addressing and checksum"),
             "gs" => (Provider::Google, "endpoint and ca-file"),
             _ => (Provider::Azure, "endpoint, ca-file and account"),
         };
@@ -45,7 +49,17 @@ impl Address {
         let bucket =
             name("the bucket", bucket).map_err(|error| AddressError::Bucket { scheme: scheme.to_owned(), error })?;
         let prefix = Path::from_url_path(prefix).map_err(|_| AddressError::Prefix)?;
-        let mut address = Self { provider, bucket, prefix, endpoint: None, ca_file: None, region: None, account: None };
+        let mut address = Self {
+            provider,
+            bucket,
+            prefix,
+            endpoint: None,
+            ca_file: None,
+            region: None,
+            is_virtual: None,
+            has_checksum: None,
+            account: None,
+        };
         for (index, option) in query.split('&').filter(|option| !option.is_empty()).enumerate() {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
             let value = percent_decoded(value.as_bytes());
@@ -53,6 +67,12 @@ impl Address {
                 ("endpoint", _) => address.endpoint.replace(endpoint("the endpoint", &value)?).is_some(),
                 ("ca-file", _) => address.ca_file.replace(value.into()).is_some(),
                 ("region", Provider::S3) => address.region.replace(name("the region", &value)?).is_some(),
+                ("addressing", Provider::S3) => {
+                    address.is_virtual.replace(either(key, &value, "virtual", "path")?).is_some()
+                }
+                ("checksum", Provider::S3) => {
+                    address.has_checksum.replace(either(key, &value, "sha256", "none")?).is_some()
+                }
                 ("account", Provider::Azure) => address.account.replace(name("the account", &value)?).is_some(),
                 _ => return Err(AddressError::UnknownOption { number: index + 1, scheme: scheme.to_owned(), known }),
             };
@@ -62,6 +82,14 @@ impl Address {
         }
         Ok(address)
     }
+}
+
+/// Whether the value of an option is the first of its two words.
+fn either(option: &str, value: &str, first: &'static str, second: &'static str) -> Result<bool, AddressError> {
+    if value == first || value == second {
+        return Ok(value == first);
+    }
+    Err(AddressError::UnknownValue { option: option.to_owned(), first, second })
 }
 
 /// A name that is safe in a host name and in a path.

@@ -1,13 +1,13 @@
 //! Azure Blob Storage, with the variables of Microsoft's tools.
 
-use object_store::ObjectStore;
 use object_store::azure::{AzureAccessKey, AzureConfigKey as Key, MicrosoftAzureBuilder, authority_hosts};
 
+use super::Store;
 use super::address::{endpoint, name};
 use super::error::{InvalidSetting, OpenError};
 use super::settings::{METADATA_SERVICE, RETRY, Settings, secret};
 
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>, OpenError> {
     let account = match settings.address.account.clone() {
         Some(account) => account,
         None => settings

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 /// A value cannot be part of a request. The variants hold the name of the setting.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum InvalidSetting {
     #[error("{0} must be a name of letters, digits, -, . and _")]
     Name(String),
@@ -33,6 +33,8 @@ pub enum AddressError {
         "option {number} of the URL is unknown; {scheme}:// has {known}, and credentials come from variables or files"
     )]
     UnknownOption { number: usize, scheme: String, known: &'static str },
+    #[error("the option {option} of the URL must be {first} or {second}")]
+    UnknownValue { option: String, first: &'static str, second: &'static str },
     #[error("the URL has the option {0} twice")]
     RepeatedOption(String),
     #[error(transparent)]
@@ -65,6 +67,8 @@ pub enum OpenError {
          supported, but `aws configure export-credentials --format env` prints their keys"
     )]
     ProfileWithoutKey(String),
+    #[error("with addressing=virtual, the endpoint needs a host name, and the bucket a name that can be part of it")]
+    NoVirtualHost,
     #[error("no storage account for Azure: add ?account=NAME to the URL, or set AZURE_STORAGE_ACCOUNT")]
     NoAzureAccount,
     #[error("{0} is no JSON file of the type service_account or authorized_user")]

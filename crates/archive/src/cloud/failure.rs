@@ -7,28 +7,27 @@ use http::{HeaderMap, StatusCode};
 use object_store::client::{HttpError, HttpErrorKind};
 
 use super::dial::Origin;
-
-/// The library tries again after a failure of this kind.
-pub const TRANSIENT: HttpErrorKind = HttpErrorKind::Request;
-
-/// The library gives up after a failure of this kind.
-pub const FINAL: HttpErrorKind = HttpErrorKind::Unknown;
+use crate::objects::{StoreError, Trouble};
 
 /// Longest error code or region that is shown.
 const WORD_BYTES_MAX: usize = 64;
 
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Failure(String);
-
-pub fn failure(kind: HttpErrorKind, text: String) -> HttpError {
-    HttpError::new(kind, Failure(text))
+/// The library repeats the request a few times, unless it was refused.
+pub fn failure(trouble: Trouble, text: String) -> HttpError {
+    let kind = if trouble == Trouble::Refused { HttpErrorKind::Unknown } else { HttpErrorKind::Request };
+    HttpError::new(kind, StoreError { trouble, text })
 }
 
-/// The text of the [`failure`] in an error of the library, or else the library's own.
-pub fn describe(error: &object_store::Error) -> String {
+/// The library does not repeat the request, which has taken long enough.
+pub fn timed_out(text: String) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, StoreError { trouble: Trouble::Unreachable, text })
+}
+
+/// The [`failure`] in an error of the library, or else the library's own text.
+pub fn describe(error: &object_store::Error) -> StoreError {
     let mut causes = std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
-    causes.find_map(|cause| cause.downcast_ref::<Failure>()).map_or_else(|| error.to_string(), ToString::to_string)
+    let own = causes.find_map(|cause| cause.downcast_ref::<StoreError>());
+    own.cloned().unwrap_or_else(|| StoreError::refused(error.to_string()))
 }
 
 /// Judges an answer that is no success. It is `Ok` only if the store says that the object exists or does not: the library
@@ -52,6 +51,11 @@ pub fn judge(
         header("x-ms-error-code").or_else(|| element("<Code>")).or_else(|| json["error"].as_str().filter(is_word));
     let region = header("x-amz-bucket-region").or_else(|| element("<Region>"));
     let remedy = match (status.as_u16(), code.unwrap_or_default(), region) {
+        (501, ..) if is_store => {
+            "; the store must support conditional writes (If-None-Match), which Backblaze B2 and older servers lack: \
+             use another one, or a folder"
+                .to_owned()
+        }
         (408 | 429 | 500.., ..) => String::new(),
         _ if !is_store => {
             "; it issues the credentials: check them, and that this instance or pod has a role".to_owned()
@@ -60,18 +64,24 @@ pub fn judge(
         (404, "NoSuchBucket" | "ContainerNotFound", _) => {
             "; the bucket does not exist: create it, or correct the URL".to_owned()
         }
+        (_, "PathStyleDomainForbidden" | "SecondLevelDomainForbidden" | "VirtualHostDomainRequired", _) => {
+            "; the server wants the bucket in its host name: add the option addressing=virtual to the URL".to_owned()
+        }
         (_, "RequestTimeTooSkewed", _) => "; set the clock of this machine".to_owned(),
         (_, "ExpiredToken", _) => "; the credentials have expired: start again with new ones".to_owned(),
         (300..400, _, Some(region)) | (400, "AuthorizationHeaderMalformed", Some(region)) => {
             format!("; the bucket is in another region: add ?region={region} to the URL")
         }
         (401 | 403, ..) => "; check the credentials, and that they may list, read, write and delete objects".to_owned(),
-        (300..400 | 404 | 405, ..) => "; check the endpoint and the region".to_owned(),
+        (300..400 | 404 | 405, ..) => {
+            "; check the endpoint and the region, and for S3 the option addressing".to_owned()
+        }
         _ => String::new(),
     };
-    // 501 is the answer of a server without conditional writes.
-    let is_transient = matches!(status.as_u16(), 408 | 409 | 429 | 500 | 502..);
+    let is_busy = matches!(status.as_u16(), 408 | 409 | 429 | 500 | 502..) || code == Some("RequestTimeout");
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
-    let kind = if is_transient { TRANSIENT } else { FINAL };
-    Err(failure(kind, format!("{origin} answered {status}{code}{remedy}")))
+    Err(failure(
+        if is_busy { Trouble::Busy } else { Trouble::Refused },
+        format!("{origin} answered {status}{code}{remedy}"),
+    ))
 }

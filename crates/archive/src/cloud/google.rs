@@ -1,8 +1,8 @@
 //! Google Cloud Storage, with application default credentials.
 
-use object_store::ObjectStore;
 use object_store::gcp::GoogleCloudStorageBuilder;
 
+use super::Store;
 use super::error::OpenError;
 use super::settings::{METADATA_SERVICE, RETRY, Settings};
 
@@ -13,7 +13,7 @@ const USER_TOKEN_SERVICE: &str = "https://accounts.google.com";
 
 const VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>, OpenError> {
     let url = settings.endpoint(&[])?.unwrap_or_else(|| STORE.to_owned());
     let builder = GoogleCloudStorageBuilder::new().with_bucket_name(&settings.address.bucket).with_base_url(&url);
     let (builder, issuers) = match settings.file(VARIABLE, ".config/gcloud/application_default_credentials.json")? {

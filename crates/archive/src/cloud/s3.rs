@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use object_store::ObjectStore;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
+use super::Store;
 use super::address::{endpoint, name};
 use super::error::{InvalidSetting, OpenError};
 use super::settings::{METADATA_SERVICE, RETRY, Settings, secret};
@@ -12,7 +12,7 @@ use super::settings::{METADATA_SERVICE, RETRY, Settings, secret};
 /// Where a task of ECS gets its credentials.
 const CONTAINER_SERVICE: &str = "http://169.254.170.2";
 
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>, OpenError> {
     let profile = profile(settings)?;
     let region = match settings.address.region.clone() {
         Some(region) => region,
@@ -21,33 +21,55 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn ObjectStore>, OpenError> 
             None => name("the region of the AWS profile", profile.get("region").map_or("us-east-1", String::as_str))?,
         },
     };
-    let own_server = match settings.endpoint(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])? {
-        Some(url) => Some(url),
-        None => profile.get("endpoint_url").map(|url| endpoint("endpoint_url of the AWS profile", url)).transpose()?,
+    // As in Amazon's tools, the endpoint that names no service is that of all.
+    let common = match settings.checked(&["AWS_ENDPOINT_URL"], endpoint) {
+        Ok(None) => profile.get("endpoint_url").map(|url| endpoint("endpoint_url of the AWS profile", url)).transpose(),
+        given => given,
     };
-    let bucket = &settings.address.bucket;
+    let own_server =
+        settings.endpoint(&["AWS_ENDPOINT_URL_S3"])?.map_or_else(|| common.clone(), |url| Ok(Some(url)))?;
+    let address = settings.address;
+    let bucket = &address.bucket;
     let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    let is_virtual =
+        address.is_virtual.unwrap_or_else(|| match profile.get("s3.addressing_style").map(String::as_str) {
+            Some("virtual") => true,
+            Some("path") => false,
+            // Amazon's certificates do not cover a name with dots.
+            _ => {
+                own_server.is_none() && bucket.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+            }
+        });
+    let server = own_server.map_or_else(|| endpoint("the host of S3", &format!("https://s3.{region}.{domain}")), Ok)?;
+    let url = if is_virtual { with_bucket(&server, bucket).ok_or(OpenError::NoVirtualHost)? } else { server };
     // Not every server has the request that deletes many objects.
-    let mut builder =
-        AmazonS3Builder::new().with_bucket_name(bucket).with_region(&region).with_disable_bulk_delete(true);
-    let url = match own_server {
-        Some(url) => url,
-        None => {
-            // A bucket with Object Lock requires a checksum. Amazon's certificates do not cover a name with dots.
-            let is_host = bucket.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-            builder = builder.with_checksum_algorithm(Checksum::SHA256).with_virtual_hosted_style_request(is_host);
-            let host = if is_host { format!("{bucket}.s3") } else { "s3".to_owned() };
-            endpoint("the host of the bucket", &format!("https://{host}.{region}.{domain}"))?
-        }
-    };
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(bucket)
+        .with_region(&region)
+        .with_virtual_hosted_style_request(is_virtual)
+        .with_disable_bulk_delete(true);
+    // A bucket with Object Lock requires one.
+    if address.has_checksum != Some(false) {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     let (credentials, issuers) = match keys(settings, &profile)? {
         Some(keys) => (keys, Vec::new()),
-        None => role(settings, &format!("https://sts.{region}.{domain}")).map(|(role, issuer)| (role, vec![issuer]))?,
+        None => {
+            let token_service = common?.unwrap_or_else(|| format!("https://sts.{region}.{domain}"));
+            role(settings, &token_service).map(|(role, issuer)| (role, vec![issuer]))?
+        }
     };
     let transport = settings.transport(&url, &issuers, Some("AWS_CA_BUNDLE"))?;
     let builder = credentials.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
     let store = builder.with_endpoint(url).with_retry(RETRY).with_http_connector(transport).build();
     Ok(Box::new(store.map_err(OpenError::Library)?))
+}
+
+/// The server's URL with the bucket at the start of its host name, unless it is there already.
+fn with_bucket(server: &str, bucket: &str) -> Option<String> {
+    let (scheme, rest) = server.split_once("://")?;
+    let rest = rest.strip_prefix(&format!("{bucket}.")).unwrap_or(rest);
+    endpoint("the host of the bucket", &format!("{scheme}://{bucket}.{rest}")).ok()
 }
 
 type Profile = BTreeMap<String, String>;
@@ -108,27 +130,29 @@ fn role(settings: &Settings<'_>, token_service: &str) -> Result<(Credentials, St
     Ok((vec![(Key::MetadataEndpoint, url.clone())], url))
 }
 
-/// The chosen profile's entries. Those in the file of credentials win.
+/// The chosen profile's entries. Those in the file of credentials win. One that is indented below `s3 =` is `s3.NAME`.
 fn profile(settings: &Settings<'_>) -> Result<Profile, OpenError> {
     let name = settings.variable("AWS_PROFILE").unwrap_or("default");
     let mut entries = Profile::new();
     for (variable, usual) in [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")] {
         let text = settings.file(variable, usual)?.map(|(_, text)| text).unwrap_or_default();
         let mut is_chosen = false;
-        let mut parent_indent = None;
+        let mut parent: Option<(usize, String)> = None;
         for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
             let indent = line.len() - line.trim_start().len();
             if let Some((section, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
                 is_chosen = section.trim().strip_prefix("profile ").unwrap_or(section).trim() == name;
-                parent_indent = None;
+                parent = None;
             } else if let Some((key, value)) = line.split_once('=').filter(|_| is_chosen) {
-                // The lines that are indented below `s3 =` belong to that entry.
-                if parent_indent.is_some_and(|parent| indent > parent) {
-                    continue;
-                }
-                parent_indent = value.trim().is_empty().then_some(indent);
-                if parent_indent.is_none() {
-                    entries.insert(key.trim().to_ascii_lowercase(), value.trim().to_owned());
+                let key = key.trim().to_ascii_lowercase();
+                let value = value.trim().to_owned();
+                match parent.as_ref().filter(|(parent_indent, _)| indent > *parent_indent) {
+                    Some((_, parent)) => drop(entries.insert(format!("{parent}.{key}"), value)),
+                    None if value.is_empty() => parent = Some((indent, key)),
+                    None => {
+                        parent = None;
+                        entries.insert(key, value);
+                    }
                 }
             }
         }

@@ -80,13 +80,16 @@ impl Settings<'_> {
         issuers: &[String],
         ca_variable: Option<&str>,
     ) -> Result<Transport, OpenError> {
-        let ca_file = self.address.ca_file.as_deref().or_else(|| self.variable(ca_variable?).map(Path::new));
-        let private = ca_file.map(|path| {
-            let trusted = read(path).and_then(|pem| Trusted::from_pem(pem.as_bytes()).map_err(io::Error::other));
-            trusted.map_err(|error| OpenError::CaFile { path: path.to_owned(), error })
-        });
-        Transport::new(store, issuers, private.transpose()?, self.dial.clone())
+        let bundle = ca_variable.and_then(|name| self.variable(name)).map(Path::new);
+        let of_store = self.address.ca_file.as_deref().or(bundle).map(authorities).transpose()?;
+        let of_issuers = bundle.filter(|_| !issuers.is_empty()).map(authorities).transpose()?;
+        Transport::new((store, of_store), (issuers, of_issuers), self.dial.clone())
     }
+}
+
+fn authorities(path: &Path) -> Result<Trusted, OpenError> {
+    let trusted = read(path).and_then(|pem| Trusted::from_pem(pem.as_bytes()).map_err(io::Error::other));
+    trusted.map_err(|error| OpenError::CaFile { path: path.to_owned(), error })
 }
 
 /// A credential that can be sent in a header.

@@ -19,6 +19,10 @@ use super::*;
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "KEY-ID"), ("AWS_SECRET_ACCESS_KEY", "SECRET")];
 
+fn below(folder: &str) -> ListRequest<'_> {
+    ListRequest { folder, after: "", token: None, count_max: 1_000 }
+}
+
 enum Answer {
     Page(u16, String),
     Response(Response<Full<Bytes>>),

@@ -23,8 +23,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::dial::{Dial, Origin, Trust};
 use super::error::OpenError;
-use super::failure::{FINAL, TRANSIENT, failure, judge};
-use crate::objects::{OBJECT_BYTES_MAX, transfer_time};
+use super::failure::{failure, judge, timed_out};
+use super::foreign::without_foreign_keys;
+use crate::objects::{OBJECT_BYTES_MAX, Trouble, transfer_time};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,7 +44,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Transport(Arc<ConnectionPool>);
 
 struct ConnectionPool {
-    /// The store's comes first. Issuers of credentials are trusted by the system's authorities.
+    /// The store's comes first, then the issuers of credentials.
     origins: Vec<(Origin, Trust)>,
     dial: Arc<dyn Dial>,
     idle: Mutex<Vec<(Connection, Instant)>>,
@@ -59,14 +60,14 @@ struct Connection {
 }
 
 impl Transport {
+    /// Each has its URLs, and the authorities that take the place of the system's.
     pub fn new(
-        store: &str,
-        issuers: &[String],
-        private: Option<Trusted>,
+        store: (&str, Option<Trusted>),
+        issuers: (&[String], Option<Trusted>),
         dial: Arc<dyn Dial>,
     ) -> Result<Self, OpenError> {
-        let origins = std::iter::once((store, private))
-            .chain(issuers.iter().map(|url| (url.as_str(), None)))
+        let origins = std::iter::once(store)
+            .chain(issuers.0.iter().map(|url| (url.as_str(), issuers.1.clone())))
             .map(|(url, private)| Some((Origin::of(url)?, Trust::new(private))))
             .collect::<Option<_>>()
             .ok_or(OpenError::InvalidIssuer)?;
@@ -80,9 +81,10 @@ impl Transport {
                 return Ok(connection);
             }
         }
-        let failed = |kind, reason: &dyn fmt::Display| failure(kind, format!("cannot connect to {origin}: {reason}"));
+        let failed = |reason: &dyn fmt::Display| format!("cannot connect to {origin}: {reason}");
         let stream = timeout(CONNECT_TIMEOUT, self.0.dial.dial(origin, trust)).await;
-        let stream = stream.map_err(|_| failed(FINAL, &"timed out"))?.map_err(|error| failed(TRANSIENT, &error))?;
+        let stream = stream.map_err(|_| timed_out(failed(&"timed out")))?;
+        let stream = stream.map_err(|error| failure(Trouble::Unreachable, failed(&error)))?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(origin, &error))?;
         Ok(Connection { origin: origin.clone(), thread, sender, task: tokio::spawn(driver).abort_handle() })
     }
@@ -111,12 +113,13 @@ impl HttpService for Transport {
         let Some(place) = self.0.origins.iter().position(|(origin, _)| Some(origin) == wanted.as_ref()) else {
             let host = request.uri().host().unwrap_or_default();
             return Err(failure(
-                FINAL,
+                Trouble::Refused,
                 format!("refused to contact {host}, which was not configured: check the archive's endpoint and region"),
             ));
         };
         let (origin, trust) = &self.0.origins[place];
         let is_store = place == 0;
+        let query = request.uri().query().unwrap_or_default().to_owned();
         let uri = std::mem::take(request.uri_mut()).into_parts();
         *request.uri_mut() = uri.path_and_query.map(Into::into).unwrap_or_default();
         let host = uri.authority.and_then(|authority| authority.as_str().parse().ok());
@@ -134,6 +137,7 @@ impl HttpService for Transport {
         let mut content = receive(origin, body, bytes_max).await?;
         if is_success {
             self.keep(connection);
+            content = without_foreign_keys(&query, content);
         } else {
             judge(origin, is_store, head.status, &head.headers, &std::mem::take(&mut content))?;
             // After a refused upload, the server may not have read the whole request.
@@ -151,7 +155,7 @@ async fn receive(origin: &Origin, mut body: Incoming, bytes_max: u64) -> Result<
     loop {
         let announced = body.size_hint().lower();
         if announced.saturating_add(content.len() as u64) > bytes_max {
-            return Err(failure(FINAL, format!("{origin} answered with more than {bytes_max} bytes")));
+            return Err(failure(Trouble::Refused, format!("{origin} answered with more than {bytes_max} bytes")));
         }
         content.reserve(announced as usize);
         let deadline =
@@ -165,13 +169,13 @@ async fn receive(origin: &Origin, mut body: Incoming, bytes_max: u64) -> Result<
 }
 
 fn too_slow(origin: &Origin) -> HttpError {
-    failure(FINAL, format!("{origin} did not answer in time"))
+    timed_out(format!("{origin} did not answer in time"))
 }
 
 /// Every request of an archive may be repeated. A write that had succeeded then finds its own object.
 fn broken(origin: &Origin, error: &hyper::Error) -> HttpError {
     let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
-    failure(TRANSIENT, format!("the connection to {origin} failed: {error}{cause}"))
+    failure(Trouble::Unreachable, format!("the connection to {origin} failed: {error}{cause}"))
 }
 
 impl HttpConnector for Transport {

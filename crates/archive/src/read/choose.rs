@@ -1,55 +1,51 @@
 //! Finds the timeline and the point that a time, a revision or `latest` means.
 
-use std::fmt;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use kvorum_base::calendar::utc_text;
+use kvorum_api::LogIndex;
 
+use super::doubt::{Doubt, doubts};
 use super::{Archive, out_of_range, unreachable_point};
 use crate::catalog::{self, Described};
-use crate::chain::Entry;
+use crate::chain::{Chain, Entry};
+use crate::clock::{Jump, distance};
 use crate::error::Error;
 use crate::fault::{Fault, ObjectError, Unreadable};
 use crate::names;
 use crate::point::{At, Point};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
     pub point: Point,
-    pub doubt: Option<Doubt>,
+    pub doubts: Vec<Doubt>,
+    /// If a time is in doubt, the next revision.
+    pub next: Option<Point>,
+    /// The other points at which a clock showed the wanted time.
+    pub others: Vec<Point>,
+    /// The end of its timeline.
+    pub last: Option<Point>,
 }
 
-/// Why the point may not be the state that the cluster had at the wanted moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
-    /// The cluster was idle after `end`, or its changes were not archived.
-    EndsEarlier {
-        end: SystemTime,
-    },
-    /// The next changes were made at unknown times before `until`.
-    UnknownTimes {
-        until: SystemTime,
-    },
-    OnlyKeysExact,
+/// A stretch of a timeline in which times ascend: from one jump backwards to the next.
+#[derive(Clone, Copy, Default)]
+struct Stretch {
+    after: Option<(LogIndex, i64)>,
+    until: Option<(LogIndex, i64)>,
 }
 
-impl fmt::Display for Doubt {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::EndsEarlier { end } => {
-                write!(formatter, "the archive ends at {}; changes after that, if any, are not in it", utc_text(*end))
-            }
-            Self::UnknownTimes { until } => write!(
-                formatter,
-                "the changes after this point were made at unknown times before {}, some perhaps before the wanted time; \
-                 choose by revision to include them",
-                utc_text(*until)
-            ),
-            Self::OnlyKeysExact => formatter.write_str(
-                "this revision was archived after an outage: its keys are exact, but leases and users are those from \
-                 before the outage. Keys with a later lease get it back with a TTL of 10 minutes",
-            ),
-        }
+impl Stretch {
+    /// Those in which a clock passed this time, or may do so yet.
+    fn around(time: SystemTime, jumps: &[Jump]) -> Vec<Self> {
+        let backwards = || jumps.iter().filter(|jump| jump.to < jump.from).map(Some);
+        let bounds = [None].into_iter().chain(backwards()).zip(backwards().chain([None]));
+        bounds
+            .filter(|(start, end)| start.is_none_or(|start| start.to <= time) && end.is_none_or(|end| time < end.from))
+            .map(|(start, end)| Self { after: start.map(Jump::rank), until: end.map(Jump::rank) })
+            .collect()
+    }
+
+    fn includes(self, at: At, point: &Point) -> bool {
+        Some(point.rank()) <= self.after || (self.until.is_none_or(|until| point.rank() <= until) && at.includes(point))
     }
 }
 
@@ -66,12 +62,10 @@ impl Archive {
         let successor = all.iter().filter_map(|later| later.timeline.gap).find(|gap| {
             described.timeline.is_continued && Some(gap.after) == described.timeline.last && at.includes(&gap.after)
         });
+        let ends_earlier = |doubt: &Doubt| matches!(doubt, Doubt::EndsEarlier { .. });
         match (chosen, successor, described.timeline.gap) {
-            (
-                Ok(Chosen { doubt: Some(Doubt::EndsEarlier { .. }), .. }) | Err(Error::OutOfRange { .. }),
-                Some(gap),
-                _,
-            ) => Err(Error::Gap(gap)),
+            (Ok(chosen), Some(gap), _) if chosen.doubts.iter().any(ends_earlier) => Err(Error::Gap(gap)),
+            (Err(Error::OutOfRange { .. }), Some(gap), _) => Err(Error::Gap(gap)),
             (Err(Error::OutOfRange { .. }), _, Some(gap)) if at.includes(&gap.after) && !at.includes(&gap.before) => {
                 Err(Error::Gap(gap))
             }
@@ -80,13 +74,32 @@ impl Archive {
         }
     }
 
-    async fn choose_in(&self, described: &Described, at: At) -> Result<Chosen, Error> {
+    /// If clocks passed a time more than once, it takes the point whose own time and that of the next entry are closest
+    /// to it: at the others, a clock most likely jumped over it.
+    pub(super) async fn choose_in(&self, described: &Described, at: At) -> Result<Chosen, Error> {
+        let At::Time(time) = at else { return Ok(self.search(described, at, Stretch::default()).await?.0) };
+        let mut found = Vec::new();
+        for stretch in Stretch::around(time, &described.jumps) {
+            match self.search(described, at, stretch).await {
+                Err(Error::OutOfRange { .. }) => {}
+                result => found.push(result?),
+            }
+        }
+        found.sort_by_key(|(_, width)| *width);
+        let mut found = found.into_iter().map(|(chosen, _)| chosen);
+        let chosen = found.next().ok_or_else(|| out_of_range(&described.timeline))?;
+        let others = found.map(|other| other.point).filter(|other| other.rank() != chosen.point.rank()).collect();
+        Ok(Chosen { others, ..chosen })
+    }
+
+    /// Also returns how far the point and the next entry are from a wanted time.
+    async fn search(&self, described: &Described, at: At, stretch: Stretch) -> Result<(Chosen, Duration), Error> {
         let copies = &described.copies;
         if copies.listing.copies.is_empty() {
-            let folder = format!("{}/copies", names::timeline_folder(described.timeline.number));
+            let folder = names::copies_folder(described.timeline.number);
             return Err(Error::Object { error: Fault::Missing.of(&folder), last_good: None });
         }
-        for copy in copies.manifests.iter().rev().filter(|copy| at.includes(&copy.anchor.end)) {
+        for copy in copies.manifests.iter().rev().filter(|copy| stretch.includes(at, &copy.anchor.end)) {
             let mut chain = self.chain(&copies.listing, copy);
             let mut point = copy.anchor.end;
             let next = loop {
@@ -94,7 +107,7 @@ impl Archive {
                     break None;
                 }
                 match Unreadable::split(chain.next().await)? {
-                    Ok(Some(entry)) if at.includes(&entry.point) => point = entry.point,
+                    Ok(Some(entry)) if stretch.includes(at, &entry.point) => point = entry.point,
                     // The newest segment is never removed, so later ones may be lost with it.
                     Ok(None)
                         if !at.is_met_by(&point) && copies.listing.last_sequence() < Some(copy.anchor.sequence) =>
@@ -111,7 +124,16 @@ impl Archive {
                 return Err(out_of_range(&described.timeline));
             }
             if point.index >= copy.usable_index {
-                return Ok(Chosen { point, doubt: doubt(at, &point, next) });
+                let doubts = doubts(at, &point, next.as_ref(), &described.jumps);
+                let mut chosen =
+                    Chosen { point, doubts, next: None, others: Vec::new(), last: described.timeline.last };
+                let At::Time(time) = at else { return Ok((chosen, Duration::ZERO)) };
+                let around = [point].into_iter().chain(next.as_ref().map(|next| next.point));
+                let width = around.map(|point| distance(point.time, time)).sum();
+                if !chosen.doubts.is_empty() {
+                    chosen.next = next_revision(&mut chain, next, point.revision).await?;
+                }
+                return Ok((chosen, width));
             }
         }
         Err(unreachable_point(described))
@@ -128,19 +150,22 @@ impl Archive {
     }
 }
 
-fn doubt(at: At, point: &Point, next: Option<Entry>) -> Option<Doubt> {
-    match (at, next) {
-        _ if !point.is_exact => Some(Doubt::OnlyKeysExact),
-        (At::Time(time), None) if point.time < time => Some(Doubt::EndsEarlier { end: point.time }),
-        (At::Time(_), Some(next)) if next.is_late => Some(Doubt::UnknownTimes { until: next.point.time }),
-        _ => None,
+/// The first point above a revision, from the entry that was last read on.
+async fn next_revision(chain: &mut Chain<'_>, mut next: Option<Entry>, revision: i64) -> Result<Option<Point>, Error> {
+    while next.as_ref().is_some_and(|entry| entry.point.revision <= revision) {
+        // Damage after the chosen point does not keep it from being restored.
+        next = Unreadable::split(chain.next().await)?.unwrap_or(None);
     }
+    Ok(next.map(|entry| entry.point))
 }
 
 /// A timeline is a candidate from its beginning until its successor begins. A time after its end may still be meant,
 /// since an idle cluster writes little.
 fn select(all: &[Described], at: At) -> Result<&Described, Error> {
-    let has_begun = |described: &&Described| described.identity.as_ref().is_none_or(|own| at.includes(&own.began));
+    let has_begun = |described: &&Described| {
+        let is_set_back = matches!(at, At::Time(time) if described.jumps.iter().any(|jump| jump.to <= time));
+        is_set_back || described.identity.as_ref().is_none_or(|own| at.includes(&own.began))
+    };
     let begun: Vec<&Described> = all.iter().filter(has_begun).collect();
     let is_succeeded = |described: &Described| {
         let after = |later: &&Described| later.timeline.gap.map(|gap| gap.after);

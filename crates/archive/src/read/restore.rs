@@ -43,7 +43,7 @@ pub(super) type Receive<'a> = &'a mut (dyn FnMut(Step) -> Result<(), String> + S
 
 impl Archive {
     /// The database at the point, with its history. A compaction is scheduled but never marked as finished, so the store
-    /// removes older history when it is opened.
+    /// removes older history when it is opened, unless [`super::remove_compacted`] has.
     pub async fn restore(&self, point: &Point, receive: Receive<'_>) -> Result<(), Error> {
         let described = self.describe(point.timeline).await?;
         let mut failed: Option<ObjectError> = None;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kvorum_api::MemberId;
-use kvorum_store::{Backend, CommitBatch, Revision, StoreConfig};
+use kvorum_store::{Backend, CommitBatch, Revision};
 
 use super::Archive;
+use super::compacted::{open_store, remove_compacted};
 use super::restore::{Progress, Step};
 use crate::catalog::Described;
 use crate::chain::Segments;
@@ -55,7 +55,7 @@ impl Archive {
         let problems = described.timeline.problems.clone();
         let mut verified = Verified { objects, bytes, last: None, compared: None, problems };
         if described.copies.listing.copies.is_empty() {
-            verified.note(Fault::Missing.of(&format!("{}/copies", names::timeline_folder(timeline))));
+            verified.note(Fault::Missing.of(&names::copies_folder(timeline)));
         }
         let mut done_bytes = 0_u64;
         let mut advance = |read: u64| {
@@ -68,13 +68,8 @@ impl Archive {
             let mut different = 0;
             for copy in usable.take(COPIES_COMPARED).collect::<Vec<_>>() {
                 let backend = scratch().map_err(Error::Receiver)?;
-                let mut commit = |step| match step {
-                    Step::Operations(operations) => {
-                        backend.commit(&CommitBatch { sequence: 0, operations }).map_err(|error| error.to_string())
-                    }
-                    Step::Progress(_) | Step::Restart(_) => Ok(()),
-                };
-                match self.restore_from(&described, copy, &point, &mut commit).await {
+                let restored = self.restore_from(&described, copy, &point, &mut |step| commit(&*backend, step)).await;
+                match restored {
                     Ok(()) => match compare(backend, &hashes) {
                         Ok(()) => equal += 1,
                         Err(fault) => {
@@ -88,8 +83,31 @@ impl Archive {
             }
             verified.compared = (equal > 0 && different == 0).then_some(point);
         }
+        if verified.problems.is_empty() {
+            match self.restore_latest(&described, scratch).await {
+                Ok(()) => {}
+                Err(Error::Object { error, last_good }) => {
+                    verified.note(error);
+                    verified.last = last_good;
+                }
+                Err(Error::OutOfRange { .. }) => verified.last = None,
+                Err(error) => return Err(error),
+            }
+        }
         advance(bytes);
         Ok(verified)
+    }
+
+    /// Takes the steps of a restore, so that no check of those can be missing here.
+    async fn restore_latest(&self, described: &Described, scratch: Scratch<'_>) -> Result<(), Error> {
+        let point = self.choose_in(described, At::Latest).await?.point;
+        let mut backend = scratch().map_err(Error::Receiver)?;
+        let mut receive = |step| match step {
+            Step::Restart(_) => scratch().map(|empty| backend = empty),
+            step => commit(&*backend, step),
+        };
+        self.restore(&point, &mut receive).await?;
+        remove_compacted(backend)
     }
 
     /// Returns the last recorded hashes, with their object and their point.
@@ -149,7 +167,7 @@ impl Archive {
             recorded = chain.hashes.or(recorded);
         }
         let Some((hashes, name)) = recorded else { return Ok(None) };
-        match self.choose(At::Entry(hashes.index), Some(listing.timeline)).await {
+        match self.choose_in(described, At::Entry(hashes.index)).await {
             Ok(chosen) => Ok(Some((hashes, name, chosen.point))),
             Err(Error::Store(error)) => Err(error.into()),
             // The reason is among the problems, or the point was pruned.
@@ -166,18 +184,15 @@ impl Archive {
     }
 }
 
+fn commit(backend: &dyn Backend, step: Step) -> Result<(), String> {
+    let Step::Operations(operations) = step else { return Ok(()) };
+    backend.commit(&CommitBatch { sequence: 0, operations }).map_err(|error| error.to_string())
+}
+
 fn compare(backend: Arc<dyn Backend>, recorded: &Hashes) -> Result<(), Fault> {
     let unusable = |error: &dyn std::fmt::Display| Fault::Damaged(format!("the restored store fails: {error}"));
     let view = View::read(&*backend).map_err(|error| unusable(&error))?;
-    let config = StoreConfig {
-        member_id: MemberId(0),
-        value_budget_bytes: 0,
-        quota_bytes: None,
-        lease_ttl_seconds_min: 0,
-        lease_checkpoint_persist: false,
-        learners_max: 0,
-    };
-    let (_writer, reader, _) = kvorum_store::open(config, backend).map_err(|error| unusable(&error))?;
+    let (_writer, reader) = open_store(backend).map_err(|error| unusable(&error))?;
     let mut hasher = KeyHasher::new(&reader, 0).map_err(|error| unusable(&error))?;
     while hasher.step().map_err(|error| unusable(&error))? {}
     let restored = Hashes::new(view.index, reader.revision(), hasher.finish(), &view.records);

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use kvorum_archive::location::{Access, Location};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write};
 use kvorum_testkit::process::is_in_environment;
 use kvorum_testkit::{Folder, ports, run};
@@ -54,7 +55,7 @@ fn a_private_authority_is_trusted_only_if_it_is_named() {
         let url = format!("s3://b?endpoint=https://{}", listener.local_addr().unwrap());
         serve(listener, &authority, &["127.0.0.1"], false).await;
 
-        let error = open(&url, "s").read("a").await.unwrap_err().0;
+        let error = open(&url, "s").read("a").await.unwrap_err().text;
         assert!(error.contains("unknown authority") && error.contains("?ca-file="), "{error}");
         let url = format!("{url}&ca-file={}", ca.display());
         let objects = open(&url, "s");
@@ -62,7 +63,7 @@ fn a_private_authority_is_trusted_only_if_it_is_named() {
         for _ in 0..2 {
             assert_eq!(objects.read("a").await, Ok(Some("GET /b/a HTTP/1.1".into())));
         }
-        let error = open(&url.replace("127.0.0.1", "localhost"), "s").read("a").await.unwrap_err().0;
+        let error = open(&url.replace("127.0.0.1", "localhost"), "s").read("a").await.unwrap_err().text;
         assert!(error.contains("valid for 127.0.0.1, not localhost"), "{error}");
     });
 }
@@ -80,5 +81,28 @@ fn the_store_is_reached_through_https_proxy() {
         serve(listener, &authority, &["store.invalid"], true).await;
         let objects = open(&format!("s3://b?endpoint=https://store.invalid&ca-file={}", ca.display()), "s");
         assert_eq!(objects.read("a").await, Ok(Some("CONNECT store.invalid:443 HTTP/1.1, GET /b/a HTTP/1.1".into())));
+    });
+}
+
+/// The server's answer is no XML, but only a trusted one can give it.
+#[test]
+fn the_ca_bundle_is_also_that_of_the_token_service() {
+    run(async {
+        let folder = Folder::new();
+        let authority = Authority::new("private");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let file = |name, content| write(folder.path(), name, content).display().to_string();
+        let variables = [
+            ("AWS_CA_BUNDLE", file("ca.pem", authority.pem())),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", file("token", "t")),
+            ("AWS_ROLE_ARN", "r".to_owned()),
+            ("AWS_ENDPOINT_URL_STS", format!("https://{}", listener.local_addr().unwrap())),
+        ];
+        let location = Location::parse(&format!("s3://b?endpoint=https://{}", ports::free_address())).unwrap();
+        serve(listener, &authority, &["127.0.0.1"], false).await;
+        let variables = variables.map(|(name, value)| (name.to_owned(), value)).into();
+        let objects = location.open(&Access { instance_credentials: true, variables }).unwrap();
+        let error = objects.read("a").await.unwrap_err().text;
+        assert!(error.contains("Invalid AssumeRoleWithWebIdentity response"), "{error}");
     });
 }

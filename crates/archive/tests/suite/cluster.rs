@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime};
 
@@ -17,6 +17,7 @@ use kvorum_archive::{
     Archive, Archiver, At, Cipher, Config, Error, Event, Member, MemoryObjects, Point, Step, Tail, Verified,
     fingerprint,
 };
+use kvorum_base::clock::MemberTime;
 use kvorum_base::random::Random;
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
@@ -116,6 +117,7 @@ pub struct Host {
     pub shared: Arc<ClusterCounters>,
     /// 0 for a follower.
     pub term: AtomicU64,
+    clock_ahead_seconds: AtomicI64,
     pub backend: Arc<MemoryBackend>,
     reader: Reader,
     random: Mutex<Random>,
@@ -149,12 +151,18 @@ impl Member for Host {
     }
 
     fn now(&self) -> SystemTime {
-        time(self.shared.now.load(Relaxed))
+        let ahead = self.clock_ahead_seconds.load(Relaxed);
+        let now = time(self.shared.now.load(Relaxed));
+        now + Duration::from_secs(ahead.max(0).unsigned_abs()) - Duration::from_secs(ahead.min(0).unsigned_abs())
+    }
+
+    fn uptime(&self) -> MemberTime {
+        MemberTime::from_millis(self.shared.now.load(Relaxed))
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
-        let end = self.now() + duration;
-        poll_fn(move |_| if self.now() >= end { Poll::Ready(()) } else { Poll::Pending }).boxed()
+        let end = self.shared.now.load(Relaxed) + duration.as_millis() as u64;
+        poll_fn(move |_| if self.shared.now.load(Relaxed) >= end { Poll::Ready(()) } else { Poll::Pending }).boxed()
     }
 
     fn random(&self) -> u64 {
@@ -239,13 +247,14 @@ impl Cluster {
         let host = Arc::new(Host {
             shared,
             term: 0.into(),
+            clock_ahead_seconds: 0.into(),
             backend,
             reader,
             random,
             events: Mutex::default(),
             log: Mutex::default(),
         });
-        let connection = Arc::new(Connection { objects: Arc::clone(&self.objects), ..Connection::default() });
+        let connection = Arc::new(Connection::to(&self.objects));
         let tail = Arc::new(Tail::new(self.tail_bytes));
         let config = self.config.clone();
         let cipher = self.cipher.clone();
@@ -344,8 +353,9 @@ impl Cluster {
         self.shared.now.fetch_add(duration.as_millis() as u64, Relaxed);
     }
 
-    pub fn set_clock_back(&mut self, duration: Duration) {
-        self.shared.now.fetch_sub(duration.as_millis() as u64, Relaxed);
+    /// Until the member restarts.
+    pub fn set_clock(&mut self, node: usize, ahead_seconds: i64) {
+        self.nodes[node].host.clock_ahead_seconds.store(ahead_seconds, Relaxed);
     }
 
     pub fn now(&self) -> SystemTime {
@@ -411,7 +421,7 @@ impl Cluster {
                 node.host.log.lock().insert(position.index.0, (*term, fingerprint(&data)));
                 for change in node.writer.take_changes() {
                     let Change::Entry(changes) = change else { panic!("no database is received") };
-                    node.tail.record(changes, fingerprint(&data), now);
+                    node.tail.record(changes, fingerprint(&data), node.host.now());
                 }
                 self.states.entry(position.index.0).or_insert_with(|| (VisibleState::of(&node.host.reader), now));
             }

@@ -1,11 +1,13 @@
 //! An archive in a folder, and the one of format 1 that every later release must restore.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{AuthUserAddRequest, InternalRaftRequest, LeaseGrantRequest};
-use kvorum_archive::{Archive, At, Config, Creation, Folder, Objects, probe};
+use kvorum_archive::{Archive, At, Config, Creation, Folder, ListRequest, Objects, probe};
 use kvorum_store::Bucket;
 use kvorum_store::keyspace::key_value::KeyValueParts;
 
@@ -73,22 +75,56 @@ fn an_archive_in_a_folder_is_restored() {
     check_example(&folder);
 }
 
+const SEGMENT: &str = "000001/segments/000000000007";
+
 #[test]
 fn a_folder_creates_once_and_lists_only_objects() {
     let temporary = tempfile::tempdir().expect("a folder");
     let root = temporary.path().join("archive");
     let folder = Folder::new(&root);
-    assert_eq!((ready(folder.list("")), ready(folder.read("a/b/c"))), (Ok(Vec::new()), Ok(None)));
-    assert_eq!(ready(folder.create("a/b/c", "first".into())), Ok(Creation::Created));
-    assert_eq!(ready(Folder::new(&root).create("a/b/c", "second".into())), Ok(Creation::Exists));
-    assert_eq!(ready(folder.read("a/b/c")), Ok(Some("first".into())));
+    let names = |below| {
+        let page = ready(folder.list(ListRequest { folder: below, after: "", token: None, count_max: 9 }));
+        page.expect("listed").objects.into_iter().map(|one| one.name).collect::<Vec<_>>()
+    };
+    assert_eq!((names(""), ready(folder.read(SEGMENT))), (Vec::new(), Ok(None)));
+    assert_eq!(ready(folder.create(SEGMENT, "first".into())), Ok(Creation::Created));
+    assert_eq!(ready(Folder::new(&root).create(SEGMENT, "second".into())), Ok(Creation::Exists));
+    assert_eq!(ready(folder.read(SEGMENT)), Ok(Some("first".into())));
     assert_eq!(ready(probe(&folder)), Ok(()));
     std::fs::write(root.join(".incoming/left"), "by a crash").expect("written");
-    let names = |below| ready(folder.list(below)).expect("listed").into_iter().map(|one| one.name).collect::<Vec<_>>();
-    assert_eq!(names(""), ["a/b/c", "probe"]);
-    assert_eq!(names("a"), ["a/b/c"]);
-    assert_eq!((ready(folder.remove("a/b/c")), ready(folder.remove("a/b/c"))), (Ok(()), Ok(())));
-    assert!(root.exists() && !root.join("a").exists());
+    assert_eq!(names(""), [SEGMENT]);
+    assert_eq!(names("000001"), [SEGMENT]);
+    assert_eq!((ready(folder.remove(SEGMENT)), ready(folder.remove(SEGMENT))), (Ok(()), Ok(())));
+    assert!(root.exists() && !root.join("000001").exists());
     let error = ready(folder.create("probe/below", "x".into())).expect_err("a file is no folder");
-    assert!(error.0.contains("probe/below"), "{error}");
+    assert!(error.text.contains("probe/below"), "{error}");
+}
+
+/// A link to itself cannot be read, not even by root.
+#[test]
+fn what_others_keep_in_the_folder_is_not_touched() {
+    let temporary = tempfile::tempdir().expect("a folder");
+    let root = temporary.path();
+    write_example(root);
+    for name in ["#recycle", "zzz", "000001/@eaDir", "000001/segments/000000000009.bak", "000001/copies/old"] {
+        std::os::unix::fs::symlink(root.join(name), root.join(name)).expect("a link");
+    }
+    std::fs::write(root.join("202601"), "notes").expect("written");
+    std::fs::create_dir_all(root.join("202602/notes")).expect("a folder");
+    check_example(root);
+}
+
+#[test]
+fn a_folder_that_its_group_may_write_is_shared_with_that_group() {
+    for (mode, folder_mode, file_mode) in
+        [(0o2770, 0o770, 0o640), (0o775, 0o770, 0o640), (0o755, 0o700, 0o600), (0o1777, 0o700, 0o600)]
+    {
+        let temporary = tempfile::tempdir().expect("a folder");
+        std::fs::set_permissions(temporary.path(), Permissions::from_mode(mode)).expect("changed");
+        let root = temporary.path().join("archive");
+        assert_eq!(ready(Folder::new(&root).create(SEGMENT, "x".into())), Ok(Creation::Created));
+        let mode_of = |name| root.join(name).metadata().expect("it exists").permissions().mode() & 0o777;
+        assert_eq!(["", ".incoming", "000001", "000001/segments"].map(mode_of), [folder_mode; 4]);
+        assert_eq!(mode_of(SEGMENT), file_mode);
+    }
 }

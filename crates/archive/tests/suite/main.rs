@@ -4,7 +4,9 @@
 mod cluster;
 mod store;
 
+mod clocks;
 mod damage;
 mod format;
 mod timelines;
+mod troubles;
 mod writing;

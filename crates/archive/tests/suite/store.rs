@@ -1,5 +1,6 @@
 //! Objects in memory with faults, and a cipher whose wrong keys are noticed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, poll_fn};
-use kvorum_archive::{Cipher, Creation, Listed, Member, MemoryObjects, Objects, StoreError};
+use kvorum_archive::{Cipher, Creation, ListRequest, Member, MemoryObjects, Objects, Page, StoreError};
 use parking_lot::Mutex;
 
 /// One member's way to the store.
@@ -23,31 +24,59 @@ pub struct Connection {
     pub overwrites: AtomicBool,
     /// The clock by which the bytes of an object take time, and how many pass in a second.
     pub speed: Mutex<Option<(Arc<dyn Member>, u32)>>,
+    /// Takes the place of `objects`, like a file system on its mount point.
+    pub mounted: Mutex<Option<Arc<MemoryObjects>>>,
+    /// Requests are not answered if their text begins with this, as in `remove 000001/segments`.
+    pub hangs: Mutex<Option<&'static str>>,
+    /// The same, for requests that fail.
+    pub refuses: Mutex<Option<&'static str>>,
+    /// The text of each request.
+    pub requests: Mutex<Vec<String>>,
+    /// What a versioned bucket keeps of removed objects.
+    delete_markers: Mutex<BTreeSet<String>>,
+    /// The most of them that one list has passed.
+    pub markers_listed_max: Mutex<usize>,
 }
 
 impl Connection {
+    pub fn to(objects: &Arc<MemoryObjects>) -> Self {
+        Self { objects: Arc::clone(objects), ..Self::default() }
+    }
+
+    async fn begin(&self, verb: &str, name: &str) -> Result<Arc<MemoryObjects>, StoreError> {
+        let request = format!("{verb} {name}");
+        self.requests.lock().push(request.clone());
+        let matches = |start: &Mutex<Option<&str>>| start.lock().is_some_and(|start| request.starts_with(start));
+        poll_fn(|_| if matches(&self.hangs) { Poll::Pending } else { Poll::Ready(()) }).await;
+        if matches(&self.refuses) {
+            return Err(StoreError::refused("the store refuses"));
+        }
+        Ok(self.mounted.lock().clone().unwrap_or_else(|| Arc::clone(&self.objects)))
+    }
+
     async fn transfer(&self, bytes: usize) {
         let Some((clock, bytes_per_second)) = self.speed.lock().clone() else { return };
         clock.sleep(Duration::from_secs(bytes as u64) / bytes_per_second).await;
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        if self.is_down.load(Ordering::Relaxed) { Err(StoreError("the store is down".to_owned())) } else { Ok(()) }
+        if self.is_down.load(Ordering::Relaxed) { Err(StoreError::refused("the store is down")) } else { Ok(()) }
     }
 }
 
 impl Objects for Connection {
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>> {
         Box::pin(async move {
+            let objects = self.begin("create", name).await?;
             let is_held = || name.contains("/copies/") && self.holds_parts.load(Ordering::Relaxed);
             poll_fn(|_| if is_held() { Poll::Pending } else { Poll::Ready(()) }).await;
             self.transfer(content.len()).await;
             self.check()?;
             if self.overwrites.load(Ordering::Relaxed) {
-                self.objects.remove(name).await?;
+                objects.remove(name).await?;
             }
-            match self.objects.create(name, content).await? {
-                Creation::Created if self.loses_answers.load(Ordering::Relaxed) => Err(StoreError("reset".to_owned())),
+            match objects.create(name, content).await? {
+                Creation::Created if self.loses_answers.load(Ordering::Relaxed) => Err(StoreError::refused("reset")),
                 creation => Ok(creation),
             }
         })
@@ -55,20 +84,33 @@ impl Objects for Connection {
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
         Box::pin(async move {
-            let content = self.objects.read(name).await?;
+            let content = self.begin("read", name).await?.read(name).await?;
             self.transfer(content.as_ref().map_or(0, Bytes::len)).await;
             self.check().map(|()| content)
         })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, StoreError>> {
-        Box::pin(async move { self.check().and(self.objects.list(folder).await) })
+    fn list<'a>(&'a self, request: ListRequest<'a>) -> BoxFuture<'a, Result<Page, StoreError>> {
+        Box::pin(async move {
+            let page = self.begin("list", request.folder).await?.list(request).await?;
+            let is_passed = |name: &&String| {
+                name.starts_with(request.folder)
+                    && ***name > *request.token.unwrap_or(request.after)
+                    && page.token.as_ref().is_none_or(|last| *name < last)
+            };
+            let passed = self.delete_markers.lock().iter().filter(is_passed).count();
+            let mut most = self.markers_listed_max.lock();
+            *most = passed.max(*most);
+            self.check().map(|()| page)
+        })
     }
 
     fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
+            let objects = self.begin("remove", name).await?;
             self.check()?;
-            self.objects.remove(name).await
+            self.delete_markers.lock().insert(name.to_owned());
+            objects.remove(name).await
         })
     }
 }

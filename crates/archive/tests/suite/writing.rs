@@ -119,11 +119,11 @@ fn an_idle_cluster_writes_only_the_proof_that_it_was_idle() {
     let idle_time = cluster.now();
     cluster.run(20_000);
     assert_eq!(cluster.objects.contents(), written);
-    let doubt = |cluster: &Cluster| ready(cluster.archive().choose(At::Time(idle_time), None)).map(|one| one.doubt);
-    assert!(matches!(doubt(&cluster), Ok(Some(Doubt::EndsEarlier { .. }))));
+    let doubt = |cluster: &Cluster| ready(cluster.archive().choose(At::Time(idle_time), None)).map(|one| one.doubts);
+    assert!(matches!(doubt(&cluster).as_deref(), Ok([Doubt::EndsEarlier { .. }])));
     cluster.skip(5 * MINUTE);
     cluster.run(2_000);
-    assert_eq!(doubt(&cluster), Ok(None));
+    assert_eq!(doubt(&cluster), Ok(Vec::new()));
     assert_eq!(cluster.nodes[0].archiver.status().lag, Duration::ZERO);
 }
 
@@ -145,7 +145,7 @@ fn an_outage_is_caught_up_from_the_backend_in_bounded_memory() {
     assert!(has_event(&cluster, 0, |event| matches!(event, Event::CaughtUp { .. })));
     assert!(!cluster.check(At::Revision(revision), None).expect("its keys").is_exact);
     let chosen = ready(cluster.archive().choose(At::Time(time), None)).expect("a point before the outage");
-    assert!(chosen.point.revision < revision && matches!(chosen.doubt, Some(Doubt::UnknownTimes { .. })));
+    assert!(chosen.point.revision < revision && matches!(chosen.doubts[..], [Doubt::UnknownTimes { .. }]));
 }
 
 #[test]
@@ -241,8 +241,12 @@ fn a_compaction_during_a_copy_brings_no_deleted_key_back() {
 fn a_paused_writer_that_uses_a_freed_name_changes_nothing_and_notices() {
     let mut cluster = Cluster::new(8).start(2);
     cluster.work(2);
+    // It is paused in the middle of a request, after all its checks.
+    *cluster.nodes[0].connection.hangs.lock() = Some("create");
     cluster.put("unarchived", "value");
+    cluster.run(1_000);
     cluster.nodes[0].is_paused = true;
+    *cluster.nodes[0].connection.hangs.lock() = None;
     cluster.elect(1);
     cluster.work(31);
     cluster.run(4_000);
@@ -260,8 +264,25 @@ fn a_paused_writer_that_uses_a_freed_name_changes_nothing_and_notices() {
     cluster.nodes[1].is_paused = false;
     cluster.work(4);
     cluster.check_latest(1);
-    assert!(cluster.names("segments")[0] >= singles[0], "the leader removes it");
     assert_eq!(timelines(&cluster), 1);
+    cluster.skip(24 * 60 * MINUTE);
+    cluster.work(3);
+    ready(cluster.archive().prune(1, cluster.now(), false)).expect("pruned");
+    assert!(cluster.names("segments")[0] >= singles[0], "pruning removes it");
+}
+
+#[test]
+fn a_writer_that_was_paused_between_two_segments_writes_nothing() {
+    let mut cluster = Cluster::new(8).start(2);
+    cluster.work(2);
+    cluster.nodes[0].is_paused = true;
+    cluster.elect(1);
+    cluster.work(31);
+    let names = cluster.names("segments");
+    cluster.nodes[0].is_paused = false;
+    cluster.nodes[1].is_paused = true;
+    cluster.run(2_000);
+    assert_eq!((cluster.names("segments"), cluster.nodes[0].archiver.status().timeline), (names, None));
 }
 
 #[test]
@@ -335,21 +356,6 @@ fn a_restore_finds_segments_that_are_merged_while_it_runs() {
     };
     ready(archive.restore(&latest, &mut receive)).expect("restored");
     assert!(last == latest.revision && !cluster.names("merged").is_empty());
-}
-
-#[test]
-fn times_do_not_go_backwards_with_the_clock() {
-    let mut cluster = Cluster::new(13).start(2);
-    cluster.skip(MINUTE);
-    cluster.work(2);
-    cluster.run(2_000);
-    let before = cluster.check(At::Latest, None).expect("a point");
-    cluster.set_clock_back(MINUTE);
-    cluster.restart(1);
-    cluster.elect(1);
-    cluster.work(2);
-    cluster.check_latest(1);
-    assert_eq!(cluster.check(At::Latest, None).map(|point| point.time), Ok(before.time));
 }
 
 #[test]

@@ -147,3 +147,50 @@ fn a_refused_restore_says_what_to_type_and_leaves_nothing() {
         assert_eq!(std::fs::read_to_string(site.folder.path().join("used/mine")).expect("the file stays"), "mine");
     });
 }
+
+#[test]
+fn history_that_the_cluster_had_compacted_is_not_restored() {
+    run(async {
+        let site = Site::start(&[]).await;
+        for number in 0..40 {
+            site.member.client().put("large", vec![number; 100_000]).await;
+        }
+        site.member.client().compact(40, true).await.expect("a compaction");
+        site.put_archived("last", "").await;
+        for (file, flag, kept_bytes) in [("kept.db", "--keep-revisions", 200_000), ("raised.db", "", 100_000)] {
+            site.output(&format!("kvorumutl snapshot restore --at latest --to-snapshot {file} {flag}"));
+            let bytes = site.folder.path().join(file).metadata().expect("the snapshot").len();
+            assert!((kept_bytes..kept_bytes + 100_000).contains(&bytes), "{file} has {bytes} bytes");
+        }
+        let (member, _) = site.restored("--at latest --keep-revisions", &[]);
+        assert_eq!(state(&member).await, state(&site.member).await);
+    });
+}
+
+#[test]
+fn only_points_that_can_be_restored_are_offered() {
+    run(async {
+        let mut site = Site::start(&[]).await;
+        site.put_archived("key", "2").await;
+        site.member.stop();
+        site.member.set_flags(Vec::new());
+        site.member.restart().expect("the member starts without its archive");
+        for value in ["3", "4", "5"] {
+            site.member.client().put("key", value).await;
+        }
+        site.member.client().compact(5, true).await.expect("a compaction");
+        site.member.stop();
+        site.member.set_flags(vec![format!("--archive={}", site.folder.file("archive"))]);
+        site.member.restart().expect("the member starts");
+        site.wait_for(2, 5).await;
+        for offers in [2, 1] {
+            let refused = site.run("kvorumutl snapshot restore --at 3").check(1, &["in a gap"]);
+            let offered: Vec<&str> = refused.errors.lines().filter(|line| line.starts_with("  --timeline")).collect();
+            assert_eq!(offered.len(), offers, "{refused:?}");
+            for (number, arguments) in offered.iter().enumerate() {
+                site.output(&format!("kvorumutl snapshot restore {arguments} --to-snapshot {offers}-{number}.db"));
+            }
+            site.run("kvorumutl archive prune --timeline 1 --whole-timeline");
+        }
+    });
+}

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_archive::{Archive, Archiver, At, Beginning, Config, Error, Event, Member, Point, Tail};
+use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
 use kvorum_disk::file::SimulatedFileSystem;
 use kvorum_store::memory::MemoryBackend;
@@ -59,6 +60,7 @@ struct Host {
     backend: Arc<MemoryBackend>,
     reader: Reader,
     random: Mutex<Random>,
+    clock_ahead_milliseconds: u64,
     /// 0 for a follower.
     leading_term: AtomicU64,
     /// 0 unless it leads the highest term.
@@ -86,6 +88,7 @@ impl Archives {
                 hash_interval: between(500, 3_000),
                 upkeep_interval: between(200, 2_000),
                 look_interval: between(500, 5_000),
+                check_interval: between(0, 3_000),
                 store_timeout: Duration::from_millis(TIMEOUT_MILLISECONDS),
                 object_bytes: 1 << random.between(8, 13),
                 merged_segments: random.between(2, 8) as usize,
@@ -110,7 +113,9 @@ impl World {
         let Machine { disk, backend, running, .. } = &mut self.machines[machine];
         let running = running.as_mut().expect("it has just started");
         running.store.writer().record_changes();
+        let has_wrong_clock = archives.has_faults && archives.random.chance(200);
         let host = Arc::new(Host {
+            clock_ahead_milliseconds: if has_wrong_clock { 1 << archives.random.between(8, 36) } else { 0 },
             store: Arc::clone(&archives.store),
             disk: disk.clone(),
             backend: Arc::clone(backend),
@@ -139,7 +144,8 @@ impl World {
             let revision = changes.revision;
             let known = || (state::keys_at(&running.reader, revision).ok().map(|keys| keys.kvs), self.now);
             archives.revisions.entry(revision).or_insert_with(known);
-            archives.processes[&machine].tail.record(changes, fingerprint, calendar(self.now));
+            let Process { host, tail, .. } = &archives.processes[&machine];
+            tail.record(changes, fingerprint, calendar(self.now + host.clock_ahead_milliseconds));
         }
     }
 
@@ -169,6 +175,7 @@ impl World {
                 Event::CaughtUp { .. } => "archive catches up",
                 Event::Copied { .. } => "archive gets a copy",
                 Event::Pruned { .. } => "archive is pruned",
+                Event::ClockJumped(_) => "archive notices a wrong clock",
                 Event::Failed { .. } => "archive fails",
                 Event::Recovered => "archive recovers",
             };
@@ -306,7 +313,11 @@ impl Member for Host {
     }
 
     fn now(&self) -> SystemTime {
-        calendar(self.store.now.load(Relaxed))
+        calendar(self.store.now.load(Relaxed) + self.clock_ahead_milliseconds)
+    }
+
+    fn uptime(&self) -> MemberTime {
+        MemberTime::from_millis(self.store.now.load(Relaxed))
     }
 
     fn sleep(&self, duration: Duration) -> Boxed<'_, ()> {

@@ -57,16 +57,20 @@ async fn credentials_of_the_instance_need_the_option() {
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://agent.test/v1/credentials"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),
     ];
+    let web = [
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", token),
+        ("AWS_ROLE_ARN", "r"),
+        ("AWS_ENDPOINT_URL", "https://all.test"),
+        ("AWS_ENDPOINT_URL_STS", "https://sts.test"),
+    ];
     let federated = [("AZURE_FEDERATED_TOKEN_FILE", token), ("AZURE_CLIENT_ID", "c"), ("AZURE_TENANT_ID", "t")];
-    let cases: [(&str, &[(&str, &str)], &str); 8] = [
+    let cases: [(&str, &[(&str, &str)], &str); 10] = [
         ("s3", &[], "http://169.254.169.254:80"),
         ("s3", &[("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/credentials/1")], "http://169.254.170.2:80"),
         ("s3", &pod, "http://agent.test:80"),
-        (
-            "s3",
-            &[("AWS_WEB_IDENTITY_TOKEN_FILE", token), ("AWS_ROLE_ARN", "r")],
-            "https://sts.us-east-1.amazonaws.com:443",
-        ),
+        ("s3", &web[..2], "https://sts.us-east-1.amazonaws.com:443"),
+        ("s3", &web[..3], "https://all.test:443"),
+        ("s3", &web, "https://sts.test:443"),
         ("gs", &[], "http://metadata.google.internal:80"),
         ("az", &[], "http://169.254.169.254:80"),
         ("az", &[("IDENTITY_ENDPOINT", "http://agent.test:1/msi")], "http://agent.test:1"),
@@ -80,7 +84,7 @@ async fn credentials_of_the_instance_need_the_option() {
         assert!(request.contains("ISSUED"), "{request}");
 
         let refusing = FakeNetwork::new(|_, _| refusal(404, "NoSuchKey"));
-        let bucket = refusing.open(&format!("{scheme}://b"), &with_account, true).unwrap();
+        let bucket = refusing.open(&format!("{scheme}://b?endpoint=https://store.test"), &with_account, true).unwrap();
         assert_error(bucket.read("a").await, "it issues the credentials");
     }
 }
@@ -164,7 +168,7 @@ async fn a_signature_in_the_query_is_in_no_error() {
     {
         let variables = [("AZURE_STORAGE_SAS_TOKEN", "sig=SECRET")];
         let bucket = FakeNetwork::new(answer).open("az://c?account=a", &variables, false).unwrap();
-        assert_error(bucket.list("x").await, "cannot list x: ");
+        assert_error(bucket.list(below("x")).await, "cannot list x: ");
         assert_error(bucket.remove("x").await, "cannot remove x: ");
     }
 }

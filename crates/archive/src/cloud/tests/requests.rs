@@ -5,6 +5,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::cloud::transport::Transport;
+use crate::objects::Trouble;
 
 #[test]
 fn malformed_urls_are_refused_without_repeating_them() {
@@ -25,6 +26,8 @@ fn malformed_urls_are_refused_without_repeating_them() {
         ("s3://b?endpoint=http://host:99999", "must be a URL such as"),
         ("s3://b?endpoint=http://999.1.1.1", "must be a URL such as"),
         ("s3://b?endpoint=http://a{b}", "must be a URL such as"),
+        ("s3://b?addressing=SECRET", "addressing of the URL must be virtual or path"),
+        ("s3://b?addressing=virtual&endpoint=http://127.0.0.1:9", "the endpoint needs a host name"),
         ("s3://b?ca-file=/nowhere/ca.pem", "the CA file /nowhere/ca.pem: No such file"),
     ] {
         assert_error(network.open(url, &KEYS, false), expected);
@@ -36,11 +39,18 @@ async fn each_provider_is_asked_to_create_only_if_absent() {
     let azure = [("AZURE_STORAGE_KEY", "a2V5")];
     let folder = tempfile::tempdir().unwrap();
     let google = [("GOOGLE_APPLICATION_CREDENTIALS", &*credentials::service_account(folder.path()))];
+    let config =
+        kvorum_testkit::certificates::write(folder.path(), "config", "[default]\ns3 =\n addressing_style = virtual");
+    let profile = [KEYS[0], KEYS[1], ("AWS_CONFIG_FILE", config.to_str().unwrap())];
     let absent = "if-none-match: *";
     for (url, variables, start, condition, taken) in [
         ("s3://b/p/?region=r", &KEYS[..], "https://b.s3.r.amazonaws.com:443/p/x/1", absent, (412, "")),
         ("s3://b.c?region=cn-1", &KEYS, "https://s3.cn-1.amazonaws.com.cn:443/b.c/x/1", absent, (412, "")),
         ("s3://b/ü %3F?endpoint=http://[::2]:9/s3/", &KEYS, "http://[::2]:9/s3/b/%C3%BC%20%3F/x/1", absent, (304, "")),
+        ("s3://b?addressing=virtual&endpoint=http://s.test:9", &KEYS, "http://b.s.test:9/x/1", absent, (412, "")),
+        ("s3://b?addressing=virtual&endpoint=http://b.s.test", &KEYS, "http://b.s.test:80/x/1", absent, (412, "")),
+        ("s3://b?addressing=path&region=r", &KEYS, "https://s3.r.amazonaws.com:443/b/x/1", absent, (412, "")),
+        ("s3://b?endpoint=http://s.test", &profile, "http://b.s.test:80/x/1", absent, (412, "")),
         ("gs://b/p", &google, "https://storage.googleapis.com:443/b/p%2Fx%2F1", "generation-match: 0", (412, "")),
         (
             "az://c/p?account=a",
@@ -75,12 +85,14 @@ async fn only_the_stores_word_for_it_means_that_an_object_is_absent() {
         (403, "RequestTimeTooSkewed", "set the clock"),
         (400, "ExpiredToken", "the credentials have expired"),
         (409, "ConditionalRequestConflict", "answered 409 Conflict"),
+        (501, "NotImplemented", "the store must support conditional writes"),
+        (403, "SecondLevelDomainForbidden", "addressing=virtual"),
         (503, "SlowDown", "answered 503 Service Unavailable (SlowDown)"),
     ] {
         let bucket = FakeNetwork::new(move |_, _| refusal(status, code)).s3();
         assert_error(bucket.create("a", "1".into()).await, expected);
         assert_error(bucket.read("a").await, expected);
-        assert_error(bucket.list("").await, expected);
+        assert_error(bucket.list(below("")).await, expected);
         assert_error(bucket.remove("a").await, expected);
     }
 }
@@ -98,7 +110,7 @@ async fn a_redirect_is_not_followed_and_names_the_region() {
 #[tokio::test(start_paused = true)]
 async fn an_origin_that_was_not_configured_is_not_dialed() {
     let network = FakeNetwork::new(|_, _| page(200, ""));
-    let transport = Transport::new("https://store.test", &[], None, Arc::new(network.clone())).unwrap();
+    let transport = Transport::new(("https://store.test", None), (&[], None), Arc::new(network.clone())).unwrap();
     let get = async |url| transport.call(Request::get(url).body(HttpRequestBody::empty()).unwrap()).await;
     for url in ["https://other.test/?SECRET", "http://store.test:443/", "https://store.test:444/", "/"] {
         assert_error(get(url).await, "which was not configured");
@@ -173,15 +185,50 @@ async fn answers_are_bounded_in_time_and_size() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_has_all_pages_without_the_prefix() {
-    let network = FakeNetwork::new(|number, _| {
-        let (keys, next) =
-            [(["p/", "p/b"], "<NextContinuationToken>2</NextContinuationToken>"), (["p/a/1", "p/c"], "")][number];
+async fn a_page_has_its_names_without_the_prefix_and_without_keys_that_are_no_paths() {
+    let network = FakeNetwork::new(|_, _| {
+        let keys = ["p/", "p/a//b", "p/a/../b", "p/a&#x1;", "p/a&#10;", "p/a/1/", "p/b&#39;", "p/a/1"];
         let time = "<LastModified>2020-01-01T00:00:00Z</LastModified>";
         let contents = keys.map(|key| format!("<Contents><Key>{key}</Key><Size>7</Size>{time}</Contents>")).concat();
-        page(200, &format!("<ListBucketResult>{contents}{next}</ListBucketResult>"))
+        page(
+            200,
+            &format!("<ListBucketResult>{contents}<NextContinuationToken>2</NextContinuationToken></ListBucketResult>"),
+        )
     });
-    let expected = ["a/1", "b", "c"].map(|name| Listed { name: name.to_owned(), size_bytes: 7 });
-    assert_eq!(network.s3().list("").await.unwrap(), expected);
-    assert!(network.requests.lock()[0].contains("prefix=p%2F"));
+    let objects = ["a/1", "b'"].map(|name| Listed { name: name.to_owned(), size_bytes: 7 }).into();
+    let first = ListRequest { after: "a", ..below("") };
+    assert_eq!(network.s3().list(first).await, Ok(Page { objects, token: Some("2".to_owned()) }));
+    network.s3().list(ListRequest { token: Some("2"), ..first }).await.unwrap();
+    let requests = network.requests.lock();
+    assert!(requests[0].contains("prefix=p%2F&start-after=p%2Fa&max-keys=1000"), "{requests:?}");
+    assert!(requests[1].contains("continuation-token=2"), "{requests:?}");
+}
+
+/// A bucket with Object Lock refuses an upload without one.
+#[tokio::test(start_paused = true)]
+async fn uploads_to_any_endpoint_have_a_checksum() {
+    for (option, has_checksum) in [("", true), ("&checksum=none", false)] {
+        let network = FakeNetwork::new(|_, _| page(200, ""));
+        let bucket = network.open(&format!("s3://b?endpoint=http://store.test{option}"), &KEYS, false).unwrap();
+        bucket.create("a", "1".into()).await.unwrap();
+        assert_eq!(network.requests.lock()[0].contains("\nx-amz-checksum-sha256: "), has_checksum);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_says_whether_waiting_may_help() {
+    let cases: [(fn() -> Answer, Trouble); 7] = [
+        (|| refusal(503, "SlowDown"), Trouble::Busy),
+        (|| refusal(429, "TooManyRequests"), Trouble::Busy),
+        (|| refusal(400, "RequestTimeout"), Trouble::Busy),
+        (|| Answer::HangUp, Trouble::Unreachable),
+        (|| Answer::Silence, Trouble::Unreachable),
+        (|| refusal(403, "AccessDenied"), Trouble::Refused),
+        (|| refusal(501, "NotImplemented"), Trouble::Refused),
+    ];
+    for (answer, trouble) in cases {
+        let bucket = FakeNetwork::new(move |_, _| answer()).s3();
+        assert_eq!(bucket.read("a").await.unwrap_err().trouble, trouble);
+        assert_eq!(bucket.list(below("")).await.unwrap_err().trouble, trouble);
+    }
 }

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use kvorum_archive::{Creation, Listed, MemoryObjects, Objects, StoreError};
+use kvorum_archive::{Creation, ListRequest, MemoryObjects, Objects, Page, StoreError};
 use kvorum_base::random::Random;
 
 pub(super) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -112,7 +112,7 @@ impl Store {
         self.sleep(before).await;
         let answer = if fate == Fate::Refused { None } else { Some(effect.await) };
         self.sleep(after).await;
-        answer.filter(|_| fate == Fate::Answered).unwrap_or_else(|| Err(StoreError("simulated failure".to_owned())))
+        answer.filter(|_| fate == Fate::Answered).unwrap_or_else(|| Err(StoreError::refused("simulated failure")))
     }
 }
 
@@ -131,8 +131,8 @@ impl Objects for Store {
         Box::pin(self.request(None, self.objects.read(name)))
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> Boxed<'a, Result<Vec<Listed>, StoreError>> {
-        Box::pin(self.request(None, self.objects.list(folder)))
+    fn list<'a>(&'a self, request: ListRequest<'a>) -> Boxed<'a, Result<Page, StoreError>> {
+        Box::pin(self.request(None, self.objects.list(request)))
     }
 
     fn remove<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<(), StoreError>> {

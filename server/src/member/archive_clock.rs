@@ -1,0 +1,56 @@
+//! The clock that dates the archive: this machine's, unless most members agree that it is wrong.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, SystemTime};
+
+/// Probes cannot measure smaller differences on every network.
+const CORRECTION_MILLISECONDS_MIN: u64 = 1_000;
+
+#[derive(Default)]
+pub struct ArchiveClock {
+    ahead_milliseconds: AtomicI64,
+}
+
+impl ArchiveClock {
+    pub fn now(&self) -> SystemTime {
+        let ahead = self.ahead_milliseconds.load(Ordering::Relaxed);
+        let correction = Duration::from_millis(ahead.unsigned_abs());
+        let now = SystemTime::now();
+        if ahead > 0 { now.checked_sub(correction) } else { now.checked_add(correction) }.unwrap_or(now)
+    }
+
+    /// Takes how far the clock of each other member is behind this machine's; 0 if that is unknown.
+    pub fn compare(&self, behind_milliseconds: Vec<i64>) {
+        self.ahead_milliseconds.store(agreed_difference(behind_milliseconds), Ordering::Relaxed);
+    }
+}
+
+/// The largest difference that a majority of all members has at least.
+fn agreed_difference(mut differences: Vec<i64>) -> i64 {
+    differences.push(0);
+    differences.sort_unstable();
+    let median = 0.clamp(differences[(differences.len() - 1) / 2], differences[differences.len() / 2]);
+    if median.unsigned_abs() >= CORRECTION_MILLISECONDS_MIN { median } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_corrects_the_clock() {
+        for (others, expected) in [
+            (&[][..], 0),
+            (&[9_000], 0),
+            (&[9_000, 0], 0),
+            (&[9_000, -9_000], 0),
+            (&[900, 900], 0),
+            (&[9_000, 9_002], 9_000),
+            (&[-9_000, -9_002], -9_000),
+            (&[9_000, 9_000, 0], 0),
+            (&[9_000, 9_001, 9_002, 0], 9_000),
+        ] {
+            assert_eq!(agreed_difference(others.to_vec()), expected, "{others:?}");
+        }
+    }
+}
