@@ -21,6 +21,12 @@ use kvorum_peer::framing::{Encoder, StreamKind, encode_message};
 use prost::Message as _;
 
 fn main() -> io::Result<()> {
+    seed("archive", "removed", &[&[3, 0]])?;
+    seed("archive", "renamed", &[&[3, 1, 0, 27, 0, 1, 1], b"7"])?;
+    seed("archive", "damaged", &[&[7, 2, 0, 200, 0, 1, 1], b"x"])?;
+    let jump = br#""jumps":[{"index":9,"revision":9,"from":1800000009000000,"to":5}],"readings":[[0,5]],"#;
+    seed("archive", "clock", &[&[3, 3, 0, 1, 0, 0, jump.len() as u8], jump])?;
+    seed("archive", "records", &[&[8, 4, 0, 9, 0, 1, 1], b"x"])?;
     seed("wal", "log", &[&[0], &log()])?;
     seed("bolt", "file", &[&[0], &database()])?;
     seed("bolt", "file-made-right", &[&[1, 2], &database()])?;

@@ -5,6 +5,7 @@
 //! Nothing here opens a socket or a file, waits, or depends on anything but its input. The first lines of each module
 //! describe its inputs and guarantees.
 
+pub mod archive;
 pub mod bolt;
 pub mod certificates;
 pub mod command_line;
@@ -24,7 +25,8 @@ pub mod wal;
 pub type Target = fn(&[u8]);
 
 /// All targets. A test compares them with the files in `fuzz/`.
-pub const TARGETS: [(&str, Target); 12] = [
+pub const TARGETS: [(&str, Target); 13] = [
+    ("archive", archive::run),
     ("bolt", bolt::run),
     ("certificates", certificates::run),
     ("command_line", command_line::run),

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kvorum_base::random::Random;
-use kvorum_fuzzing::{TARGETS, certificates};
+use kvorum_fuzzing::{TARGETS, archive, certificates};
 use kvorum_net::certificate::Purpose;
 
 fn folder(name: &str) -> PathBuf {
@@ -40,6 +40,22 @@ fn kept_inputs_pass() {
                 run(&fs::read(folder.join(&input)).expect("the input can be read"));
             }
         }
+    }
+}
+
+/// One or two small changes each, so that most reach the checks behind the checksums.
+#[test]
+fn changed_archives_keep_their_guarantees() {
+    let rounds = std::env::var("KVORUM_FUZZ_ROUNDS").map_or(40, |rounds| rounds.parse().expect("a number"));
+    for round in 0..rounds {
+        let mut random = Random::new(round);
+        let mut input = Vec::new();
+        for _ in 0..random.between(1, 3) {
+            input.extend(&random.number().to_le_bytes()[..5]);
+            let byte = if random.chance(500) { b'0' + random.below(10) as u8 } else { random.number() as u8 };
+            input.extend([u8::from(random.chance(800)), 1, byte]);
+        }
+        assert!(std::panic::catch_unwind(|| archive::run(&input)).is_ok(), "round {round}: {input:?}");
     }
 }
 
