@@ -154,8 +154,9 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
     core.backend.note_size(opened.backend.size_bytes(), opened.backend.size_in_use_bytes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
+    archive::mark_if_forced(config, &core)?;
     if let Some(destination) = archive {
-        let origin = archive::origin(config, &core)?;
+        let origin = kvorum_archive::Origin::read(&config.member_dir()).map_err(StartError::of)?;
         destination.attach(&core, &opened.backend, opened.snapshots.wal_directory.clone(), origin);
     }
     let resources = resources(config, &core, &opened.backend, &dialer)?;

@@ -1,6 +1,6 @@
 //! The readable headers of segments, and of the parts and the manifest of a full copy.
 
-use kvorum_api::LogIndex;
+use kvorum_api::{HistoryName, LogIndex};
 use serde::{Deserialize, Serialize};
 
 use crate::clock::{Jump, Readings, SteadyTime};
@@ -23,6 +23,9 @@ pub(crate) struct Identity {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Segment {
     pub(crate) timeline: Identity,
+    /// That of its writer, if it knew one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<HistoryName>,
     pub(crate) sequence: u64,
     /// The hash of the segment before; empty in the first.
     pub(crate) previous: String,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use kvorum_api::{LogIndex, Term};
+use kvorum_api::{HistoryName, LogIndex, Term};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::{FileSystem, wal};
@@ -18,6 +18,8 @@ use crate::tail::fingerprint;
 pub trait Member: Send + Sync {
     /// The term in which the member believes that it leads. It may be wrong.
     fn leading_term(&self) -> Option<Term>;
+
+    fn history_name(&self) -> Option<HistoryName>;
 
     /// The index of a linearizable read that begins after this call, or a later applied one; `None` if the read fails.
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>>;

@@ -129,6 +129,10 @@ struct ArchivedMember {
 }
 
 impl Member for ArchivedMember {
+    fn history_name(&self) -> Option<kvorum_api::HistoryName> {
+        self.core.upgrade()?.history_name()
+    }
+
     fn leading_term(&self) -> Option<Term> {
         self.core.upgrade().filter(|core| core.leader() == Some(core.config.member_id)).map(|core| core.term())
     }

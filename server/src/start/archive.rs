@@ -35,9 +35,9 @@ pub fn destination(config: &Config) -> anyhow::Result<Option<Destination>> {
     Ok(Some(Destination { location, objects, cipher, retention: archive.retention }))
 }
 
-/// The mark of a restore or a forced new cluster. The latter is written here, so that the member never continues the
-/// timeline of the cluster that it has left.
-pub fn origin(config: &Config, core: &Core) -> Result<Option<Origin>, StartError> {
+/// So that the member never continues a timeline that the cluster which it has left wrote without a name, also if it gets
+/// `--archive` only later.
+pub fn mark_if_forced(config: &Config, core: &Core) -> Result<(), StartError> {
     if config.cluster.force_new_cluster {
         let (index, term) = {
             let raft = core.raft();
@@ -45,7 +45,7 @@ pub fn origin(config: &Config, core: &Core) -> Result<Option<Origin>, StartError
         };
         Origin::Forced { index, term }.write(&config.member_dir()).map_err(StartError::of)?;
     }
-    Origin::read(&config.member_dir()).map_err(StartError::of)
+    Ok(())
 }
 
 fn check_folder(folder: &Path, own: &[(&str, PathBuf)]) -> anyhow::Result<()> {

@@ -93,13 +93,34 @@ fn announce(context: &Context, identity: &Identity, end: Point) {
     });
 }
 
+/// What names and marks say about the history of a segment. Only entries can prove that it is the member's.
+#[derive(PartialEq, Eq)]
+pub(super) enum Relation {
+    MayBeSame,
+    /// The member has the mark of a restore, and the timeline has none or another.
+    OtherRestore,
+    Other,
+}
+
+/// Marks count only without a name on both sides: a member that joined later has none.
+pub(super) fn relation(context: &Context, head: &Segment) -> Relation {
+    match context.member.history_name().zip(head.history) {
+        Some((own, archived)) if own == archived => Relation::MayBeSame,
+        Some(_) => Relation::Other,
+        None => match context.config.origin.filter(|own| Some(*own) != head.timeline.origin) {
+            None => Relation::MayBeSame,
+            Some(Origin::Restored { .. }) => Relation::OtherRestore,
+            // A forced new cluster keeps its log, so entries prove nothing against its mark.
+            Some(Origin::Forced { .. }) => Relation::Other,
+        },
+    }
+}
+
 /// The member has applied `index`, which the cluster reached after the head was written.
 async fn judge(context: &Context, head: &Segment, index: LogIndex) -> Result<Verdict, Stop> {
     let end = &head.end;
-    let origin = context.config.origin;
-    let has_other_origin = origin.is_some() && origin != head.timeline.origin;
-    // A forced new cluster keeps its log, so entries prove nothing against its mark.
-    if end.index > index || (has_other_origin && matches!(origin, Some(Origin::Forced { .. }))) {
+    let relation = relation(context, head);
+    if end.index > index || relation == Relation::Other {
         return Ok(Verdict::Different);
     }
     // An entry with the same request id, index and term is the same entry, and raft's logs agree up to it. Equal
@@ -107,7 +128,7 @@ async fn judge(context: &Context, head: &Segment, index: LogIndex) -> Result<Ver
     let term = context.entry(end.index).map(|(term, _)| term);
     let witness = context.witness(end.index).entry;
     let is_same = term.zip(witness).zip(head.witness.entry).map(|(own, archived)| own == (end.term, archived));
-    if is_same == Some(false) || (is_same.is_none() && has_other_origin) {
+    if is_same == Some(false) || (is_same.is_none() && relation == Relation::OtherRestore) {
         return Ok(Verdict::Different);
     }
     // Inside a catch-up, the revisions are ahead of the index.

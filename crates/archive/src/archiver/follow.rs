@@ -3,6 +3,7 @@
 
 use kvorum_api::LogIndex;
 
+use super::attach::{Relation, relation};
 use super::context::{Context, Task};
 use crate::catalog::read_segment;
 use crate::fault::Unreadable;
@@ -38,10 +39,9 @@ async fn find_end(context: &Context, accept: impl Fn(&Point) -> bool) -> Result<
         let listing = &context.list_end(timeline).await?;
         let Some(sequence) = listing.last_sequence() else { continue };
         let Ok(head) = Unreadable::split(read_segment(context, listing, sequence).await)? else { continue };
-        let identity = &head.header.timeline;
         let end = head.header.end;
-        let is_own = identity.cluster_id == context.config.cluster_id
-            && (context.config.origin.is_none() || context.config.origin == identity.origin);
+        let is_own = head.header.timeline.cluster_id == context.config.cluster_id
+            && relation(context, &head.header) == Relation::MayBeSame;
         if is_own && accept(&end) {
             return Ok(Some(end));
         }

@@ -46,6 +46,7 @@ impl<'a> SegmentWriter<'a> {
         let first = Segment {
             end: timeline.began,
             timeline,
+            history: None,
             sequence: 0,
             previous: String::new(),
             resumes: false,
@@ -230,6 +231,7 @@ impl<'a> SegmentWriter<'a> {
         if !self.body.is_empty() || is_first || next.hashes.is_some() {
             let steady_time = self.session.steady_time(context);
             next.steady_time = Some(steady_time);
+            next.history = context.member.history_name();
             next.is_sealed = context.cipher.is_some();
             next.total_bytes = next.total_bytes.saturating_add(self.body.len() as u64);
             let packed =

@@ -117,6 +117,7 @@ pub struct Host {
     pub shared: Arc<ClusterCounters>,
     /// 0 for a follower.
     pub term: AtomicU64,
+    pub history: Mutex<Option<kvorum_api::HistoryName>>,
     clock_ahead_seconds: AtomicI64,
     pub backend: Arc<MemoryBackend>,
     reader: Reader,
@@ -127,6 +128,10 @@ pub struct Host {
 }
 
 impl Member for Host {
+    fn history_name(&self) -> Option<kvorum_api::HistoryName> {
+        *self.history.lock()
+    }
+
     fn leading_term(&self) -> Option<Term> {
         Some(self.term.load(Relaxed)).filter(|term| *term != 0).map(Term)
     }
@@ -247,6 +252,7 @@ impl Cluster {
         let host = Arc::new(Host {
             shared,
             term: 0.into(),
+            history: Mutex::default(),
             clock_ahead_seconds: 0.into(),
             backend,
             reader,

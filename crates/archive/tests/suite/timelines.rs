@@ -61,6 +61,24 @@ fn the_same_positions_do_not_prove_the_same_history() {
     }
 }
 
+/// A cluster was forced long ago, and a member that joined since has begun the timeline.
+#[test]
+fn the_name_of_a_history_counts_for_more_than_a_mark() {
+    let mark = Origin::Forced { index: LogIndex(9), term: Term(1) };
+    for (origin, name, timelines) in [(Some(mark), 7, 1), (None, 8, 2)] {
+        let mut cluster = Cluster::new(4).start(1);
+        *cluster.nodes[0].host.history.lock() = Some(kvorum_api::HistoryName(7));
+        cluster.work(3);
+        cluster.config.origin = origin;
+        cluster.add(Arc::default());
+        *cluster.nodes[1].host.history.lock() = Some(kvorum_api::HistoryName(name));
+        cluster.work(2);
+        cluster.elect(1);
+        cluster.work(3);
+        assert_eq!(beginnings(&cluster).len(), timelines, "{origin:?}");
+    }
+}
+
 #[test]
 fn a_marked_cluster_begins_a_timeline_and_leaves_the_old_one_alone() {
     let restored =

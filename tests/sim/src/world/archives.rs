@@ -285,6 +285,11 @@ impl World {
 }
 
 impl Member for Host {
+    /// So the archiver has only its own proofs, as beside members of release 49e52aa5.
+    fn history_name(&self) -> Option<kvorum_api::HistoryName> {
+        None
+    }
+
     fn leading_term(&self) -> Option<Term> {
         Some(self.leading_term.load(Relaxed)).filter(|term| *term != 0).map(Term)
     }
