@@ -355,6 +355,8 @@ impl World {
         // The step may have confirmed reads before it changed the voters or ended the leadership, or afterwards.
         let leads = running.leads();
         let term = running.raft.consensus().term();
+        let committed = running.raft.consensus().commit_index();
+        self.note_commit(committed);
         if led {
             self.note_leading(machine);
         }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 
 use super::{LEASE_TOLERANCE, NANOSECONDS_PER_MILLISECOND, World};
@@ -15,9 +16,14 @@ const CARELESS: u32 = 102;
 const IDS: std::ops::Range<i64> = 20_000_000..20_000_020;
 
 #[derive(Default)]
-pub struct Lives(BTreeMap<i64, Vec<Life>>);
+pub struct Lives {
+    by_id: BTreeMap<i64, Vec<Life>>,
+    /// When the highest commit index of any member became this one.
+    commits: BTreeMap<LogIndex, Time>,
+}
 
-/// A lease from its grant to its revocation. Entries count from when the first member applied them.
+/// A lease from its grant to its revocation. A grant counts from when the first member applied it, a revocation from its
+/// commit: a leader answers renewals by it before any member has applied it.
 #[derive(Debug)]
 struct Life {
     ttl_seconds: i64,
@@ -62,30 +68,38 @@ impl World {
         self.call(CARELESS, machine, Request::LeaseGrant { id, ttl_seconds });
     }
 
+    pub(super) fn note_commit(&mut self, index: LogIndex) {
+        if self.leases.lives.commits.range(index..).next().is_none() {
+            let now = self.stamp();
+            self.leases.lives.commits.insert(index, now);
+        }
+    }
+
     /// The first member has applied this request, which began or ended the lease.
     pub(super) fn note_life(&mut self, id: i64, request: &InternalRaftRequest) {
         let request_id = request.header.as_ref().map(|header| header.id);
         let proposed = self.proposed.iter().rev().find(|(_, id)| Some(**id) == request_id);
         let requested = proposed.map(|(operation, _)| self.history.operations[*operation].call);
         let now = self.stamp();
-        let lives = self.leases.lives.0.entry(id).or_default();
+        let committed = self.leases.lives.commits.range(self.applied_index..).next().map_or(now, |(_, time)| *time);
+        let lives = self.leases.lives.by_id.entry(id).or_default();
         if let Some(grant) = &request.lease_grant {
             let requested = requested.expect("only clients grant leases");
             lives.push(Life { ttl_seconds: grant.ttl, requested, granted: now, ended: Time::MAX, has_expired: false });
         } else if let Some(life) = lives.last_mut() {
-            life.ended = now;
+            life.ended = committed;
             life.has_expired = requested.is_none();
         }
     }
 
     /// Checks the grants and renewals of all clients, and hides the ids that were used again from the other checks.
     pub(super) fn check_lives(&mut self) -> Result<(), Violation> {
-        for (id, lives) in &self.leases.lives.0 {
+        for (id, lives) in &self.leases.lives.by_id {
             lives.iter().try_for_each(|life| life.check_promise(*id, life.requested))?;
         }
         for operation in &mut self.history.operations {
             if let Request::LeaseKeepAlive { id } = operation.request {
-                check_renewal(id, operation, self.leases.lives.0.get(&id).map_or(&[], Vec::as_slice))?;
+                check_renewal(id, operation, self.leases.lives.by_id.get(&id).map_or(&[], Vec::as_slice))?;
             }
             if operation.client == CARELESS {
                 operation.outcome = Outcome::NotTaken;

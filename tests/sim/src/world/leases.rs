@@ -41,6 +41,9 @@ pub struct Leases {
     handovers_since: Option<u64>,
     /// The last term whose leader was seen with a commit of its own, and since when.
     established: (Term, u64),
+    /// Since when that leader's timers have run, and its store has had each of the holders' leases.
+    timers_since: Option<u64>,
+    stored_since: BTreeMap<i64, u64>,
     /// The leases that exist after the last entry that any member applied.
     live: BTreeMap<i64, LiveLease>,
     /// The holders' leases, each with the time at which its last acknowledged grant or renewal was sent.
@@ -111,6 +114,17 @@ impl World {
         let has_committed = consensus.has_committed_in_term();
         if self.leases.established.0 != term || !has_committed {
             self.leases.established = (term, self.now);
+            self.leases.stored_since.clear();
+            self.leases.timers_since = None;
+        }
+        let has_timers = self.running(leader).shared.leases().run_in(term);
+        for &id in self.leases.held.keys() {
+            if self.running_has_lease(leader, id) {
+                self.leases.stored_since.entry(id).or_insert(self.now);
+            }
+        }
+        if has_timers {
+            self.leases.timers_since.get_or_insert(self.now);
         }
         let overdue = self.now.saturating_sub(self.reply_milliseconds_max());
         let since = overdue.saturating_sub(HOLDER_INTERVAL_MILLISECONDS);
@@ -135,13 +149,16 @@ impl World {
         }
         // The grant of a lease from an earlier term may still wait for this leader's store.
         let granted_after = FIRST_HELD_LEASE + self.leases.established.1 as i64;
-        let has_timers = self.running(leader).shared.leases().run_in(term);
+        let is_decidable = |id: i64| {
+            let has_lease = self.leases.stored_since.get(&id).is_some_and(|known| *known <= overdue);
+            has_lease || (id > granted_after && self.leases.timers_since.is_some_and(|known| known <= overdue))
+        };
         let recent = self.history.operations.iter().rev().take_while(|one| milliseconds(one.call) >= since);
         for operation in recent.filter(|one| one.client == HOLDER && milliseconds(one.call) < overdue) {
             if let Request::LeaseKeepAlive { id } = operation.request
                 && operation.outcome == Outcome::Unknown
                 && self.leases.held.get(&id).is_some_and(|renewed| self.now < renewed + HELD_TTL_MILLISECONDS)
-                && (self.running_has_lease(leader, id) || (has_timers && id > granted_after))
+                && is_decidable(id)
             {
                 return Err(Violation::new("renewals wait for no other", format!("{operation:?} has no answer")));
             }
