@@ -10,7 +10,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::bolt::snapshot::{self, SnapshotStatus, StatusCounter};
 use crate::bolt::{BoltError, BoltFile};
-use crate::directory::MemberPaths;
+use crate::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
 use crate::format::FormatError;
 use crate::lmdb::{LiveDatabase, LmdbBackend, Records, format_record, is_lmdb};
 use crate::{DiskError, ExchangeError, Generation, RealFileSystem};
@@ -68,6 +68,9 @@ pub enum LocateError {
     /// The data directory has several databases, or an incomplete one.
     #[error(transparent)]
     Unclear(#[from] BackendError),
+    /// It has a database of etcd beside Kvorum's.
+    #[error(transparent)]
+    Ambiguous(#[from] DirectoryError),
 }
 
 /// The file that a path stands for. Instructions written for etcd name `member/snap/db`; in a data directory of Kvorum, that
@@ -80,9 +83,14 @@ pub fn locate(path: &Path) -> Result<PathBuf, LocateError> {
         crate::directory::check_format(member)?;
     }
     format_record::check(path)?;
-    let member = member.filter(|_| is_as_in_etcd && !path.exists());
-    let live = member.map(|member| LmdbBackend::find_live(&member.join("backend"))).transpose()?;
-    Ok(live.flatten().map_or_else(|| path.to_owned(), |live| live.file))
+    let Some(member) = member.filter(|_| is_as_in_etcd) else { return Ok(path.to_owned()) };
+    let places = MemberPaths { member: member.to_owned(), wal: member.join("wal") };
+    // As at a start: etcd leaves an empty database when somebody runs it on Kvorum's data.
+    let is_etcds = path.exists()
+        && (!LmdbBackend::exists(&places.backend())?
+            || !matches!(directory::find(&places)?, DirectoryContents::Nothing | DirectoryContents::TakenOver));
+    let live = if is_etcds { None } else { LmdbBackend::find_live(&places.backend())? };
+    Ok(live.map_or_else(|| path.to_owned(), |live| live.file))
 }
 
 /// Fails if the file is compressed, or an archive.

@@ -5,6 +5,7 @@
 //! durable: that rename is the switch. Unreadable data is rejected before anything has changed, with the file's name
 //! and advice. The caller decides whether log entries can be applied.
 
+mod etcd_meta;
 mod export;
 mod give_back;
 pub mod log_id;

@@ -106,7 +106,9 @@ fn open_snapshot(file: &Path, skip_hash: bool) -> Result<DatabaseFile, Failure> 
     let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
     let length = std::fs::metadata(file).map_err(failed)?.len();
     database_file::refuse_packed(file).map_err(|error| to_failure(&error))?;
-    if !skip_hash {
+    if skip_hash {
+        super::snapshot::warn_of_wrong_checksum(file);
+    } else {
         if !snapshot::has_digest(length) {
             let detail =
                 format!("{path} is cut off, or is no backup. For the database of a member, add --skip-hash-check.");

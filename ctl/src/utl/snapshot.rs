@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_base::units;
-use kvorum_disk::bolt::snapshot::SnapshotStatus;
+use kvorum_disk::RealFileSystem;
+use kvorum_disk::bolt::snapshot::{SnapshotStatus, has_digest, verify_digest};
 use kvorum_disk::database_file::{self, DatabaseFile, Format};
 use serde::Serialize;
 
@@ -34,6 +35,7 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
     let _lock = open_locked(path)?;
     let file = DatabaseFile::open(path).map_err(|error| to_failure(&error))?;
     let status = file.status().map_err(|error| to_failure(&error))?;
+    warn_of_wrong_checksum(path);
     let entries = replay::missing_entries(path, &file);
     if let (Format::Lmdb(database), false) = (file.format, entries.is_empty()) {
         let revision = replay::open_store(Arc::new(database), &entries).map(|store| store.revision().to_string());
@@ -43,6 +45,14 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
         );
     }
     Ok(render(&status, format))
+}
+
+/// etcdutl does not look at the checksum where this is called, so it is no failure.
+pub(super) fn warn_of_wrong_checksum(path: &Path) {
+    let has_digest = path.metadata().is_ok_and(|metadata| has_digest(metadata.len()));
+    if has_digest && let Err(error) = verify_digest(&RealFileSystem, path) {
+        log_warning("this snapshot is damaged, and may hold wrong data; take another", &[("error", error.to_string())]);
+    }
 }
 
 fn render(status: &SnapshotStatus, format: OutputFormat) -> String {

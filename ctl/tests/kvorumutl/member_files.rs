@@ -68,6 +68,36 @@ async fn a_dead_members_database_serves_as_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_stale_or_damaged_file_is_not_taken_in_silence() {
+    let mut member = Member::start(&tools::kvorum(), &[]).expect("the server must start");
+    let folder = Folder::new();
+    let backup = folder.join("backup.db");
+    member.client().put("old", "value").await;
+    save(&member, &backup).await;
+    member.client().put("new", "value").await;
+    member.stop();
+    let restore = |file: &Path, name: &str| {
+        let data = folder.join(name);
+        let output =
+            run(kvorumutl(), &["snapshot", "restore", text(file), "--data-dir", text(&data), "--skip-hash-check"]);
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+
+    let as_in_etcd = member.folder().join("data/member/snap/db");
+    fs::copy(&backup, &as_in_etcd).expect("the backup is copied into the data directory");
+    let (is_restored, errors) = restore(&as_in_etcd, "stale");
+    assert!(!is_restored && errors.contains("only one can be current"), "{errors}");
+
+    let mut bytes = fs::read(&backup).expect("the backup");
+    *bytes.last_mut().expect("a checksum") ^= 1;
+    fs::write(&backup, bytes).expect("it is damaged");
+    let (is_restored, errors) = restore(&backup, "damaged");
+    assert!(is_restored && errors.contains("this snapshot is damaged"), "{errors}");
+    let status = run(kvorumutl(), &["snapshot", "status", text(&backup)]);
+    assert!(String::from_utf8_lossy(&status.stderr).contains("this snapshot is damaged"), "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     let mut member = Member::start(&tools::kvorum(), &["--backend-batch-interval=1h"]).expect("the server must start");
     // So that the database has the members.

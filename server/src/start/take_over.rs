@@ -61,7 +61,7 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
-                    check_store(config, generation)
+                    check_store(config, generation).map_err(|error| error.to_string())
                 },
                 progress: &mut |step| progress.report(step),
             })
@@ -130,7 +130,7 @@ fn make_private(folder: &Path) -> io::Result<()> {
 }
 
 /// Reads the whole store in the same way as the start will.
-pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<(), String> {
+pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<(), kvorum_store::OpenError> {
     let store = StoreConfig {
         member_id: MemberId(0),
         value_budget_bytes: 0,
@@ -139,7 +139,7 @@ pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<()
         lease_checkpoint_persist: config.feature_gates.lease_checkpoint_persist,
         learners_max: usize::MAX,
     };
-    Received::read(&store, generation).map(drop).map_err(|error| error.to_string())
+    Received::read(&store, generation).map(drop)
 }
 
 pub(super) fn check_entry(entry: &raftpb::Entry) -> Result<(), String> {

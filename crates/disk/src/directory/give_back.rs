@@ -7,6 +7,7 @@
 
 use kvorum_api::LogIndex;
 
+use super::etcd_meta::consistent_index;
 use super::{DirectoryError, MemberPaths};
 use crate::bolt::BoltFile;
 use crate::lmdb::{Exported, LmdbBackend, Obsolete};
@@ -79,7 +80,7 @@ pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Resu
         return Ok(false);
     }
     // If the switch did not happen, but somebody started etcd, it created a database without the member's data.
-    let index = super::take_over::consistent_index(&BoltFile::open(file_system, &database)?)?;
+    let index = consistent_index(&BoltFile::open(file_system, &database)?)?;
     if index < marked {
         let reason = format!(
             "it holds entries up to {index} only, but Kvorum's database beside it ({}) those up to {marked}: move this file away",
@@ -112,7 +113,7 @@ pub fn settle(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Sett
 pub(super) fn has_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
     let database = places.database();
     let is_there = file_system.exists(&database).map_err(DiskError::at("look for", &database))?;
-    let index = || super::take_over::consistent_index(&BoltFile::open(file_system, &database)?);
+    let index = || consistent_index(&BoltFile::open(file_system, &database)?);
     Ok(is_there && matches!(index(), Ok(LogIndex(0))))
 }
 

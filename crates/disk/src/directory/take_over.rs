@@ -12,6 +12,7 @@ use kvorum_api::{LogIndex, raftpb};
 use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_store::keyspace::meta;
 
+use super::etcd_meta::{consistent_index, meta_value};
 use super::give_back::{has_empty_database, is_given_back};
 use super::{DirectoryError, MemberPaths, lock};
 use crate::bolt::{BoltFile, FileBackend};
@@ -79,7 +80,8 @@ pub fn find(places: &MemberPaths) -> Result<DirectoryContents, DirectoryError> {
     }
     if has_backend {
         let reason = format!(
-            "there is a database of etcd beside Kvorum's ({}), and only one can be current: move the old one away",
+            "there is a database of etcd beside Kvorum's ({}*/data.mdb), and only one can be current: move the old one away. \
+             `kvorumutl snapshot status` shows the revision of Kvorum's, and of a copy of etcd's",
             places.backend().display()
         );
         return Err(DirectoryError::refused(&database, reason));
@@ -254,23 +256,4 @@ fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option
         }
     }
     Ok(Some(newest.conf_state))
-}
-
-pub(super) fn consistent_index(file: &BoltFile) -> Result<LogIndex, DirectoryError> {
-    let Some(value) = meta_value(file, meta::CONSISTENT_INDEX)? else { return Ok(LogIndex(0)) };
-    meta::parse_number(&value)
-        .map(LogIndex)
-        .map_err(|reason| DirectoryError::refused(file.path(), format!("consistent_index: {reason}")))
-}
-
-fn meta_value(file: &BoltFile, key: &[u8]) -> Result<Option<Vec<u8>>, DirectoryError> {
-    let Some(bucket) = file.bucket(b"meta")? else {
-        let reason = "it has no bucket \"meta\", so it is not a database of etcd. Nothing was changed";
-        return Err(DirectoryError::refused(file.path(), reason));
-    };
-    let mut cursor = file.cursor(&bucket);
-    if !cursor.seek(key)? {
-        return Ok(None);
-    }
-    Ok(cursor.entry()?.filter(|entry| entry.key == key).map(|entry| entry.value.to_vec()))
 }
