@@ -160,6 +160,10 @@ impl PeerBridge {
             std::thread::sleep(REMOVED_GRACE);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
             tracing::warn!(directory = %directory.display(), "data-dir used by this member must be removed");
+            tracing::warn!(
+                "if nobody removed this member, another was started with --force-new-cluster: then keep the directory, which may \
+                 have the only copy of later writes"
+            );
             core.stop();
         };
         if std::thread::Builder::new().name("removed".to_owned()).spawn(body).is_err() {

@@ -165,6 +165,8 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
         history = consensus.history_name().map(tracing::field::display),
         revision = reader.revision(),
         applied_index = restored.consistent_index.0,
+        last_term = consensus.term_of_entry(consensus.last_index()).unwrap_or_default().0,
+        last_index = consensus.last_index().0,
         "starting local member"
     );
     Ok(Opened {
