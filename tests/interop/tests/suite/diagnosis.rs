@@ -288,7 +288,7 @@ async fn a_wrong_client_url_a_wiped_member_and_a_forced_one() {
     expect(&[&urls[1]], "forced-new-cluster", &["while 1 of its former members still ran"]).await;
 }
 
-/// The restored member gets the cluster's id. After a change of the leader, nobody knows what it had confirmed.
+/// The restored member gets the cluster's id. It runs on until the others have a leader.
 #[tokio::test]
 async fn a_member_that_was_restored_alone_has_different_data() {
     let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[QUICK_ELECTIONS]).await;
@@ -306,8 +306,10 @@ async fn a_member_that_was_restored_alone_has_different_data() {
     restore.args(["snapshot", "restore", &backup, "--name", &restored.name, "--initial-cluster", &all]);
     restore.args(["--initial-advertise-peer-urls", restored.peer_url(), "--data-dir"]).arg(data);
     tools::run(&mut restore).expect("a restore");
-    cluster.members.iter_mut().for_each(|member| member.launch().expect("the member starts"));
-    expect(&[&urls[0]], "different-data", &["The data of m-3 differ"]).await;
+    cluster.members[1..].iter_mut().for_each(|member| member.launch().expect("the member starts"));
+    expect(&[&urls[1]], "different-data", &["different histories", "m-2 has 0000000000000001", "m-3 has"]).await;
+    cluster.members[0].launch().expect("the member starts");
+    expect(&[&urls[0]], "failed-member", &["m-3 ended", "data of another history"]).await;
 }
 
 #[tokio::test]

@@ -170,6 +170,22 @@ async fn attack_all(cluster: &Cluster, random: &mut Random) {
     println!("succeeded, of all: {done:?}");
     let succeeded: usize = done.values().map(|(succeeded, _)| succeeded).sum();
     assert!(succeeded > calls / 5, "too few calls succeeded");
+    until_short_leases_end(&cluster.members[0]).await;
+}
+
+/// One that ended while the members are compared would be a difference.
+async fn until_short_leases_end(member: &Member) {
+    let client = member.client();
+    until("the leases with the least TTL have ended", async || {
+        let listed = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await.expect("the leases");
+        for lease in listed.into_inner().leases {
+            if client.time_to_live(lease.id).await.granted_ttl <= 10 {
+                return Err(lease.id);
+            }
+        }
+        Ok(())
+    })
+    .await;
 }
 
 fn seed() -> Random {

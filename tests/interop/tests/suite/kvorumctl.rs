@@ -27,7 +27,8 @@ fn programs() -> Option<(PathBuf, PathBuf)> {
 }
 
 fn compare(script: &str) {
-    compare_at(None, script, &[], |_| {});
+    // At the default cost, a login on a busy machine can outlast the tools' dial timeout.
+    compare_at(None, script, &["--bcrypt-cost=4"], |_| {});
 }
 
 /// Like [`compare`], at a URL that the server's flags contain, and with additional variables for the script.
