@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use kvorum_api::Term;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_base::random::Random;
+use kvorum_node::limits::LEASE_CREDIT_ELECTION_TIMEOUTS_MAX;
 
 use super::faults::Fault;
 use super::lease_lives::Lives;
@@ -44,6 +45,8 @@ pub struct Leases {
     /// Since when that leader's timers have run, and its store has had each of the holders' leases.
     timers_since: Option<u64>,
     stored_since: BTreeMap<i64, u64>,
+    /// The end of the last wait that held up other renewals.
+    waited_until: u64,
     /// The leases that exist after the last entry that any member applied.
     live: BTreeMap<i64, LiveLease>,
     /// The holders' leases, each with the time at which its last acknowledged grant or renewal was sent.
@@ -54,9 +57,18 @@ struct LiveLease {
     ttl_milliseconds: u64,
     /// When it was granted, or a leader last renewed it.
     renewed: u64,
+    /// How long renewals have held up others since.
+    waited: u64,
 }
 
 impl Leases {
+    /// A wait lasts a fifth of an election timeout beyond its answer, in which the caller asks again.
+    pub fn note_wait(&mut self, began: u64, answered: u64) {
+        let until = answered + ELECTION_MILLISECONDS / 5;
+        let new = until - began.max(std::mem::replace(&mut self.waited_until, until));
+        self.live.values_mut().for_each(|lease| lease.waited += new);
+    }
+
     pub fn new(random: &mut Random, theme: Theme) -> Self {
         let has_careless_clients = theme == Theme::Slowness || random.chance(CARELESS_CHANCE);
         Self { has_careless_clients, ends_with_handovers: random.chance(HANDOVERS_CHANCE), ..Self::default() }
@@ -190,14 +202,14 @@ impl World {
     }
 
     pub(super) fn note_renewed(&mut self, id: i64) {
-        self.leases.live.entry(id).and_modify(|lease| lease.renewed = self.now);
+        self.leases.live.entry(id).and_modify(|lease| *lease = LiveLease { renewed: self.now, waited: 0, ..*lease });
     }
 
     /// The first member has applied this request.
     pub(super) fn note_lease_request(&mut self, request: &InternalRaftRequest) -> Result<(), Violation> {
         if let Some(grant) = request.lease_grant.filter(|grant| !self.leases.live.contains_key(&grant.id)) {
             self.note_life(grant.id, request);
-            let lease = LiveLease { ttl_milliseconds: grant.ttl.unsigned_abs() * 1_000, renewed: self.now };
+            let lease = LiveLease { ttl_milliseconds: grant.ttl.unsigned_abs() * 1_000, renewed: self.now, waited: 0 };
             self.leases.live.insert(grant.id, lease);
         }
         let Some(id) = request.lease_revoke.map(|revoke| revoke.id) else { return Ok(()) };
@@ -213,11 +225,13 @@ impl World {
         }
     }
 
-    /// A new leader gives every lease its TTL and an election timeout. After that only a renewal extends it.
+    /// A new leader gives every lease its TTL and an election timeout. After that only a renewal extends it, or a
+    /// wait of other renewals.
     pub(super) fn check_abandoned_leases(&self, steady_since: u64) -> Result<(), Violation> {
         let slack = self.reply_milliseconds_max();
         for (id, lease) in &self.leases.live {
             let due = lease.renewed.max(steady_since + ELECTION_MILLISECONDS) + lease.ttl_milliseconds;
+            let due = due + lease.waited.min(u64::from(LEASE_CREDIT_ELECTION_TIMEOUTS_MAX) * ELECTION_MILLISECONDS);
             if due + slack < self.now {
                 return Err(Violation::new("abandoned leases end", format!("lease {id} was due at {due}")));
             }

@@ -9,7 +9,7 @@ use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response, Stream
 use kvorum_replica::{Renewed, ReplicaConfig, WhileUndecided};
 
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
-use super::waiters::{Asker, Purpose, Waiter};
+use super::waiters::{Asker, Purpose, Waiter, Waiting};
 use super::{Event, Step, World, milliseconds};
 use crate::bug::Bug;
 use crate::history::{Outcome, Refusal, Reply, Time, Violation};
@@ -163,13 +163,13 @@ impl World {
         self.renew_as_leader(machine, asker)
     }
 
+    fn caller_of(&self, asker: Asker, is_list: bool) -> WhileUndecided {
+        if is_list && !self.machines[asker.machine].is_go { WhileUndecided::Continues } else { WhileUndecided::Blocks }
+    }
+
     fn renew_as_leader(&mut self, machine: usize, asker: Asker) -> Result<(), Violation> {
         let Question { ids, is_list, .. } = self.running(machine).renewals.asked[&asker].clone();
-        let caller = if is_list && !self.machines[asker.machine].is_go {
-            WhileUndecided::Continues
-        } else {
-            WhileUndecided::Blocks
-        };
+        let caller = self.caller_of(asker, is_list);
         for id in &ids {
             self.trace("renewal", machine, id.unsigned_abs());
             self.note_renewed(*id);
@@ -181,10 +181,16 @@ impl World {
 
     /// The replica has answered a question.
     pub(super) fn renewal_ended(&mut self, machine: usize, waiter: Waiter, renewed: Renewed) -> Result<(), Violation> {
-        let purpose = self.take_waiter(machine, waiter)?.map(|waiting| waiting.purpose);
-        let Some(Purpose::Renewal(asker)) = purpose else { return Ok(()) };
+        let waiting = self.take_waiter(machine, waiter)?;
+        let Some(Waiting { purpose: Purpose::Renewal(asker), began, .. }) = waiting else { return Ok(()) };
         let question = self.running(machine).renewals.asked.remove(&asker).expect("the question is open");
-        if !question.is_list && renewed.as_ref().is_ok_and(|ttls| ttls.contains(&None)) {
+        let is_undecided = renewed.as_ref().is_ok_and(|ttls| ttls.contains(&None));
+        let may_await_store =
+            !self.options.fast_lease_keep_alive && self.now >= milliseconds(began) + ELECTION_MILLISECONDS / 10;
+        if may_await_store || (is_undecided && self.caller_of(asker, question.is_list) == WhileUndecided::Blocks) {
+            self.leases.note_wait(milliseconds(began), self.now);
+        }
+        if !question.is_list && is_undecided {
             self.step_after(PAUSE.as_millis() as u64, machine, Step::Renewal(RenewalStep::Asked(asker, question)));
         } else {
             self.respond(machine, asker, renewed.map_or(Response::Failed, Response::Ttls));
