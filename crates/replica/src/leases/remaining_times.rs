@@ -69,8 +69,10 @@ impl Inherited {
         let context = Context::decode(message.context.clone()?).ok()?;
         let times = context.remaining_milliseconds.into_iter().zip(context.credit_milliseconds);
         let deadlines = context.ids.into_iter().zip(times).map(|(id, (left, credit))| {
-            let at = MemberTime::from_millis(now.as_millis().saturating_add_signed(left));
-            (id, Deadline { id, at, credit: Duration::from_millis(credit.into()) })
+            let after = |time: i64| MemberTime::from_millis(now.as_millis().saturating_add_signed(time));
+            // A deadline may precede the start of this member's clock. The credit until then is used up.
+            let at = after(left);
+            (id, Deadline { id, at, credit: after(left.saturating_add(credit.into())) - at })
         });
         Some(Self { deadlines: deadlines.collect(), arrived: now, delay: Duration::ZERO, waited: Duration::ZERO })
     }
@@ -90,5 +92,20 @@ impl Inherited {
         let later =
             |lease: Deadline| Deadline { at: lease.at + self.delay, credit: lease.credit + self.waited, ..lease };
         self.deadlines.values().copied().map(later).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_before_the_start_of_the_successor_does_not_extend_its_lease() {
+        let context =
+            Context { ids: vec![1, 2], remaining_milliseconds: vec![-6_000; 2], credit_milliseconds: vec![7_000, 100] };
+        let message = Message { context: Some(context.encode_to_vec().into()), ..Message::default() };
+        let deadlines = Inherited::from_message(MemberTime::from_millis(300), &message).unwrap().into_deadlines();
+        let ends: Vec<u64> = deadlines.iter().map(|lease| (lease.at + lease.credit).as_millis()).collect();
+        assert_eq!(ends, [1_300, 0]);
     }
 }
