@@ -520,8 +520,9 @@ impl World {
         for (position, operation) in self.history.operations.iter_mut().enumerate() {
             let is_open = operation.outcome == Outcome::Unknown;
             match self.proposed.get(&position).and_then(|id| self.invariants.applied_once.applied_at(*id)) {
-                Some(at) if is_open || at < operation.end => {
-                    operation.call = at;
+                Some((index, at)) if is_open || at < operation.end => {
+                    let is_revocation = matches!(operation.request, Request::LeaseRevoke { .. });
+                    operation.call = if is_revocation { self.leases.lives.revoked_at(index, at) } else { at };
                     operation.end = at;
                     if let (true, Request::LeaseGrant { ttl_seconds, .. }) = (is_open, &operation.request) {
                         let reply = Reply::LeaseGrant { ttl_seconds: *ttl_seconds };

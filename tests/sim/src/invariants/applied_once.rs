@@ -32,8 +32,8 @@ impl AppliedOnce {
         self.check(id)
     }
 
-    pub fn applied_at(&self, id: u64) -> Option<Time> {
-        self.entries.get(&id).map(|(_, at)| *at)
+    pub fn applied_at(&self, id: u64) -> Option<(LogIndex, Time)> {
+        self.entries.get(&id).copied()
     }
 
     /// The id of the request in an applied entry.

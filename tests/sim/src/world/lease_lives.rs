@@ -22,8 +22,14 @@ pub struct Lives {
     commits: BTreeMap<LogIndex, Time>,
 }
 
-/// A lease from its grant to its revocation. A grant counts from when the first member applied it, a revocation from its
-/// commit: a leader answers renewals by it before any member has applied it.
+impl Lives {
+    /// A revocation counts from its commit: a leader answers renewals by it before any member has applied it.
+    pub fn revoked_at(&self, index: LogIndex, applied: Time) -> Time {
+        self.commits.range(index..).next().map_or(applied, |(_, committed)| applied.min(*committed))
+    }
+}
+
+/// A lease from when the first member applied its grant, until its revocation.
 #[derive(Debug)]
 struct Life {
     ttl_seconds: i64,
@@ -81,7 +87,7 @@ impl World {
         let proposed = self.proposed.iter().rev().find(|(_, id)| Some(**id) == request_id);
         let requested = proposed.map(|(operation, _)| self.history.operations[*operation].call);
         let now = self.stamp();
-        let committed = self.leases.lives.commits.range(self.applied_index..).next().map_or(now, |(_, time)| *time);
+        let committed = self.leases.lives.revoked_at(self.applied_index, now);
         let lives = self.leases.lives.by_id.entry(id).or_default();
         if let Some(grant) = &request.lease_grant {
             let requested = requested.expect("only clients grant leases");
