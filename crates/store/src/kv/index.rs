@@ -1,14 +1,17 @@
 //! The key index: the revisions of every key, and the current value if it fits the memory budget.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
 pub(crate) use super::key_entry::KeyEntry;
 pub(crate) use super::stamps::Stamp;
 
 use super::key_entry::{Compacted, encode_key_only};
-use super::key_table::{Entries, KeyTable, Verdict};
+use super::key_table::{Counted, Entries, KeyTable, Verdict};
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
+
+/// Chunks and entries that a count reads while the index lock is held once.
+const COUNT_STEP_EFFORT: usize = 1_000;
 
 /// The state of a key that a write replaced.
 pub(crate) struct Overwritten {
@@ -76,6 +79,14 @@ impl Index {
         }
     }
 
+    /// One step of counting the keys of an interval that existed just before a revision.
+    pub(crate) fn count(&self, interval: &Interval<'_>, before: Revision) -> Counted<'_> {
+        match interval.end {
+            IntervalEnd::Before(end) if end <= interval.from => Counted::default(),
+            _ => self.keys.count(interval.from, interval.end_bound(), before, COUNT_STEP_EFFORT),
+        }
+    }
+
     /// Applies a put. `encode` receives the new create revision and version. Returns the encoded value and, if the key
     /// existed, what it replaced.
     pub(crate) fn put(
@@ -123,18 +134,17 @@ impl Index {
         revision: Revision,
         encode: impl FnOnce() -> KvBytes,
     ) -> Option<(KvBytes, Overwritten)> {
-        let entry = self.keys.get_mut(key)?;
-        let previous = entry.latest();
-        if previous.is_tombstone() {
-            return None;
-        }
-        self.value_bytes -= entry.value_bytes();
-        let tombstone = encode();
-        let value = entry.push(Stamp::tombstone(revision), tombstone.clone(), false);
-        let lease = entry.lease();
-        entry.set_lease(0);
-        self.live_keys_so_far -= 1;
-        Some((tombstone, Overwritten { stamp: previous, value, lease }))
+        self.keys.update(key, |found| {
+            let Some(entry) = found.filter(|entry| entry.is_live()) else { return (None, None) };
+            let previous = entry.latest();
+            self.value_bytes -= entry.value_bytes();
+            let tombstone = encode();
+            let value = entry.push(Stamp::tombstone(revision), tombstone.clone(), false);
+            let lease = entry.lease();
+            entry.set_lease(0);
+            self.live_keys_so_far -= 1;
+            (None, Some((tombstone, Overwritten { stamp: previous, value, lease })))
+        })
     }
 
     /// Visits the first `limit` keys of an interval and deletes them, with sub revisions that count up from `first`. If
@@ -150,11 +160,11 @@ impl Index {
         deleted.count = 0;
         deleted.records.clear();
         deleted.leases.clear();
-        for entries in self.keys.slices_mut(interval.from, interval.end_bound()) {
+        self.keys.change_slices(interval.from, interval.end_bound(), |entries| {
             std::hint::black_box(entries.iter().take(limit).fold(0, |all, entry| all ^ entry.prefetch()));
             for entry in entries {
                 if limit == 0 {
-                    return Some(entry.key().into());
+                    return ControlFlow::Break(entry.key().into());
                 }
                 limit -= 1;
                 let lease = entry.lease();
@@ -174,16 +184,17 @@ impl Index {
                 entry.delete_in_place(Revision::new(first.main, first.sub + deleted.count as i64));
                 deleted.count += 1;
             }
-        }
-        None
+            ControlFlow::Continue(())
+        })
     }
 
     /// Frees the values that [`Self::delete_some`] has left, from key `first` to key `last`.
     pub(crate) fn free_deleted_values(&mut self, first: &[u8], last: &[u8]) {
-        for entries in self.keys.slices_mut(first, Bound::Included(last)) {
+        self.keys.change_slices::<()>(first, Bound::Included(last), |entries| {
             std::hint::black_box(entries.iter().fold(0, |all, entry| all ^ entry.prefetch()));
             entries.iter_mut().for_each(KeyEntry::free_deleted_value);
-        }
+            ControlFlow::Continue(())
+        });
     }
 
     /// Compacts the index from key `from` on, processing about `limit` keys and dropped revisions; `on_dropped`

@@ -9,10 +9,14 @@
 //! holds a few bytes of its key, its head: those after the prefix that all keys of its chunk share. A search reads one
 //! key, and rarely more.
 
+mod count;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
+pub(crate) use self::count::Counted;
+use self::count::LiveKeys;
 use super::key_entry::{KeyEntry, head_of};
 
 /// Maximum number of entries in a chunk. More make insertions in the middle more expensive, fewer make more chunks.
@@ -31,6 +35,7 @@ struct Chunk {
     entries: Vec<KeyEntry>,
     /// Length of a prefix that all keys share; often, but not always, the longest one.
     shared: usize,
+    live: LiveKeys,
 }
 
 #[derive(Debug)]
@@ -59,7 +64,7 @@ impl KeyTable {
             let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
             assert!(chunk.entries.last().is_none_or(|last| last.key() < entry.key()), "keys must be ascending");
             if chunk.entries.len() == CHUNK_KEYS {
-                chunk.set_heads();
+                chunk.summarize();
                 chunks.push((entry.key().into(), Chunk::default()));
             }
             let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
@@ -67,7 +72,7 @@ impl KeyTable {
             chunk.entries.push(entry);
         }
         let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
-        chunk.set_heads();
+        chunk.summarize();
         Self { chunks: BTreeMap::from_iter(chunks) }
     }
 
@@ -76,13 +81,6 @@ impl KeyTable {
         let chunk = self.chunk_of(key);
         let position = chunk.search(key).ok()?;
         Some(&chunk.entries[position])
-    }
-
-    #[inline]
-    pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut KeyEntry> {
-        let chunk = self.chunk_of_mut(key);
-        let position = chunk.search(key).ok()?;
-        Some(&mut chunk.entries[position])
     }
 
     /// Changes the entry of a key, or adds the entry that `change` creates if there is none. Takes a single search.
@@ -97,7 +95,13 @@ impl KeyTable {
     ) -> T {
         let chunk = self.chunk_of_mut(key);
         match chunk.search(key) {
-            Ok(position) => change(Some(&mut chunk.entries[position])).1,
+            Ok(position) => {
+                let entry = &mut chunk.entries[position];
+                let was_live = entry.is_live();
+                let result = change(Some(entry)).1;
+                chunk.live.note(was_live, entry);
+                result
+            }
             Err(position) => {
                 let (created, result) = change(None);
                 if let Some(entry) = created {
@@ -116,7 +120,7 @@ impl KeyTable {
     pub(crate) fn range<'a, 'e>(&'a self, from: &[u8], end: Bound<&'e [u8]>) -> Entries<'a, 'e> {
         let mut chunks = self.chunks.range::<[u8], _>((Bound::Excluded(from), Bound::Unbounded));
         let first = self.chunk_of(from);
-        let rest = &first.entries[first.search(from).unwrap_or_else(|position| position)..];
+        let rest = &first.entries[first.position_of(from)..];
         let entries = up_to(rest, end);
         if entries.len() < rest.len() {
             chunks = btree_map::Range::default();
@@ -124,15 +128,21 @@ impl KeyTable {
         Entries { entries: entries.iter(), chunks, end }
     }
 
-    /// Like [`Self::range`], chunk by chunk, for changes that leave the keys as they are.
-    pub(crate) fn slices_mut(&mut self, from: &[u8], end: Bound<&[u8]>) -> impl Iterator<Item = &mut [KeyEntry]> {
+    /// Like [`Self::range`], chunk by chunk, for changes that add and remove no entry. Returns what `change` ends with.
+    pub(crate) fn change_slices<T>(
+        &mut self,
+        from: &[u8],
+        end: Bound<&[u8]>,
+        mut change: impl FnMut(&mut [KeyEntry]) -> ControlFlow<T>,
+    ) -> Option<T> {
         let first: Box<[u8]> = self.bound_of(from).into();
         let chunks = self.chunks.range_mut::<[u8], _>((Bound::Included(&*first), Bound::Unbounded));
-        let chunks = chunks.take_while(move |(bound, _)| is_within(bound, end));
-        chunks.map(move |(bound, chunk)| {
-            let begin = if **bound < *from { chunk.search(from).unwrap_or_else(|position| position) } else { 0 };
+        chunks.take_while(|(bound, _)| is_within(bound, end)).find_map(|(bound, chunk)| {
+            let begin = if **bound < *from { chunk.position_of(from) } else { 0 };
             let length = up_to(&chunk.entries[begin..], end).len();
-            &mut chunk.entries[begin..begin + length]
+            let flow = change(&mut chunk.entries[begin..begin + length]);
+            chunk.live = LiveKeys::of(&chunk.entries);
+            flow.break_value()
         })
     }
 
@@ -179,6 +189,7 @@ impl KeyTable {
         stopped
     }
 
+    /// For changes that neither create nor delete a key.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut KeyEntry> {
         self.chunks.values_mut().flat_map(|chunk| &mut chunk.entries)
     }
@@ -197,7 +208,7 @@ impl KeyTable {
         let chunk = self.chunks.get_mut(bound).expect("looked up above");
         if let Some(merged) = merged {
             chunk.entries.extend(merged.entries);
-            chunk.set_heads();
+            chunk.summarize();
         }
         chunk.entries.shrink_to_fit();
         if chunk.entries.is_empty() && !bound.is_empty() {
@@ -228,7 +239,7 @@ impl KeyTable {
 impl Chunk {
     #[inline]
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let Self { entries, shared } = self;
+        let Self { entries, shared, .. } = self;
         let head = head_of(key, *shared);
         // Correct only if the key has the shared prefix, which is checked below.
         let is_below = |entry: &&KeyEntry| entry.head() < head;
@@ -247,6 +258,11 @@ impl Chunk {
         }
     }
 
+    /// The position of the first entry that is not below `key`.
+    fn position_of(&self, key: &[u8]) -> usize {
+        self.search(key).unwrap_or_else(|position| position)
+    }
+
     /// Inserts an entry. Returns the upper part of the chunk if it had to be split.
     fn insert(&mut self, position: usize, entry: KeyEntry) -> Option<Self> {
         if self.entries.len() < CHUNK_KEYS {
@@ -256,29 +272,32 @@ impl Chunk {
         }
         // When inserting at its end, leave a full chunk full: keys mostly arrive in ascending order.
         let middle = if position == CHUNK_KEYS { CHUNK_KEYS } else { CHUNK_KEYS / 2 };
-        let mut upper = Self { entries: self.entries.split_off(middle), shared: 0 };
+        let mut upper = Self { entries: self.entries.split_off(middle), ..Self::default() };
         let (half, position) = if position < middle { (&mut *self, position) } else { (&mut upper, position - middle) };
         half.entries.reserve_exact(CHUNK_GROWTH_KEYS);
         half.entries.insert(position, entry);
-        upper.set_heads();
+        upper.summarize();
         if middle < CHUNK_KEYS {
             self.entries.shrink_to(middle + CHUNK_GROWTH_KEYS);
-            self.set_heads();
+            self.summarize();
         }
         Some(upper)
     }
 
     fn place(&mut self, position: usize, mut entry: KeyEntry) {
         entry.set_head(self.shared);
+        self.live.note(false, &entry);
         let has_shared_prefix =
             self.entries.first().is_some_and(|first| entry.key().starts_with(&first.key()[..self.shared]));
         self.entries.insert(position, entry);
         if !has_shared_prefix {
-            self.set_heads();
+            self.summarize();
         }
     }
 
-    fn set_heads(&mut self) {
+    /// Computes again all that is derived from the entries.
+    fn summarize(&mut self) {
+        self.live = LiveKeys::of(&self.entries);
         let (Some(first), Some(last)) = (self.entries.first(), self.entries.last()) else { return };
         self.shared = first.key().iter().zip(last.key()).take_while(|(one, other)| one == other).count();
         self.entries.iter_mut().for_each(|entry| entry.set_head(self.shared));
@@ -374,7 +393,7 @@ mod tests {
     fn insert(table: &mut KeyTable, model: &mut BTreeSet<Vec<u8>>, key: &[u8]) {
         let is_new = table.update(key, |found| (found.is_none().then(|| entry(key)), found.is_none()));
         assert_eq!(is_new, model.insert(key.to_vec()));
-        assert!(table.get_mut(key).is_some());
+        assert!(table.get(key).is_some());
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -391,7 +410,7 @@ mod tests {
         assert_eq!(keys, model.iter().map(Vec::as_slice).collect::<Vec<_>>());
         assert!(table.chunks.contains_key(&[][..]));
         for (bound, chunk) in &table.chunks {
-            let Chunk { entries, shared } = chunk;
+            let Chunk { entries, shared, .. } = chunk;
             assert!(entries.len() <= CHUNK_KEYS && entries.iter().all(|entry| entry.key() >= &**bound));
             assert!(!entries.is_empty() || bound.is_empty());
             assert!(entries.capacity() <= entries.len() + CHUNK_GROWTH_KEYS);
@@ -412,10 +431,12 @@ mod tests {
                 model.iter().filter(|key| **key >= from).filter(within).map(Vec::as_slice).collect();
             let found: Vec<&[u8]> = table.range(&from, bound).map(KeyEntry::key).collect();
             assert_eq!(found, expected);
-            assert_eq!(
-                table.slices_mut(&from, bound).flatten().map(|entry| (*entry).key()).collect::<Vec<_>>(),
-                expected
-            );
+            let mut changed = Vec::new();
+            table.change_slices::<()>(&from, bound, |entries| {
+                changed.extend(entries.iter().map(|entry| entry.key().to_vec()));
+                ControlFlow::Continue(())
+            });
+            assert_eq!(changed, expected);
         }
         assert_eq!(table.get(&from).map(KeyEntry::key), model.get(&from).map(Vec::as_slice));
         assert_eq!(table.single(&from).count(), usize::from(model.contains(&from)));

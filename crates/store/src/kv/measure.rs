@@ -61,8 +61,14 @@ impl RangeMeasurement {
     fn step(&mut self) -> Option<()> {
         let index = self.shared.index.read();
         let from = std::mem::take(&mut self.rest.next_key);
-        let mut interval = Interval::new(&from, &self.rest.range_end);
-        interval.from = &from;
+        let interval = Interval::new(&from, &self.rest.range_end);
+        if self.has_more() {
+            let counted = index.count(&interval, self.rest.before);
+            self.rest.matched += counted.keys;
+            self.rest.next_key = counted.resume.unwrap_or_default().to_vec();
+            self.done = counted.resume.is_none();
+            return Some(());
+        }
         for (seen, entry) in index.range(&interval).enumerate() {
             if seen == STEP_KEYS {
                 self.rest.next_key = entry.key().to_vec();
@@ -70,7 +76,7 @@ impl RangeMeasurement {
             }
             let Some(stamp) = entry.live_before(self.rest.before) else { continue };
             self.rest.matched += 1;
-            if self.rest.limit.is_some_and(|limit| self.rest.matched > limit) {
+            if self.has_more() {
                 continue;
             }
             self.bytes += frame_len(entry.value_at(&stamp)?.len());

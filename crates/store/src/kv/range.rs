@@ -271,7 +271,7 @@ fn read_single_key(index: &Index, request: &RangeRequest, view: View, bytes_max:
     Some(RangeReply { kvs, more: false, count: 1, revision })
 }
 
-/// The complete reply of a short range: one that visits at most [`STEP_KEYS`] keys, whose values are in memory or in
+/// The complete reply of a short range: one that takes a single step, whose values are in memory or in
 /// the overlay and take at most `bytes_max`. The state must be the current one or pinned.
 pub(crate) fn read_short_range(
     index: &Index,
@@ -364,6 +364,7 @@ pub(crate) struct Walk {
     phase: Phase,
     next_key: Vec<u8>,
     count: usize,
+    /// Keys that passed the filters; exact only up to one more than `collect_max`.
     matched: usize,
     /// Cost of visited keys and values that were not encoded, in the unit of the budgets.
     visited_bytes: usize,
@@ -444,7 +445,7 @@ impl Walk {
             next_key: self.next_key.clone(),
             range_end: self.range_end.clone(),
             limit: self.limit,
-            matched: self.matched,
+            matched: self.count,
         }
     }
 
@@ -469,7 +470,7 @@ impl Walk {
         RangeReply { kvs: self.kvs.into_bytes(), more, count, revision }
     }
 
-    /// Visits the next [`STEP_KEYS`] keys.
+    /// Visits the next [`STEP_KEYS`] keys, or counts more if only their number is missing.
     fn step(&mut self, index: &Index) {
         let key = self.key.clone();
         let range_end = self.range_end.clone();
@@ -479,18 +480,14 @@ impl Walk {
             IntervalEnd::Single => interval.from,
             _ => &next_key,
         };
-        let mut seen = 0;
-        let mut resume: Option<&[u8]> = None;
-        let bytes_max = self.kvs.len().saturating_add(STEP_BYTES);
-        for entry in index.range(&interval) {
-            if seen == STEP_KEYS || self.kvs.len() >= bytes_max {
-                resume = Some(entry.key());
-                break;
-            }
-            seen += 1;
-            self.visit(entry);
-        }
-        self.visited_bytes += seen * VISIT_COST_BYTES;
+        let resume = if self.count_only || self.matched > self.collect_max {
+            let counted = index.count(&interval, self.view.before);
+            self.count += counted.keys;
+            self.visited_bytes += counted.effort * VISIT_COST_BYTES;
+            counted.resume
+        } else {
+            self.visit_some(index, &interval)
+        };
         self.next_key = next_key;
         match resume {
             Some(key) => {
@@ -501,11 +498,24 @@ impl Walk {
         }
     }
 
+    /// Returns the key to continue with.
+    fn visit_some<'a>(&mut self, index: &'a Index, interval: &Interval<'_>) -> Option<&'a [u8]> {
+        let bytes_max = self.kvs.len().saturating_add(STEP_BYTES);
+        for (seen, entry) in index.range(interval).enumerate() {
+            if seen == STEP_KEYS || self.kvs.len() >= bytes_max {
+                return Some(entry.key());
+            }
+            self.visited_bytes += VISIT_COST_BYTES;
+            self.visit(entry);
+        }
+        None
+    }
+
     #[inline]
     fn visit(&mut self, entry: &KeyEntry) {
         let Some(stamp) = entry.live_before(self.view.before) else { return };
         self.count += 1;
-        if self.count_only || self.filters.is_some_and(|filters| !filters.admit(&stamp)) {
+        if self.filters.is_some_and(|filters| !filters.admit(&stamp)) {
             return;
         }
         self.matched += 1;

@@ -4,6 +4,7 @@ mod apply;
 mod bulk;
 mod changes;
 mod checks;
+mod counts;
 mod encoding;
 mod folders;
 mod membership;

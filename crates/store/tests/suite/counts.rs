@@ -1,0 +1,107 @@
+//! `count` is exact at every revision, and a page does not pay for each key behind its limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use kvorum_api::etcdserverpb::request_op::Request;
+use kvorum_api::etcdserverpb::*;
+use kvorum_base::random::Random;
+use kvorum_store::{Progress, RangeCursor};
+use prost::Message;
+
+use crate::support::{Commits, Harness, config};
+
+fn key(number: u64) -> bytes::Bytes {
+    format!("k{number:06}").into_bytes().into()
+}
+
+fn put(store: &mut Harness, numbers: impl Iterator<Item = u64>) {
+    let put = |number| Request::RequestPut(PutRequest { key: key(number), value: "v".into(), ..Default::default() });
+    let success = numbers.map(|number| RequestOp { request: Some(put(number)) }).collect();
+    let txn = Some(TxnRequest { success, ..Default::default() });
+    store.apply(InternalRaftRequest { txn, ..Default::default() }).expect("applied");
+}
+
+fn delete(store: &mut Harness, keys: &Range<u64>) {
+    let range_end = if keys.end == keys.start + 1 { Default::default() } else { key(keys.end) };
+    let delete_range = Some(DeleteRangeRequest { key: key(keys.start), range_end, prev_kv: false });
+    store.apply(InternalRaftRequest { delete_range, ..Default::default() }).expect("applied");
+}
+
+fn page(keys: &Range<u64>, limit: i64, revision: i64) -> RangeRequest {
+    RangeRequest { key: key(keys.start), range_end: key(keys.end), limit, revision, ..Default::default() }
+}
+
+/// Returns the number of advances.
+fn run(cursor: &mut RangeCursor) -> usize {
+    (1..).find(|_| cursor.advance_slice_with_backend(1).expect("not compacted") == Progress::Done).expect("it ends")
+}
+
+#[test]
+fn a_page_takes_few_steps_also_at_an_old_revision_of_keys_that_were_updated() {
+    const KEYS: u64 = 30_000;
+    let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+    for first in (0..KEYS).step_by(100) {
+        put(&mut store, first..first + 100);
+    }
+    let revision = store.reader.revision();
+    put(&mut store, (0..KEYS).step_by(10));
+    delete(&mut store, &(20_000..20_001));
+    let mut cursor = store.reader.range(&page(&(1..KEYS), 5, revision)).expect("a stored revision");
+    let steps = run(&mut cursor);
+    assert!(steps <= 3, "{steps} steps");
+    assert_eq!(cursor.finish().count, KEYS as i64 - 1);
+}
+
+#[test]
+fn counts_are_exact_across_creations_deletions_and_compactions() {
+    const KEYS: u64 = 20_000;
+    for seed in 0..2 {
+        let mut random = Random::new(seed);
+        let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+        let mut live: BTreeSet<u64> = (0..KEYS).collect();
+        put(&mut store, live.iter().copied());
+        let mut states = BTreeMap::new();
+        for round in 0..120 {
+            let first = random.below(KEYS);
+            let keys = first..first + [1, 40, 600][random.below(3) as usize];
+            // A deletion of over 10,000 keys takes another path.
+            let (action, keys) = if round == 80 { (1, 3_000..17_000) } else { (random.below(10), keys) };
+            match action {
+                0 if !states.is_empty() => {
+                    let revision = *states.keys().nth(random.below(states.len() as u64) as usize).unwrap();
+                    let compaction = Some(CompactionRequest { revision, physical: false });
+                    store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+                    store.compact_fully(500);
+                    states = states.split_off(&(revision + 1));
+                }
+                1..=3 => {
+                    delete(&mut store, &keys);
+                    live.retain(|number| !keys.contains(number));
+                    states.insert(store.reader.revision(), live.clone());
+                }
+                _ => {
+                    let numbers = keys.step_by(1 + random.below(3) as usize);
+                    put(&mut store, numbers.clone());
+                    live.extend(numbers);
+                    states.insert(store.reader.revision(), live.clone());
+                }
+            }
+            let Some((revision, state)) = states.iter().nth(random.below(states.len() as u64 + 1) as usize) else {
+                continue;
+            };
+            let keys = random.below(KEYS / 2)..KEYS / 2 + random.below(KEYS);
+            let expected = state.range(keys.clone()).count();
+            let limit = 1 + random.below(300);
+            let request = RangeRequest { count_only: random.chance(300), ..page(&keys, limit as i64, *revision) };
+            let mut cursor = store.reader.range(&request).expect("a stored revision");
+            run(&mut cursor);
+            let reply = cursor.finish();
+            assert_eq!(reply.count, expected as i64, "seed {seed}: {request:?}");
+            if !request.count_only {
+                let sent = RangeResponse::decode(&*reply.kvs).expect("our encoding").kvs.len();
+                assert_eq!((sent, reply.more), (expected.min(limit as usize), expected > limit as usize));
+            }
+        }
+    }
+}
