@@ -29,6 +29,18 @@ pub const TOO_MANY_PINGS: &str = "GOAWAY too_many_pings";
 /// Any error whose text may contain parts of the request.
 pub const OTHER: &str = "another error";
 
+/// Programs that work as intended get these errors, or these errors of these methods, any number of times.
+const EXPECTED: &[(&str, &str)] = &[
+    (EtcdError::AuthNotEnabled.text(), ""),
+    (EtcdError::LearnerNotReady.text(), ""),
+    (EtcdError::Unhealthy.text(), ""),
+    (EtcdError::LeaseNotFound.text(), "/LeaseRevoke"),
+    (CANCELED, "/Lock"),
+    (CANCELED, "/Campaign"),
+    (EtcdError::Canceled.text(), "/Lock"),
+    (EtcdError::Canceled.text(), "/Campaign"),
+];
+
 /// Counts are forgotten in steps of this length; the same as the intervals of the last minute.
 const STEP_MILLISECONDS: u64 = 5_000;
 const STEPS: u64 = 12;
@@ -84,6 +96,11 @@ pub fn error_of(status: &Status) -> &'static str {
     })
 }
 
+/// Whether this failure is no sign of trouble, however frequent it is.
+pub fn is_expected(error: &str, method: &str) -> bool {
+    EXPECTED.iter().any(|(known, end)| *known == error && method.ends_with(end))
+}
+
 impl Failures {
     pub fn add(&mut self, now: MemberTime, error: &'static str, caller: Caller, calls: u64) {
         let now = now.as_millis();
@@ -97,15 +114,15 @@ impl Failures {
         count.last = now;
     }
 
-    /// Most frequent first.
+    /// One sum for each error, most frequent first. Expected failures have their own, so that they hide no others.
     pub fn of_last_minute(&mut self, now: MemberTime) -> Vec<FailedCalls> {
         let now = now.as_millis();
         self.forget(now);
-        let mut errors: BTreeMap<&str, Vec<(&Caller, &Count)>> = BTreeMap::new();
+        let mut errors: BTreeMap<(&str, bool), Vec<(&Caller, &Count)>> = BTreeMap::new();
         for ((_, error, caller), count) in &self.0 {
-            errors.entry(error).or_default().push((caller, count));
+            errors.entry((error, is_expected(error, caller.method))).or_default().push((caller, count));
         }
-        let sum = |(error, counts): (&str, Vec<(&Caller, &Count)>)| {
+        let sum = |((error, _), counts): ((&str, bool), Vec<(&Caller, &Count)>)| {
             let ((client, user), client_calls) =
                 most(counts.iter().map(|(caller, count)| ((caller.client, &caller.user[..]), count.calls)));
             let (method, method_calls) = most(counts.iter().map(|(caller, count)| (caller.method, count.calls)));

@@ -1,13 +1,13 @@
 //! Requests that fail. All findings have the cause `failing-requests`; the error decides what they say. Errors are compared with
 //! the closed set under which members count them.
 
-use kvorum_api::kvorumpb::{FailedCalls, MemberActivity, Usage};
+use kvorum_api::kvorumpb::{FailedCalls, MemberActivity, Severity, Usage};
 use kvorum_api::{EtcdError as E, GrpcMethod};
 use kvorum_base::units::count;
 
 use super::cluster::{Cluster, Member, names};
 use super::refusals::{GIVEN_UP, Kind, REFUSALS, Refusal};
-use crate::activity::failures::{CANCELED, DEADLINE_EXCEEDED};
+use crate::activity::failures::{DEADLINE_EXCEEDED, is_expected};
 use crate::findings::words::{failed_calls, lasted, plain};
 use crate::findings::{Cause, Finding, Subject, catalog, warning_if};
 
@@ -28,18 +28,6 @@ const STATE_AGE_MILLISECONDS_MAX: u64 = 3_000;
 
 /// A script or a client that starts may get an ordinary error many times in a shorter time.
 const LASTED_MILLISECONDS_MIN: u64 = 3_000;
-
-/// Programs that work as intended get these errors, or these errors of these methods, any number of times: only a notice.
-const EXPECTED: &[(&str, &str)] = &[
-    (E::AuthNotEnabled.text(), ""),
-    (E::LearnerNotReady.text(), ""),
-    (E::Unhealthy.text(), ""),
-    (E::LeaseNotFound.text(), "/LeaseRevoke"),
-    (CANCELED, "/Lock"),
-    (CANCELED, "/Campaign"),
-    (E::Canceled.text(), "/Lock"),
-    (E::Canceled.text(), "/Campaign"),
-];
 
 const TIMEOUTS: &[&str] = &[
     DEADLINE_EXCEEDED,
@@ -91,6 +79,17 @@ impl<'a> Failed<'a> {
         Some(Self { all, most })
     }
 
+    /// Judges them together. If that gives no warning, it must not hide one that a part deserves by itself.
+    fn judge(&self, rule: impl Fn(&Self) -> Option<Finding>) -> Option<Finding> {
+        let is_warning = |finding: &Finding| finding.severity >= Severity::Warning;
+        let together = rule(self);
+        if together.as_ref().is_some_and(is_warning) {
+            return together;
+        }
+        let parts = self.all.iter().map(|&(member, most)| Self { all: vec![(member, most)], most });
+        parts.filter_map(|part| rule(&part)).find(is_warning).or(together)
+    }
+
     fn sum(&self, calls: impl Fn(&FailedCalls) -> u64) -> u64 {
         self.all.iter().map(|(_, failed)| calls(failed)).sum()
     }
@@ -130,7 +129,7 @@ impl<'a> Failed<'a> {
 
     fn finding(&self, is_serious: bool, subject: Subject, summary: String, advice: &str) -> Finding {
         let FailedCalls { error, method, .. } = self.most;
-        let is_expected = EXPECTED.iter().any(|(known, end)| known == error && method.ends_with(end));
+        let is_expected = is_expected(error, method);
         let is_over = is_over(self.most);
         let advice =
             if is_over { "These failures have stopped. If they return, ask again while they last." } else { advice };
@@ -158,7 +157,10 @@ fn blocked_addition(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn refusal(cluster: &Cluster, refusal: &Refusal) -> Option<Finding> {
-    let failed = Failed::find(cluster, |failed| refusal.errors.contains(&&*failed.error))?;
+    Failed::find(cluster, |failed| refusal.errors.contains(&&*failed.error))?.judge(|failed| refused(failed, refusal))
+}
+
+fn refused(failed: &Failed<'_>, refusal: &Refusal) -> Option<Finding> {
     let failures = failed.sum(|one| one.calls);
     let percent = failures.saturating_mul(100) / failed.members().map(Member::calls).sum::<u64>().max(1);
     // A client that logs in again and repeats its request may get half of them refused.
@@ -201,6 +203,10 @@ fn is_much(failures: u64, calls: u64) -> bool {
 fn other_failures(cluster: &Cluster, are_over: bool) -> Option<Finding> {
     let is_known = |error: &str| REFUSALS.iter().chain([&GIVEN_UP]).any(|known| known.errors.contains(&error));
     let failed = Failed::find(cluster, |failed| !is_known(&failed.error) && is_over(failed) == are_over)?;
+    failed.judge(|failed| failed_otherwise(cluster, failed))
+}
+
+fn failed_otherwise(cluster: &Cluster, failed: &Failed<'_>) -> Option<Finding> {
     let failures = failed.sum(|one| one.calls);
     let is_much = is_much(failures, cluster.calls());
     if !is_much && failed.percent_of_part() < LARGE_PERCENT {

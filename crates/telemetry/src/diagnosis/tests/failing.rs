@@ -93,3 +93,35 @@ fn only_a_removed_member_that_keeps_calling_is_reported() {
     expect(&calling(5_000), "removed-member", &["ab was removed", "2.0 s ago", "member add"]);
     assert_eq!(calling(4_999), []);
 }
+
+#[test]
+fn more_frequent_harmless_failures_hide_no_warning() {
+    use kvorum_api::GrpcMethod::{LeaseRevoke, Put};
+    use kvorum_base::clock::MemberTime;
+
+    use crate::activity::failures::{Caller, Failures};
+
+    // Revocations of missing leases at the same or another member, and a short burst of puts at another one.
+    for (member, method, seconds) in [(1, LeaseRevoke, 0..10), (2, LeaseRevoke, 0..10), (2, Put, 9..10)] {
+        let mut failures = [(); 3].map(|()| Failures::default());
+        let mut add = |member: usize, method, second: u64, calls| {
+            let caller = Caller::new(method, None, None);
+            failures[member].add(
+                MemberTime::from_millis(second * 1_000),
+                EtcdError::LeaseNotFound.text(),
+                caller,
+                calls,
+            );
+        };
+        (0..10).for_each(|second| add(1, Put, second, 10));
+        seconds.for_each(|second| add(member, method, second, 500));
+        let found = findings_after(|reports| {
+            activity(&mut reports[1]).methods.push(usage(PUT, 100, 0, 0));
+            for (report, failures) in reports.iter_mut().zip(&mut failures) {
+                report.failed_calls = failures.of_last_minute(MemberTime::from_millis(10_000));
+            }
+        });
+        expect(&found, "failing-requests", &["in Put"]);
+        assert_eq!(found[0].severity(), Severity::Warning, "{method:?} at {member}");
+    }
+}
