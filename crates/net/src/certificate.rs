@@ -167,7 +167,7 @@ impl Certificate {
             return format!("certificate {}", shown(&self.fields.common_name));
         }
         let serial: String = self.fields.serial.iter().map(|byte| format!("{byte:02X}")).collect();
-        format!("the certificate with serial number {}", shown(&serial))
+        format!("certificate with serial number {}", shown(&serial))
     }
 
     fn read_extensions(&mut self) -> Result<(), Fault> {

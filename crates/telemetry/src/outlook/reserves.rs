@@ -116,7 +116,7 @@ fn state(reserve: &Reserve, rule: &Rule, member: &str) -> String {
                 (_, ..0) => format!("expired {} ago", time(seconds_left)),
                 _ => format!("expires in {}", time(seconds_left)),
             };
-            format!("{member} {what} the {} ({name}), which {end}", detail.trim_start_matches("the "))
+            format!("{member} {what} the {detail} ({name}), which {end}")
         }
         Measure::Lag => format!("{member} {what} the changes of the last {}: {detail}", time(used)),
         Measure::Fault => format!("{member} cannot load {what} for {name}: {detail}"),
