@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kvorum_api::raftpb::{ConfChange, EntryType};
 use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
 use kvorum_store::keyspace::meta;
-use kvorum_store::{Backend, BackendError, Bucket, MemberChange, OpenError, Restored, membership_of};
+use kvorum_store::{Backend, BackendError, Bucket, MemberChange, OpenError, Restored, has_client_data, membership_of};
 use prost::Message as _;
 
 use crate::bootstrap::{BOOTSTRAP_TERM, BootstrapMember};
@@ -36,6 +36,11 @@ pub enum RecoveryError {
          them replaced?"
     )]
     OtherCluster,
+    #[error(
+        "database and write-ahead log do not belong together: the database was restored, but the log is from before that. \
+         Move the data directory and the --wal-dir away, and restore again with the --wal-dir that this member starts with"
+    )]
+    BeforeRestore,
     #[error("write-ahead log: {0}")]
     Unreadable(Box<dyn std::error::Error + Send + Sync>),
     #[error(transparent)]
@@ -89,9 +94,12 @@ impl RecoveredLog {
     ) -> Result<(), RecoveryError> {
         let in_snapshot = self.conf_state.voters.iter().chain(&self.conf_state.learners);
         let mut logged: Vec<MemberId> = in_snapshot.copied().map(MemberId).chain([owner]).collect();
-        if restored.consistent_index < self.snapshot.index {
+        let applied = restored.consistent_index;
+        let mut is_recorded = applied == self.snapshot.index;
+        if applied < self.snapshot.index {
             let (snapshots, entries) = read_since().map_err(|error| RecoveryError::Unreadable(error.into()))?;
-            self.rewind(restored.consistent_index, &snapshots, entries);
+            is_recorded = snapshots.iter().any(|at| at.index == applied);
+            self.rewind(applied, &snapshots, entries);
         }
         // The owner alone proves nothing: a member that joins applies the entries before its own addition.
         logged.extend(self.changes_after(LogIndex(0)).map(|change| change.id()));
@@ -100,7 +108,16 @@ impl RecoveredLog {
         if !stored.members.is_empty() && !logged.iter().any(is_stored) {
             return Err(RecoveryError::OtherCluster);
         }
+        // No entry of the bootstrap gives a backend such data. A restore does, and records a snapshot in the log that it makes.
+        if restored.has_client_data && self.ends_in_bootstrap(restored) && !is_recorded {
+            return Err(RecoveryError::BeforeRestore);
+        }
         self.match_backend(restored)
+    }
+
+    /// Whether the backend has only what a bootstrap or a restore gave it. Its position then fits the log of any such beginning.
+    pub fn ends_in_bootstrap(&self, restored: &Restored) -> bool {
+        self.term_at(restored.consistent_index) == Some(BOOTSTRAP_TERM)
     }
 
     /// Lets the log begin after `applied`, if the entries lead from there to its snapshot.
@@ -202,7 +219,7 @@ pub fn read_position(backend: &dyn Backend) -> Result<Restored, OpenError> {
         membership = membership_of(transaction);
         Ok(())
     })?;
-    Ok(Restored { membership: Arc::new(membership?), ..restored })
+    Ok(Restored { membership: Arc::new(membership?), has_client_data: has_client_data(backend)?, ..restored })
 }
 
 /// Decides how a member with this log and backend starts.

@@ -71,6 +71,22 @@ pub struct Restored {
     pub leases: Vec<RestoredLease>,
     /// A compaction was under way: call [`Writer::compaction_step`] until it says there is no more.
     pub compaction_pending: bool,
+    /// See [`has_client_data`].
+    pub has_client_data: bool,
+}
+
+/// Whether a backend has a revision, a lease, a user or a role.
+pub fn has_client_data(backend: &dyn Backend) -> Result<bool, BackendError> {
+    let mut is_found = false;
+    backend.read(&mut |transaction| {
+        [Bucket::Key, Bucket::Lease, Bucket::AuthUsers, Bucket::AuthRoles].into_iter().try_for_each(|bucket| {
+            transaction.scan(bucket, &[], None, &mut |_, _| {
+                is_found = true;
+                ControlFlow::Break(())
+            })
+        })
+    })?;
+    Ok(is_found)
 }
 
 /// Opens the store over a backend, which may be empty.
@@ -187,6 +203,7 @@ struct Loaded {
     alarms: Alarms,
     membership: Membership,
     auth: AuthState,
+    has_client_data: bool,
 }
 
 impl Loaded {
@@ -209,7 +226,8 @@ impl Loaded {
         let alarms = read_alarms(backend)?;
         let membership = read_membership(backend)?;
         let auth = read_auth(backend)?;
-        Ok(Self { meta, index, revision, leases, lease_table, alarms, membership, auth })
+        let has_client_data = has_client_data(backend)?;
+        Ok(Self { meta, index, revision, leases, lease_table, alarms, membership, auth, has_client_data })
     }
 
     fn applied(&self) -> Position {
@@ -268,6 +286,7 @@ impl Loaded {
             conf_state: self.meta.conf_state,
             membership,
             leases: self.leases,
+            has_client_data: self.has_client_data,
         })
     }
 }

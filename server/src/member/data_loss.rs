@@ -43,9 +43,10 @@ pub fn describe(
         ),
         DataLoss::OtherHistory { own, other } => format!(
             "data of another history: {directory} is of the history {own}, the leader {sender} of {other}. Only some members \
-             were restored, or not from the same point. To restore the cluster, stop all members, and run `kvorumutl snapshot \
-             restore` with the same snapshot and flags for each. To keep the leader's data, or if the others were restored with \
-             this member but ran as etcd or an earlier release before its first start, {replace}"
+             were restored, or not from the same point. Keep a copy of this directory, which may have newer writes. To restore \
+             the cluster, stop all members, and run `kvorumutl snapshot restore` with the same snapshot and flags for each. To \
+             keep the leader's data, or if the others were restored with this member but ran as etcd or an earlier release \
+             before its first start, {replace}"
         ),
     }
 }

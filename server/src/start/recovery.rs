@@ -117,6 +117,11 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
             "discovery token is ignored since cluster already initialized; valid logs are found"
         );
     }
+    if config.cluster.force_new_cluster && !log_exists {
+        tracing::warn!(
+            "--force-new-cluster: there are no data to continue with, so the store is empty. Wrong --data-dir?"
+        );
+    }
     let mut log = if log_exists {
         reopen_log(config, &file_system, &wal_directory, &snap)?
     } else {

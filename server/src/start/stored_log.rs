@@ -6,6 +6,7 @@ use kvorum_cluster::flags::{self, FlagsDiffer};
 use kvorum_config::Config;
 use kvorum_disk::directory::log_id::{self, OtherLog};
 use kvorum_disk::{Inspected, RealFileSystem, ReopenError, WalMetadata, wal};
+use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_node::{RecoveredLog, RecoveryError};
 use kvorum_store::{Backend, OpenError, Restored};
 
@@ -64,6 +65,10 @@ pub fn reconcile(
     let applied = restored.consistent_index;
     let snapshot = log.snapshot.index;
     log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
+    // The log of an earlier restore fits too. One without an election has nothing to replay.
+    if log.ends_in_bootstrap(restored) && log.hard_state.term > BOOTSTRAP_TERM && log_id::is_strange(&places) {
+        return Err(RecoveryError::BeforeRestore.into());
+    }
     let mut warnings = Vec::from_iter((applied < snapshot).then_some(Warning::OlderDatabase { applied, snapshot }));
     warnings.extend(is_removed.then_some(Warning::Removed));
     warnings.extend(log_id::check(&places).err().map(Warning::from));

@@ -20,7 +20,7 @@ pub struct OtherLog(MemberPaths);
 
 /// Records that the member which starts at this time runs with this log.
 pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTime) -> Result<(), DiskError> {
-    if places.wal == places.member.join("wal") && !places.wal.is_symlink() {
+    if !is_outside(places) {
         let path = places.member.join(FILE);
         return match file_system.remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -40,9 +40,24 @@ pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTi
 
 /// Fails if the data directory has an id, and the log has another one or none.
 pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
-    let read = |folder: &Path| std::fs::read(folder.join(FILE)).ok();
     match read(&places.member) {
         Some(id) if read(&places.wal).as_ref() != Some(&id) => Err(OtherLog(places.clone())),
         _ => Ok(()),
     }
+}
+
+/// Whether the data directory has never run with this log, which lies outside it: the log has run with another directory, or
+/// the directory has a log of its own.
+pub fn is_strange(places: &MemberPaths) -> bool {
+    let own = places.member.join("wal").canonicalize().ok();
+    let has_own_log = own.is_some() && own != places.wal.canonicalize().ok();
+    is_outside(places) && read(&places.member).is_none() && (read(&places.wal).is_some() || has_own_log)
+}
+
+fn is_outside(places: &MemberPaths) -> bool {
+    places.wal != places.member.join("wal") || places.wal.is_symlink()
+}
+
+fn read(folder: &Path) -> Option<Vec<u8>> {
+    std::fs::read(folder.join(FILE)).ok()
 }

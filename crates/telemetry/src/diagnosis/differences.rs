@@ -46,7 +46,8 @@ fn different_histories(cluster: &Cluster) -> Option<Finding> {
          the same point.",
         listed(&named.iter().map(described).collect::<Vec<_>>())
     );
-    let advice = "Keep a copy of each data directory. Then stop all members, and restore each from the same snapshot.";
+    let advice = "Keep a copy of each data directory. A majority with the history that you want is enough: start its members, and \
+         replace the others. Otherwise stop all members, and restore each from the same snapshot.";
     Some(Finding::critical(Cause::DifferentData, Subject::Cluster, summary).with_advice(advice))
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, initial_cluster};
 use kvorum_testkit::wait::{LONG, run, until};
-use kvorum_testkit::{command, tools};
+use kvorum_testkit::{Folder, command, tools};
 
 async fn start(flags: &[&str]) -> Cluster {
     let kvorum = Program::new("kvorum", &tools::kvorum());
@@ -89,6 +89,46 @@ fn a_member_that_was_restored_or_rolled_back_alone_stops_although_the_others_hav
         copy(&cluster.members[2], "copy", "data");
         assert_stops(&mut cluster.members[2], &["data loss: this member confirmed", "kvorumctl member remove"]);
         put(&cluster.members[0], "the others serve").await;
+    });
+}
+
+/// Every restore gives its database the position of a cluster that was just founded, which the old log has too.
+#[test]
+fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
+    run(async {
+        let Some(etcdutl) = tools::or_skip(tools::released("etcdutl")) else { return };
+        let kvorumutl = tools::kvorumutl();
+        for snapshot_count in ["--snapshot-count=10000", "--snapshot-count=4"] {
+            let log = Folder::new();
+            let wal_dir = format!("--wal-dir={}", log.file("wal"));
+            let kvorum = Program::new("kvorum", &tools::kvorum());
+            let mut cluster = Cluster::bootstrap(&[&kvorum], &[QUICK_ELECTIONS, snapshot_count, &wal_dir]).await;
+            // The second time, the log itself began with a restore.
+            for round in ["first", "second"] {
+                put(&cluster.members[0], round).await;
+                let snapshot = save(&cluster.members[0], round);
+                for _ in 0..10 {
+                    put(&cluster.members[0], "late").await;
+                }
+                cluster.members[0].stop();
+                let member = cluster.members[0].folder().join("data/member");
+                for tool in [&etcdutl, &kvorumutl] {
+                    restore(&cluster, 0, tool, &snapshot, &[]);
+                    assert_stops(&mut cluster.members[0], &["the database was restored"]);
+                    std::fs::remove_dir_all(member.join("wal")).ok();
+                    assert_stops(&mut cluster.members[0], &["the database was restored"]);
+                }
+                if round == "first" {
+                    // As if only the database had been copied into a directory with its log.
+                    std::fs::remove_file(log.join("wal/log-id")).expect("it is removed");
+                    assert_stops(&mut cluster.members[0], &["the database was restored"]);
+                }
+                std::fs::remove_dir_all(log.join("wal")).expect("it is removed");
+                restore(&cluster, 0, &kvorumutl, &snapshot, &[&wal_dir]);
+                start_all(&mut cluster.members);
+                assert_eq!(cluster.client(0).get("late").await, None);
+            }
+        }
     });
 }
 
