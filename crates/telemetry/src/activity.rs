@@ -147,9 +147,8 @@ impl Activity {
     }
 
     /// Writes what happened in the period into the answer, with up to `limit` entries in each list. `unix_now` is the same
-    /// moment as `now`, in Unix time; both are in milliseconds.
+    /// moment as `now`, in milliseconds of Unix time.
     pub fn fill(&self, now: MemberTime, unix_now: i64, period: Period, limit: usize, answer: &mut MemberActivity) {
-        let now = now.as_millis();
         let history = match period {
             Period::Minute => &self.minute,
             Period::Hour => &self.hour,
@@ -182,10 +181,8 @@ impl Activity {
         OpenConnection(&self.connections)
     }
 
-    /// Adds what a thread has counted since the last time, and replaces its list of lagging watchers. `now` is in
-    /// milliseconds since the member started.
+    /// Adds what a thread has counted since the last time, and replaces its list of lagging watchers.
     pub fn collect(&self, now: MemberTime, thread: usize, counted: &mut ThreadActivity, lagging: Vec<LaggingWatcher>) {
-        let now = now.as_millis();
         self.lagging.lock()[thread] = lagging;
         if let Some(gathered) = counted.take() {
             self.minute.lock().add(now, &gathered);

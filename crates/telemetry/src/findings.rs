@@ -7,6 +7,7 @@ pub mod catalog;
 pub mod words;
 
 pub use kvorum_api::Cause;
+use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{self, Severity};
 use kvorum_base::repeats::NEVER_OMITTED;
 
@@ -14,14 +15,14 @@ use kvorum_base::repeats::NEVER_OMITTED;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     Cluster,
-    Member(u64),
+    Member(MemberId),
     /// The connections between these members.
-    Between(Vec<u64>),
+    Between(Vec<MemberId>),
 }
 
 impl Subject {
     /// Empty for the cluster.
-    pub fn members(&self) -> &[u64] {
+    pub fn members(&self) -> &[MemberId] {
         match self {
             Self::Cluster => &[],
             Self::Member(id) => std::slice::from_ref(id),
@@ -99,7 +100,7 @@ impl Finding {
             cause: self.cause.name().to_owned(),
             summary,
             advice: self.advice,
-            member_id: if let Subject::Member(id) = self.subject { id } else { 0 },
+            member_id: if let Subject::Member(id) = self.subject { id.0 } else { 0 },
         }
     }
 

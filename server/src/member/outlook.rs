@@ -222,14 +222,14 @@ impl Observer {
         let commit_index = core.status.commit_index();
         let progress = core.raft().consensus().progress();
         let follower = |peer: &PeerProgress| Follower {
-            member_id: peer.member_id.0,
-            matched_index: peer.matched.0,
+            member_id: peer.member_id,
+            matched_index: peer.matched,
             needs_database: peer.in_snapshot,
             is_connected: core.peer_up_milliseconds(peer.member_id).is_some(),
         };
         let followers: Vec<Follower> =
             progress.iter().filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
-        self.files.records.others.lock().observe(core.now(), commit_index.0, followers.into_iter());
+        self.files.records.others.lock().observe(core.now(), commit_index, followers.into_iter());
     }
 
     fn note_counters(&mut self) {

@@ -347,7 +347,7 @@ impl PeerEvents for PeerBridge {
     fn is_removed(&self, member_id: MemberId) -> bool {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
         // The transport asks this only about callers.
-        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id.0)).is_some()
+        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id)).is_some()
     }
 
     fn misdirected_client(&self, address: Option<std::net::IpAddr>) {

@@ -1,8 +1,10 @@
 //! The intervals of the last minute or hour.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use kvorum_api::kvorumpb::{MemberActivity, Period};
+use kvorum_base::clock::MemberTime;
 
 use super::thread::Gathered;
 use super::usage::Usages;
@@ -18,8 +20,8 @@ const fn intervals_of(period: Period) -> (u64, usize) {
 pub struct History {
     interval_milliseconds: u64,
     intervals_max: usize,
-    /// When the current interval began, in milliseconds since the member started.
-    began: u64,
+    /// When the current interval began.
+    began: MemberTime,
     current: Gathered,
     /// Oldest first; each began one interval before the next.
     complete: VecDeque<Gathered>,
@@ -33,20 +35,25 @@ impl History {
         Self {
             interval_milliseconds,
             intervals_max,
-            began: 0,
+            began: MemberTime::START,
             current: Gathered::default(),
             complete: VecDeque::new(),
             usages: None,
         }
     }
 
+    /// Of the current interval.
+    fn age_milliseconds(&self, now: MemberTime) -> u64 {
+        now.as_millis().saturating_sub(self.began.as_millis())
+    }
+
     /// Completes the intervals that have ended.
-    fn advance(&mut self, now: u64) {
-        let ended = (now.saturating_sub(self.began) / self.interval_milliseconds) as usize;
+    fn advance(&mut self, now: MemberTime) {
+        let ended = (self.age_milliseconds(now) / self.interval_milliseconds) as usize;
         if ended == 0 {
             return;
         }
-        self.began += ended as u64 * self.interval_milliseconds;
+        self.began += Duration::from_millis(ended as u64 * self.interval_milliseconds);
         self.usages = None;
         self.complete.push_back(std::mem::take(&mut self.current));
         let empty = (1..ended).take(self.intervals_max).map(|_| Gathered::default());
@@ -55,7 +62,7 @@ impl History {
         self.complete.drain(..old);
     }
 
-    pub fn add(&mut self, now: u64, gathered: &Gathered) {
+    pub fn add(&mut self, now: MemberTime, gathered: &Gathered) {
         self.advance(now);
         self.current.totals.add(&gathered.totals);
         self.current.usages.add_all(&gathered.usages);
@@ -63,10 +70,10 @@ impl History {
 
     /// Writes the intervals, and the first names of each kind, into the answer. `unix_now` is the same moment as `now`,
     /// in Unix time.
-    pub fn fill(&mut self, now: u64, unix_now: i64, names_max: usize, activity: &mut MemberActivity) {
+    pub fn fill(&mut self, now: MemberTime, unix_now: i64, names_max: usize, activity: &mut MemberActivity) {
         self.advance(now);
         let length = self.interval_milliseconds;
-        let since_began = now - self.began;
+        let since_began = self.age_milliseconds(now);
         let ended = |position: usize| {
             let intervals_later = (self.complete.len() - 1 - position) as u64;
             unix_now - i64::try_from(since_began + intervals_later * length).unwrap_or(i64::MAX)
@@ -100,12 +107,12 @@ mod tests {
         };
         let weight = thread.count(&load, false);
         thread.add_details(&names, &load, &StageTimes::default(), weight);
-        history.add(now, &thread.take().expect("a call was counted"));
+        history.add(MemberTime::from_millis(now), &thread.take().expect("a call was counted"));
     }
 
     fn answer(history: &mut History, now: u64) -> (Vec<(i64, u32, u64)>, Vec<String>) {
         let mut activity = MemberActivity::default();
-        history.fill(now, 1_000_000 + now as i64, 10, &mut activity);
+        history.fill(MemberTime::from_millis(now), 1_000_000 + now as i64, 10, &mut activity);
         let intervals = activity.intervals.iter();
         let names = activity.prefixes.iter().map(|usage| usage.name.clone()).collect();
         (

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{self, AlarmType};
 use kvorum_api::kvorumpb::{
     Condition, Contact, FailureKind, Interval, MemberActivity, MemberReport, SilentEndpoint, SlowRequest, Stage, Usage,
@@ -28,7 +29,9 @@ pub struct Cluster {
 }
 
 pub struct Member {
-    pub id: u64,
+    pub id: MemberId,
+    /// Whom it takes for the leader.
+    pub leader: Option<MemberId>,
     /// How sentences call it: by its name, or by its id before it has published one.
     pub name: String,
     /// Its entry in the newest member list.
@@ -50,12 +53,13 @@ impl Member {
             activity.is_learner = listing.is_learner;
             activity.member_name.clone_from(&listing.name);
         }
-        let id = activity.member_id;
+        let id = MemberId(activity.member_id);
+        let leader = MemberId::from_wire(activity.leader);
         let name = if activity.member_name.is_empty() { to_hex(id) } else { plain(&activity.member_name) };
         let is_down = !activity.unavailable.is_empty() && !activity.has_no_diagnostics;
         let failure = is_down.then(|| classify(report.unavailable_kind(), &activity.unavailable));
         let paused = report.outlook.as_ref().map(Paused::of).unwrap_or_default();
-        Self { id, name, listing, activity, report, failure, paused }
+        Self { id, leader, name, listing, activity, report, failure, paused }
     }
 
     pub fn subject(&self) -> Subject {
@@ -151,7 +155,7 @@ impl Cluster {
         Self { id, members, strangers, slow_requests, silent_endpoints }
     }
 
-    pub fn member(&self, id: u64) -> Option<&Member> {
+    pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 
@@ -167,7 +171,7 @@ impl Cluster {
     /// The connections between members: from whom, to whom, and how they do.
     pub fn contacts(&self) -> impl Iterator<Item = (&Member, &Member, &Contact)> {
         let all = self.answering().flat_map(|from| from.report.contacts.iter().map(move |contact| (from, contact)));
-        all.filter_map(|(from, contact)| Some((from, self.member(contact.member_id)?, contact)))
+        all.filter_map(|(from, contact)| Some((from, self.member(MemberId(contact.member_id))?, contact)))
     }
 
     /// What the caller found at the client URL of a member.
@@ -199,11 +203,10 @@ impl Cluster {
     }
 
     /// The leader of the newest term. `None` if no member knows one, if it has stepped down, or if it reaches no majority.
-    pub fn leader(&self) -> Option<u64> {
-        let following = self.answering().filter(|member| member.activity.leader != 0);
-        let (term, leader) = following.map(|member| (member.report.term, member.activity.leader)).max()?;
+    pub fn leader(&self) -> Option<MemberId> {
+        let (term, leader) = self.answering().filter_map(|member| Some((member.report.term, member.leader?))).max()?;
         let own = self.member(leader);
-        if own.is_some_and(|own| own.answers() && own.activity.leader != leader && own.report.term >= term) {
+        if own.is_some_and(|own| own.answers() && own.leader != Some(leader) && own.report.term >= term) {
             return None;
         }
         // A leader of this version would have passed on the reports of a majority.
@@ -213,15 +216,16 @@ impl Cluster {
     }
 
     /// The ids of the members with this alarm, as any member knows them.
-    pub fn alarmed(&self, kind: AlarmType) -> Vec<u64> {
+    pub fn alarmed(&self, kind: AlarmType) -> Vec<MemberId> {
         let alarms = self.answering().flat_map(|member| &member.activity.alarms);
-        let mut ids: Vec<u64> = alarms.filter(|alarm| alarm.alarm() == kind).map(|alarm| alarm.member_id).collect();
+        let mut ids: Vec<MemberId> =
+            alarms.filter(|alarm| alarm.alarm() == kind).map(|alarm| MemberId(alarm.member_id)).collect();
         ids.sort_unstable();
         ids.dedup();
         ids
     }
 
-    pub fn name(&self, id: u64) -> String {
+    pub fn name(&self, id: MemberId) -> String {
         self.member(id).map_or_else(|| to_hex(id), |member| member.name.clone())
     }
 

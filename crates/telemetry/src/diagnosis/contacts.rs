@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{Contact, FailureKind, LastError, SilentEndpoint};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::time;
@@ -54,7 +55,7 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
 }
 
 /// Each broken link is named by one finding.
-fn with_leader(cluster: &Cluster, leader: u64, mut broken: Vec<BrokenLink>) -> Vec<Finding> {
+fn with_leader(cluster: &Cluster, leader: MemberId, mut broken: Vec<BrokenLink>) -> Vec<Finding> {
     broken.retain(|link| !(link.is_unanimous && addresses::has_moved(link.to)));
     let cut_off: Vec<&Member> = cluster.answering().filter(|member| is_cut_off(member, leader, &broken)).collect();
     let mut found: Vec<Finding> = cluster.members.iter().filter_map(|member| unreachable(cluster, member)).collect();
@@ -75,7 +76,7 @@ pub fn lasting_failure(from: &Member, to: &Member, contact: &Contact) -> Option<
 }
 
 impl BrokenLink<'_> {
-    fn touches(&self, id: u64) -> bool {
+    fn touches(&self, id: MemberId) -> bool {
         self.from.id == id || self.to.id == id
     }
 }
@@ -197,7 +198,7 @@ fn no_election(cluster: &Cluster, down: &[&Member], broken: &[BrokenLink]) -> (S
 
 /// What the loss of further members would mean.
 fn tolerance(cluster: &Cluster) -> String {
-    let is_working = |member: &&Member| member.activity.has_no_diagnostics || member.activity.leader != 0;
+    let is_working = |member: &&Member| member.activity.has_no_diagnostics || member.leader.is_some();
     match cluster.voters().filter(is_working).count().checked_sub(cluster.majority()) {
         None => "it may still be connected to the leader".to_owned(),
         Some(0) => "if one more voting member fails, nothing can be written any more".to_owned(),
@@ -267,7 +268,7 @@ fn never_started(member: &Member, effect: &str) -> Finding {
 fn last_error<'a>(cluster: &'a Cluster, member: &Member) -> Option<&'a LastError> {
     let failing = cluster.contacts().filter(|(_, to, contact)| to.id == member.id && !contact.failure.is_empty());
     let errors = failing.filter_map(|(from, _, contact)| {
-        let error = from.report.last_errors.iter().find(|error| error.member_id == member.id)?;
+        let error = from.report.last_errors.iter().find(|error| error.member_id == member.id.0)?;
         (error.age_milliseconds <= contact.failing_milliseconds.saturating_add(ENDING_MILLISECONDS)).then_some(error)
     });
     errors.min_by_key(|error| error.age_milliseconds).filter(|_| member.is_down())
@@ -283,31 +284,31 @@ fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
 }
 
 /// In how many directions a member and the leader do not reach each other.
-fn broken_directions(member: &Member, leader: u64, broken: &[BrokenLink]) -> usize {
+fn broken_directions(member: &Member, leader: MemberId, broken: &[BrokenLink]) -> usize {
     broken.iter().filter(|link| member.id != leader && link.touches(member.id) && link.touches(leader)).count()
 }
 
 /// A learner never campaigns, so it keeps the name of a leader that it no longer hears.
-fn is_deaf_learner(member: &Member, leader: u64, broken: &[BrokenLink]) -> bool {
+fn is_deaf_learner(member: &Member, leader: MemberId, broken: &[BrokenLink]) -> bool {
     member.activity.is_learner && broken_directions(member, leader, broken) == 2
 }
 
-fn is_cut_off(member: &Member, leader: u64, broken: &[BrokenLink]) -> bool {
+fn is_cut_off(member: &Member, leader: MemberId, broken: &[BrokenLink]) -> bool {
     let Member { activity, report, .. } = member;
-    let has_lasted = activity.leader == 0
+    let has_lasted = member.leader.is_none()
         && activity.uptime_seconds >= STARTING_SECONDS
         && (report.is_partial || report.leaderless_milliseconds >= ELECTION_MILLISECONDS);
     is_deaf_learner(member, leader, broken)
-        || (activity.leader != leader && (has_lasted || broken_directions(member, leader, broken) > 0))
+        || (member.leader != Some(leader) && (has_lasted || broken_directions(member, leader, broken) > 0))
 }
 
-fn without_leader(cluster: &Cluster, member: &Member, leader: u64, broken: &[BrokenLink]) -> Finding {
+fn without_leader(cluster: &Cluster, member: &Member, leader: MemberId, broken: &[BrokenLink]) -> Finding {
     let name = &member.name;
-    let state = match (member.activity.leader, member.report.leaderless_milliseconds) {
-        (0, 0) => "has no leader".to_owned(),
-        (0, since) => format!("has had no leader for {}", time(Duration::from_millis(since))),
+    let state = match (member.leader, member.report.leaderless_milliseconds) {
+        (None, 0) => "has no leader".to_owned(),
+        (None, since) => format!("has had no leader for {}", time(Duration::from_millis(since))),
         _ if is_deaf_learner(member, leader, broken) => "is a learner that is cut off from the leader".to_owned(),
-        (former, _) => format!("still takes {} for the leader", cluster.name(former)),
+        (Some(former), _) => format!("still takes {} for the leader", cluster.name(former)),
     };
     let links: Vec<BrokenLink> = broken.iter().copied().filter(|link| link.touches(member.id)).collect();
     let summary = format!(
@@ -327,15 +328,15 @@ fn without_leader(cluster: &Cluster, member: &Member, leader: u64, broken: &[Bro
 }
 
 /// The only member that is at one end of all these connections; if there is none, or two, all their ends.
-fn common_subject(pairs: &[[u64; 2]]) -> Subject {
-    let is_in_all = |id: &u64| pairs.iter().all(|pair| pair.contains(id));
-    let common: Vec<u64> = pairs.iter().take(1).flatten().copied().filter(is_in_all).collect();
+fn common_subject(pairs: &[[MemberId; 2]]) -> Subject {
+    let is_in_all = |id: &MemberId| pairs.iter().all(|pair| pair.contains(id));
+    let common: Vec<MemberId> = pairs.iter().take(1).flatten().copied().filter(is_in_all).collect();
     if let [only] = common[..] { Subject::Member(only) } else { Subject::Between(pairs.concat()) }
 }
 
 fn broken_link(broken: &[BrokenLink]) -> Option<Finding> {
     let target = broken.first()?.to;
-    let pairs: Vec<[u64; 2]> = broken.iter().map(|link| [link.from.id, link.to.id]).collect();
+    let pairs: Vec<[MemberId; 2]> = broken.iter().map(|link| [link.from.id, link.to.id]).collect();
     let urls: Vec<String> = target.peer_urls().iter().map(|url| plain(url)).collect();
     let scope = match !urls.is_empty() && broken.iter().all(|link| link.to.id == target.id) {
         true => format!("Only connections to {} fail, at {}.", target.name, listed(&urls)),

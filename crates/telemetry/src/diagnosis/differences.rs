@@ -1,6 +1,7 @@
 //! Members that hold different data: by the alarm of the checks for corruption, by their histories or by their revisions.
 
 use kvorum_api::HistoryName;
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::Position;
 use kvorum_base::units::count;
@@ -14,11 +15,11 @@ const COMPARE: &str = "`kvorumctl endpoint hashkv --cluster --rev N` compares th
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let suspects = cluster.alarmed(AlarmType::Corrupt);
     // Without a majority that agrees, the alarm has the id 0.
-    let alarms = suspects.iter().map(|id| corrupt(cluster, Some(*id).filter(|id| *id != 0), suspects.len()));
+    let alarms = suspects.iter().map(|id| corrupt(cluster, MemberId::from_wire(id.0), suspects.len()));
     alarms.chain(different_histories(cluster).or_else(|| different_revisions(cluster))).collect()
 }
 
-fn corrupt(cluster: &Cluster, suspect: Option<u64>, suspects: usize) -> Finding {
+fn corrupt(cluster: &Cluster, suspect: Option<MemberId>, suspects: usize) -> Finding {
     let summary = format!("The alarm CORRUPT is raised: the data of {}.", who_differs(cluster, suspect));
     let advice = match suspect.map(|id| cluster.member(id)) {
         Some(Some(member)) if suspects == 1 && is_dispensable(cluster, member) => {
@@ -57,7 +58,7 @@ fn can_follow(earlier: Position, later: Position) -> bool {
     raised.zip(later.index.checked_sub(earlier.index)).is_some_and(|(raised, entries)| raised <= entries)
 }
 
-fn agree_without(positions: &[(&Member, Position)], left_out: Option<u64>) -> bool {
+fn agree_without(positions: &[(&Member, Position)], left_out: Option<MemberId>) -> bool {
     let rest = || positions.iter().filter(|(member, _)| Some(member.id) != left_out).map(|(_, position)| *position);
     rest().all(|one| rest().all(|other| can_follow(one, other) || can_follow(other, one)))
 }
@@ -65,7 +66,7 @@ fn agree_without(positions: &[(&Member, Position)], left_out: Option<u64>) -> bo
 fn different_revisions(cluster: &Cluster) -> Option<Finding> {
     // Only members that follow one leader have the same log.
     let leader = cluster.leader()?;
-    let following = || cluster.answering().filter(|member| member.activity.leader == leader);
+    let following = || cluster.answering().filter(|member| member.leader == Some(leader));
     let term = following().map(|member| member.report.term).max()?;
     let current = following().filter(|member| member.report.term == term);
     let positions: Vec<_> = current.filter_map(|member| Some((member, member.report.position?))).collect();
@@ -90,7 +91,7 @@ fn different_revisions(cluster: &Cluster) -> Option<Finding> {
     Some(Finding::critical(Cause::DifferentData, subject, summary).with_advice(advice))
 }
 
-fn who_differs(cluster: &Cluster, suspect: Option<u64>) -> String {
+fn who_differs(cluster: &Cluster, suspect: Option<MemberId>) -> String {
     match suspect {
         None => "the members differ from each other".to_owned(),
         Some(id) => format!("{} differ from those of the other members", cluster.name(id)),

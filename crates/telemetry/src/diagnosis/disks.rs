@@ -66,7 +66,7 @@ fn slow_log(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let syncs = slow_syncs(member)?;
     let name = &member.name;
     let cost = member.stage_time(&[Stage::Disk]);
-    let is_successor = |voter: &&Member| voter.answers() && voter.activity.leader != 0 && slow_syncs(voter).is_none();
+    let is_successor = |voter: &&Member| voter.answers() && voter.leader.is_some() && slow_syncs(voter).is_none();
     // Otherwise writes would wait for a slow disk whoever leads.
     let has_fast_majority = cluster.voters().filter(is_successor).count() >= cluster.majority();
     let remedy = catalog::entry(Cause::SlowDisk).remedy;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{LateFollower, Stall};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::{count, time};
@@ -46,9 +47,9 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
 
 /// A member that hears its leader and has a working disk, but does not get or store the entries.
 fn late_follower(cluster: &Cluster, leader: &Member, late: &LateFollower) -> Option<Finding> {
-    let member = cluster.member(late.member_id)?;
+    let member = cluster.member(MemberId(late.member_id))?;
     let is_hindered = member.answers()
-        && (member.activity.leader != leader.id
+        && (member.leader != Some(leader.id)
             || member.report.stall() == Stall::LogStalled
             || slow_syncs(member).is_some());
     let milliseconds_min = if member.is_down() { SILENT_LATE_MILLISECONDS_MIN } else { LATE_MILLISECONDS_MIN };
@@ -107,7 +108,7 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
 
 fn promotable(member: &Member, committed: u64) -> Option<Finding> {
     let activity = &member.activity;
-    if !activity.is_learner || activity.leader == 0 || activity.applied_index * 100 < committed * READY_PERCENT {
+    if !activity.is_learner || member.leader.is_none() || activity.applied_index * 100 < committed * READY_PERCENT {
         return None;
     }
     let summary = format!("The learner {} has caught up, but does not vote yet.", member.name);

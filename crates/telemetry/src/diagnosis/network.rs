@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{Severity, Stage};
 
 use super::cluster::{Cluster, Member, names};
@@ -44,7 +45,7 @@ fn round_trips(cluster: &Cluster) -> Vec<RoundTrip<'_>> {
     let mut all = Vec::new();
     for from in cluster.answering() {
         for link in from.activity.links.iter().filter(|link| link.is_connected && link.round_trip_microseconds > 0) {
-            let to = cluster.member(link.member_id);
+            let to = cluster.member(MemberId(link.member_id));
             all.extend(to.map(|to| RoundTrip { ends: [from, to], microseconds: link.round_trip_microseconds }));
         }
     }
@@ -55,7 +56,7 @@ fn round_trips(cluster: &Cluster) -> Vec<RoundTrip<'_>> {
 /// A member's fastest connection. A delay in one direction appears in the probes of both its ends, or only in those of one if a
 /// proxy causes it.
 fn fastest_of(cluster: &Cluster, trips: &[RoundTrip], member: &Member) -> Option<u64> {
-    let touches = |trip: &RoundTrip, id: u64| trip.ends.iter().any(|end| end.id == id);
+    let touches = |trip: &RoundTrip, id: MemberId| trip.ends.iter().any(|end| end.id == id);
     let own: Vec<&RoundTrip> = trips.iter().filter(|trip| touches(trip, member.id)).collect();
     let with = |other: &Member| own.iter().filter(|trip| touches(trip, other.id)).map(|trip| trip.microseconds).max();
     cluster.members.iter().filter(|other| other.id != member.id).filter_map(with).min()

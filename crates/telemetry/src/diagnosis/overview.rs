@@ -60,7 +60,7 @@ fn requests(cluster: &Cluster) -> String {
 pub fn view(cluster: &Cluster, member: &Member) -> MemberView {
     let activity = &member.activity;
     MemberView {
-        member_id: member.id,
+        member_id: member.id.0,
         name: if activity.member_name.is_empty() { member.name.clone() } else { activity.member_name.clone() },
         is_learner: activity.is_learner,
         client_urls: member.client_urls().to_vec(),
@@ -73,7 +73,7 @@ pub fn view(cluster: &Cluster, member: &Member) -> MemberView {
 }
 
 fn shown_contact(from: &Member, to: &Member) -> Option<Contact> {
-    let contact = from.report.contacts.iter().find(|contact| contact.member_id == to.id)?;
+    let contact = from.report.contacts.iter().find(|contact| contact.member_id == to.id.0)?;
     Some(match lasting_failure(from, to, contact) {
         Some(_) => contact.clone(),
         None => Contact { failure: String::new(), failing_milliseconds: 0, ..*contact },

@@ -80,7 +80,8 @@ fn copied_client_url(cluster: &Cluster) -> Option<Finding> {
 
 /// How far a member's clock is behind those of most others, in milliseconds. Half of them may be wrong themselves.
 fn clock_behind(cluster: &Cluster, member: &Member) -> i64 {
-    let links = cluster.answering().flat_map(|other| &other.activity.links).filter(|link| link.member_id == member.id);
+    let links =
+        cluster.answering().flat_map(|other| &other.activity.links).filter(|link| link.member_id == member.id.0);
     let own = member.activity.links.iter().map(|link| link.clock_behind_milliseconds.saturating_neg());
     let mut differences: Vec<i64> = links.map(|link| link.clock_behind_milliseconds).chain(own).collect();
     differences.sort_by_key(|difference| difference.unsigned_abs());

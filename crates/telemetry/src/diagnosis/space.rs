@@ -1,5 +1,6 @@
 //! The space of the database: the alarm NOSPACE, the quota, free pages, and a history that is never compacted.
 
+use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::reserve::Kind;
 use kvorum_api::kvorumpb::{MemberActivity, PrefixShare, Reserve};
@@ -52,7 +53,8 @@ fn kept_revisions(member: &Member) -> u64 {
 /// One finding, for the member with the smallest quota.
 fn no_space(cluster: &Cluster) -> Option<Finding> {
     let full = cluster.alarmed(AlarmType::Nospace);
-    let quota_of = |id: u64| cluster.member(id).map(|member| member.activity.db_size_quota).filter(|quota| *quota > 0);
+    let quota_of =
+        |id: MemberId| cluster.member(id).map(|member| member.activity.db_size_quota).filter(|quota| *quota > 0);
     let id = full.iter().copied().min_by_key(|id| (quota_of(*id).unwrap_or(i64::MAX), cluster.name(*id)))?;
     let member = cluster.answering().find(|member| member.id == id);
     let is_history =

@@ -1,6 +1,7 @@
 //! Reports that do not belong to the cluster: the caller's endpoints lead to another cluster, to a member that was removed,
 //! or to two halves that have each become a cluster.
 
+use kvorum_api::MemberId;
 use kvorum_base::ids::to_hex;
 
 use super::cluster::{Cluster, Member};
@@ -80,7 +81,7 @@ fn forced(cluster: &Cluster, member: &Member) -> Finding {
 /// `--force-new-cluster` keeps the id of the cluster.
 fn split(cluster: &Cluster) -> Option<Finding> {
     let has_side = |member: &&Member| {
-        member.report.cluster_id == cluster.id && member.activity.leader != 0 && !member.report.members.is_empty()
+        member.report.cluster_id == cluster.id && member.leader.is_some() && !member.report.members.is_empty()
     };
     let following = || cluster.members.iter().chain(&cluster.strangers).filter(has_side);
     let (one, other) = following().find_map(|one| Some((one, following().find(|other| excludes(one, other))?)))?;
@@ -93,6 +94,6 @@ fn split(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn excludes(one: &Member, other: &Member) -> bool {
-    one.activity.leader != other.activity.leader
-        && one.report.members.iter().all(|listed| ![other.id, other.activity.leader].contains(&listed.id))
+    one.leader != other.leader
+        && one.report.members.iter().all(|listed| ![Some(other.id), other.leader].contains(&Some(MemberId(listed.id))))
 }

@@ -40,7 +40,9 @@ impl World {
         let writes = running.raft.take_writes();
         let is_leader = running.leads();
         let term_before = running.written.term;
-        let (mut appended, mut last, mut has_installed): (Option<Appended>, u64, bool) = (None, 0, false);
+        let mut appended: Option<Appended> = None;
+        let mut last = 0;
+        let mut has_installed = false;
         for write in writes {
             let persist = write.persist();
             last = persist.number;
