@@ -2,11 +2,11 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use kvorum_testkit::command::finish;
+use kvorum_testkit::command::{MACHINE_CAUSES, finish};
 use kvorum_testkit::ports::free_address;
 use rustix::process::Signal;
 
-use super::server::{TestServer, words};
+use super::server::{TestServer, with_enough_time, words};
 
 #[test]
 fn member_list_and_endpoint_status() {
@@ -32,10 +32,17 @@ fn member_list_and_endpoint_status() {
 fn why_and_top_show_names_that_cannot_control_a_terminal() {
     let server = TestServer::start();
     server.output("put a\x1b[2J/b 1");
-    let healthy = server.output("why");
-    assert!(healthy.starts_with("Nothing is wrong. The only member answers, "), "{healthy}");
-    let json: serde_json::Value = serde_json::from_str(&server.output("why -w json")).expect("JSON");
-    assert!(json["summary"].as_str().is_some_and(|summary| healthy.contains(&summary[..20])), "{json}");
+    let json = server.run("why -w json").json();
+    let mut causes = json["findings"].as_array().into_iter().flatten().map(|finding| finding["cause"].as_str());
+    assert!(causes.all(|cause| cause.is_some_and(|cause| MACHINE_CAUSES.contains(&cause))), "{json}");
+    assert!(json["summary"].as_str().is_some_and(|summary| summary.starts_with("The only member answers, ")), "{json}");
+    let text = server.run("why").output;
+    assert!(text.contains("The only member answers, "), "{text}");
+    assert_ne!(
+        text.starts_with("Nothing is wrong. "),
+        MACHINE_CAUSES.iter().any(|cause| text.contains(cause)),
+        "{text}"
+    );
     let shown = server.output("top --once");
     assert!(shown.contains("\na\\x1b[2J/ ") && shown.contains("/etcdserverpb.KV/Put"), "{shown}");
     assert!(!shown.contains('\x1b'), "{shown}");
@@ -71,13 +78,19 @@ fn hashes_agree_and_unreachable_endpoints_are_named() {
     let rows: Vec<Vec<&str>> = both.lines().map(|line| line.split(", ").collect()).collect();
     assert_eq!((rows.len(), &rows[0][1..]), (2, &rows[1][1..]), "{both}");
     let unused_address = free_address();
-    let outcome = server.run(&format!("endpoint status --endpoints {unused_address},{address} --command-timeout 5s"));
+    let ask_both = |question: &str| {
+        let run = |timeouts: &str| {
+            server.run(&format!("endpoint {question} --endpoints {unused_address},{address} {timeouts}"))
+        };
+        with_enough_time(run, |outcome| !outcome.output.is_empty() && outcome.errors.contains("refused"))
+    };
+    let outcome = ask_both("status");
     assert_eq!((outcome.code, outcome.output.lines().count()), (1, 1), "{outcome:?}");
     let expected = format!("Failed to get the status of endpoint {unused_address} (context deadline exceeded)");
     let (first, reason) = outcome.errors.split_once('\n').expect("two lines");
     assert_eq!(first, expected);
     assert!(reason.contains(&unused_address.to_string()) && reason.contains("refused"), "{reason}");
-    let outcome = server.run(&format!("endpoint health --endpoints {unused_address},{address} --command-timeout 5s"));
+    let outcome = ask_both("health");
     assert_eq!((outcome.code, outcome.output.lines().count()), (1, 1), "{outcome:?}");
     let (_, reason) =
         outcome.errors.split_once("Error: unhealthy cluster\n").expect("the cluster must be reported as unhealthy");

@@ -68,6 +68,19 @@ impl TestServer {
     }
 }
 
+/// For a command that ends only by its timeout, and reports what has happened until then. `run` gets the flags of longer and
+/// longer timeouts, until that is as far as the test needs.
+pub fn with_enough_time(run: impl Fn(&str) -> Outcome, is_far_enough: impl Fn(&Outcome) -> bool) -> Outcome {
+    let mut seconds = 1;
+    loop {
+        let outcome = run(&format!("--command-timeout {seconds}s --dial-timeout {seconds}s"));
+        if is_far_enough(&outcome) || seconds >= OUTPUT_TIMEOUT.as_secs() {
+            return outcome;
+        }
+        seconds *= 4;
+    }
+}
+
 /// Splits a command line at spaces; `''` is an empty word.
 pub fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().map(|word| if word == "''" { "" } else { word }).collect()

@@ -8,13 +8,10 @@ use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair
 use kvorum_testkit::command::{Outcome, finish};
 use rustix::process::Signal;
 
-use super::server::{RunningCommand, TestServer, words};
+use super::server::{RunningCommand, TestServer, with_enough_time, words};
 
 /// Flags for a command that cannot connect.
 const SHORT_TIMEOUTS: &str = "--command-timeout 300ms --dial-timeout 300ms";
-
-/// Flags that leave enough time for a TLS handshake to fail on a busy machine.
-const HANDSHAKE_TIMEOUTS: &str = "--command-timeout 2s --dial-timeout 2s";
 
 /// A member that requires client certificates, and a folder with certificates from its CA and from an unknown one.
 struct TlsServer {
@@ -113,7 +110,9 @@ fn tls_flags_apply_to_sockets_that_have_tls() {
                 assert_eq!(run(endpoint, "").errors, "", "{endpoint} with a certificate for {names:?}");
             }
         } else {
-            assert!(run("unix://@/etcd.sock", HANDSHAKE_TIMEOUTS).errors.contains("not valid for name"));
+            let is_explained = |outcome: &Outcome| outcome.errors.contains("not valid for name");
+            let outcome = with_enough_time(|timeouts| run("unix://@/etcd.sock", timeouts), is_explained);
+            assert!(is_explained(&outcome), "{outcome:?}");
             assert_eq!(run("unixs://@/plain", SHORT_TIMEOUTS).code, 1);
         }
     }
@@ -129,7 +128,8 @@ fn certificate_errors_are_explained() {
         ("--cacert @/stranger.crt", "x509: certificate signed by unknown authority"),
         ("--insecure-skip-tls-verify", "CertificateRequired"),
     ] {
-        let outcome = secured.run(&format!("get a {line} {HANDSHAKE_TIMEOUTS}"), &[]);
+        let run = |timeouts: &str| secured.run(&format!("get a {line} {timeouts}"), &[]);
+        let outcome = with_enough_time(run, |outcome| outcome.errors.contains(detail));
         assert_eq!((outcome.code, &*outcome.output), (1, ""), "{line}: {outcome:?}");
         assert!(outcome.errors.starts_with("Error: context deadline exceeded\n"), "{line}: {outcome:?}");
         assert!(outcome.errors.contains(detail), "{line}: {outcome:?}");

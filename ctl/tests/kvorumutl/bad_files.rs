@@ -292,7 +292,7 @@ fn a_pipe_is_refused_with_the_advice_to_use_a_file() {
     for pipe in ["/dev/stdin", "-", text(&named)] {
         let restore = ["snapshot", "restore", pipe, "--data-dir", text(&target), "--skip-hash-check"];
         for arguments in [&restore, &restore[..5], &["snapshot", "status", pipe], &["hashkv", pipe]] {
-            let mut command = std::process::Command::new(kvorumutl());
+            let mut command = kvorum_testkit::command::kvorumutl();
             let output = command.args(arguments).stdin(std::process::Stdio::piped()).output().expect("the tool runs");
             let stderr = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.code() == Some(1) && stderr.contains("to a file first"), "{arguments:?}: {stderr}");

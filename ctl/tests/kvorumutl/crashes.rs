@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::support::{State, fill, kvorumutl, run, save, state, succeed, text};
 use kvorum_interop::disk::{Calls, Fault, ForgetfulDisk, Forgetting, Strike, forgetful_disk, tree};
@@ -36,7 +35,7 @@ fn crash_at_each_step(library: &Path, arguments: impl Fn(&Path) -> Vec<String>, 
         std::fs::create_dir(&watched).expect("a folder");
         let disk = ForgetfulDisk::new(library, &watched).expect("a folder for the undo records");
         disk.arm(true).expect("a file can be created");
-        let mut command = Command::new(kvorumutl());
+        let mut command = kvorum_testkit::command::kvorumutl();
         command.args(arguments(&watched)).envs(disk.environment(None, Some(&fault("watched", number))));
         let output = command.output().expect("the tool runs");
         disk.crash(Forgetting::Everything, &mut Random::new(number)).expect("unsynced writes can be undone");

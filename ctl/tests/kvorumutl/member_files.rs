@@ -47,7 +47,7 @@ async fn a_dead_members_database_serves_as_a_backup() {
         printed(kvorumutl(), &["snapshot", "status", text(file)]).split(", ").take(3).collect::<Vec<_>>().join(" ")
     };
     let hash = |file: &Path| printed(kvorumutl(), &["hashkv", text(file)]);
-    let mut relative = std::process::Command::new(kvorumutl());
+    let mut relative = kvorum_testkit::command::kvorumutl();
     relative.current_dir(data.join("member/snap")).args(["hashkv", "db"]);
     assert_eq!(tools::run(&mut relative), Ok(hash(&backup)));
     for file in [&own, &as_in_etcd, &copy] {
@@ -160,7 +160,7 @@ async fn defrag_and_migrate_leave_etcds_directory_to_etcd() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("snap/db is in use"), "{refused:?}");
     let before = database.metadata().expect("etcd has a database").len();
     // This one waits for the stop.
-    let mut defrag = std::process::Command::new(kvorumutl());
+    let mut defrag = kvorum_testkit::command::kvorumutl();
     let mut defrag = defrag.args(["defrag", "--data-dir", text(&data), "--timeout=0"]).spawn().expect("the tool runs");
     member.stop();
     assert!(defrag.wait().expect("the tool ends").success());

@@ -7,6 +7,10 @@ use std::process::{Command, Output, Stdio};
 use crate::process::let_children_be_interrupted;
 use crate::tools;
 
+/// The findings of `kvorumctl why` that depend on the free disk and memory of the machine that runs the tests.
+pub const MACHINE_CAUSES: [&str; 5] =
+    ["disk-nearly-full", "disk-too-small", "inodes-nearly-used-up", "memory-nearly-full", "threads-nearly-used-up"];
+
 /// Variables with these beginnings set flags of the tools.
 const SETTINGS: [&str; 2] = ["ETCDCTL_", "KVORUMCTL_"];
 

@@ -10,6 +10,7 @@ use kvorum_interop::disk::forgetful_disk;
 use kvorum_interop::faults::cluster::{Cluster, Setup};
 use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
 use kvorum_testkit::command;
+use kvorum_testkit::command::MACHINE_CAUSES;
 use kvorum_testkit::frames::*;
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Member;
@@ -24,10 +25,6 @@ use tonic::Status;
 
 /// The disk of the machine that runs the tests must not matter.
 const ANY_DISK: &str = "--unsafe-no-fsync";
-
-/// Causes that depend on the free disk and memory of that machine, which no test here plants.
-const MACHINE_CAUSES: [&str; 5] =
-    ["disk-nearly-full", "disk-too-small", "inodes-nearly-used-up", "memory-nearly-full", "threads-nearly-used-up"];
 
 /// What `kvorumctl why` prints, without findings of [`MACHINE_CAUSES`].
 async fn why(url: &str) -> Value {
