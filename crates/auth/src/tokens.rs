@@ -235,6 +235,7 @@ impl Table {
         Some(receiver)
     }
 
+    /// The only way out of the table: threads keep sessions, and might extend one that nothing could end any more.
     fn end(&mut self, ends: impl Fn(&Session) -> bool) {
         self.sessions.retain(|_, session| {
             let ended = ends(session);
@@ -245,7 +246,7 @@ impl Table {
 
     fn sweep(&mut self, now: MemberTime) {
         self.swept_at = now;
-        self.sessions.retain(|_, session| session.deadline() > now);
+        self.end(|session| session.deadline() <= now);
     }
 }
 
@@ -311,6 +312,15 @@ mod tests {
         assert_eq!(user(&tokens, 3, "a.1"), None);
         tokens.note_applied(MemberTime::from_millis(4), at(5), vec![TokenChange::AllForgotten]);
         assert!(!bob.touch(MemberTime::from_millis(5), Duration::from_millis(10_000)));
+    }
+
+    #[test]
+    fn a_thread_that_read_the_clock_before_a_sweep_does_not_revive_the_session() {
+        let tokens = serving();
+        tokens.note_applied(MemberTime::from_millis(0), at(3), vec![assigned("alice", "a.1")]);
+        let cached = tokens.find(MemberTime::from_millis(1), "a.1").expect("alice's");
+        assert_eq!(tokens.count(MemberTime::from_millis(10_500)), 0);
+        assert_eq!(tokens.confirm(MemberTime::from_millis(9_999), &cached), None, "no change of users could end it");
     }
 
     /// Polls once. `wakes` counts how often the future asked to be polled again.
