@@ -171,7 +171,7 @@ impl Dispatcher {
             M::LeaseRevoke => lease::revoke(core, call, message).await,
             M::LeaseTimeToLive => lease::time_to_live(core, callers, dialer, call, message).await,
             M::LeaseLeases => lease::leases(core, callers, call),
-            M::MemberList => cluster::member_list(core, message).await,
+            M::MemberList => cluster::member_list(core, callers, call, message).await,
             M::MemberAdd => cluster::member_add(core, message).await,
             M::MemberRemove => cluster::member_remove(core, message).await,
             M::MemberUpdate => cluster::member_update(core, message).await,

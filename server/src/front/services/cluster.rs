@@ -8,15 +8,15 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_peer::Dialer;
 
-use crate::front::thread::linearize;
+use crate::front::thread::Callers;
 use crate::front::transport::{Call, Status, decode, frame_of};
 use crate::member::core::Core;
 use crate::member::membership_changes;
 
-pub async fn member_list(core: &Core, message: Bytes) -> Result<Bytes, Status> {
+pub async fn member_list(core: &Core, callers: &Callers, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let request: MemberListRequest = decode(&message)?;
     if request.linearizable {
-        linearize(core).await?;
+        callers.linearize(call).await?;
     }
     let members = core.reader.members().members.values().map(to_wire).collect();
     Ok(frame_of(&MemberListResponse { header: core.response_header(0), members }))

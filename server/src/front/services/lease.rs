@@ -10,7 +10,7 @@ use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstL
 use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
 
-use crate::front::thread::{Callers, linearize, raise_no_space};
+use crate::front::thread::{Callers, raise_no_space};
 use crate::front::transport::{Call, Status, decode, frame_of};
 use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX};
 use crate::member::core::Core;
@@ -59,7 +59,7 @@ pub async fn time_to_live(
         && callers.are_checked()
     {
         // The answer may come from the leader, with keys and permissions that this member has not applied yet.
-        linearize(core).await?;
+        callers.linearize(call).await?;
         check_may_read(callers, call, &found.keys)?;
     }
     let missing = || LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
@@ -86,7 +86,7 @@ pub fn leases(core: &Core, callers: &Callers, call: &Call) -> Result<Bytes, Stat
 
 /// `Keys.FirstLeases`: the beginning of [`leases`], for the console.
 pub async fn first_leases(core: &Core, callers: &Callers, call: &Call) -> Result<Bytes, Status> {
-    linearize(core).await?;
+    callers.linearize(call).await?;
     let leases = readable(callers, call, core.reader.first_lease_ids(FIRST_LEASES_MAX))?;
     let header = core.current_header();
     let count = core.reader.lease_count() as u64;
@@ -96,7 +96,7 @@ pub async fn first_leases(core: &Core, callers: &Callers, call: &Call) -> Result
 /// `Keys.FirstLeaseKeys`: the beginning of the keys of [`time_to_live`], for the console.
 pub async fn first_keys(core: &Core, callers: &Callers, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let FirstLeaseKeysRequest { lease } = decode(&message)?;
-    linearize(core).await?;
+    callers.linearize(call).await?;
     let (keys, count) = core.reader.first_lease_keys(lease, FIRST_LEASE_KEYS_MAX);
     let keys: Vec<Bytes> = keys.into_iter().map(Bytes::from).collect();
     check_may_read(callers, call, &keys)?;

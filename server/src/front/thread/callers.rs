@@ -11,7 +11,8 @@ use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
 use kvorum_store::{Access, AuthState};
 
-use crate::front::transport::Call;
+use super::reads::linearize;
+use crate::front::transport::{Call, Status};
 use crate::limits::PROVEN_TOKENS_MAX;
 use crate::member::core::Core;
 
@@ -133,6 +134,15 @@ impl Callers {
     pub async fn admit_stream(&self, call: &mut Call) -> Result<(), EtcdError> {
         let identity = self.identify(&call.credentials).await?;
         self.admit(call, identity, &[])
+    }
+
+    /// Waits as [`linearize`] does. Fails if the entries that were applied meanwhile have ended the caller's token.
+    pub async fn linearize(&self, call: &Call) -> Result<(), Status> {
+        linearize(&self.core).await?;
+        if call.identity.is_some() {
+            self.identify(&call.credentials).await?;
+        }
+        Ok(())
     }
 
     /// Checks the caller's permission for these keys.

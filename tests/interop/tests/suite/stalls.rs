@@ -5,6 +5,7 @@ mod leases;
 mod messages;
 mod recovery;
 mod stops;
+mod tokens;
 
 use std::time::Duration;
 
