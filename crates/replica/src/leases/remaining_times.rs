@@ -104,7 +104,8 @@ mod tests {
         let context =
             Context { ids: vec![1, 2], remaining_milliseconds: vec![-6_000; 2], credit_milliseconds: vec![7_000, 100] };
         let message = Message { context: Some(context.encode_to_vec().into()), ..Message::default() };
-        let deadlines = Inherited::from_message(MemberTime::from_millis(300), &message).unwrap().into_deadlines();
+        let deadlines =
+            Inherited::from_message(MemberTime::from_millis(300), &message).expect("decoded").into_deadlines();
         let ends: Vec<u64> = deadlines.iter().map(|lease| (lease.at + lease.credit).as_millis()).collect();
         assert_eq!(ends, [1_300, 0]);
     }

@@ -69,7 +69,7 @@ fn counts_are_exact_across_creations_deletions_and_compactions() {
             let (action, keys) = if round == 80 { (1, 3_000..17_000) } else { (random.below(10), keys) };
             match action {
                 0 if !states.is_empty() => {
-                    let revision = *states.keys().nth(random.below(states.len() as u64) as usize).unwrap();
+                    let revision = *states.keys().nth(random.below(states.len() as u64) as usize).expect("a state");
                     let compaction = Some(CompactionRequest { revision, physical: false });
                     store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
                     store.compact_fully(500);

@@ -19,10 +19,12 @@ async fn a_linearizable_read_refuses_a_token_that_ended_while_it_waited() {
     leader.try_put(pb::PutRequest { lease: id, ..put("key", "") }).await.expect("a put");
     let root = || "root".to_owned();
     let mut auth = leader.auth();
-    auth.user_add(pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() }).await.unwrap();
-    auth.role_add(pb::AuthRoleAddRequest { name: root() }).await.unwrap();
-    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: root(), role: root() }).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    auth.user_add(pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() })
+        .await
+        .expect("accepted");
+    auth.role_add(pb::AuthRoleAddRequest { name: root() }).await.expect("accepted");
+    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: root(), role: root() }).await.expect("accepted");
+    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("accepted");
     let login = follower.auth().authenticate(pb::AuthenticateRequest { name: root(), password: root() }).await;
     let token = login.expect("a login").into_inner().token;
 
