@@ -268,16 +268,11 @@ impl LeaseTimers {
         renewed
     }
 
-    /// The granted TTL and the seconds left, rounded as by etcd: towards zero, and negative after expiry.
+    /// The granted TTL and the seconds left, rounded down. Clients take less than 0 for a lease that is gone, but one that has
+    /// expired here is that only once its revocation is committed.
     pub fn time_to_live(&self, now: MemberTime, id: i64) -> Option<(i64, i64)> {
         let timer = self.timers.get(&id)?;
-        let left = match timer.end(self.waits) {
-            Some(deadline) if deadline >= now => whole_seconds(deadline - now),
-            Some(_) if !timer.is_expired => 0,
-            Some(deadline) => -whole_seconds(now - deadline),
-            None => timer.ttl_seconds,
-        };
-        Some((timer.ttl_seconds, left))
+        Some((timer.ttl_seconds, timer.end(self.waits).map_or(timer.ttl_seconds, |end| whole_seconds(end - now))))
     }
 
     /// Expired leases to propose for revocation now: a bounded number, the longest overdue first.
@@ -446,6 +441,15 @@ mod tests {
         assert_eq!(timers.take_expired(at(19_000)), [1]);
         timers.remove(1);
         assert_eq!(timers.renew(Term(2), at(19_001), at(19_001), 1), Renewal::NotFound);
+    }
+
+    #[test]
+    fn an_expired_lease_is_not_reported_as_gone_before_its_revocation() {
+        let mut timers = LeaseTimers::new(None);
+        timers.promote(Term(2), at(0), Duration::from_millis(1_000));
+        timers.insert(at(0), 1, 5, 0);
+        assert_eq!(timers.take_expired(at(5_000)), [1]);
+        assert_eq!(timers.time_to_live(at(6_500), 1), Some((5, 0)));
     }
 
     #[test]
