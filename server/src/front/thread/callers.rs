@@ -8,6 +8,7 @@ use std::sync::Arc;
 use http::HeaderValue;
 use kvorum_api::etcdserverpb::TxnRequest;
 use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_auth::tokens::SimpleTokens;
 use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
 use kvorum_store::{Access, AuthState};
 
@@ -139,10 +140,16 @@ impl Callers {
     /// Waits as [`linearize`] does. Fails if the entries that were applied meanwhile have ended the caller's token.
     pub async fn linearize(&self, call: &Call) -> Result<(), Status> {
         linearize(&self.core).await?;
-        if call.identity.is_some() {
-            self.identify(&call.credentials).await?;
+        if call.identity.is_none() {
+            return Ok(());
         }
-        Ok(())
+        // The table of simple tokens learns of a change a moment after the store.
+        let revision = self.auth().map_or(0, |auth| auth.revision());
+        let is_simple = call.credentials.token().is_some_and(|token| SimpleTokens::index_of(token).is_some());
+        match self.identify(&call.credentials).await? {
+            Some(identity) if is_simple && identity.revision < revision => Err(EtcdError::AuthOldRevision.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Checks the caller's permission for these keys.
