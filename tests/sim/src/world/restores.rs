@@ -118,7 +118,7 @@ impl World {
         world
     }
 
-    /// The others may restart meanwhile, so that only their disks remember. Returns false if the disk lacks nothing.
+    /// The others may restart meanwhile, so that only their disks remember. Returns false if nothing can reveal it.
     fn begin_stranger(&mut self, mut machine: Machine) -> Result<bool, Violation> {
         machine.running = None;
         machine.disk.forget_faults();
@@ -129,6 +129,10 @@ impl World {
         let confirmed = self.running(place).raft.consensus().commit_index();
         // A tail that was never committed may be longer than all that the member has confirmed since.
         if own.raft.consensus().commit_index() <= confirmed && own.raft.consensus().last_index() >= confirmed {
+            return Ok(false);
+        }
+        // It needs nobody's vote, so it is a cluster of its own: a limit that the manual states.
+        if own.raft.consensus().voters() == [machine.id] {
             return Ok(false);
         }
         self.kill(place);
