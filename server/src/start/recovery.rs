@@ -162,7 +162,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
         tracing::warn!(error = %error, "cannot write the number of the data format; the next start tries again");
     }
     if let Err(error) = log_id::write(&*file_system, &config.member_paths(), SystemTime::now()) {
-        tracing::warn!(error = %error, "cannot record which log this member uses; until the next start, kvorumutl may ignore it");
+        tracing::warn!(error = %error, "cannot record which log this member uses; the next start tries again");
     }
     info!(
         local_member_id = %to_hex(start.metadata.node_id),

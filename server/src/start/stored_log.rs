@@ -1,10 +1,14 @@
 //! Judges a member's log against its database and its flags. A start and `kvorum --check` both call [`reconcile`], and differ
 //! only in how they open the files.
 
-use kvorum_api::LogIndex;
+use std::sync::Arc;
+
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_cluster::flags::{self, FlagsDiffer};
 use kvorum_config::Config;
+use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::directory::log_id::{self, OtherLog};
+use kvorum_disk::history::HistoryFile;
 use kvorum_disk::{Inspected, RealFileSystem, ReopenError, WalMetadata, wal};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_node::{RecoveredLog, RecoveryError};
@@ -23,8 +27,6 @@ pub enum Warning {
          and start it on an empty data directory"
     )]
     Removed,
-    #[error(transparent)]
-    OtherLog(#[from] OtherLog),
     #[error(
         "the flags describe another cluster than the data, which decide: {0}. Wrong --data-dir? After a restore without \
          this member's --name, --initial-cluster and --initial-advertise-peer-urls, restore again with them"
@@ -41,6 +43,20 @@ pub enum Refusal {
     Log(#[from] ReopenError),
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
+    #[error(transparent)]
+    OtherLog(#[from] OtherLog),
+    #[error(
+        "database and write-ahead log may not belong together: the database was restored, and the data directory has another log \
+         than --wal-dir. If --wal-dir is from before the restore, empty it, and move the files of member/wal there. If it began \
+         as a copy of them, remove member/wal"
+    )]
+    TwoLogs,
+    #[error(
+        "data loss: this member had stored log entries up to {stored}, but its log ends at {last}: the log is damaged, or an older \
+         copy. Remove this member from its cluster, add it again, and start it on an empty data directory. If it is the only \
+         member, restore a backup, or accept the loss with --force-new-cluster"
+    )]
+    LostEntries { stored: LogIndex, last: LogIndex },
     /// Ids of removed members are never reused, so a removed member cannot continue with its log.
     #[error(
         "--force-new-cluster: this member was removed from its cluster and cannot continue under its id. To use its data, \
@@ -65,13 +81,19 @@ pub fn reconcile(
     let applied = restored.consistent_index;
     let snapshot = log.snapshot.index;
     log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
-    // The log of an earlier restore fits too. One without an election has nothing to replay.
-    if log.ends_in_bootstrap(restored) && log.hard_state.term > BOOTSTRAP_TERM && log_id::is_strange(&places) {
-        return Err(RecoveryError::BeforeRestore.into());
+    // An empty database fits any log that is complete.
+    if applied > LogIndex(0) {
+        log_id::check(&places)?;
+    }
+    let has_run = log.hard_state.term > BOOTSTRAP_TERM;
+    if has_run && log.ends_in_bootstrap(restored) && log_id::has_unused_log(&places) {
+        return Err(Refusal::TwoLogs);
+    }
+    if has_run && !config.cluster.force_new_cluster {
+        check_length(&places, own_id, log)?;
     }
     let mut warnings = Vec::from_iter((applied < snapshot).then_some(Warning::OlderDatabase { applied, snapshot }));
     warnings.extend(is_removed.then_some(Warning::Removed));
-    warnings.extend(log_id::check(&places).err().map(Warning::from));
     // With discovery, the flags name no members.
     if !config.cluster.initial_cluster.is_empty() {
         let changes = log.changes_after(applied);
@@ -79,6 +101,15 @@ pub fn reconcile(
         warnings.extend(compared.err().map(Warning::from));
     }
     Ok(warnings)
+}
+
+/// A sector of zeros in the log looks like a write that a crash has interrupted. The only member has no peer to tell it better.
+fn check_length(places: &MemberPaths, own_id: MemberId, log: &RecoveredLog) -> Result<(), Refusal> {
+    let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
+    let own = history.confirmations.iter().find(|row| row.member_id() == own_id.0);
+    let stored = LogIndex(own.map_or(0, |row| row.index()));
+    let last = log.last_index();
+    if stored > last { Err(Refusal::LostEntries { stored, last }) } else { Ok(()) }
 }
 
 /// What [`reconcile`] will say at the next start, with this database or without one. Changes nothing and takes no lock.

@@ -1,11 +1,10 @@
-//! Ties a log that lies outside its data directory to that directory. Two logs can have the same ids, terms and indexes, so
-//! their contents do not tell a stale `member/wal` from the log in `--wal-dir`.
+//! Ties a log to its data directory. Two logs can have the same ids, terms and indexes, so their contents do not tell the right
+//! one from a stale copy, or from the log before a restore.
 //!
-//! Each start with such a log writes one new id into both folders. Data without an id have their log in `member/wal`, or are
-//! from an earlier release.
+//! Both folders have a file with the same id, and a count of the starts. Data that only etcd, an earlier release or a restore
+//! has written have none.
 
-use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::MemberPaths;
@@ -13,51 +12,74 @@ use crate::{DiskError, FileSystem, OpenMode};
 
 const FILE: &str = "log-id";
 
+#[derive(Clone, Copy)]
+struct Mark {
+    /// The time of the first start.
+    id: u128,
+    /// 0 while the log may have no mark yet.
+    starts: u64,
+}
+
 /// The log is not the one with which the member last ran.
 #[derive(Debug, thiserror::Error)]
-#[error("{} is not the log with which this member last ran, but an older one or another member's: check its --wal-dir", .0.wal.display())]
-pub struct OtherLog(MemberPaths);
+#[error(
+    "{} is not the log with which this member last ran, but an older one or another member's: check its --wal-dir. If you are \
+     certain that it is, remove the file {FILE} there and in {}",
+    .log.display(),
+    .member.display()
+)]
+pub struct OtherLog {
+    log: PathBuf,
+    member: PathBuf,
+}
 
-/// Records that the member which starts at this time runs with this log.
+/// Records that the member which starts at this time runs with this log. [`check`] passes wherever this is interrupted.
 pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTime) -> Result<(), DiskError> {
-    if !is_outside(places) {
-        let path = places.member.join(FILE);
-        return match file_system.remove_file(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(DiskError::at("remove", &path)),
-        };
-    }
-    let id = start.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
-    for folder in [&places.wal, &places.member] {
-        let path = folder.join(FILE);
-        let file = file_system.open(&path, OpenMode::CreateEmpty).map_err(DiskError::at("create", &path))?;
-        file.write_at(0, format!("{id}\n").as_bytes()).map_err(DiskError::at("write", &path))?;
-        file.sync_all().map_err(DiskError::at("sync", &path))?;
-        file_system.sync_directory(folder).map_err(DiskError::at("sync", folder))?;
-    }
-    Ok(())
+    let mark = match read(&places.member) {
+        Some(mark) => mark,
+        None => {
+            let time = start.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+            let first = Mark { id: read(&places.wal).map_or(time, |log| log.id), starts: 0 };
+            write_mark(file_system, &places.member, first)?;
+            first
+        }
+    };
+    let starts = read(&places.wal).map_or(0, |log| log.starts).max(mark.starts).saturating_add(1);
+    write_mark(file_system, &places.wal, Mark { starts, ..mark })?;
+    write_mark(file_system, &places.member, Mark { starts, ..mark })
 }
 
-/// Fails if the data directory has an id, and the log has another one or none.
+/// The data directory may be older than the log, but not newer.
 pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
-    match read(&places.member) {
-        Some(id) if read(&places.wal).as_ref() != Some(&id) => Err(OtherLog(places.clone())),
-        _ => Ok(()),
-    }
+    let fits = match (read(&places.member), read(&places.wal)) {
+        (Some(data), Some(log)) => data.id == log.id && data.starts <= log.starts,
+        (Some(data), None) => data.starts == 0,
+        (None, log) => log.is_none(),
+    };
+    if fits { Ok(()) } else { Err(OtherLog { log: places.wal.clone(), member: places.member.clone() }) }
 }
 
-/// Whether the data directory has never run with this log, which lies outside it: the log has run with another directory, or
-/// the directory has a log of its own.
-pub fn is_strange(places: &MemberPaths) -> bool {
+/// Whether the data directory has another log than the one in use, and no start has chosen between them.
+pub fn has_unused_log(places: &MemberPaths) -> bool {
     let own = places.member.join("wal").canonicalize().ok();
-    let has_own_log = own.is_some() && own != places.wal.canonicalize().ok();
-    is_outside(places) && read(&places.member).is_none() && (read(&places.wal).is_some() || has_own_log)
+    own.is_some() && own != places.wal.canonicalize().ok() && read(&places.member).is_none_or(|data| data.starts == 0)
 }
 
-fn is_outside(places: &MemberPaths) -> bool {
-    places.wal != places.member.join("wal") || places.wal.is_symlink()
+/// In place and always of the same length, so that neither a crash nor a full disk destroys the mark before.
+fn write_mark(file_system: &dyn FileSystem, folder: &Path, Mark { id, starts }: Mark) -> Result<(), DiskError> {
+    let path = folder.join(FILE);
+    let write = || {
+        let mode = if file_system.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
+        let file = file_system.open(&path, mode)?;
+        file.write_at(0, format!("{id:039} {starts:020}\n").as_bytes())?;
+        file.sync_all()?;
+        file_system.sync_directory(folder)
+    };
+    write().map_err(DiskError::at("write", &path))
 }
 
-fn read(folder: &Path) -> Option<Vec<u8>> {
-    std::fs::read(folder.join(FILE)).ok()
+fn read(folder: &Path) -> Option<Mark> {
+    let text = std::fs::read_to_string(folder.join(FILE)).ok()?;
+    let (id, starts) = text.trim_end().split_once(' ')?;
+    Some(Mark { id: id.parse().ok()?, starts: starts.parse().ok()? })
 }

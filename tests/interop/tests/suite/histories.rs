@@ -111,24 +111,51 @@ fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
                     put(&cluster.members[0], "late").await;
                 }
                 cluster.members[0].stop();
-                let member = cluster.members[0].folder().join("data/member");
+                let refusal = if round == "first" { "the database was restored" } else { "is not the log with which" };
                 for tool in [&etcdutl, &kvorumutl] {
                     restore(&cluster, 0, tool, &snapshot, &[]);
-                    assert_stops(&mut cluster.members[0], &["the database was restored"]);
-                    std::fs::remove_dir_all(member.join("wal")).ok();
-                    assert_stops(&mut cluster.members[0], &["the database was restored"]);
+                    assert_stops(&mut cluster.members[0], &[refusal]);
                 }
-                if round == "first" {
-                    // As if only the database had been copied into a directory with its log.
-                    std::fs::remove_file(log.join("wal/log-id")).expect("it is removed");
-                    assert_stops(&mut cluster.members[0], &["the database was restored"]);
-                }
+                // The restored member runs once with its own log, and then has the term of the old one.
+                cluster.members[0].set_flags(vec![QUICK_ELECTIONS.to_owned()]);
+                start_all(&mut cluster.members);
+                cluster.members[0].stop();
+                cluster.members[0].set_flags([QUICK_ELECTIONS, snapshot_count, &wal_dir].map(str::to_owned).into());
+                assert_stops(&mut cluster.members[0], &["is not the log with which"]);
+                // As in a log of etcd or of release 49e52aa5.
+                std::fs::remove_file(log.join("wal/log-id")).expect("it is removed");
+                assert_stops(&mut cluster.members[0], &["is not the log with which"]);
+                restore(&cluster, 0, &etcdutl, &snapshot, &[]);
+                assert_stops(&mut cluster.members[0], &["the database was restored"]);
+
                 std::fs::remove_dir_all(log.join("wal")).expect("it is removed");
                 restore(&cluster, 0, &kvorumutl, &snapshot, &[&wal_dir]);
                 start_all(&mut cluster.members);
                 assert_eq!(cluster.client(0).get("late").await, None);
             }
         }
+    });
+}
+
+#[test]
+fn the_only_member_stops_if_a_sector_of_zeros_ends_its_log_early() {
+    run(async {
+        let flags = [QUICK_ELECTIONS, "--backend-batch-interval=1h"];
+        let mut member = Member::start(&tools::kvorum(), &flags).expect("it starts");
+        member.client().put("key", "first".repeat(1_000)).await;
+        put(&member, "later").await;
+        until_all_know(&member).await;
+        member.kill();
+        let path = member.folder().join("data/member/wal/0000000000000000-0000000000000000.wal");
+        let mut log = std::fs::read(&path).expect("the log is read");
+        let value = log.windows(10).position(|bytes| bytes == b"firstfirst").expect("the log has the value");
+        log[value.next_multiple_of(512)..][..512].fill(0);
+        std::fs::write(&path, log).expect("the log is written");
+        for _ in 0..2 {
+            assert_stops(&mut member, &["data loss: this member had stored", "--force-new-cluster"]);
+        }
+        member.set_flags(vec!["--force-new-cluster".to_owned()]);
+        member.restart().expect("the operator accepts the loss");
     });
 }
 
