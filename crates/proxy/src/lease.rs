@@ -1,5 +1,6 @@
-//! Keep-alives: those of all clients travel in one stream to the cluster for each token. If several clients renew the
-//! same lease at the same time, it is renewed once. A client never notices that the cluster's end of the stream broke.
+//! Keep-alives: those of all clients travel in one stream to the cluster for each token. Requests that arrive while
+//! their lease is being renewed share the next renewal: an earlier one says nothing about their time. A client never notices
+//! that the cluster's end of the stream broke.
 //!
 //! etcd's proxy renews leases on its own schedule, and goes on for a while after a client has stopped. Here every
 //! renewal has a client's request behind it, so a lease ends when its client does.
@@ -98,43 +99,72 @@ impl KeepAlives {
     }
 }
 
+/// The requests for a lease whose renewal is under way.
+#[derive(Default)]
+struct Renewal {
+    asked: Vec<Request>,
+    /// They came after it was sent.
+    later: Vec<Request>,
+}
+
 /// Who waits for the renewal of each lease.
 #[derive(Default)]
 struct Waiting {
-    leases: HashMap<i64, Vec<Request>>,
+    leases: HashMap<i64, Renewal>,
     count: usize,
     /// Clients may leave while the cluster does not answer: their requests are removed when there are this many.
     cleaned_at: usize,
 }
 
 impl Waiting {
-    /// Adds a request. Returns true if the lease is not being renewed yet.
+    /// Adds a request. Returns true if the lease must be renewed now.
     fn add(&mut self, request: Request) -> bool {
-        if self.count >= self.cleaned_at {
-            self.leases.retain(|_, requests| {
-                requests.retain(|request| !request.answers.is_closed());
-                !requests.is_empty()
-            });
-            self.count = self.leases.values().map(Vec::len).sum();
-            self.cleaned_at = (2 * self.count).max(KEEP_ALIVE_QUEUE_MAX);
-        }
         self.count += 1;
-        let requests = self.leases.entry(request.lease_id).or_default();
-        requests.push(request);
-        requests.len() == 1
+        let is_new = !self.leases.contains_key(&request.lease_id);
+        let renewal = self.leases.entry(request.lease_id).or_default();
+        if is_new { &mut renewal.asked } else { &mut renewal.later }.push(request);
+        is_new
     }
 
-    fn answer(&mut self, lease_id: i64, answer: &Result<Bytes, Status>) {
-        for request in self.leases.remove(&lease_id).unwrap_or_default() {
+    /// Returns true if a renewal was forgotten. Its answer must not be read, because a later request could take it.
+    fn clean(&mut self) -> bool {
+        if self.count < self.cleaned_at {
+            return false;
+        }
+        let before = self.leases.len();
+        self.leases.retain(|_, Renewal { asked, later }| {
+            asked.retain(|request| !request.answers.is_closed());
+            later.retain(|request| !request.answers.is_closed());
+            !asked.is_empty() || !later.is_empty()
+        });
+        self.count = self.leases.values().map(|renewal| renewal.asked.len() + renewal.later.len()).sum();
+        self.cleaned_at = (2 * self.count).max(KEEP_ALIVE_QUEUE_MAX);
+        self.leases.len() < before
+    }
+
+    /// Returns true if the lease must be renewed again.
+    fn answer(&mut self, lease_id: i64, answer: &Result<Bytes, Status>) -> bool {
+        let Renewal { asked, later } = self.leases.remove(&lease_id).unwrap_or_default();
+        for request in asked {
             self.count -= 1;
             // The client may have gone.
             drop(request.answers.send((answer.clone(), request.permit)));
         }
+        let is_needed = !later.is_empty();
+        self.leases.extend(is_needed.then(|| (lease_id, Renewal { asked: later, later: Vec::new() })));
+        is_needed
+    }
+
+    /// No renewal is under way any more. Returns the leases, whose next renewal is for all their requests.
+    fn restart(&mut self) -> Vec<i64> {
+        self.leases.values_mut().for_each(|Renewal { asked, later }| asked.append(later));
+        self.leases.keys().copied().collect()
     }
 
     fn fail_all(&mut self, status: &Status) {
-        let leases: Vec<i64> = self.leases.keys().copied().collect();
-        leases.into_iter().for_each(|lease_id| self.answer(lease_id, &Err(status.clone())));
+        for lease_id in self.restart() {
+            self.answer(lease_id, &Err(status.clone()));
+        }
     }
 }
 
@@ -163,7 +193,7 @@ async fn exchange(
 ) -> Result<(), Status> {
     let message = |lease_id: i64| encode(&LeaseKeepAliveRequest { id: lease_id });
     let (mut send, mut receive) = connection.forward_stream(KEEP_ALIVE).await?;
-    for &lease_id in waiting.leases.keys() {
+    for lease_id in waiting.restart() {
         send.send(message(lease_id))?;
     }
     loop {
@@ -174,13 +204,18 @@ async fn exchange(
                 if waiting.add(request) {
                     send.send(message(lease_id))?;
                 }
+                if waiting.clean() {
+                    return Err(Status::new(Code::Unavailable, "the cluster has not answered clients that have left"));
+                }
             }
             answer = poll_fn(|context| receive.poll_receive(context)) => {
                 let Some(answer) = answer? else {
                     return Err(Status::new(Code::Unavailable, "the cluster ended the stream"));
                 };
                 let LeaseKeepAliveResponse { id, .. } = decode(answer.clone())?;
-                waiting.answer(id, &Ok(answer));
+                if waiting.answer(id, &Ok(answer)) {
+                    send.send(message(id))?;
+                }
             }
         }
     }
@@ -202,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_renewed_once_for_all_who_wait_and_the_others_are_forgotten() {
+    fn later_requests_share_the_next_renewal_and_those_of_clients_that_left_are_forgotten() {
         let permits = Arc::new(Semaphore::new(10 * KEEP_ALIVE_QUEUE_MAX));
         let mut waiting = Waiting::default();
         let (answers, mut answered) = mpsc::unbounded_channel();
@@ -211,12 +246,17 @@ mod tests {
             let permit = (permit, crate::unread::Unread::new(&Arc::default()).hold(0));
             Request { lease_id, answers: answers.clone(), permit }
         };
-        assert!(waiting.add(request(1, &answers)) && !waiting.add(request(1, &answers)));
-        waiting.answer(1, &Ok("renewed".into()));
-        assert!(answered.try_recv().is_ok() && answered.try_recv().is_ok() && waiting.count == 0);
+        assert_eq!([(); 3].map(|()| waiting.add(request(1, &answers))), [true, false, false]);
+        assert!(waiting.answer(1, &Ok("renewed".into())));
+        assert!(!waiting.answer(1, &Ok("gone".into())));
+        let told: Vec<_> = std::iter::from_fn(|| answered.try_recv().ok()?.0.ok()).collect();
+        assert_eq!(told, ["renewed", "gone", "gone"]);
+        assert_eq!(waiting.count, 0);
         let (gone, _) = mpsc::unbounded_channel();
         for lease_id in 0..5 * KEEP_ALIVE_QUEUE_MAX as i64 {
             waiting.add(request(lease_id, &gone));
+            let before = waiting.count;
+            assert_eq!(waiting.clean(), waiting.count < before);
         }
         assert!(waiting.count <= KEEP_ALIVE_QUEUE_MAX, "{}", waiting.count);
     }
