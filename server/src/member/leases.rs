@@ -255,7 +255,8 @@ pub async fn times(
     ask_leader(core, core.now(), async |leader| match leader {
         Leader::Here => times_as_leader(core, request).await.ok(),
         Leader::At(urls) => match questions::lease_times(dialer, &urls, *request, core.config.request_timeout).await {
-            Ok(response) => Some(Some(response)),
+            // A leader of etcd or of release 49e52aa5 counts below 0 before the lease is gone for certain.
+            Ok(response) => Some(Some(LeaseTimeToLiveResponse { ttl: response.ttl.max(0), ..response })),
             Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => Some(None),
             Err(_) => None,
         },
