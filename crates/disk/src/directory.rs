@@ -9,6 +9,7 @@ mod etcd_meta;
 mod export;
 mod give_back;
 pub mod log_id;
+pub mod pair;
 mod rewrite;
 mod staging;
 mod take_over;

@@ -115,6 +115,11 @@ impl RecoveredLog {
         self.match_backend(restored)
     }
 
+    /// Whether the log has seen an election.
+    pub fn has_run(&self) -> bool {
+        self.hard_state.term > BOOTSTRAP_TERM
+    }
+
     /// Whether the backend has only what a bootstrap or a restore gave it. Its position then fits the log of any such beginning.
     pub fn ends_in_bootstrap(&self, restored: &Restored) -> bool {
         self.term_at(restored.consistent_index) == Some(BOOTSTRAP_TERM)

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use kvorum_api::raftpb::{Entry, EntryType};
 use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_disk::database_file::{DatabaseFile, Format};
-use kvorum_disk::directory::log_id::{self, OtherLog};
+use kvorum_disk::directory::MemberPaths;
+use kvorum_disk::directory::pair::{Pair, UnfitLog};
 use kvorum_disk::{Generation, Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError, restart};
 use kvorum_store::{Backend, Effects, OpenError, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
@@ -70,11 +71,11 @@ pub(super) fn commit_entries(database: Generation, entries: &[Entry]) -> Result<
 
 /// Why a database has no log.
 #[derive(Debug, thiserror::Error)]
-enum NoLog {
+pub(super) enum NoLog {
     #[error("the file is a copy, not the database that a member would start from")]
     Copy,
     #[error(transparent)]
-    Other(#[from] OtherLog),
+    Unfit(#[from] UnfitLog),
     #[error(transparent)]
     Database(#[from] OpenError),
     #[error(transparent)]
@@ -83,19 +84,41 @@ enum NoLog {
     Recovery(#[from] RecoveryError),
 }
 
+/// Fails if a start would not replay this log onto the database.
+pub(super) fn check_log(places: &MemberPaths, database: &Generation) -> Result<(), NoLog> {
+    Ok(continued_log(places, database, false)?.1.check(places)?)
+}
+
 fn read_log(file: &DatabaseFile, database: &Generation) -> Result<Vec<Entry>, NoLog> {
     let (places, live) = file.member.as_ref().ok_or(NoLog::Copy)?;
+    let (log, pair) = continued_log(places, database, live.is_received)?;
+    match pair.check(places) {
+        Err(UnfitLog::LostEntries { stored, last }) => {
+            let message = "the member's log is damaged, or an older copy: writes that were acknowledged are missing";
+            log_warning(message, &[("last-index", last.to_string()), ("stored-index", stored.to_string())]);
+        }
+        checked => checked?,
+    }
+    Ok(log.into_committed(pair.owner, pair.applied))
+}
+
+fn continued_log(
+    places: &MemberPaths,
+    database: &Generation,
+    is_received: bool,
+) -> Result<(RecoveredLog, Pair), NoLog> {
     let Inspected { recovered, snapshot, conf_state } = kvorum_disk::inspect(places)?;
-    log_id::check(places)?;
     let restored = restart::read_position(database)?;
     let applied = restored.consistent_index;
     let owner = recovered.metadata.node_id;
     let mut log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
-    if live.is_received {
+    if is_received {
         log.reset_to_backend(&restored)?;
     }
     log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
-    Ok(log.into_committed(owner, applied))
+    let ends_in_bootstrap = log.ends_in_bootstrap(&restored);
+    let pair = Pair { owner, applied, last: log.last_index(), has_run: log.has_run(), ends_in_bootstrap };
+    Ok((log, pair))
 }
 
 fn apply(writer: &mut Writer, entry: &Entry) -> Result<(), String> {

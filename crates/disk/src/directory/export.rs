@@ -5,17 +5,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::staging::{StagedMember, is_vacant};
-use super::{DirectoryError, MemberPaths, lock};
+use super::{DirectoryError, MemberPaths, lock, log_id};
 use crate::file::{RealFileSystem, create_durable_directories};
 use crate::lmdb::{Exported, LmdbBackend, LmdbOptions};
 use crate::wal::{self, HardState, WalOptions, WalSnapshot};
-use crate::{DiskError, FileSystem, OpenMode, Wal};
+use crate::{DiskError, FileSystem, Generation, OpenMode, Wal};
 
 /// Size of the copy buffer.
 const COPY_BYTES: usize = 1 << 20;
 
 /// Exports the member in `data_directory`, which must not be running, to `target`, which must be absent or empty.
-pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Result<Exported, DirectoryError> {
+/// `check_log` says whether a start would replay the member's log onto this database.
+pub fn export<E: std::error::Error>(
+    data_directory: &Path,
+    places: &MemberPaths,
+    target: &Path,
+    check_log: impl FnOnce(&Generation) -> Result<(), E>,
+) -> Result<Exported, DirectoryError> {
     let log = MemberPaths::new(target, None).wal;
     if !is_vacant(target, Some(&log))? || !is_vacant(&log, None)? {
         return Err(DirectoryError::refused(target, "it is not empty: name a directory that does not exist yet"));
@@ -36,9 +42,7 @@ pub fn export(data_directory: &Path, places: &MemberPaths, target: &Path) -> Res
         let reason = "its database came from another member just before the stop. Start Kvorum on it once, stop it, and try again";
         return Err(DirectoryError::refused(data_directory, reason));
     }
-    if *places == MemberPaths::new(data_directory, None) {
-        super::log_id::check(places).map_err(|error| DirectoryError::refused(data_directory, error.to_string()))?;
-    }
+    check_log(&backend.generation()).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
     let staging = StagedMember::begin(target, None)?;
     let exported = write(&backend, places, staging.paths())?;
     staging.finish()?;
@@ -49,6 +53,11 @@ fn write(backend: &LmdbBackend, source: &MemberPaths, target: &MemberPaths) -> R
     create_durable_directories(&RealFileSystem, &target.snapshots())?;
     create_durable_directories(&RealFileSystem, &target.wal)?;
     copy_files(&source.wal, &target.wal, |name| wal::parse_segment_name(name).is_some())?;
+    // etcd may go on with the same --wal-dir, and Kvorum after it.
+    if source.wal != source.member.join("wal") {
+        copy_files(&source.wal, &target.wal, |name| name == log_id::FILE)?;
+        copy_files(&source.member, &target.member, |name| name == log_id::FILE)?;
+    }
     copy_files(&source.snapshots(), &target.snapshots(), crate::snap::is_snapshot_name)?;
     let exported = backend.generation().write_bolt(&target.database(), true)?;
     RealFileSystem.sync_directory(&target.snapshots()).map_err(DiskError::at("sync", &target.snapshots()))?;

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use super::MemberPaths;
 use crate::{DiskError, FileSystem, OpenMode};
 
-const FILE: &str = "log-id";
+pub(super) const FILE: &str = "log-id";
 
 #[derive(Clone, Copy)]
 struct Mark {
@@ -33,7 +33,7 @@ pub struct OtherLog {
     member: PathBuf,
 }
 
-/// Records that the member which starts at this time runs with this log. [`check`] passes wherever this is interrupted.
+/// Records that the member which starts at this time runs with this log. `check` passes wherever this is interrupted.
 pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTime) -> Result<(), DiskError> {
     let mark = match read(&places.member) {
         Some(mark) => mark,
@@ -50,7 +50,7 @@ pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTi
 }
 
 /// The data directory may be older than the log, but not newer.
-pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
+pub(super) fn check(places: &MemberPaths) -> Result<(), OtherLog> {
     let fits = match (read(&places.member), read(&places.wal)) {
         (Some(data), Some(log)) => data.id == log.id && data.starts <= log.starts,
         (Some(data), None) => data.starts == 0,
@@ -60,7 +60,7 @@ pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
 }
 
 /// Whether the data directory has another log than the one in use, and no start has chosen between them.
-pub fn has_unused_log(places: &MemberPaths) -> bool {
+pub(super) fn has_unused_log(places: &MemberPaths) -> bool {
     let own = places.member.join("wal").canonicalize().ok();
     own.is_some() && own != places.wal.canonicalize().ok() && read(&places.member).is_none_or(|data| data.starts == 0)
 }

@@ -64,7 +64,7 @@ fn etcd_member(folder: &Path, applied: LogIndex) -> (PathBuf, MemberPaths) {
     let data = folder.join("ours");
     let places = member(&data, applied);
     let target = folder.join("etcd");
-    let exported = export(&data, &places, &target).unwrap();
+    let exported = export(&data, &places, &target, |_| Ok::<_, std::fmt::Error>(())).unwrap();
     assert_eq!((exported.consistent_index, exported.term), (applied, Term(2)));
     fs::remove_dir_all(data).unwrap();
     (target.clone(), MemberPaths::new(&target, None))
@@ -346,22 +346,26 @@ fn export_requires_an_empty_target() {
     let target = folder.path().join("there");
     fs::create_dir(&target).unwrap();
     fs::write(target.join("file"), b"mine").unwrap();
-    let error = export(&data, &places, &target).unwrap_err().to_string();
+    let error = export(&data, &places, &target, |_| Ok::<_, std::fmt::Error>(())).unwrap_err().to_string();
     assert!(error.contains("there: it is not empty"), "{error}");
     fs::remove_file(target.join("file")).unwrap();
     // Remains of an earlier attempt that crashed, and a folder of the operator.
     fs::create_dir_all(target.join(INCOMPLETE_SUFFIX).join("half")).unwrap();
     fs::create_dir(folder.path().join("there.tmp")).unwrap();
-    export(&data, &places, &target).unwrap();
+    export(&data, &places, &target, |_| Ok::<_, std::fmt::Error>(())).unwrap();
     assert!(folder.path().join("there.tmp").exists());
     assert_eq!(fs::read_dir(&target).unwrap().count(), 1);
     let held = fs::File::open(&data).unwrap();
     flock(&held, FlockOperation::LockExclusive).unwrap();
-    let error = export(&data, &places, &folder.path().join("other")).unwrap_err().to_string();
+    let error =
+        export(&data, &places, &folder.path().join("other"), |_| Ok::<_, std::fmt::Error>(())).unwrap_err().to_string();
     assert!(error.contains("stop the Kvorum"), "{error}");
     drop(held);
-    let error =
-        export(&target, &MemberPaths::new(&target, None), &folder.path().join("other")).unwrap_err().to_string();
+    let error = export(&target, &MemberPaths::new(&target, None), &folder.path().join("other"), |_| {
+        Ok::<_, std::fmt::Error>(())
+    })
+    .unwrap_err()
+    .to_string();
     assert!(error.contains("holds no database of Kvorum"), "{error}");
     assert!(!folder.path().join("other").exists());
 }

@@ -46,6 +46,13 @@ fn restore(cluster: &Cluster, index: usize, tool: &Path, snapshot: &str, flags: 
     tools::run(restore.args(["--initial-advertise-peer-urls", member.peer_url()])).expect("a restore");
 }
 
+fn export(member: &Member, flags: &[&str]) -> command::Outcome {
+    let mut export = command::kvorumutl();
+    export.args(["export", "--data-dir", &member.folder().file("data"), "--to", &member.folder().file("exported")]);
+    export.args(flags);
+    command::finish(export, "")
+}
+
 fn copy(member: &Member, from: &str, to: &str) {
     let [from, to] = [from, to].map(|name| member.folder().join(name));
     std::fs::remove_dir_all(&to).ok();
@@ -122,6 +129,7 @@ fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
                 cluster.members[0].stop();
                 cluster.members[0].set_flags([QUICK_ELECTIONS, snapshot_count, &wal_dir].map(str::to_owned).into());
                 assert_stops(&mut cluster.members[0], &["is not the log with which"]);
+                export(&cluster.members[0], &[&wal_dir]).check(1, &["is not the log with which"]);
                 // As in a log of etcd or of release 49e52aa5.
                 std::fs::remove_file(log.join("wal/log-id")).expect("it is removed");
                 assert_stops(&mut cluster.members[0], &["is not the log with which"]);
@@ -133,6 +141,11 @@ fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
                 start_all(&mut cluster.members);
                 assert_eq!(cluster.client(0).get("late").await, None);
             }
+            // On the way to etcd and back, the log stays where it is.
+            cluster.members[0].stop();
+            export(&cluster.members[0], &[&wal_dir]).check(0, &[]);
+            copy(&cluster.members[0], "exported", "data");
+            start_all(&mut cluster.members);
         }
     });
 }
@@ -154,6 +167,10 @@ fn the_only_member_stops_if_a_sector_of_zeros_ends_its_log_early() {
         for _ in 0..2 {
             assert_stops(&mut member, &["data loss: this member had stored", "--force-new-cluster"]);
         }
+        export(&member, &[]).check(1, &["data loss: this member had stored"]);
+        let mut hash = command::kvorumutl();
+        hash.args(["hashkv", &member.folder().file("data/member/snap/db")]);
+        command::finish(hash, "").check(0, &["writes that were acknowledged are missing"]);
         member.set_flags(vec!["--force-new-cluster".to_owned()]);
         member.restart().expect("the operator accepts the loss");
     });
