@@ -63,6 +63,14 @@ fn live_environment(cluster: &Cluster) -> String {
     format!("member/{}", names.max_by_key(number).expect("a live environment"))
 }
 
+/// A kill may interrupt a regular snapshot. The next start would remove its file, and that call would count as a step.
+fn remove_incomplete_snap_files(cluster: &Cluster) {
+    let files = std::fs::read_dir(cluster.members[VICTIM].folder().join("data/member/snap")).expect("a folder");
+    for path in files.flatten().map(|file| file.path()).filter(|path| path.to_string_lossy().ends_with(".snap.tmp")) {
+        std::fs::remove_file(path).expect("it is removed");
+    }
+}
+
 /// Restarts the victim so that it is killed at the given call, discards its unsynced writes, and restarts it again.
 async fn crash_and_restart(cluster: &mut Cluster, disk: &ForgetfulDisk, fault: &Fault, seed: u64) {
     let victim = &mut cluster.members[VICTIM];
@@ -96,6 +104,7 @@ async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
     for (round, (name, calls, path, number, strike_at)) in STEPS.iter().enumerate() {
         cluster.move_leader(0).await;
         cluster.members[VICTIM].kill();
+        remove_incomplete_snap_files(&cluster);
         for put in 0..PUTS {
             let key = format!("key/{:02}", put % 40);
             let value = vec![(round * PUTS + put) as u8; VALUE_BYTES];
