@@ -161,8 +161,11 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
         // A member on a full disk must start, so that data can be deleted.
         tracing::warn!(error = %error, "cannot write the number of the data format; the next start tries again");
     }
-    if let Err(error) = log_id::write(&*file_system, &config.member_paths(), SystemTime::now()) {
-        tracing::warn!(error = %error, "cannot record which log this member uses; the next start tries again");
+    match log_id::write(&*file_system, &config.member_paths(), SystemTime::now()) {
+        Err(error) if error.is_full() => {
+            tracing::warn!(error = %error, "cannot record which log this member uses; the next start tries again");
+        }
+        written => written.map_err(StartError::of)?,
     }
     info!(
         local_member_id = %to_hex(start.metadata.node_id),

@@ -102,7 +102,7 @@ async fn a_failing_sync_of_the_log_stops_the_member() {
     let (errno, cause) = INPUT_OUTPUT;
     // The first sync happens when the log is opened. If it fails, the member cannot tell what to truncate, so only the
     // error remains.
-    check_faults(Calls::Sync, "/wal/", Strike::Once(errno), "/wal/", cause, &[2, 3, 9, 30, 56, 101]).await;
+    check_faults(Calls::Sync, "/wal/", Strike::Once(errno), "/wal/", cause, &[2, 3, 4, 9, 30, 56, 101]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
