@@ -32,17 +32,21 @@ fn member_list_and_endpoint_status() {
 fn why_and_top_show_names_that_cannot_control_a_terminal() {
     let server = TestServer::start();
     server.output("put a\x1b[2J/b 1");
-    let json = server.run("why -w json").json();
+    let why = |line: &str| {
+        let outcome = server.run(line);
+        let blames_machine = MACHINE_CAUSES.iter().any(|cause| outcome.output.contains(cause));
+        assert!(outcome.errors.is_empty() && (outcome.code == 0 || blames_machine), "{outcome:?}");
+        (outcome, blames_machine)
+    };
+    let json = why("why -w json").0.json();
     let mut causes = json["findings"].as_array().into_iter().flatten().map(|finding| finding["cause"].as_str());
     assert!(causes.all(|cause| cause.is_some_and(|cause| MACHINE_CAUSES.contains(&cause))), "{json}");
-    assert!(json["summary"].as_str().is_some_and(|summary| summary.starts_with("The only member answers, ")), "{json}");
-    let text = server.run("why").output;
+    let (plain, blames_machine) = why("why");
+    let text = plain.output;
     assert!(text.contains("The only member answers, "), "{text}");
-    assert_ne!(
-        text.starts_with("Nothing is wrong. "),
-        MACHINE_CAUSES.iter().any(|cause| text.contains(cause)),
-        "{text}"
-    );
+    assert_ne!(text.starts_with("Nothing is wrong. The only member answers, "), blames_machine, "{text}");
+    let summary = json["summary"].as_str().expect("a summary");
+    assert!(summary.starts_with("The only member answers, ") && text.contains(&summary[..20]), "{json}");
     let shown = server.output("top --once");
     assert!(shown.contains("\na\\x1b[2J/ ") && shown.contains("/etcdserverpb.KV/Put"), "{shown}");
     assert!(!shown.contains('\x1b'), "{shown}");
