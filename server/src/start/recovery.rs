@@ -163,7 +163,8 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     }
     match log_id::write(&*file_system, &config.member_paths(), SystemTime::now()) {
         Err(error) if error.is_full() => {
-            tracing::warn!(error = %error, "cannot record which log this member uses; the next start tries again");
+            tracing::warn!(error = %error, "the disk is full, so the file log-id was not updated. No data are lost, and the member \
+                starts. Free space on this disk");
         }
         written => written.map_err(StartError::of)?,
     }
