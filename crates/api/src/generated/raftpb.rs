@@ -67,11 +67,15 @@ pub struct History {
     pub name: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "2")]
     pub confirmations: ::prost::alloc::vec::Vec<Confirmation>,
+    /// Committed.
     #[prost(message, repeated, tag = "3")]
     pub terms: ::prost::alloc::vec::Vec<TermStart>,
     /// Set by the receiver if anybody could have sent it.
     #[prost(bool, optional, tag = "4")]
     pub unverified: ::core::option::Option<bool>,
+    /// From a leader whose term has no committed entry yet. It may not last, so nobody keeps it.
+    #[prost(message, optional, tag = "5")]
+    pub uncommitted_term: ::core::option::Option<TermStart>,
 }
 /// A member has stored the committed entries up to an index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -81,7 +85,7 @@ pub struct Confirmation {
     #[prost(uint64, optional, tag = "2")]
     pub index: ::core::option::Option<u64>,
 }
-/// The first entry of a term, which is committed, and a number that its leader drew.
+/// The first entry of a term, and a number that its leader drew.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TermStart {
     #[prost(uint64, optional, tag = "1")]

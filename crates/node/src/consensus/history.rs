@@ -36,6 +36,8 @@ pub(super) struct History {
     seed: u64,
     /// The last term whose start this member has noted as its leader.
     led: Term,
+    /// That start, until it is committed.
+    uncommitted: Option<TermStart>,
     /// The members that have told this leader that they know of no other history than the original one.
     original: BTreeSet<MemberId>,
     /// The next heartbeats are those of a tick.
@@ -50,6 +52,22 @@ struct TermStart {
     previous: Term,
 }
 
+impl TermStart {
+    fn to_row(self, term: Term) -> raftpb::TermStart {
+        raftpb::TermStart {
+            term: Some(term.0),
+            index: Some(self.index.0),
+            nonce: Some(self.nonce),
+            previous_term: Some(self.previous.0),
+        }
+    }
+
+    fn from_row(row: &raftpb::TermStart) -> (Term, TermStart) {
+        let start = TermStart { index: LogIndex(row.index()), nonce: row.nonce(), previous: Term(row.previous_term()) };
+        (Term(row.term()), start)
+    }
+}
+
 impl History {
     pub(super) fn new(seed: u64) -> Self {
         Self {
@@ -58,6 +76,7 @@ impl History {
             terms: BTreeMap::new(),
             seed,
             led: Term::default(),
+            uncommitted: None,
             original: BTreeSet::new(),
             is_due: false,
         }
@@ -90,12 +109,7 @@ impl History {
             .confirmed
             .iter()
             .map(|(member_id, index)| raftpb::Confirmation { member_id: Some(member_id.0), index: Some(index.0) });
-        let terms = self.terms.iter().rev().take(terms).map(|(term, start)| raftpb::TermStart {
-            term: Some(term.0),
-            index: Some(start.index.0),
-            nonce: Some(start.nonce),
-            previous_term: Some(start.previous.0),
-        });
+        let terms = self.terms.iter().rev().take(terms).map(|(term, start)| start.to_row(*term));
         raftpb::History { confirmations: confirmations.collect(), terms: terms.collect(), ..self.name_only() }
     }
 }
@@ -165,19 +179,26 @@ impl Consensus {
     /// Before its first entry is committed, a term may still be replaced by entries of an earlier one.
     fn note_own_term(&mut self) {
         let term = self.term();
-        if self.role() != Role::Leader || self.history.led == term || !self.has_committed_in_term() {
-            return;
+        if self.role() != Role::Leader {
+            self.history.uncommitted = None;
+        } else if self.history.led != term {
+            self.history.led = term;
+            self.history.uncommitted = self.start_of_own_term();
         }
-        self.history.led = term;
-        self.history.terms.retain(|earlier, _| *earlier < term);
-        let mut indexes = (0..self.commit_index().0).rev().map(LogIndex);
-        let before = indexes.find(|index| self.term_of_entry(*index) != Some(term));
-        if let Some(before) = before
-            && let Some(previous) = self.term_of_entry(before)
+        if self.has_committed_in_term()
+            && let Some(start) = self.history.uncommitted.take()
         {
-            let start = TermStart { index: before + 1, nonce: mix(self.history.seed ^ mix(term.0)), previous };
+            self.history.terms.retain(|earlier, _| *earlier < term);
             self.history.add_terms(std::iter::once((term, start)));
         }
+    }
+
+    fn start_of_own_term(&self) -> Option<TermStart> {
+        let term = self.term();
+        let mut indexes = (0..self.last_index().0).rev().map(LogIndex);
+        let before = indexes.find(|index| self.term_of_entry(*index) != Some(term))?;
+        let previous = self.term_of_entry(before)?;
+        Some(TermStart { index: before + 1, nonce: mix(self.history.seed ^ mix(term.0)), previous })
     }
 
     /// A member that keeps up gets the news once in a tick. Before that, and in elections, each message says everything.
@@ -194,6 +215,9 @@ impl Consensus {
                 kind if keeps_up && is_from_leader(kind) => Some(self.history.name_only()),
                 _ => Some(self.history.to_message(TERM_STARTS_MAX)),
             };
+            if let Some(history) = &mut message.history {
+                history.uncommitted_term = self.history.uncommitted.map(|start| start.to_row(self.term()));
+            }
         }
     }
 
@@ -239,7 +263,10 @@ impl Consensus {
                 || (start.previous < committed_term && committed_term < term)
                 || overlapping.is_some_and(|own| own != (&term, &start))
         };
-        if terms_in(told).any(differs) {
+        // Only the latest leader is sure to have all that is committed.
+        let latest = self.history.terms.keys().next_back().map_or(self.term(), |term| self.term().max(*term));
+        let uncommitted = told.uncommitted_term.iter().map(TermStart::from_row).filter(|(term, _)| *term >= latest);
+        if terms_in(told).chain(uncommitted).any(differs) {
             return Some(DataLoss::AtTheLeader { index: committed });
         }
         let last = self.last_index();
@@ -291,10 +318,7 @@ fn confirmations_in(history: &raftpb::History) -> impl Iterator<Item = (MemberId
 }
 
 fn terms_in(history: &raftpb::History) -> impl Iterator<Item = (Term, TermStart)> {
-    history.terms.iter().map(|row| {
-        let start = TermStart { index: LogIndex(row.index()), nonce: row.nonce(), previous: Term(row.previous_term()) };
-        (Term(row.term()), start)
-    })
+    history.terms.iter().map(TermStart::from_row)
 }
 
 /// Depends only on what clients can see, so neither on the member that saved the data nor on how far it had compacted them.

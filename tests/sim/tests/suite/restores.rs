@@ -2,23 +2,33 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_sim::{Options, run};
+use kvorum_sim::{Options, Report, run};
+
+fn run_disaster(seed: u64) -> Report {
+    let options = Options { restores: true, ..Options::from_seed(seed) };
+    let report = run(&options);
+    if let Some(violation) = &report.violation {
+        panic!("{violation}\nrepeat with: {}", options.command());
+    }
+    report
+}
 
 #[test]
 #[ignore = "long"]
 fn strangers_stop_after_each_kind_of_disaster() {
     let mut seen = BTreeSet::new();
     for seed in 7_000..7_030 {
-        let options = Options { restores: true, ..Options::from_seed(seed) };
-        let report = run(&options);
-        if let Some(violation) = &report.violation {
-            panic!("{violation}\nrepeat with: {}", options.command());
-        }
-        seen.extend(report.counts.into_keys());
+        seen.extend(run_disaster(seed).counts.into_keys());
     }
     for disaster in
         ["RolledBackAlone", "RestoredAlone", "OthersRolledBack", "OthersRestored", "OthersRestoredFromAnotherPoint"]
     {
         assert!(seen.contains(disaster), "too rare: {disaster}");
     }
+}
+
+/// Both histories have a term 6 that begins at the same entry, and only the leader's uncommitted term 7 tells them apart.
+#[test]
+fn newer_data_do_not_follow_a_leader_that_has_committed_nothing_yet() {
+    assert!(run_disaster(1_798_353_626_343_121).counts.contains_key("OthersRolledBack"));
 }
