@@ -39,8 +39,8 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
-use kvorum_node::LogEntry;
 use kvorum_node::bootstrap::BootstrapMember;
+use kvorum_node::{DataLoss, LogEntry};
 use kvorum_replica::{Raft, RaftOutput};
 
 use crate::bug::Bug;
@@ -394,7 +394,11 @@ impl World {
             let reason = format!("member {id:x} refused a message from member {from:x}: {reason}");
             return Err(Violation::new("messages are well formed", reason));
         }
-        if let Some((from, loss)) = output.data_loss {
+        if let (Some(stranger), Some((_, DataLoss::Here { .. }))) = (&mut self.stranger, output.data_loss)
+            && stranger.has_newer_data
+        {
+            stranger.has_stopped_another = true;
+        } else if let Some((from, loss)) = output.data_loss {
             let id = self.machines[machine].id;
             return Err(Violation::new(
                 "members keep their data",

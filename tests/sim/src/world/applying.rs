@@ -119,6 +119,9 @@ impl World {
             if let (Some(lines), Some(checkpoint)) = (self.trace_lines(), &request.lease_checkpoint) {
                 lines.push(format!("       entry {}: {:?}", entry.index, checkpoint.checkpoints));
             }
+            if let (Some(lines), Some(revoke)) = (self.trace_lines(), &request.lease_revoke) {
+                lines.push(format!("       entry {}: {revoke:?}", entry.index));
+            }
             self.note_lease_request(&request)?;
             request.header.expect("every request is numbered").id
         };

@@ -205,6 +205,15 @@ impl World {
         self.leases.live.entry(id).and_modify(|lease| *lease = LiveLease { renewed: self.now, waited: 0, ..*lease });
     }
 
+    /// A grant of one of their ids is refused, whatever its TTL.
+    pub(super) fn note_restored_leases(&mut self) {
+        let store = self.running(0).reader.clone();
+        for id in store.lease_ids() {
+            let ttl_milliseconds = store.lease(id).expect("it is listed").ttl_seconds.unsigned_abs() * 1_000;
+            self.leases.live.insert(id, LiveLease { ttl_milliseconds, renewed: self.now, waited: 0 });
+        }
+    }
+
     /// The first member has applied this request.
     pub(super) fn note_lease_request(&mut self, request: &InternalRaftRequest) -> Result<(), Violation> {
         if let Some(grant) = request.lease_grant.filter(|grant| !self.leases.live.contains_key(&grant.id)) {

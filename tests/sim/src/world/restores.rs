@@ -40,6 +40,9 @@ const STRANGER_MILLISECONDS_MAX: u64 = 30_000;
 pub struct Stranger {
     pub machine: Machine,
     pub inbox: Vec<Message>,
+    /// It is the others whose disks were rolled back. One of them that has no leader may learn that, and must stop then.
+    pub has_newer_data: bool,
+    pub has_stopped_another: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,6 +83,7 @@ impl World {
             OthersRestored | OthersRestoredFromAnotherPoint => {
                 let mut restored = self.restored(&snapshot);
                 restored.begin()?;
+                restored.note_restored_leases();
                 let former = self.continue_as(restored)?;
                 if matches!(disaster, OthersRestored) { former } else { self.restored(&early_snapshot).machines }
             }
@@ -93,7 +97,7 @@ impl World {
         }
         let stranger = candidates.swap_remove(random.below(candidates.len() as u64) as usize);
         self.run_for(REST_MILLISECONDS)?;
-        if self.begin_stranger(stranger)? {
+        if self.begin_stranger(stranger, matches!(disaster, OthersRolledBack))? {
             self.count(&format!("{disaster:?}"));
             self.watch_stranger()?;
         }
@@ -119,7 +123,7 @@ impl World {
     }
 
     /// The others may restart meanwhile, so that only their disks remember. Returns false if nothing can reveal it.
-    fn begin_stranger(&mut self, mut machine: Machine) -> Result<bool, Violation> {
+    fn begin_stranger(&mut self, mut machine: Machine, has_newer_data: bool) -> Result<bool, Violation> {
         machine.running = None;
         machine.disk.forget_faults();
         let booted = machine.boot(self.now, self.random.number(), &self.options);
@@ -137,7 +141,7 @@ impl World {
         }
         self.kill(place);
         self.machines[place].faults.paused_until = self.now + 2 * STRANGER_MILLISECONDS_MAX;
-        self.stranger = Some(Stranger { machine, inbox: Vec::new() });
+        self.stranger = Some(Stranger { machine, inbox: Vec::new(), has_newer_data, has_stopped_another: false });
         let chance = one_of(&mut self.random, &[0, 500, 1_000]);
         for other in self.members() {
             if self.random.chance(chance) {
@@ -153,7 +157,7 @@ impl World {
             self.run_for(TICK_MILLISECONDS)?;
             let stranger = self.stranger.as_mut().expect("it has begun");
             let output = stranger.step(self.now)?;
-            if output.data_loss.is_some() {
+            if output.data_loss.is_some() || stranger.has_stopped_another {
                 return Ok(());
             }
             for message in output.messages {
@@ -168,13 +172,12 @@ impl World {
 }
 
 impl Stranger {
-    /// One tick, and the messages since the last. It may only ask whether it could be elected, and refuse.
+    /// One tick, and the messages since the last. It may only ask whether it could be elected, refuse, and tell its term.
     fn step(&mut self, now: u64) -> Result<RaftOutput<super::Waiter>, Violation> {
         let time = self.machine.local_time(now);
         let running = self.machine.running.as_mut().expect("it has started");
         // A new member writes its first entries.
         drop(running.raft.take_writes());
-        let term = running.raft.consensus().term();
         let mut output = RaftOutput::default();
         let stepped = running.raft.step(time, &running.shared, &mut output, |raft, output| {
             raft.handle_tick(time, &running.shared, None, output);
@@ -185,9 +188,7 @@ impl Stranger {
             }
         });
         stepped.map_err(|failure| Violation::new(GUARANTEE, failure.to_string()))?;
-        let consensus = running.raft.consensus();
-        let is_harmless = |message: &Message| message.reject() || message.r#type() == MessageType::MsgPreVote;
-        if consensus.leader().is_some() || consensus.term() != term || !output.messages.iter().all(is_harmless) {
+        if running.raft.consensus().leader().is_some() || !output.messages.iter().all(is_harmless) {
             return Err(Violation::new(
                 GUARANTEE,
                 format!("{}; it sent {:?}", self.machine.describe(), output.messages),
@@ -195,6 +196,12 @@ impl Stranger {
         }
         Ok(output)
     }
+}
+
+fn is_harmless(message: &Message) -> bool {
+    // This is how raft answers a leader of an earlier term.
+    let confirms_nothing = message.r#type() == MessageType::MsgAppResp && message.index() == 0;
+    message.reject() || message.r#type() == MessageType::MsgPreVote || confirms_nothing
 }
 
 impl Machine {
