@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb as pb;
-use kvorum_sim::history::{Interval, KeyValue, Model, Operation, Outcome, Reply, Request};
+use kvorum_history::{Interval, KeyValue, Model, Operation, Outcome, Reply, Request};
 use kvorum_testkit::Client;
 use tokio::sync::{Notify, oneshot};
 

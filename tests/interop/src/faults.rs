@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kvorum_sim::history::{History, Interval, Outcome};
+use kvorum_history::{History, Interval, Outcome};
 use kvorum_testkit::Folder;
 use kvorum_testkit::profile::Profile;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, Config};
-use kvorum_sim::history::{Interval, Request};
+use kvorum_history::{Interval, Request};
 use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS};
 use tokio::sync::oneshot;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_client::Config;
-use kvorum_sim::history::{Compare, Interval, Model, Outcome, Refusal, Relation, Reply, Request, Target};
+use kvorum_history::{Compare, Interval, Model, Outcome, Refusal, Relation, Reply, Request, Target};
 use kvorum_testkit::Client;
 use kvorum_testkit::wait::LONG;
 

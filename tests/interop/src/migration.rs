@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, LeaseGuard};
-use kvorum_sim::history::{Outcome, Reply, Request};
+use kvorum_history::{Outcome, Reply, Request};
 use kvorum_testkit::tools;
 
 use crate::workload::checker::Writers;

@@ -16,7 +16,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_sim::history::{Interval, Request};
+use kvorum_history::{Interval, Request};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

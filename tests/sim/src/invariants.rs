@@ -9,7 +9,7 @@ pub mod one_leader;
 pub mod revisions_rise;
 pub mod same_state;
 
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// All invariants that are checked while the simulation runs.
 #[derive(Default)]

@@ -1,6 +1,5 @@
 //! Deterministic simulation: whole clusters of the real `node`, `store` and write-ahead log in one thread, on a
-//! network, disks and clocks that are simulated from one seed. Also has the checkers of recorded client histories,
-//! which tests with real processes use as well.
+//! network, disks and clocks that are simulated from one seed. [`kvorum_history`] checks what their clients saw.
 //!
 //! `disk`'s own code writes and reads log segments, older entries for peers, `.snap` files and the databases sent
 //! between members, all over the simulated disk. Not covered are LMDB and its conversion to and from bbolt's format
@@ -9,15 +8,13 @@
 //!
 //! Nothing here reads a clock, starts a thread or touches a file, and all randomness comes from the seed.
 //!
-//! In reading order: [`history`] is what clients record and how it is checked; [`options`] is what a seed decides;
-//! [`world`] runs a cluster and checks its progress, with [`convert`] between clients and store; [`invariants`] hold at
+//! In reading order: [`options`] is what a seed decides;
+//! [`world`] runs a cluster and checks its progress; [`invariants`] hold at
 //! every moment; [`bug`] lists the bugs that tests plant to see that they are found.
 
 #![deny(clippy::disallowed_methods)]
 
 pub mod bug;
-pub mod convert;
-pub mod history;
 pub mod invariants;
 pub mod options;
 pub mod world;

@@ -44,7 +44,6 @@ use kvorum_node::{DataLoss, LogEntry};
 use kvorum_replica::{Raft, RaftOutput};
 
 use crate::bug::Bug;
-use crate::history::{History, Outcome, Reply, Request, Time, Violation};
 use crate::invariants::Invariants;
 use crate::invariants::durable_first::Ballot;
 use crate::options::Options;
@@ -53,6 +52,7 @@ use archives::Archives;
 use clients::Client;
 use events::{Event, Step};
 use faults::Moment;
+use kvorum_history::{History, Outcome, Reply, Request, Time, Violation};
 use leases::Leases;
 use machine::Machine;
 use membership::Roster;

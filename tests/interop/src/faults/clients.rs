@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use kvorum_api::etcdserverpb::LeaseGrantRequest;
 use kvorum_api::etcdserverpb::lease_client::LeaseClient;
-use kvorum_sim::history::{Compare, Interval, Outcome, Relation, Request, Target};
+use kvorum_history::{Compare, Interval, Outcome, Relation, Request, Target};
 use tonic::transport::{Channel, Endpoint};
 
 use super::plant::PlantedBug;

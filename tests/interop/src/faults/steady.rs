@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
-use kvorum_sim::history::{History, NANOSECONDS_PER_SECOND, Operation, Outcome, Reply, Request};
+use kvorum_history::{History, NANOSECONDS_PER_SECOND, Operation, Outcome, Reply, Request};
 use tokio::time::MissedTickBehavior;
 
 use super::plant::PlantedBug;

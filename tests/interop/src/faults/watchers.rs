@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use kvorum_api::etcdserverpb as pb;
-use kvorum_sim::history::{Interval, WatchMessage, WatchRecord};
+use kvorum_history::{Interval, WatchMessage, WatchRecord};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio::time::Instant;

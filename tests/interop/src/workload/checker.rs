@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_sim::history::{History, Interval, Operation, Outcome, Reply, Request, WatchMessage, Witness};
+use kvorum_history::{History, Interval, Operation, Outcome, Reply, Request, WatchMessage, Witness};
 
 /// A violation may quote a read of all keys.
 const TEXT_CHARACTERS_MAX: usize = 8_000;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_client::{Client, WatchError};
-use kvorum_sim::history::{Interval, Request, WatchRecord};
+use kvorum_history::{Interval, Request, WatchRecord};
 
 use super::recorder::Recorder;
 use super::requests::Route;

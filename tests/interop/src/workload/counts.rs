@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use kvorum_sim::history::{Operation, Outcome, Request, Time};
+use kvorum_history::{Operation, Outcome, Request, Time};
 
 /// Statistics of all clients together.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ fn p99(mut times: Vec<Duration>) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_sim::history::{Interval, Reply};
+    use kvorum_history::{Interval, Reply};
 
     use super::*;
 

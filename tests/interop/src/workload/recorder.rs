@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvorum_api::mvccpb;
-use kvorum_sim::history::{
+use kvorum_history::{
     Cause, History, Interval, Model, Operation, Outcome, Reply, Request, Time, WatchMessage, WatchRecord,
 };
 

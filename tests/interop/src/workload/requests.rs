@@ -6,9 +6,9 @@ use std::io;
 
 use futures_util::StreamExt;
 use kvorum_api::{EtcdError, etcdserverpb as pb, mvccpb};
-use kvorum_sim::convert;
-use kvorum_sim::history::watch::WatchEvent;
-use kvorum_sim::history::{Event, KeyValue, Outcome, Refusal, Reply, Request};
+use kvorum_history::convert;
+use kvorum_history::watch::WatchEvent;
+use kvorum_history::{Event, KeyValue, Outcome, Refusal, Reply, Request};
 use pb::response_op::Response;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

@@ -10,8 +10,8 @@
 //! | `check` | the history so far must be accepted |
 
 use kvorum_api::mvccpb;
-use kvorum_sim::convert::from_kv;
-use kvorum_sim::history::{Outcome, Refusal, Reply, Request};
+use kvorum_history::convert::from_kv;
+use kvorum_history::{Outcome, Refusal, Reply, Request};
 
 use super::checker::Writers::{self, AlsoOthers, OnlyRecorded};
 use super::recorder::Recorder;

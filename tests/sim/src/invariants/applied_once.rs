@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use kvorum_api::LogIndex;
 
 use super::Checked;
-use crate::history::{Time, Violation};
+use kvorum_history::{Time, Violation};
 
 #[derive(Default)]
 pub struct AppliedOnce {

@@ -7,7 +7,7 @@ use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_api::{LogIndex, MemberId, Term};
 
 use super::Checked;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 #[derive(Default)]
 pub struct DurableFirst {

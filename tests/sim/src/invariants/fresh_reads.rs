@@ -10,7 +10,7 @@ use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_api::{MemberId, Term};
 
 use super::Checked;
-use crate::history::{Time, Violation};
+use kvorum_history::{Time, Violation};
 
 const GUARANTEE: &str = "reads are confirmed after they begin";
 

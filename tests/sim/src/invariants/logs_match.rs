@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use kvorum_api::{LogIndex, MemberId, Term};
 
 use super::Checked;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 #[derive(Default)]
 pub struct LogsMatch {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kvorum_api::{MemberId, Term};
 
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 #[derive(Default)]
 pub struct OneLeader {

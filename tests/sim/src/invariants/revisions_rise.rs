@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_api::{LogIndex, MemberId};
 
 use super::Checked;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 #[derive(Default)]
 pub struct RevisionsRise {

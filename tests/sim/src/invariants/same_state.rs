@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use kvorum_api::{LogIndex, MemberId};
 
 use super::Checked;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// The hash of the whole history is compared after each entry whose index is a multiple of this.
 pub const HISTORY_ENTRIES: u64 = 32;

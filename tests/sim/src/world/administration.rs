@@ -6,7 +6,7 @@ use kvorum_api::EtcdError;
 use super::machine::Machine;
 use super::waiters::Purpose;
 use super::{Event, World};
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// The calls that are left of the script.
 #[derive(Default)]

@@ -11,8 +11,8 @@ use super::faults::Moment;
 use super::waiters::{Fate, Waiter};
 use super::{Step, World, state};
 use crate::bug::Bug;
-use crate::history::Violation;
 use crate::options::Theme;
+use kvorum_history::Violation;
 
 /// The most entries applied in one event.
 const ENTRIES_MAX: u64 = 40;

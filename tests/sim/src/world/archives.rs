@@ -20,7 +20,7 @@ use kvorum_store::{Backend, Change, CommitBatch, Reader};
 
 use super::machine::{CALENDAR_START, CLUSTER_ID, LOG_FOLDER, Machine, stored_conf_state};
 use super::{Step, World, state};
-use crate::history::Violation;
+use kvorum_history::Violation;
 use store::{Boxed, Store, TIMEOUT_MILLISECONDS, ready};
 
 const EXACT: &str = "restores are exact";

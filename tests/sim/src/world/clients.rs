@@ -8,8 +8,8 @@ use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use super::waiters::{Fate, Purpose, Waiter};
 use super::{Event, World};
 use crate::bug::Bug;
-use crate::convert;
-use crate::history::{Compare, Interval, Operation, Outcome, Refusal, Relation, Reply, Request, Target, Violation};
+use kvorum_history::convert;
+use kvorum_history::{Compare, Interval, Operation, Outcome, Refusal, Relation, Reply, Request, Target, Violation};
 
 /// How long a client that waits for answers does so before it sends its next request.
 const PATIENCE_MILLISECONDS: u64 = 3_000;

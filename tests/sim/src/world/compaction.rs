@@ -9,7 +9,7 @@ use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
 use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use super::waiters::Purpose;
 use super::{Step, World};
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 impl World {
     pub(super) fn start_auto_compaction(&mut self, machine: usize) {

@@ -8,7 +8,7 @@ use kvorum_replica::durable::{Commit, Purge, Record, SaveFile};
 use super::World;
 use super::faults::Fault;
 use super::network::Envelope;
-use crate::history::{Outcome, Violation};
+use kvorum_history::{Outcome, Violation};
 
 /// What waited for the end of a pause or a stall is handled within this time, in random order: each thread and each
 /// socket wakes up by itself.

@@ -6,8 +6,8 @@ use std::io::ErrorKind;
 use super::network::{STRAGGLER_MILLISECONDS_MAX, Weather};
 use super::waiters::Purpose;
 use super::{Event, World};
-use crate::history::Violation;
 use crate::options::{Theme, one_of};
+use kvorum_history::Violation;
 
 /// How often, in thousandths, a fault is aimed at the leader.
 const LEADER_CHANCE: u64 = 600;

@@ -7,7 +7,7 @@ use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 
 use super::{LEASE_TOLERANCE, NANOSECONDS_PER_MILLISECOND, World};
-use crate::history::{Operation, Outcome, Reply, Request, Time, Violation};
+use kvorum_history::{Operation, Outcome, Reply, Request, Time, Violation};
 
 /// The client number of these leases in the history. They have no keys.
 const CARELESS: u32 = 102;

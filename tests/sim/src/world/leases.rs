@@ -15,8 +15,8 @@ use super::faults::Fault;
 use super::lease_lives::Lives;
 use super::timing::ELECTION_MILLISECONDS;
 use super::{Event, World, milliseconds};
-use crate::history::{Outcome, Request, Violation};
 use crate::options::Theme;
+use kvorum_history::{Outcome, Request, Violation};
 
 /// The holders' client number in the history, and the id of their first lease.
 const HOLDER: u32 = 100;

@@ -11,7 +11,7 @@ use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use super::waiters::Purpose;
 use super::{Event, Step, World};
 use crate::bug::Bug;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 const VOTERS_MAX: usize = 7;
 

@@ -8,7 +8,7 @@ use super::faults::Moment;
 use super::network::{Envelope, STRAGGLER_MILLISECONDS_MAX};
 use super::{Event, Step, World, go_member};
 use crate::bug::Bug;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// How often, in thousandths, messages are read together, and how far apart they may arrive then.
 const READ_TOGETHER_CHANCE: u64 = 300;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use kvorum_api::raftpb::Message;
 use kvorum_base::random::Random;
 
-use crate::history::Time;
+use kvorum_history::Time;
 
 /// The longest time by which a straggler is late.
 pub const STRAGGLER_MILLISECONDS_MAX: u64 = 1_500;

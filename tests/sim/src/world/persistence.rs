@@ -18,8 +18,8 @@ use super::faults::Moment;
 use super::machine::{DATABASE_BACKLOG_BYTES_MAX, LOG_FOLDER, consistent_index};
 use super::{Event, Step, World};
 use crate::bug::Bug;
-use crate::history::Violation;
 use crate::invariants::durable_first::Ballot;
+use kvorum_history::Violation;
 
 /// Entries between two snapshots of a member.
 const SNAPSHOT_ENTRIES: u64 = 40;

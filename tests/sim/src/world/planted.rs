@@ -16,7 +16,7 @@ use super::network::Envelope;
 use super::waiters::{Fate, Purpose, Waiter, Waiting};
 use super::{Step, World};
 use crate::bug::Bug;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// What the planted bugs remember in one process.
 #[derive(Default)]

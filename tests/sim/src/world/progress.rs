@@ -9,7 +9,7 @@ use super::recovery::Handover;
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS, TICK_MILLISECONDS};
 use super::waiters::{Purpose, Waiting};
 use super::{World, milliseconds};
-use crate::history::{Interval, Request, Violation};
+use kvorum_history::{Interval, Request, Violation};
 
 /// How long after the last fault the cluster must be steady. Elections with split votes take most of it.
 const RECOVERY_MILLISECONDS_MAX: u64 = 30_000;

@@ -8,8 +8,8 @@ use kvorum_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use kvorum_store::{PendingReply, Progress, READ_PATIENCE, ReadError, Reply};
 
 use super::{Step, World};
-use crate::convert;
-use crate::history::{Interval, Violation};
+use kvorum_history::convert;
+use kvorum_history::{Interval, Violation};
 
 const GUARANTEE: &str = "replies are right or an error";
 

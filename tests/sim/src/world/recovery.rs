@@ -7,7 +7,7 @@ use kvorum_api::{MemberId, Term};
 
 use super::World;
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS, TICK_MILLISECONDS};
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// Appends with entries that were sent before, which a member may get during one stall of its disk. Answers and reports
 /// from before the stall may still arrive.

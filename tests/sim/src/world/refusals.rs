@@ -4,7 +4,7 @@
 //! the process is back.
 
 use super::{Event, Step, World};
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// Time between two dials of the same member.
 const DIAL_INTERVAL_MILLISECONDS: u64 = 100;

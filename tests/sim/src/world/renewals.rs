@@ -12,7 +12,7 @@ use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
 use super::waiters::{Asker, Purpose, Waiter, Waiting};
 use super::{Event, Step, World, milliseconds};
 use crate::bug::Bug;
-use crate::history::{Outcome, Refusal, Reply, Time, Violation};
+use kvorum_history::{Outcome, Refusal, Reply, Time, Violation};
 
 /// More steps than this in one millisecond are a busy loop.
 const STEPS_MAX: u64 = 1_000;

@@ -25,8 +25,8 @@ use super::machine::{CLUSTER_ID, LOG_FOLDER, Machine, SNAPSHOT_FOLDER};
 use super::network::Envelope;
 use super::timing::TICK_MILLISECONDS;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
-use crate::history::Violation;
 use crate::options::one_of;
+use kvorum_history::Violation;
 
 const GUARANTEE: &str = "strangers neither vote nor serve";
 

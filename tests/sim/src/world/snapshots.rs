@@ -16,7 +16,7 @@ use super::machine;
 use super::network::Envelope;
 use super::{Event, Step, World};
 use crate::bug::Bug;
-use crate::history::Violation;
+use kvorum_history::Violation;
 
 /// The size of the chunks in which a database is received.
 const CHUNK_BYTES: usize = 32 * 1024;

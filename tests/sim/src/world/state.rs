@@ -8,9 +8,9 @@ use kvorum_api::{LogIndex, MemberId};
 use kvorum_store::{EventBatch, RangeReply, Reader};
 
 use super::World;
-use crate::convert;
-use crate::history::{Interval, Violation};
 use crate::invariants::same_state::{HISTORY_ENTRIES, SameState, State};
+use kvorum_history::convert;
+use kvorum_history::{Interval, Violation};
 
 impl World {
     /// Compares the state that a member starts from, or has just received, with that of others after the same entry.

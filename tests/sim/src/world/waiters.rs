@@ -13,7 +13,7 @@ use kvorum_store::Caller;
 use super::World;
 use super::timing::REQUEST_TIMEOUT_MILLISECONDS;
 use crate::bug::Bug;
-use crate::history::{Outcome, Time, Violation};
+use kvorum_history::{Outcome, Time, Violation};
 
 pub(super) const GUARANTEE: &str = "waiters are answered";
 

@@ -5,9 +5,9 @@ use kvorum_store::{EventBatch, HistoryError};
 
 use super::{Event, Step, World};
 use crate::bug::Bug;
-use crate::convert;
-use crate::history::watch::WatchEvent;
-use crate::history::{Interval, Violation, WatchMessage, WatchRecord};
+use kvorum_history::convert;
+use kvorum_history::watch::WatchEvent;
+use kvorum_history::{Interval, Violation, WatchMessage, WatchRecord};
 
 /// The most revisions in one message from history.
 const HISTORY_REVISIONS_MAX: usize = 10;

@@ -5,6 +5,9 @@
 //! [`watch`] and [`lease`] check watch streams and lease expiries against that order. They know nothing of the cluster,
 //! so recorders of real processes use them as well as the simulator. None of them ignores what it cannot explain.
 
+#![deny(clippy::disallowed_methods)]
+
+pub mod convert;
 pub mod lease;
 pub mod linearizable;
 pub mod model;
@@ -72,7 +75,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    pub(crate) fn new(guarantee: &'static str, text: impl Into<String>) -> Self {
+    pub fn new(guarantee: &'static str, text: impl Into<String>) -> Self {
         Self { guarantee, text: text.into() }
     }
 }

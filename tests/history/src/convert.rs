@@ -10,7 +10,7 @@ use kvorum_api::mvccpb;
 use kvorum_store::EventKind;
 use prost::Message;
 
-use crate::history::{Compare, Event, Interval, KeyValue, Relation, Reply, Request, Target};
+use crate::{Compare, Event, Interval, KeyValue, Relation, Reply, Request, Target};
 
 /// The request as a log entry; `None` for requests that do not go through the log.
 pub fn to_entry(request: &Request) -> Option<InternalRaftRequest> {
