@@ -11,6 +11,7 @@ mod compare;
 mod compare_clients;
 #[cfg(feature = "codegen")]
 mod descriptors;
+#[cfg(feature = "dist")]
 mod dist;
 mod harness;
 mod map;
@@ -100,18 +101,29 @@ fn main() -> ExitCode {
     }
 }
 
-/// Without the feature, a build of xtask that has it does the work.
+/// Runs a command that needs the feature of its name, in a build of xtask that has it.
+#[cfg(not(all(feature = "codegen", feature = "dist")))]
+fn run_with_feature(command: &str, arguments: &[&str]) -> Result<(), String> {
+    let mut run = cargo::cargo(&["run", "--quiet", "--package=xtask", "--features", command, "--", command]);
+    // Arguments may be relative paths.
+    run.current_dir(".");
+    cargo::succeed(run.args(arguments))
+}
+
 #[cfg(not(feature = "codegen"))]
 mod codegen {
-    use crate::cargo::{cargo, succeed};
-
-    const COMMAND: [&str; 6] = ["run", "--quiet", "--package=xtask", "--features=codegen", "--", "codegen"];
-
     pub fn write() -> Result<(), String> {
-        succeed(&mut cargo(&COMMAND))
+        crate::run_with_feature("codegen", &[])
     }
 
     pub fn check() -> Result<(), String> {
-        succeed(cargo(&COMMAND).arg("--check"))
+        crate::run_with_feature("codegen", &["--check"])
+    }
+}
+
+#[cfg(not(feature = "dist"))]
+mod dist {
+    pub fn run(arguments: &[&str]) -> Result<(), String> {
+        crate::run_with_feature("dist", arguments)
     }
 }

@@ -2,9 +2,11 @@
 //! the minimum cost of any server on this stack.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::kv_server::{Kv, KvServer};
@@ -14,6 +16,8 @@ use kvorum_api::etcdserverpb::*;
 use kvorum_api::mvccpb::KeyValue;
 use kvorum_testkit::process::READY_LINE;
 use tokio_stream::{Stream, StreamExt};
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
@@ -41,12 +45,31 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
 
 async fn serve(incoming: TcpIncoming) -> Result<(), String> {
     let floor = Floor::default();
-    Server::builder()
-        .add_service(KvServer::new(floor.clone()))
-        .add_service(LeaseServer::new(floor))
-        .serve_with_incoming(incoming.with_nodelay(Some(true)))
-        .await
-        .map_err(|error| format!("serve: {error}"))
+    let services = Services { kv: KvServer::new(floor.clone()), lease: LeaseServer::new(floor) };
+    let served = Server::builder().serve_with_incoming(services, incoming.with_nodelay(Some(true))).await;
+    served.map_err(|error| format!("serve: {error}"))
+}
+
+/// In place of tonic's router, whose feature would add a web framework to the build of all tests.
+#[derive(Clone)]
+struct Services {
+    kv: KvServer<Floor>,
+    lease: LeaseServer<Floor>,
+}
+
+impl Service<http::Request<Body>> for Services {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let is_lease = request.uri().path().starts_with("/etcdserverpb.Lease/");
+        if is_lease { self.lease.call(request) } else { self.kv.call(request) }
+    }
 }
 
 /// The prepared replies.

@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use crate::cargo::{cargo, output, target_folder, workspace_root};
 
-/// The package whose tests are all in [`Set::Extended`]. For the basic set alone they are not even built. It must enable no
+/// The packages whose tests are all in [`Set::Extended`]. For the basic set alone they are not even built. They must enable no
 /// feature of a library that the other packages leave out, or each set would have its own build of that library.
-const EXTENDED_PACKAGE: &str = "kvorum-interop";
+const EXTENDED_PACKAGES: [&str; 3] = ["kvorum-bench", "kvorum-interop", "kvorum-sim"];
 
 /// The tests that run a second time, with members that keep no values in memory.
 const EMBEDDED_MEMBERS: &str = "kvorum-server/suite embed::";
@@ -22,7 +22,7 @@ const BASIC_VARIABLE: &str = "KVORUM_TEST_BASIC";
 pub enum Set {
     /// Tests that are short and need only Rust and a C compiler.
     Basic,
-    /// Tests with `#[ignore]`, those of [`EXTENDED_PACKAGE`], the second run of [`EMBEDDED_MEMBERS`], and doc tests.
+    /// Tests with `#[ignore]`, those of [`EXTENDED_PACKAGES`], the second run of [`EMBEDDED_MEMBERS`], and doc tests.
     Extended,
 }
 
@@ -68,7 +68,7 @@ fn build_programs(sets: &[Set]) -> Result<Vec<Program>, String> {
     let mut build = cargo(&["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
     if !sets.contains(&Set::Extended) {
         // Without `--tests`, cargo builds the examples too.
-        build.args(["--tests", "--exclude", EXTENDED_PACKAGE]);
+        build.arg("--tests").args(EXTENDED_PACKAGES.map(|package| format!("--exclude={package}")));
     }
     let messages = output(build.stderr(Stdio::inherit())).map_err(|_| "the tests do not build".to_owned())?;
     let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -89,7 +89,7 @@ fn describe(path: &str, message: &Value) -> Option<Program> {
     let name =
         if target["kind"][0] == "lib" { package.to_owned() } else { format!("{package}/{}", target["name"].as_str()?) };
     let package_folder = Path::new(message["manifest_path"].as_str()?).parent()?.to_owned();
-    Some(Program { name, is_extended: package == EXTENDED_PACKAGE, path: path.into(), package_folder })
+    Some(Program { name, is_extended: EXTENDED_PACKAGES.contains(&package), path: path.into(), package_folder })
 }
 
 /// An id ends with `folder#name@version`, or with `name#version` if the folder has the package's name.
