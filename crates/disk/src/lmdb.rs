@@ -20,7 +20,10 @@ mod shrink;
 mod sizes;
 mod truncation;
 
+use std::fs::OpenOptions;
+use std::io::{ErrorKind, Write};
 use std::ops::{Bound, ControlFlow, Range};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -455,8 +458,23 @@ fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<Withou
     if let Some(closing) = heed::env_closing_event(directory) {
         closing.wait_timeout(CLOSING_TIME_MAX);
     }
+    create_lock_file(&directory.join(generations::LOCK_FILE))?;
     let file_bytes = std::fs::metadata(directory.join(DATA_FILE)).map_or(0, |file| file.len());
     map_size::with_largest(file_bytes, |map_size| open_with_map_size(directory, options, map_size))
+}
+
+/// LMDB would map a file without blocks, and on a full disk the first write to it would end the process with SIGBUS. An existing
+/// file is not opened, because closing it would release this process's locks on it.
+fn create_lock_file(path: &Path) -> std::io::Result<()> {
+    const READER_BYTES: usize = 64;
+    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
+        Ok(mut file) => {
+            let written = file.write_all(&vec![0; READERS_MAX as usize * READER_BYTES]);
+            written.inspect_err(|_| _ = std::fs::remove_file(path))
+        }
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 #[allow(unsafe_code)]

@@ -10,7 +10,7 @@ use kvorum_api::{LogEntry, LogIndex, MemberId, Position, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::REPLACE;
 use kvorum_disk::directory::log_id;
-use kvorum_disk::file::sync_name;
+use kvorum_disk::file::{available_bytes, sync_name};
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
 use kvorum_disk::snap::SnapDirectory;
@@ -40,6 +40,7 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan, InitialCluster, Logged};
 use kvorum_cluster::forced::{self, Forced};
 use kvorum_cluster::versions;
+use kvorum_config::machine::nearest_existing;
 use kvorum_config::memory;
 use kvorum_config::{ClusterState, Config};
 use kvorum_peer::Dialer;
@@ -87,6 +88,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let log_exists =
         Wal::exists(&*file_system, &wal_directory).map_err(|error| StartError::new("write-ahead log", error))?;
     if !log_exists {
+        check_room_for_first_start(config)?;
         create_folders(&*file_system, config).map_err(|error| StartError::new("data directory", error))?;
     }
     warn_of_permissions(&config.files.data_dir);
@@ -125,6 +127,7 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let mut log = if log_exists {
         reopen_log(config, &file_system, &wal_directory, &snap)?
     } else {
+        check_without_log(&kvorum_node::restart::read_position(&*backend).map_err(StartError::of)?, config)?;
         create_log(config, dialer, &file_system, &wal_directory)?
     };
     let initial_peers = std::mem::take(&mut log.initial_peers);
@@ -275,6 +278,17 @@ pub(super) fn check_membership(membership: &Membership, config: &Config) -> Resu
         .map_err(|error| StartError::of(format_args!("{error}: set --max-learners to {learners}")))?;
     let version = membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());
     versions::check_cluster_version(version.as_ref()).map_err(StartError::of)
+}
+
+/// A member that has data starts on a full disk, but a new one has files to create.
+pub(super) fn check_room_for_first_start(config: &Config) -> Result<(), StartError> {
+    const FREE_BYTES_MIN: u64 = 1024 * 1024;
+    for folder in [config.member_dir(), config.effective_wal_dir()] {
+        if available_bytes(nearest_existing(&folder)).is_ok_and(|free| free < FREE_BYTES_MIN) {
+            return Err(StartError::of(format!("the disk of {} is full: make room", folder.display())));
+        }
+    }
+    Ok(())
 }
 
 /// Only an empty database may get a new log.
@@ -467,7 +481,6 @@ impl Log {
         backend: &LmdbBackend,
     ) -> Result<StartedLog, StartError> {
         let Some(recovered) = self.recovered.take() else {
-            check_without_log(restored, config)?;
             let founders = || Ok::<_, StartError>(self.bootstrap_members);
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });

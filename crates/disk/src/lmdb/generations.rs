@@ -40,7 +40,7 @@ const RECEIVED_MARK: &str = "received";
 /// that database has its final name, the environment is obsolete.
 const GIVEN_BACK_MARK: &str = "given-back";
 
-const LOCK_FILE: &str = "lock.mdb";
+pub(super) const LOCK_FILE: &str = "lock.mdb";
 
 /// All files of an environment. Without the first, a folder is no environment.
 const OWN_FILES: [&str; 5] = [DATA_FILE, LOCK_FILE, TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK];

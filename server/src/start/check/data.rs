@@ -116,6 +116,7 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
     let restored = database.map(restart::read_position).transpose().map_err(StartError::of)?.unwrap_or_default();
     recovery::check_membership(&restored.membership, config)?;
     if is_first_start(config)? {
+        recovery::check_room_for_first_start(config)?;
         recovery::check_without_log(&restored, config)?;
         findings.warn(match config.cluster.initial_cluster_state {
             ClusterState::Existing => format!("{data_dir} holds no data: the member would join as a new one"),

@@ -25,9 +25,9 @@ fn start_limited(limit: &str, flags: &[&str]) -> Result<Member, String> {
     member.restart().map(|_| member)
 }
 
-/// Starts a member in a mount namespace of its own, after a script that runs in its folder and finds the tools in `$TOOL`.
+/// The member will start in a mount namespace of its own, after a script that runs in its folder and finds the tools in `$TOOL`.
 /// `None` if the test is skipped.
-fn start_after_mounting(mut member: Member, script: &str) -> Option<Member> {
+fn with_mounts(mut member: Member, script: &str) -> Option<Member> {
     let mut probe = Command::new("unshare");
     probe.args(["--mount", "mount", "-t", "tmpfs", "none"]).arg(member.folder().path());
     tools::or_skip(tools::run(&mut probe).map_err(|error| format!("mounting needs root: {error}")))?;
@@ -35,6 +35,11 @@ fn start_after_mounting(mut member: Member, script: &str) -> Option<Member> {
     member.set_program(Path::new("unshare"), &["--mount", "sh", "-c", &script, &server().to_string_lossy()]);
     let folder = member.folder().path().to_owned();
     member.set_environment(vec![("FOLDER".to_owned(), folder.into()), ("TOOL".to_owned(), tools::kvorumutl().into())]);
+    Some(member)
+}
+
+fn start_after_mounting(member: Member, script: &str) -> Option<Member> {
+    let mut member = with_mounts(member, script)?;
     member.restart().expect("the member must start");
     Some(member)
 }
@@ -198,4 +203,34 @@ async fn data_that_fit_etcds_quota_fit_after_a_take_over() {
         let in_use = member.client().status().await.db_size_in_use;
         assert!(in_use > 512 * value_bytes as i64 && in_use < quota, "{in_use} of {quota}");
     }
+}
+
+#[test]
+fn a_start_that_a_full_disk_prevents_says_so() {
+    let refusal = |member: Member, before: &str| {
+        let script =
+            format!("mkdir data; mount -t tmpfs -o size=80m none data; {before}; cat /dev/zero >data/other || :");
+        let mut member = with_mounts(member, &script)?;
+        Some(member.restart().expect_err("the disk is full"))
+    };
+    for flags in [&["--check"][..], &[]] {
+        let Some(said) = refusal(Member::prepare(&server(), flags), ":") else { return };
+        assert!(said.contains("data/member is full: make room"), "{said}");
+    }
+    let mut member = Member::start(&server(), &[]).expect("the member starts");
+    member.stop();
+    std::fs::rename(member.folder().join("data"), member.folder().join("copy")).expect("it can be moved");
+    let Some(said) = refusal(member, "cp -a copy/member data; rm data/member/backend/lock.mdb") else { return };
+    assert!(said.contains("No space left on device"), "{said}");
+}
+
+#[tokio::test]
+async fn a_start_that_misses_its_log_creates_none() {
+    let mut member = Member::start(&server(), &["--wal-dir=log-disk"]).expect("the member starts");
+    member.client().put("key", "value").await;
+    member.stop();
+    member.set_flags(Vec::new());
+    let refusal = member.restart().expect_err("its log is elsewhere");
+    assert!(refusal.contains("there is no write-ahead log"), "{refusal}");
+    assert!(!member.folder().join("data/member/wal").exists());
 }
