@@ -12,6 +12,7 @@ pub mod hash;
 pub mod history;
 pub(crate) mod index;
 pub(crate) mod key_entry;
+pub(crate) mod key_order;
 mod key_table;
 pub mod measure;
 pub(crate) mod overlay;

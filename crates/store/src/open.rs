@@ -19,6 +19,7 @@ use crate::kv::compaction::Compactions;
 use crate::kv::hash::FinishedHashes;
 use crate::kv::index::{Index, KeyEntry, Stamp};
 use crate::kv::key_entry::encode_key_only;
+use crate::kv::key_order::key_order;
 use crate::kv::write::Uncommitted;
 use crate::lease::{LeaseInfo, Leases};
 use crate::member::Membership;
@@ -366,37 +367,8 @@ fn read_index(backend: &dyn Backend, value_bytes_max: u64) -> Result<(Index, i64
         }
         from = Revision::new(last.main, last.sub + 1);
     }
-    let order = key_order(&restored);
+    let order = key_order(restored.len(), |position| restored[position].as_ref().expect("none is taken yet").key());
     Ok((Index::from_sorted(restored, &order, value_bytes_max), last.main))
-}
-
-/// The positions of the revisions, sorted by key and then by revision. Most comparisons need only the eight bytes after
-/// the common prefix of all keys, and do not touch the keys.
-fn key_order(restored: &[Option<KeyEntry>]) -> Vec<usize> {
-    let key = |position: usize| restored[position].as_ref().expect("no entry is taken yet").key();
-    if restored.is_empty() {
-        return Vec::new();
-    }
-    let first = key(0);
-    let mut common = first.len();
-    for position in 0..restored.len() {
-        let equal = first[..common].iter().zip(key(position)).take_while(|(a, b)| a == b);
-        common = equal.count();
-    }
-    let key_head = |key: &[u8]| {
-        let mut bytes = [0; 8];
-        let rest = &key[common..];
-        let length = rest.len().min(8);
-        bytes[..length].copy_from_slice(&rest[..length]);
-        u64::from_be_bytes(bytes)
-    };
-    let mut order: Vec<(u64, usize)> =
-        (0..restored.len()).map(|position| (key_head(key(position)), position)).collect();
-    order.sort_unstable_by(|a, b| {
-        let by_key = || key(a.1).cmp(key(b.1));
-        a.0.cmp(&b.0).then_with(by_key).then(a.1.cmp(&b.1))
-    });
-    order.into_iter().map(|(_, position)| position).collect()
 }
 
 /// Parses a stored revision. The entry is `None` for a revision without content: `snapshot restore --bump-revision`

@@ -1,0 +1,83 @@
+//! Sorts the revisions of a database by key, for a start. Keys lie all over memory, so the sort compares numbers that are made
+//! of their next bytes, and reads a key again only while it ties with others.
+
+/// Bytes of a key in one number. The last byte of the number is the length of the rest, up to one more than this.
+const PIECE_BYTES: usize = 7;
+
+/// The positions `0..count`, sorted by their keys. Those of one key ascend.
+pub(crate) fn key_order<'a>(count: usize, key: impl Fn(usize) -> &'a [u8]) -> Vec<usize> {
+    let mut order: Vec<(u64, usize)> = (0..count).map(|position| (0, position)).collect();
+    // Each with a number of bytes in which its keys agree.
+    let mut unsorted: Vec<(&mut [(u64, usize)], usize)> = vec![(&mut order, 0)];
+    while let Some((ties, equal)) = unsorted.pop() {
+        let equal = equal + common_length(ties.iter().map(|(_, position)| &key(*position)[equal..]));
+        for (piece, position) in &mut *ties {
+            *piece = piece_of(&key(*position)[equal..]);
+        }
+        ties.sort_unstable();
+        let runs = ties.chunk_by_mut(|one, other| one.0 == other.0);
+        let open = runs.filter(|run| run.len() > 1 && has_more(run[0].0));
+        unsorted.extend(open.map(|run| (run, equal + PIECE_BYTES)));
+    }
+    order.into_iter().map(|(_, position)| position).collect()
+}
+
+fn common_length<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
+    let mut common = keys.next().unwrap_or_default();
+    for key in keys {
+        if !key.starts_with(common) {
+            common = &common[..common.iter().zip(key).take_while(|(one, other)| one == other).count()];
+        }
+        if common.is_empty() {
+            break;
+        }
+    }
+    common.len()
+}
+
+fn piece_of(rest: &[u8]) -> u64 {
+    let mut bytes = [0; PIECE_BYTES + 1];
+    let length = rest.len().min(PIECE_BYTES);
+    bytes[..length].copy_from_slice(&rest[..length]);
+    bytes[PIECE_BYTES] = rest.len().min(PIECE_BYTES + 1) as u8;
+    u64::from_be_bytes(bytes)
+}
+
+fn has_more(piece: u64) -> bool {
+    usize::from(piece.to_be_bytes()[PIECE_BYTES]) > PIECE_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use kvorum_base::random::mix;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Few different pieces, so that keys repeat, begin with each other, and end with zeros.
+        #[test]
+        fn equals_a_stable_sort(keys in prop::collection::vec(prop::collection::vec(0..4usize, 0..6), 0..200)) {
+            let pieces: [&[u8]; 4] = [b"\0", b"\xff", b"\0\0\0\0\0\0", b"/registry/"];
+            let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.iter().flat_map(|n| pieces[*n]).copied().collect()).collect();
+            let mut expected: Vec<usize> = (0..keys.len()).collect();
+            expected.sort_by_key(|position| &keys[*position]);
+            prop_assert_eq!(key_order(keys.len(), |position| &keys[position]), expected);
+        }
+    }
+
+    #[test]
+    fn keys_of_kubernetes_are_read_a_few_times_each() {
+        let resources = ["pods", "events", "leases"];
+        let name = |n: u64| format!("/registry/{}/namespace-{}/name-{:x}", resources[n as usize % 3], n % 100, mix(n));
+        let keys: Vec<String> = (0..100_000).map(name).collect();
+        let reads = Cell::new(0);
+        key_order(keys.len(), |position| {
+            reads.set(reads.get() + 1);
+            keys[position].as_bytes()
+        });
+        assert!(reads.get() <= 8 * keys.len(), "{} reads", reads.get());
+    }
+}
