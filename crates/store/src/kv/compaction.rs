@@ -1,7 +1,7 @@
 //! Compaction: removes history in small steps, concurrently with everything else.
 //!
 //! It first hashes the stored revisions, because etcd answers `HashKV` at a compacted revision with that hash. Then it
-//! walks the index in key order and drops the revisions that become unreachable. Finally it removes their records from
+//! walks the changed parts of the index in key order and drops the revisions that become unreachable. Finally it removes their records from
 //! the backend in revision order: they are stored in that order, and removing them in key order would dirty a page for
 //! almost every record. A compaction that a restart interrupts starts over; removing a record twice does no harm.
 

@@ -207,7 +207,7 @@ impl Index {
         on_dropped: &mut dyn FnMut(&Stamp),
     ) -> Option<Box<[u8]>> {
         let mut effort = 0;
-        self.keys.retain_from(from, |entry| {
+        self.keys.retain_from(from, at, |entry| {
             if effort >= limit {
                 return None;
             }

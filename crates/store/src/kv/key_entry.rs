@@ -296,6 +296,14 @@ impl KeyEntry {
         }
     }
 
+    /// A compaction below this revision drops nothing of the key.
+    pub(crate) fn outdated_from(&self) -> i64 {
+        let stamps = self.cold.iter().flat_map(|cold| cold.stamps.oldest_first());
+        let change = stamps.enumerate().find(|(position, stamp)| *position > 0 || stamp.is_tombstone());
+        let latest = if self.is_live() { i64::MAX } else { self.main };
+        change.map_or(latest, |(_, stamp)| stamp.revision.main)
+    }
+
     pub(crate) fn newest_first(&self) -> impl Iterator<Item = Stamp> {
         let older = self.cold.iter().flat_map(|cold| cold.stamps.newest_first().skip(1));
         std::iter::once(self.latest()).chain(self.deleted_put()).chain(older)

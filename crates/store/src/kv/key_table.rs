@@ -29,6 +29,9 @@ const GROUP_KEYS: usize = 8;
 /// The capacity of a chunk grows by this many entries at a time, so that sparse chunks stay small.
 const CHUNK_GROWTH_KEYS: usize = 8;
 
+/// How many chunks without work one call of [`KeyTable::retain_from`] passes.
+const SKIPPED_CHUNKS_MAX: usize = 10_000;
+
 #[derive(Debug, Default)]
 struct Chunk {
     /// Sorted by key. Each head starts after the shared prefix.
@@ -36,6 +39,8 @@ struct Chunk {
     /// Length of a prefix that all keys share; often, but not always, the longest one.
     shared: usize,
     live: LiveKeys,
+    /// At most the lowest [`KeyEntry::outdated_from`].
+    outdated_from: i64,
 }
 
 #[derive(Debug)]
@@ -100,6 +105,7 @@ impl KeyTable {
                 let was_live = entry.is_live();
                 let result = change(Some(entry)).1;
                 chunk.live.note(was_live, entry);
+                chunk.outdated_from = chunk.outdated_from.min(entry.latest().revision.main);
                 result
             }
             Err(position) => {
@@ -142,6 +148,7 @@ impl KeyTable {
             let length = up_to(&chunk.entries[begin..], end).len();
             let flow = change(&mut chunk.entries[begin..begin + length]);
             chunk.live = LiveKeys::of(&chunk.entries);
+            chunk.find_outdated();
             flow.break_value()
         })
     }
@@ -152,17 +159,28 @@ impl KeyTable {
         Entries { entries: entries.iter(), chunks: btree_map::Range::default(), end: Bound::Unbounded }
     }
 
-    /// Visits the entries from key `from` on and removes those that `visit` says to remove. Stops when `visit` returns
-    /// `None`, and returns the key of that entry.
+    /// Visits the entries from key `from` on and removes those that `visit` says to remove. Leaves out the chunks of
+    /// which a compaction at `at` drops nothing. Stops when `visit` returns `None`, or after many such chunks, and returns
+    /// the key to continue with.
     pub(crate) fn retain_from(
         &mut self,
         from: &[u8],
+        at: i64,
         mut visit: impl FnMut(&mut KeyEntry) -> Option<Verdict>,
     ) -> Option<Box<[u8]>> {
         let mut stopped = None;
         let mut sparse = Vec::new();
+        let mut skipped = 0;
         let first: Box<[u8]> = self.bound_of(from).into();
         for (bound, chunk) in self.chunks.range_mut::<[u8], _>((Bound::Included(&*first), Bound::Unbounded)) {
+            if skipped == SKIPPED_CHUNKS_MAX {
+                stopped = Some(bound.clone());
+                break;
+            }
+            if at < chunk.outdated_from {
+                skipped += 1;
+                continue;
+            }
             let before = chunk.entries.len();
             chunk.entries.retain_mut(|entry| {
                 if stopped.is_some() || entry.key() < from {
@@ -176,6 +194,7 @@ impl KeyTable {
                     }
                 }
             });
+            chunk.find_outdated();
             if chunk.entries.len() < before {
                 sparse.push(bound.clone());
             }
@@ -287,6 +306,7 @@ impl Chunk {
     fn place(&mut self, position: usize, mut entry: KeyEntry) {
         entry.set_head(self.shared);
         self.live.note(false, &entry);
+        self.outdated_from = self.outdated_from.min(entry.outdated_from());
         let has_shared_prefix =
             self.entries.first().is_some_and(|first| entry.key().starts_with(&first.key()[..self.shared]));
         self.entries.insert(position, entry);
@@ -298,9 +318,14 @@ impl Chunk {
     /// Computes again all that is derived from the entries.
     fn summarize(&mut self) {
         self.live = LiveKeys::of(&self.entries);
+        self.find_outdated();
         let (Some(first), Some(last)) = (self.entries.first(), self.entries.last()) else { return };
         self.shared = first.key().iter().zip(last.key()).take_while(|(one, other)| one == other).count();
         self.entries.iter_mut().for_each(|entry| entry.set_head(self.shared));
+    }
+
+    fn find_outdated(&mut self) {
+        self.outdated_from = self.entries.iter().map(KeyEntry::outdated_from).min().unwrap_or(i64::MAX);
     }
 
     fn grow(&mut self) {
@@ -462,7 +487,7 @@ mod tests {
                     let until = key(until);
                     let is_removed =
                         |key: &[u8]| !key.iter().map(|byte| u16::from(*byte)).sum::<u16>().is_multiple_of(keep);
-                    let stopped = table.retain_from(&from, |entry| {
+                    let stopped = table.retain_from(&from, i64::MAX, |entry| {
                         (entry.key() < &*until)
                             .then(|| if is_removed(entry.key()) { Verdict::Remove } else { Verdict::Keep })
                     });
@@ -483,6 +508,34 @@ mod tests {
         #[test]
         fn behaves_like_a_sorted_set(steps in steps()) {
             run(steps);
+        }
+    }
+
+    #[test]
+    fn a_compaction_visits_only_the_chunks_in_which_it_drops_something() {
+        const KEYS: usize = (SKIPPED_CHUNKS_MAX + 100) * CHUNK_KEYS;
+        let stamp = |main, version| Stamp { revision: Revision::new(main, 0), create_revision: 1, version };
+        let name = |number: usize| number.to_be_bytes();
+        let created = |number| KeyEntry::new(encode_key_only(&name(number)), false, stamp(1, 1), 0);
+        let mut table = KeyTable::from_sorted((0..KEYS).map(created));
+        for (number, main) in [(70, 5), (KEYS - 1, 6), (7_000, 9)] {
+            let kv = encode_key_only(&name(number));
+            table.update(&name(number), |entry| (None, entry.expect("it exists").push(stamp(main, 2), kv, false)));
+        }
+        for (at, chunks) in [(4, 0), (6, 2), (8, 0), (9, 1)] {
+            let mut visited = 0;
+            let mut dropped = 0;
+            let mut steps = 0;
+            let mut next = Some(Box::default());
+            while let Some(from) = next {
+                steps += 1;
+                next = table.retain_from(&from, at, |entry| {
+                    visited += 1;
+                    entry.compact(at, usize::MAX, &mut |_| dropped += 1);
+                    Some(Verdict::Keep)
+                });
+            }
+            assert_eq!((visited, dropped, steps), (chunks * CHUNK_KEYS, chunks, 2), "at {at}");
         }
     }
 
