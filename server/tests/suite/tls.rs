@@ -367,7 +367,9 @@ async fn call(caller: &Caller, address: SocketAddr) -> Result<u16, String> {
         let driver = tokio::spawn(connection);
         let mut client = client.ready().await.map_err(|error| error.to_string())?;
         let request = http::Request::post("https://m/etcdserverpb.KV/Range").header("content-type", "application/grpc");
-        let (response, _) = client.send_request(request.body(()).expect("a request"), true).expect("sent");
+        // With TLS 1.3, a refusal arrives at any time after the client's handshake.
+        let sent = client.send_request(request.body(()).expect("a request"), true);
+        let (response, _) = sent.map_err(|error| error.to_string())?;
         let status = response.await.map(|response| response.status().as_u16()).map_err(|error| error.to_string());
         driver.abort();
         status
