@@ -2,7 +2,7 @@
 //! assembles the parts of the member. [`kvorum_cluster::bootstrap`] decides whether a new member creates a cluster or
 //! joins one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -92,6 +92,9 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
         create_folders(&*file_system, config).map_err(|error| StartError::new("data directory", error))?;
     }
     warn_of_permissions(&config.files.data_dir);
+    for warning in misplaced_logs(config) {
+        tracing::warn!("{warning}");
+    }
     take_over::take_over_if_etcd(config)?;
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
     let backend = open_backend(&config.member_dir().join("backend"), lmdb_options)?;
@@ -278,6 +281,26 @@ pub(super) fn check_membership(membership: &Membership, config: &Config) -> Resu
         .map_err(|error| StartError::of(format_args!("{error}: set --max-learners to {learners}")))?;
     let version = membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());
     versions::check_cluster_version(version.as_ref()).map_err(StartError::of)
+}
+
+/// A warning for each log that lies one folder too high or too low, as when a restored directory was moved into an existing one.
+/// It may be a copy that is kept on purpose, so the member starts.
+pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
+    let data_dir = &config.files.data_dir;
+    let children = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let logs = children.map(|child| child.path().join("member/wal")).chain([data_dir.join("wal")]);
+    let used = config.effective_wal_dir().canonicalize().ok();
+    let unused =
+        logs.filter(|log| Wal::exists(&RealFileSystem, log).unwrap_or(false) && log.canonicalize().ok() != used);
+    let member = config.member_dir();
+    let warning = |log: PathBuf| {
+        format!(
+            "found data in {} that this member does not use. If they are its own, stop it, and move them to {}",
+            log.parent().unwrap_or(&log).display(),
+            member.display()
+        )
+    };
+    unused.map(warning).collect()
 }
 
 /// A member that has data starts on a full disk, but a new one has files to create.

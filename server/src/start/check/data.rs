@@ -100,6 +100,9 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
 /// The steps of [`crate::start::recovery::open`] that can refuse data of Kvorum, on files that are only read.
 fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Result<(), StartError> {
     let data_dir = shown(&config.files.data_dir);
+    for warning in recovery::misplaced_logs(config) {
+        findings.warn(warning);
+    }
     if LmdbBackend::is_in_use(&places.backend()) {
         if is_first_start(config)? {
             let log = places.wal.display();

@@ -234,3 +234,15 @@ async fn a_start_that_misses_its_log_creates_none() {
     assert!(refusal.contains("there is no write-ahead log"), "{refusal}");
     assert!(!member.folder().join("data/member/wal").exists());
 }
+
+#[test]
+fn data_that_lie_one_folder_off_get_a_warning() {
+    let mut member = Member::start(&server(), &[]).expect("the member starts");
+    assert!(!member.log().contains("found data in"), "{}", member.log());
+    member.stop();
+    let data = member.folder().join("data");
+    std::fs::create_dir(data.join("restored.etcd")).expect("it can be created");
+    std::fs::rename(data.join("member"), data.join("restored.etcd/member")).expect("it can be moved");
+    member.restart().expect("the member starts");
+    assert!(member.log().contains("restored.etcd/member that this member does not use"), "{}", member.log());
+}
