@@ -61,11 +61,12 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
     }
 
     let is_origin_new = heads.iter().all(|(head, ..)| head.timeline.origin != config.origin);
+    let was_archived = context.status().archived.is_some();
     let beginning = match (before_gap, config.origin.filter(|_| is_origin_new)) {
         (Some(head), _) => Beginning::Gap { after: head.end.as_stored() },
         (None, Some(Origin::Restored { timeline, revision })) => Beginning::Restored { timeline, revision },
         (None, Some(Origin::Forced { .. })) => Beginning::Forced,
-        (None, None) if heads.is_empty() && !is_any_unsound => Beginning::First,
+        (None, None) if heads.is_empty() && !is_any_unsound && !was_archived => Beginning::First,
         (None, None) => Beginning::Unproven,
     };
     let view = context.view(index).await?;

@@ -55,7 +55,10 @@ impl Upkeep<'_> {
         let mut looked = None;
         loop {
             let sequence = self.link().await.sequence;
-            let result = if looked == Some(sequence) { Ok(()) } else { self.look(looked, sequence).await };
+            // An idle writer would not notice that the store is another one now.
+            let is_idle = looked == Some(sequence);
+            let result =
+                if is_idle { self.session.check(self.context).await } else { self.look(looked, sequence).await };
             looked = if result.is_ok() { Some(sequence) } else { looked };
             self.rest(Task::Look, result, self.context.config.look_interval).await;
         }

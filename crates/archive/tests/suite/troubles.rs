@@ -207,3 +207,20 @@ fn requests_a_day_are_bounded() {
     println!("creations, lists, reads and removals a day: {counts:?}");
     assert!(counts.iter().zip([87_000, 24_000, 98_000, 87_000]).all(|(count, most)| *count <= most), "{counts:?}");
 }
+
+#[test]
+fn an_archive_that_is_mounted_again_catches_up_without_a_write() {
+    let config = Config { check_interval: Duration::ZERO, idle_interval: Duration::from_secs(300), ..config() };
+    let look_interval = config.look_interval;
+    let mut cluster = Cluster { config, ..Cluster::new(5) }.start(1);
+    cluster.work(8);
+    cluster.run(2_000);
+    *cluster.nodes[0].connection.mounted.lock() = Some(Arc::default());
+    cluster.put("below the mount point", "value");
+    cluster.run(2 * look_interval.as_millis() as u64 + 2_000);
+    *cluster.nodes[0].connection.mounted.lock() = None;
+    cluster.run(look_interval.as_millis() as u64 + 2_000);
+    cluster.check_latest(1);
+    let is_warned = |event: &Event| matches!(event, Event::Began { .. }) && event.is_warning();
+    assert_eq!(count_events(&cluster, is_warned), 1);
+}
