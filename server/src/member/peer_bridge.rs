@@ -144,26 +144,25 @@ impl PeerBridge {
         }
         drop(known_peers);
         if membership.removed.contains(&own) {
-            self.stop_removed(&core);
+            self.stop_removed(&core, REMOVED_GRACE);
         }
     }
 
-    /// Stops this member because it was removed from the cluster. It waits a little first, so that its last messages
-    /// reach the others.
-    fn stop_removed(&self, core: &Arc<Core>) {
+    /// Stops this member after `grace`, because it was removed from the cluster.
+    fn stop_removed(&self, core: &Arc<Core>, grace: Duration) {
         if self.removed.swap(true, Ordering::AcqRel) {
             return;
         }
         let core = Arc::clone(core);
         let directory = self.member_directory.clone();
         let body = move || {
-            std::thread::sleep(REMOVED_GRACE);
+            std::thread::sleep(grace);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
-            tracing::warn!(directory = %directory.display(), "data-dir used by this member must be removed");
             tracing::warn!(
                 "if nobody removed this member, another was started with --force-new-cluster: then keep the directory, which may \
                  have the only copy of later writes"
             );
+            tracing::warn!(directory = %directory.display(), "data-dir used by this member must be removed");
             core.stop();
         };
         if std::thread::Builder::new().name("removed".to_owned()).spawn(body).is_err() {
@@ -386,7 +385,9 @@ impl PeerEvents for PeerBridge {
 
     fn removed_by_peer(&self, sender: MemberId) {
         if let Some(core) = self.core.upgrade().filter(|core| core.raft().handle_removal_notice(sender)) {
-            self.stop_removed(&core);
+            // The members that a forced new cluster has left behind may be a majority, which must not serve meanwhile.
+            core.raft().refuse_proposals();
+            self.stop_removed(&core, if core.lifecycle.is_ready() { REMOVED_GRACE } else { Duration::ZERO });
         }
     }
 }

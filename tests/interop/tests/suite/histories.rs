@@ -239,3 +239,24 @@ fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_
         }
     });
 }
+
+#[test]
+fn a_majority_that_a_forced_cluster_left_behind_does_not_serve_when_it_returns() {
+    run(async {
+        let mut cluster = start(&[]).await;
+        put(&cluster.members[0], "before").await;
+        cluster.members.iter_mut().for_each(Member::kill);
+        let [forced, first, second] = &mut cluster.members[..] else { unreachable!("there are three") };
+        forced.set_flags(vec![QUICK_ELECTIONS.to_owned(), "--force-new-cluster".to_owned()]);
+        forced.restart().expect("it serves alone");
+        let lengths = [first.log().len(), second.log().len()];
+        first.launch().expect("it starts");
+        forced.until_logged("rejected stream from remote peer because it was removed").await;
+        second.launch().expect("it starts");
+        for (member, before) in [first, second].into_iter().zip(lengths) {
+            member.wait().expect("it stops");
+            let log = member.log().split_off(before);
+            assert!(log.contains("permanently removed") && !log.contains("ready to serve"), "{log}");
+        }
+    });
+}
