@@ -158,11 +158,9 @@ impl PeerBridge {
         let body = move || {
             std::thread::sleep(grace);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
-            tracing::warn!(
-                "if nobody removed this member, another was started with --force-new-cluster: then keep the directory, which may \
-                 have the only copy of later writes"
-            );
-            tracing::warn!(directory = %directory.display(), "data-dir used by this member must be removed");
+            let hint = "if nobody removed this member, another was started with --force-new-cluster: then keep the directory, \
+                which may have the only copy of later writes";
+            tracing::warn!(directory = %directory.display(), hint, "data-dir used by this member must be removed");
             core.stop();
         };
         if std::thread::Builder::new().name("removed".to_owned()).spawn(body).is_err() {
@@ -385,7 +383,7 @@ impl PeerEvents for PeerBridge {
 
     fn removed_by_peer(&self, sender: MemberId) {
         if let Some(core) = self.core.upgrade().filter(|core| core.raft().handle_removal_notice(sender)) {
-            // The members that a forced new cluster has left behind may be a majority, which must not serve meanwhile.
+            // The members that a forced new cluster has left behind may be a majority, which must take no writes meanwhile.
             core.raft().refuse_proposals();
             self.stop_removed(&core, if core.lifecycle.is_ready() { REMOVED_GRACE } else { Duration::ZERO });
         }
