@@ -183,9 +183,12 @@ async fn calls_continue_when_the_leader_is_paused(server: Server) {
 }
 
 /// Retries while etcd refuses membership changes because it considers the cluster unhealthy, as it does at first.
-async fn retry_while_unhealthy<T, F: Future<Output = kvorum_client::Result<T>>>(
+async fn change_members<T, F: Future<Output = kvorum_client::Result<T>>>(
+    cluster: &Cluster,
     call: impl Fn() -> F,
 ) -> kvorum_client::Result<T> {
+    // An etcd leader silently drops a change while it has not applied the one before, which a follower may have answered.
+    cluster.client(cluster.leader().await).put("after the last change", "").await;
     loop {
         match call().await {
             Err(error) if error.is(EtcdError::Unhealthy) => {}
@@ -201,23 +204,23 @@ async fn members_are_added_and_removed(server: Server) {
     assert_eq!(client.endpoints().len(), 3);
     let url = free_url();
     let cluster_calls = client.cluster();
-    let added = retry_while_unhealthy(|| cluster_calls.add_learner([&url])).await.unwrap().member.unwrap();
+    let added = change_members(&cluster, || cluster_calls.add_learner([&url])).await.unwrap().member.unwrap();
     assert!(added.is_learner && added.name.is_empty());
-    let error = retry_while_unhealthy(|| cluster_calls.promote(added.id)).await.unwrap_err();
+    let error = change_members(&cluster, || cluster_calls.promote(added.id)).await.unwrap_err();
     assert!(error.is(EtcdError::LearnerNotReady), "{error:?}");
     // Which reason comes first depends on the version.
-    let error = retry_while_unhealthy(|| cluster_calls.add_learner([&url])).await.unwrap_err();
+    let error = change_members(&cluster, || cluster_calls.add_learner([&url])).await.unwrap_err();
     let reasons = [EtcdError::PeerURLExist, EtcdError::TooManyLearners, EtcdError::MemberExist];
     assert!(reasons.into_iter().any(|reason| error.is(reason)), "{error:?}");
     let moved = free_url();
-    retry_while_unhealthy(|| cluster_calls.update(added.id, [&moved])).await.unwrap();
+    change_members(&cluster, || cluster_calls.update(added.id, [&moved])).await.unwrap();
     let members = client.cluster().members().await.unwrap().members;
     assert!(members.iter().any(|member| member.id == added.id && member.peer_urls == [moved.clone()]));
     // A member that never started is not used as an endpoint.
     client.cluster().sync_endpoints().await.unwrap();
     assert_eq!(client.endpoints().len(), 3);
-    retry_while_unhealthy(|| cluster_calls.remove(added.id)).await.unwrap();
-    let error = retry_while_unhealthy(|| cluster_calls.remove(4711)).await.unwrap_err();
+    change_members(&cluster, || cluster_calls.remove(added.id)).await.unwrap();
+    let error = change_members(&cluster, || cluster_calls.remove(4711)).await.unwrap_err();
     assert!(error.is(EtcdError::MemberNotFound), "{error:?}");
     assert_eq!(client.cluster().members().await.unwrap().members.len(), 3);
 }
