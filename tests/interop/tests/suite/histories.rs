@@ -249,6 +249,10 @@ fn a_majority_that_a_forced_cluster_left_behind_does_not_serve_when_it_returns()
         let [forced, first, second] = &mut cluster.members[..] else { unreachable!("there are three") };
         forced.set_flags(vec![QUICK_ELECTIONS.to_owned(), "--force-new-cluster".to_owned()]);
         forced.restart().expect("it serves alone");
+        // Two of them would have a leader well within the second in which a removed member still runs.
+        for member in [&mut *first, &mut *second] {
+            member.set_flags(vec!["--heartbeat-interval=10".to_owned(), "--election-timeout=100".to_owned()]);
+        }
         let lengths = [first.log().len(), second.log().len()];
         first.launch().expect("it starts");
         forced.until_logged("rejected stream from remote peer because it was removed").await;
