@@ -383,8 +383,6 @@ impl PeerEvents for PeerBridge {
 
     fn removed_by_peer(&self, sender: MemberId) {
         if let Some(core) = self.core.upgrade().filter(|core| core.raft().handle_removal_notice(sender)) {
-            // The members that a forced new cluster has left behind may be a majority, which must take no writes meanwhile.
-            core.raft().refuse_proposals();
             self.stop_removed(&core, if core.lifecycle.is_ready() { REMOVED_GRACE } else { Duration::ZERO });
         }
     }

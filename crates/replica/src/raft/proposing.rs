@@ -84,7 +84,12 @@ impl<W> Raft<W> {
     pub fn handle_removal_notice(&mut self, sender: MemberId) -> bool {
         self.admission.forwarded.drop_from(sender);
         self.drop_changes_from(sender);
-        sender == self.consensus.id()
+        let is_own = sender == self.consensus.id();
+        if is_own {
+            // The members that a forced new cluster has left behind may be a majority, which must take no writes meanwhile.
+            self.refuse_proposals();
+        }
+        is_own
     }
 
     /// A follower with its own removal in its log would not learn the outcome of what it proposes. A leader that
