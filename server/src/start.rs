@@ -9,6 +9,7 @@ mod client_port;
 #[doc(hidden)]
 pub mod descriptors;
 mod discovery_service;
+mod folders;
 #[doc(hidden)]
 pub mod last_error;
 mod outlook;

@@ -11,7 +11,7 @@ mod settings;
 use std::fmt;
 
 use kvorum_base::golang::printable;
-use kvorum_config::machine::{check_writable, nearest_existing};
+use kvorum_config::machine::check_writable;
 
 use kvorum_config::{self as config, Command, Failure};
 

@@ -2,7 +2,7 @@
 //! assembles the parts of the member. [`kvorum_cluster::bootstrap`] decides whether a new member creates a cluster or
 //! joins one.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,7 +10,7 @@ use kvorum_api::{LogEntry, LogIndex, MemberId, Position, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_disk::REPLACE;
 use kvorum_disk::directory::log_id;
-use kvorum_disk::file::{available_bytes, sync_name};
+use kvorum_disk::file::sync_name;
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
 use kvorum_disk::snap::SnapDirectory;
@@ -30,17 +30,16 @@ use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
 use crate::member::history::HistoryKeeper;
 use crate::start::blocking::wait_for;
+use crate::start::folders::{check_room_for_first_start, misplaced_logs, warn_of_permissions};
 use crate::start::srv_records::find_members;
 use crate::start::stored_versions::{check_format, check_stored_versions};
 use crate::start::{StartError, clamp};
 use crate::start::{descriptors, discovery_service, stored_log, take_over};
-use kvorum_base::golang::quote;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan, InitialCluster, Logged};
 use kvorum_cluster::forced::{self, Forced};
 use kvorum_cluster::versions;
-use kvorum_config::machine::nearest_existing;
 use kvorum_config::memory;
 use kvorum_config::{ClusterState, Config};
 use kvorum_peer::Dialer;
@@ -235,33 +234,6 @@ fn resume_history(
     Ok(keeper)
 }
 
-/// Warns if other users can access the data directory (CVE-2020-15113). Directories that this member creates are
-/// private, but an existing one may not be. etcd also continues, with the same warning.
-fn warn_of_permissions(folder: &Path) {
-    use std::os::unix::fs::PermissionsExt;
-    let Ok(metadata) = std::fs::metadata(folder) else { return };
-    let mode = metadata.permissions().mode();
-    if mode & 0o777 != 0o700 {
-        let error = format!(
-            "directory {} exist, but the permission is \"{}\". The recommended permission is \"-rwx------\" to prevent \
-             possible unprivileged access to the data",
-            quote(folder.display().to_string()),
-            directory_mode(mode)
-        );
-        tracing::warn!(error, "check file permission");
-    }
-}
-
-/// A directory's mode as Go writes it: `drwxr-xr-x`, with `u`, `g` and `t` after the `d` for the setuid, setgid and
-/// sticky bits.
-fn directory_mode(mode: u32) -> String {
-    let special = [(0o4000, 'u'), (0o2000, 'g'), (0o1000, 't')];
-    let special = special.into_iter().filter(|(bit, _)| mode & bit != 0).map(|(_, letter)| letter);
-    let permissions = "rwxrwxrwx".chars().enumerate();
-    let permissions = permissions.map(|(place, letter)| if mode & (0o400 >> place) != 0 { letter } else { '-' });
-    std::iter::once('d').chain(special).chain(permissions).collect()
-}
-
 impl From<kvorum_node::RecoveryError> for StartError {
     fn from(error: kvorum_node::RecoveryError) -> Self {
         Self::of(error)
@@ -281,37 +253,6 @@ pub(super) fn check_membership(membership: &Membership, config: &Config) -> Resu
         .map_err(|error| StartError::of(format_args!("{error}: set --max-learners to {learners}")))?;
     let version = membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());
     versions::check_cluster_version(version.as_ref()).map_err(StartError::of)
-}
-
-/// A warning for each log that lies one folder too high or too low, as when a restored directory was moved into an existing one.
-/// It may be a copy that is kept on purpose, so the member starts.
-pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
-    let data_dir = &config.files.data_dir;
-    let children = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
-    let logs = children.map(|child| child.path().join("member/wal")).chain([data_dir.join("wal")]);
-    let used = config.effective_wal_dir().canonicalize().ok();
-    let unused =
-        logs.filter(|log| Wal::exists(&RealFileSystem, log).unwrap_or(false) && log.canonicalize().ok() != used);
-    let member = config.member_dir();
-    let warning = |log: PathBuf| {
-        format!(
-            "found data in {} that this member does not use. If they are its own, stop it, and move them to {}",
-            log.parent().unwrap_or(&log).display(),
-            member.display()
-        )
-    };
-    unused.map(warning).collect()
-}
-
-/// A member that has data starts on a full disk, but a new one has files to create.
-pub(super) fn check_room_for_first_start(config: &Config) -> Result<(), StartError> {
-    const FREE_BYTES_MIN: u64 = 1024 * 1024;
-    for folder in [config.member_dir(), config.effective_wal_dir()] {
-        if available_bytes(nearest_existing(&folder)).is_ok_and(|free| free < FREE_BYTES_MIN) {
-            return Err(StartError::of(format!("the disk of {} is full: make room", folder.display())));
-        }
-    }
-    Ok(())
 }
 
 /// Only an empty database may get a new log.

@@ -20,6 +20,7 @@ use kvorum_store::{Backend, Member, Version};
 use super::resources::Sizes;
 use super::{Findings, Verdict, check_writable};
 use crate::member::data_loss;
+use crate::start::folders;
 use crate::start::stored_log::{self, Refusal, Warning};
 use crate::start::stored_versions::check_stored_versions;
 use crate::start::take_over::{check_entry, check_store};
@@ -100,7 +101,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
 /// The steps of [`crate::start::recovery::open`] that can refuse data of Kvorum, on files that are only read.
 fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Result<(), StartError> {
     let data_dir = shown(&config.files.data_dir);
-    for warning in recovery::misplaced_logs(config) {
+    for warning in folders::misplaced_logs(config) {
         findings.warn(warning);
     }
     if LmdbBackend::is_in_use(&places.backend()) {
@@ -119,7 +120,7 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
     let restored = database.map(restart::read_position).transpose().map_err(StartError::of)?.unwrap_or_default();
     recovery::check_membership(&restored.membership, config)?;
     if is_first_start(config)? {
-        recovery::check_room_for_first_start(config)?;
+        folders::check_room_for_first_start(config)?;
         recovery::check_without_log(&restored, config)?;
         findings.warn(match config.cluster.initial_cluster_state {
             ClusterState::Existing => format!("{data_dir} holds no data: the member would join as a new one"),

@@ -1,13 +1,12 @@
 //! Compares the size of etcd's data with the free disk space, the quota and the memory.
 
-use std::path::Path;
-
 use kvorum_api::mvccpb::KeyValue;
 use kvorum_base::units::size;
 use kvorum_store::backend::Bucket;
 use prost::Message as _;
 
-use super::{Findings, nearest_existing};
+use super::Findings;
+use crate::start::folders::free_bytes;
 use kvorum_config::Config;
 use kvorum_config::memory;
 
@@ -92,10 +91,6 @@ pub(super) fn check_disk(config: &Config, sizes: Option<Sizes>, findings: &mut F
         let needed = size(log_bytes);
         findings.warn(format!("{free} are free for the write-ahead log, whose next files take {needed}: make room"));
     }
-}
-
-fn free_bytes(path: &Path) -> Option<u64> {
-    rustix::fs::statvfs(nearest_existing(path)).ok().map(|volume| volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
 pub(super) fn check_quota(config: &Config, sizes: Option<Sizes>, findings: &mut Findings<'_>) {

@@ -1,0 +1,80 @@
+//! What a start and `--check` look for in the folders of a member, without opening its data.
+
+use std::path::{Path, PathBuf};
+
+use kvorum_base::golang::quote;
+use kvorum_base::units::size;
+use kvorum_config::Config;
+use kvorum_config::machine::nearest_existing;
+use kvorum_disk::RealFileSystem;
+use kvorum_disk::file::available_bytes;
+use kvorum_disk::wal::Wal;
+
+use crate::start::StartError;
+
+/// A warning for each log that lies one folder too high or too low, as when a restored directory was moved into an existing one.
+/// It may be a copy that is kept on purpose, so the member starts.
+pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
+    let data_dir = &config.files.data_dir;
+    let children = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let logs = children.map(|child| child.path().join("member/wal")).chain([data_dir.join("wal")]);
+    let used = config.effective_wal_dir().canonicalize().ok();
+    let unused =
+        logs.filter(|log| Wal::exists(&RealFileSystem, log).unwrap_or(false) && log.canonicalize().ok() != used);
+    let member = config.member_dir();
+    let warning = |log: PathBuf| {
+        format!(
+            "found data in {} that this member does not use. If they are its own, stop it, and move them to {}",
+            log.parent().unwrap_or(&log).display(),
+            member.display()
+        )
+    };
+    unused.map(warning).collect()
+}
+
+/// A member that has data starts on a full disk, but a new one has files to create.
+pub(super) fn check_room_for_first_start(config: &Config) -> Result<(), StartError> {
+    const FREE_BYTES_MIN: u64 = 1024 * 1024;
+    for folder in [config.member_dir(), config.effective_wal_dir()] {
+        if let Some(free) = free_bytes(&folder).filter(|free| *free < FREE_BYTES_MIN) {
+            let folder = folder.display();
+            let free = size(free);
+            return Err(StartError::of(format!(
+                "the disk of {folder} is full: make room. It has {free}, and a new member needs 1 MiB"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// On the disk that has, or would have, this path.
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    available_bytes(nearest_existing(path)).ok()
+}
+
+/// Warns if other users can access the data directory (CVE-2020-15113). Directories that this member creates are
+/// private, but an existing one may not be. etcd also continues, with the same warning.
+pub(super) fn warn_of_permissions(folder: &Path) {
+    use std::os::unix::fs::PermissionsExt;
+    let Ok(metadata) = std::fs::metadata(folder) else { return };
+    let mode = metadata.permissions().mode();
+    if mode & 0o777 != 0o700 {
+        let error = format!(
+            "directory {} exist, but the permission is \"{}\". The recommended permission is \"-rwx------\" to prevent \
+             possible unprivileged access to the data",
+            quote(folder.display().to_string()),
+            directory_mode(mode)
+        );
+        tracing::warn!(error, "check file permission");
+    }
+}
+
+/// A directory's mode as Go writes it: `drwxr-xr-x`, with `u`, `g` and `t` after the `d` for the setuid, setgid and
+/// sticky bits.
+fn directory_mode(mode: u32) -> String {
+    let special = [(0o4000, 'u'), (0o2000, 'g'), (0o1000, 't')];
+    let special = special.into_iter().filter(|(bit, _)| mode & bit != 0).map(|(_, letter)| letter);
+    let permissions = "rwxrwxrwx".chars().enumerate();
+    let permissions = permissions.map(|(place, letter)| if mode & (0o400 >> place) != 0 { letter } else { '-' });
+    std::iter::once('d').chain(special).chain(permissions).collect()
+}
