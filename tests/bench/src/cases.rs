@@ -14,12 +14,14 @@ mod consoles;
 mod control_plane;
 mod defragment;
 mod gateway;
+mod growth;
 mod h2load;
 mod heavy_client;
 mod keepalive;
 mod kubernetes;
 mod large;
 mod large_delete;
+mod large_kubernetes;
 mod logins;
 mod many_keys;
 mod neighbour;
@@ -31,6 +33,7 @@ mod range_memory;
 mod range_one;
 mod range_thousand;
 mod read_under_write;
+mod recovery;
 mod restart;
 mod secure_cluster;
 mod tls;
@@ -38,7 +41,6 @@ mod txn;
 mod txn_history;
 mod watch_fan_out;
 mod watch_many;
-mod watching;
 
 use crate::figures::Row;
 use crate::trial::Trial;
@@ -111,5 +113,6 @@ pub const ALL: &[Case] = &[
     backup::RESTORE,
 ];
 
-/// Cases that etcd cannot run. They run only if `--only` names them.
-pub const KVORUM_ONLY: &[Case] = &[consoles::HUNDRED, consoles::LARGE_STORE];
+/// Cases that run only if `--only` names them: etcd cannot run the first two, and the others take long.
+pub const BY_NAME: &[Case] =
+    &[consoles::HUNDRED, consoles::LARGE_STORE, growth::CASE, large_kubernetes::STEADY, large_kubernetes::JOIN];

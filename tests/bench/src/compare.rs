@@ -207,7 +207,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
 
 fn select(names: &str) -> Result<Vec<&'static Case>, String> {
     let find = |name| {
-        let found = cases::ALL.iter().chain(cases::KVORUM_ONLY).find(|case| case.name == name);
+        let found = cases::ALL.iter().chain(cases::BY_NAME).find(|case| case.name == name);
         found.ok_or_else(|| format!("no case {name}; `kvorum-bench list` prints all"))
     };
     names.split(',').map(find).collect()

@@ -49,8 +49,16 @@ pub enum Figure {
     Requests,
     /// Bytes of the database's file.
     FileSize,
+    /// Its peak, divided by that of the size in use.
+    FileOverInUse,
+    /// The most bytes that all files of a member took.
+    PeakDisk,
+    /// Databases that were sent to a new member.
+    Transfers,
     /// Seconds from the start of the process until it reports that it is ready.
     UntilReady,
+    /// That time, divided by the time of one sequential read of the database.
+    OverOneRead,
     /// Seconds from the start of the process to the first reply to a linearizable read.
     UntilAnswer,
     /// Seconds without a leader: the median over several losses, and the longest.
@@ -91,7 +99,11 @@ impl Figure {
             Figure::Written => "written MB",
             Figure::Requests => "requests",
             Figure::FileSize => "file MB",
+            Figure::FileOverInUse => "file / in use",
+            Figure::PeakDisk => "peak disk MB",
+            Figure::Transfers => "transfers",
             Figure::UntilReady => "ready s",
+            Figure::OverOneRead => "ready / read",
             Figure::UntilAnswer => "answer s",
             Figure::WithoutLeader => "median s",
             Figure::WithoutLeaderLongest => "longest s",
@@ -108,6 +120,7 @@ impl Figure {
             Figure::PerSecond
             | Figure::Errors
             | Figure::Requests
+            | Figure::Transfers
             | Figure::WrittenPerPut
             | Figure::LogPerPut
             | Figure::RestPerPut => with_thousands(value),
@@ -116,9 +129,12 @@ impl Figure {
             | Figure::ResidentMemory
             | Figure::AnonymousMemory
             | Figure::Written
+            | Figure::PeakDisk
             | Figure::FileSize => short(value / 1e6),
             Figure::ServerCpu | Figure::ClientCpu => format!("{value:.2}"),
-            Figure::OverQuiet | Figure::CpuOverPlain => format!("{value:.2}x"),
+            Figure::OverQuiet | Figure::CpuOverPlain | Figure::FileOverInUse | Figure::OverOneRead => {
+                format!("{value:.2}x")
+            }
             Figure::WritesPerSecond | Figure::LongestWait | Figure::WithoutLeader | Figure::WithoutLeaderLongest => {
                 short(value)
             }

@@ -9,6 +9,7 @@
 //! empty tonic service with replies of the same size.
 
 mod abuse;
+mod api_server;
 mod cases;
 mod clients;
 mod cluster;
@@ -37,6 +38,7 @@ mod start_line;
 mod streams;
 mod tls;
 mod trial;
+mod watching;
 mod wire;
 
 use std::process::ExitCode;
@@ -77,7 +79,7 @@ fn main() -> ExitCode {
         Some((command, rest)) if command == "abuse" => abuse::run(rest),
         Some((command, rest)) if command == "floor" => floor::run(rest),
         Some((command, [])) if command == "list" => {
-            for case in cases::ALL.iter().chain(cases::KVORUM_ONLY) {
+            for case in cases::ALL.iter().chain(cases::BY_NAME) {
                 println!("{:20} {}", case.name, case.about);
             }
             Ok(())

@@ -96,7 +96,8 @@ fn spread(number: u64, keys: u64) -> u64 {
     number * keys / KEYS % keys
 }
 
-fn spawn_calls(
+/// Calls with 10,000 bodies in turn, which `body` makes from their number.
+pub fn spawn_calls(
     server: &Server,
     control: &Arc<Control>,
     per_second: u64,

@@ -36,8 +36,8 @@ pub const PUT_KEYS: u64 = 10_000;
 const TXN_BYTES_MAX: usize = 16_000;
 /// The default of `--max-txn-ops`.
 const TXN_OPERATIONS_MAX: usize = 128;
-/// The key of a put in a transaction, and the tags and lengths of its fields.
-const PUT_OVERHEAD_BYTES: usize = 56;
+/// The tags and lengths of the fields of a put in a transaction.
+const PUT_OVERHEAD_BYTES: usize = 13;
 
 const FILL_CONNECTIONS: usize = 10;
 const FILL_STREAMS: usize = 50;
@@ -130,13 +130,19 @@ pub fn fill(name: &str, count: u64, value_bytes: usize) -> Load {
 
 /// As [`fill`], but many times faster: with several keys in each transaction.
 pub fn fill_in_transactions(name: &'static str, count: u64, value_bytes: usize) -> Load {
-    let keys_per_txn = (TXN_BYTES_MAX / (value_bytes + PUT_OVERHEAD_BYTES)).min(TXN_OPERATIONS_MAX) as u64;
+    put_in_transactions(move |number| key(name, number), count, value_bytes)
+}
+
+/// The same for keys of equal length, which `key` makes from their number.
+pub fn put_in_transactions(key: impl Fn(u64) -> Bytes + Send + Sync + 'static, count: u64, value_bytes: usize) -> Load {
+    let keys_per_txn =
+        (TXN_BYTES_MAX / (value_bytes + key(0).len() + PUT_OVERHEAD_BYTES)).min(TXN_OPERATIONS_MAX) as u64;
     let put = move |number: u64| {
-        let put = PutRequest { key: key(name, number), value: value(value_bytes, number), ..Default::default() };
+        let put = PutRequest { key: key(number), value: value(value_bytes, number), ..Default::default() };
         RequestOp { request: Some(request_op::Request::RequestPut(put)) }
     };
     let txns = each(TXN, count.div_ceil(keys_per_txn), move |txn| {
-        let success = (txn * keys_per_txn..count.min((txn + 1) * keys_per_txn)).map(put).collect();
+        let success = (txn * keys_per_txn..count.min((txn + 1) * keys_per_txn)).map(&put).collect();
         wire::frame(&TxnRequest { success, ..Default::default() })
     });
     Load { connections: 4, streams: 3, ..txns }

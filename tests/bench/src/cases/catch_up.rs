@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 
 use kvorum_api::etcdserverpb::WatchCreateRequest;
 
-use super::{Case, beside, watching};
+use super::{Case, beside};
 use crate::control::Control;
 use crate::figures::{Figure, Row};
 use crate::load;
 use crate::server::Server;
 use crate::trial::{self, Trial};
+use crate::watching;
 
 /// The revision of the first put into an empty store.
 const FIRST_REVISION: i64 = 2;

@@ -14,7 +14,7 @@ use kvorum_testkit::slow_disk::SyncTime;
 use kvorum_testkit::wait::POLL_INTERVAL;
 use prost::Message;
 
-use super::{Case, watching};
+use super::Case;
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::figures::{Figure, Row};
@@ -23,6 +23,7 @@ use crate::requests::{self, LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, VALUE_BYTES};
 use crate::server::Program;
 use crate::streams::Channel;
 use crate::trial::Trial;
+use crate::watching;
 use crate::wire;
 
 pub const CASE: Case = Case {

@@ -6,18 +6,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_api::etcdserverpb::{MemberAddRequest, StatusRequest, StatusResponse};
-use kvorum_testkit::process::initial_cluster;
 use kvorum_testkit::usage;
-use prost::Message;
 
 use super::Case;
+use super::recovery::{join, status, with_memory};
 use crate::control::Control;
 use crate::figures::{Figure, Row};
-use crate::requests::{self, MEMBER_ADD, STATUS};
 use crate::server::Server;
 use crate::trial::Trial;
-use crate::{paced, wire};
+use crate::{paced, requests};
 
 const NAME: &str = "large/";
 
@@ -26,12 +23,6 @@ pub const VALUE_BYTES: usize = 3900;
 
 /// Time for the disk to become idle.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
-
-/// How long a new member may take to get all data.
-const JOIN_TIME_MAX: Duration = Duration::from_secs(900);
-
-/// Interval between checks of the new member's progress.
-const JOIN_CHECK: Duration = Duration::from_millis(100);
 
 pub const CASE: Case =
     Case { name: "large", about: "a store of 1,000,000 values of 3,900 B, and a new member for it", floor: false, run };
@@ -46,22 +37,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let restarted = Row::new(format!("restart with {} values", trial.keys));
     rows.push(with_memory(restarted.with(Figure::UntilReady, until_ready.as_secs_f64()), &server)?);
 
-    let mut joining = Server::prepare(&trial.program, &trial.folder)?;
-    joining.member.name = "joining".to_owned();
-    joining.member.set_initial_cluster(initial_cluster([&server.member, &joining.member]), true);
-    let add = MemberAddRequest { peer_urls: vec![joining.member.peer_url().to_owned()], is_learner: true };
-    trial.call(&server, MEMBER_ADD, wire::frame(&add))?;
-    let goal = status(trial, &server)?.raft_index;
-    let started = Instant::now();
-    joining.resume_within(JOIN_TIME_MAX)?;
-    while status(trial, &joining)?.raft_applied_index < goal {
-        if started.elapsed() > JOIN_TIME_MAX {
-            return Err(format!("the new member does not have all data after {} s", JOIN_TIME_MAX.as_secs()));
-        }
-        std::thread::sleep(JOIN_CHECK);
-    }
-    let joined = Row::new(format!("a new member gets {} values", trial.keys));
-    rows.push(with_memory(joined.with(Figure::UntilFinished, started.elapsed().as_secs_f64()), &joining)?);
+    rows.push(join(trial, &server, format!("a new member gets {} values", trial.keys))?.0);
     Ok(rows)
 }
 
@@ -89,17 +65,4 @@ fn use_all_over(trial: &Trial, server: &Server) -> Result<Vec<Row>, String> {
     let rate = paced::PUTS_PER_SECOND;
     let label = |what| format!("{what} at {rate}/s all over {} values", trial.keys);
     Ok(vec![measured.latency_row(label("put"), 0), measured.latency_row(label("read"), 1)])
-}
-
-fn with_memory(row: Row, server: &Server) -> Result<Row, String> {
-    let memory = usage::memory(server.pid())?;
-    Ok(row
-        .with(Figure::PeakMemory, memory.peak_bytes as f64)
-        .with(Figure::ResidentMemory, memory.resident_bytes as f64)
-        .with(Figure::AnonymousMemory, memory.anonymous_bytes as f64))
-}
-
-fn status(trial: &Trial, server: &Server) -> Result<StatusResponse, String> {
-    let reply = trial.call(server, STATUS, wire::frame(&StatusRequest::default()))?;
-    StatusResponse::decode(reply).map_err(|error| format!("StatusResponse: {error}"))
 }

@@ -14,12 +14,13 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::{Case, watching};
+use super::Case;
 use crate::control::Control;
 use crate::load::{self, Tally};
 use crate::requests::{self, PUT, VALUE_BYTES};
 use crate::server::Server;
 use crate::streams::Channel;
+use crate::watching;
 
 const CONNECTIONS: u64 = 10;
 const WATCHERS_PER_CONNECTION: u64 = 100;

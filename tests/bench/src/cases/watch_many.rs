@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::{Case, watching};
+use super::Case;
 use crate::control::Control;
 use crate::figures::Figure;
 use crate::load;
 use crate::requests::{self, VALUE_BYTES};
 use crate::streams::Duplex;
 use crate::trial::PREPARATION_TIME_MAX;
+use crate::watching;
 
 const CONNECTIONS: u64 = 10;
 const WATCHERS_PER_CONNECTION: u64 = 10_000;

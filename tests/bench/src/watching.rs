@@ -1,4 +1,4 @@
-//! Shared by the watch cases: creating watchers on one stream, and counting events without decoding them.
+//! Shared by the loads that watch: creating watchers on one stream, and counting events without decoding them.
 
 use std::net::SocketAddr;
 

@@ -1,0 +1,106 @@
+//! What must not grow with the number of keys, and what may grow only as fast: `--keys` keys of 57 bytes, put in random order,
+//! with values of 512 bytes. Compare two sizes. With `ETCD_VALUE_BUDGET_BYTES=0`, the anonymous memory is nearly all index.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kvorum_api::etcdserverpb::{CompactionRequest, RangeRequest};
+use kvorum_base::random::mix;
+
+use super::{Case, beside, recovery};
+use crate::api_server::next_page;
+use crate::control::Control;
+use crate::figures::{Figure, Row};
+use crate::requests::{self, COMPACT, PUT};
+use crate::server::Server;
+use crate::streams::Channel;
+use crate::trial::{Running, Trial};
+use crate::{load, paced, wire};
+
+const PREFIX: &str = "/registry/secrets/";
+const VALUE_BYTES: usize = 512;
+const PAGE_KEYS: i64 = 500;
+const COMPACTED_REVISIONS: u64 = 1_000;
+
+pub const CASE: Case =
+    Case { name: "growth", about: "pages, a small compaction and recovery with many keys", floor: false, run };
+
+fn run(trial: &Trial) -> Result<Vec<Row>, String> {
+    let keys = trial.keys;
+    let label = |what: &str| format!("{keys} keys: {what}");
+    let mut server = trial.start()?;
+    trial.fill(&server, requests::put_in_transactions(key, keys, VALUE_BYTES))?;
+    beside::settle();
+    let mut rows = vec![recovery::with_memory(Row::new(label("filled")), &server)?];
+
+    let put = move |number| requests::put_body(key(number * 7_919 % keys), requests::value(VALUE_BYTES, number));
+    trial.fill(&server, requests::each(PUT, COMPACTED_REVISIONS, put))?;
+    let revision = beside::revision(trial, &server)?;
+    let began = Instant::now();
+    trial.call(&server, COMPACT, wire::frame(&CompactionRequest { revision, physical: true }))?;
+    rows.push(Row::new(label("compacting 1,000 revisions")).with(Figure::UntilFinished, began.elapsed().as_secs_f64()));
+
+    rows.push(pages(trial, &server, label("first page of 500, with its count"), Pages::First, |_| None)?);
+    rows.push(pages(trial, &server, label("pages of a list"), Pages::InTurn, |_| None)?);
+    let puts = |control: &_| Some(paced::spawn_calls(&server, control, paced::PUTS_PER_SECOND, PUT, None, put));
+    rows.push(pages(trial, &server, label("pages at an old revision, under writes"), Pages::InTurn, puts)?);
+
+    server.kill();
+    let until_ready = server.resume_within(recovery::RECOVERY_TIME_MAX)?;
+    beside::settle();
+    let restarted = Row::new(label("restart after a kill")).with(Figure::UntilReady, until_ready.as_secs_f64());
+    rows.push(recovery::with_memory(restarted, &server)?);
+    rows.push(recovery::restart_cold(&mut server, label("restart, empty page cache"))?);
+    rows.push(recovery::join(trial, &server, label("a new member"))?.0);
+    Ok(rows)
+}
+
+fn key(number: u64) -> Bytes {
+    format!("{PREFIX}namespace-{:04}/secret-{:017x}", mix(!number) % 1_000, mix(number)).into()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pages {
+    First,
+    /// All at the revision of the first.
+    InTurn,
+}
+
+fn pages(
+    trial: &Trial,
+    server: &Server,
+    label: String,
+    pages: Pages,
+    writes: impl FnOnce(&Arc<Control>) -> Option<Running>,
+) -> Result<Row, String> {
+    let control = Arc::default();
+    let running = [Some(spawn_lists(server.address(), &control, pages)), writes(&control)];
+    Ok(trial.record(server, &control, running.into_iter().flatten().collect())?.latency_row(label, 0))
+}
+
+fn spawn_lists(address: SocketAddr, control: &Arc<Control>, pages: Pages) -> Running {
+    load::spawn_thread(control, move |control, tally| async move {
+        let channel = Channel::open(address).await?;
+        let range_end = format!("{PREFIX}~").into();
+        let mut request = RangeRequest { key: PREFIX.into(), range_end, limit: PAGE_KEYS, ..Default::default() };
+        loop {
+            let began = Instant::now();
+            if !next_page(&channel, &mut request).await? || pages == Pages::First {
+                request.key = PREFIX.into();
+            }
+            if control.recording() {
+                tally.borrow_mut().record(began.elapsed());
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn keys_have_57_bytes() {
+        assert!((0..1_000).all(|number| super::key(number).len() == 57));
+    }
+}
