@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::future::join_all;
 use kvorum_client::{Client, Header as _};
 
-use super::global::Settings;
+use super::global::{Settings, UNLIMITED};
 use super::output::print_bytes;
 use super::session::error_text;
 use super::{page, session};
@@ -247,7 +247,7 @@ async fn defragment(settings: &Settings, client: &Client) -> Result<(), Failure>
     for endpoint in &settings.endpoints {
         let shown = golang::quote(endpoint.as_bytes());
         print_bytes(format!("Defragmenting {shown}\n").as_bytes())?;
-        client.with_timeout(CLEANUP_TIME_MAX).maintenance().at(endpoint).defragment().await?;
+        client.with_timeout(UNLIMITED).maintenance().at(endpoint).defragment().await?;
         print_bytes(format!("Defragmented {shown}\n").as_bytes())?;
     }
     Ok(())

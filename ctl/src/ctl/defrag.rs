@@ -28,7 +28,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         for endpoint in endpoints(&settings, parsed).await? {
             let client = client_at(&settings, &endpoint).await?;
             let began = Instant::now();
-            let outcome = client.maintenance().defragment().await;
+            let outcome = client.with_timeout(settings.long_command_timeout()).maintenance().defragment().await;
             let took = duration_text(began.elapsed());
             match outcome {
                 Ok(_) => {

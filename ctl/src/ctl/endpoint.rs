@@ -376,7 +376,8 @@ fn hash_kv(parsed: &Parsed) -> Result<(), Failure> {
     let settings = Settings::read(parsed)?;
     let revision = parsed.number(&REV);
     session::block_on(async {
-        let query = async |client: Client| client.maintenance().hash_kv(revision).await;
+        let limit = settings.long_command_timeout();
+        let query = async |client: Client| client.with_timeout(limit).maintenance().hash_kv(revision).await;
         let (answers, errors) = query_each(&settings, parsed, "hash", query).await?;
         let clusters = answers.iter().map(|(endpoint, hash)| (&**endpoint, cluster_of(hash.header.as_ref())));
         let cluster_check = check_clusters(clusters);

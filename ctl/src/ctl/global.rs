@@ -56,6 +56,9 @@ const DISCOVERY_SRV_NAME: Flag =
     Flag::text("discovery-srv-name", "suffix of the SRV service name, where a domain has several clusters");
 
 /// The flags that `kvorumctl --help` shows.
+/// A timeout that is practically none. Keepalives still end a call to a dead member.
+pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
+
 pub const COMMON_FLAGS: &[Flag] = &[ENDPOINTS, WRITE_OUT, USER, CACERT, COMMAND_TIMEOUT];
 
 pub const FLAGS: &[Flag] = &[
@@ -193,6 +196,11 @@ impl Settings {
             printer: Printer { format: Format::parse(parsed.value(&WRITE_OUT))?, style },
             parsed,
         })
+    }
+
+    /// For a command whose time grows with the store: no limit, unless `--command-timeout` was set.
+    pub fn long_command_timeout(&self) -> Duration {
+        if self.has_command_timeout() { self.command_timeout } else { UNLIMITED }
     }
 
     /// Whether `--command-timeout` was set on the command line or in the environment.

@@ -21,10 +21,6 @@ use kvorum_base::{golang, units};
 /// A snapshot contains every key and the password hashes, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 
-/// The timeout without `--command-timeout`: practically none, because large snapshots take long. Keepalive pings detect a dead
-/// member.
-const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
-
 pub const COMMAND: Command = Command {
     name: "snapshot",
     operands: "<subcommand>",
@@ -61,7 +57,7 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
         let client = client_at(&settings, endpoint).await;
         let client = client.map_err(|failure| Failure { exit_code: EXIT_INTERRUPTED, ..failure })?;
         let target = Path::new(path.os_text());
-        let limit = if settings.has_command_timeout() { settings.command_timeout } else { UNLIMITED };
+        let limit = settings.long_command_timeout();
         let saved = tokio::time::timeout(limit, download(&settings, &client, target, limit)).await;
         let version = saved.unwrap_or_else(|_| Err(failed("context deadline exceeded")))?;
         let mut text = format!("Snapshot saved at {path}\n");

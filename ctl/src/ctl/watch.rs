@@ -2,7 +2,6 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::time::Duration;
 
 use kvorum_api::etcdserverpb::WatchResponse as Message;
 use kvorum_client::EtcdError::{AuthOldRevision, InvalidAuthToken, PermissionDenied, UserEmpty};
@@ -12,6 +11,7 @@ use prost::Message as _;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::child;
+use super::global::UNLIMITED;
 use super::messages::{header_json, key_value_json};
 use super::output::{Answer, Printer, Style, Text, print_bytes};
 use super::session;
@@ -46,9 +46,6 @@ pub const COMMAND: Command = Command {
     flags: &[INTERACTIVE, PREFIX, REV, PREV_KV, PROGRESS_NOTIFY],
     action: Action::Perform(run),
 };
-
-/// The timeout for creating a watch: practically none, as in etcdctl.
-const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
 const BAD_NUMBER: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
@@ -186,6 +183,7 @@ async fn interact(session: &Session, environment: &Environment) -> Result<(), Fa
                 let parsed =
                     parse_flags(&WATCH_COMMAND, &words[1..]).map_err(|error| Failure::usage(error.to_string()))?;
                 let request = Request::read(&parsed, environment)?;
+                // As in etcdctl, creating a watch may take any time.
                 let client = session.client.with_timeout(UNLIMITED);
                 let watch = request.create(&client).await;
                 watches.spawn(print_events(watch, session.printer, request.command));

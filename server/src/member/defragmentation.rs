@@ -117,7 +117,9 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>) -> Result<Option<Shrink>, Strin
             shrink.write_out().and_then(|()| shrink.sync()).map_err(|error| error.to_string())?;
             return Ok(Some(shrink));
         }
-        std::thread::sleep(pace.pause(began.elapsed(), core.sync_time()));
+        if shrink.outruns_writes() {
+            std::thread::sleep(pace.pause(began.elapsed(), core.sync_time()));
+        }
     }
 }
 

@@ -75,6 +75,8 @@ pub(super) struct Mirror {
 struct Progress {
     position: CopyPosition,
     copied_bytes: u64,
+    /// Of the values that commits have added to the history since the copy began.
+    appended_bytes: u64,
     /// The part of the source's memory map that was read. Others read there too, so it is released only now and then.
     mapped: MappedRange,
     /// Set if the copy no longer matches the source. The copy is then discarded; the member is not affected.
@@ -103,6 +105,11 @@ impl Mirror {
     /// Applies a commit to the part of the copy that is already complete.
     pub(super) fn apply_commit(&self, batch: &CommitBatch) {
         let mut progress = self.progress.lock();
+        for operation in &batch.operations {
+            if let Operation::AppendRevision { value, .. } = operation {
+                progress.appended_bytes += value.len() as u64;
+            }
+        }
         if progress.failure.is_none()
             && let Err(error) = self.write(&progress.position, batch)
         {
@@ -258,6 +265,12 @@ impl Shrink {
     /// Bytes of keys and values copied so far.
     pub fn copied_bytes(&self) -> u64 {
         self.mirror.progress.lock().copied_bytes
+    }
+
+    /// Whether the copy has been at least twice as fast as the writes. A caller who pauses otherwise may never finish.
+    pub fn outruns_writes(&self) -> bool {
+        let progress = self.mirror.progress.lock();
+        progress.copied_bytes >= 2 * progress.appended_bytes
     }
 
     /// Whether another environment has replaced the source in the meantime, so that there is nothing left to shrink.

@@ -1,12 +1,13 @@
 //! Gives the corruption checks access to the member: its store, its peers and its log.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use kvorum_store::{FinishedHash, HashKv, Member};
+use parking_lot::Mutex;
 
 use super::{PeerHash, View};
 use crate::member::core::Core;
@@ -14,16 +15,21 @@ use kvorum_base::urls::Url;
 use kvorum_peer::Dialer;
 use kvorum_peer::questions::{self, HashUnanswered, Unanswered};
 
+/// A peer may have a slower disk, or fewer pages in memory.
+const SLOWER_PEER_FACTOR: u32 = 4;
+
 pub struct CoreView {
     core: Arc<Core>,
     dialer: Dialer,
     /// How long the request to one URL of a peer may take.
     deadline: Duration,
+    /// How long this member's last hash took. It comes first, and shows how much longer a peer may need.
+    own_hash_time: Mutex<Duration>,
 }
 
 impl CoreView {
     pub fn new(core: &Arc<Core>, dialer: &Dialer, deadline: Duration) -> Self {
-        Self { core: Arc::clone(core), dialer: dialer.clone(), deadline }
+        Self { core: Arc::clone(core), dialer: dialer.clone(), deadline, own_hash_time: Mutex::default() }
     }
 }
 
@@ -47,17 +53,20 @@ impl View for CoreView {
 
     async fn own_hash(&self, revision: i64) -> Result<HashKv, String> {
         let reader = self.core.reader.clone();
+        let began = Instant::now();
         let hashed = tokio::task::spawn_blocking(move || reader.hash_kv(revision)).await;
+        *self.own_hash_time.lock() = began.elapsed();
         hashed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
     /// Asks the peer's URLs one after another, until one answers.
     async fn peer_hash(&self, peer: &Member, revision: i64) -> Result<PeerHash, HashUnanswered> {
         let mut last = HashUnanswered::Unanswered(Unanswered::Unreachable("no URLs".to_owned()));
+        let deadline = self.deadline + *self.own_hash_time.lock() * SLOWER_PEER_FACTOR;
         for url in &peer.peer_urls {
             let Ok(url) = Url::parse(url) else { continue };
             let cluster_id = self.core.config.cluster_id;
-            match questions::hash_kv(&self.dialer, &url, cluster_id, revision, self.deadline).await {
+            match questions::hash_kv(&self.dialer, &url, cluster_id, revision, deadline).await {
                 Ok(answer) => {
                     let revision = answer.header.map_or(0, |header| header.revision);
                     return Ok(PeerHash { hash: answer.hash, compact_revision: answer.compact_revision, revision });
