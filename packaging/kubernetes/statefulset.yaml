@@ -140,12 +140,12 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # A member is not ready without a leader, but restarting it would not help: only /livez restarts it.
+          # A member is not ready without a leader, but restarting it would not help: only /livez restarts it. That page also
+          # answers while the member reads or receives a large database.
           startupProbe:
             httpGet: {port: metrics, path: /livez}
             periodSeconds: 5
             timeoutSeconds: 5
-            # Ten minutes, for a large database.
             failureThreshold: 120
           livenessProbe:
             httpGet: {port: metrics, path: /livez}

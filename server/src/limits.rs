@@ -167,6 +167,9 @@ pub const RESERVED_DESCRIPTORS: usize = 150;
 pub const CONNECTION_STANDSTILL: Duration = Duration::from_secs(1);
 pub const WAITING_CONNECTIONS_MAX: usize = 16;
 
+/// Connections that each port accepts during a long start. Further ones wait in the system's queue.
+pub const STARTING_CONNECTIONS_MAX: usize = 256;
+
 /// Connections for a diagnosis that are served while others wait, and for how long each. Further ones wait too.
 pub const DIAGNOSIS_CONNECTIONS_MAX: usize = 8;
 pub const DIAGNOSIS_CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);

@@ -14,6 +14,7 @@ mod folders;
 pub mod last_error;
 mod outlook;
 mod ports;
+mod reception;
 #[doc(hidden)]
 pub mod recovery;
 mod running;
@@ -52,6 +53,7 @@ use crate::member::peer_bridge::PeerBridge;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::ports::Ports;
+use crate::start::reception::Reception;
 use crate::start::recovery::{checkpoint_interval, open};
 use kvorum_auth::Authenticator;
 use kvorum_base::golang::io_error_text;
@@ -63,6 +65,7 @@ use kvorum_net::tls::IncomingTls;
 use kvorum_peer::{Dialer, PeerAnswers, PeerConfig, PeerEvents, PeerTransport};
 use kvorum_telemetry::audit::{Audit, RecoveredLog};
 use kvorum_telemetry::metrics::Metrics;
+use kvorum_telemetry::progress::Tasks;
 use kvorum_telemetry::traces::{MemberNames, Traces};
 use kvorum_watch::WatchPublisher;
 
@@ -144,10 +147,13 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     // Before the ports, whose certificates may be generated into the data directory.
     stored_versions::check_format(config)?;
     let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(config)?;
+    let tasks = Arc::new(Tasks::default());
+    let reception = Reception::open(metrics.into_iter().chain(clients).collect(), &tasks, shares.clients)
+        .map_err(|error| StartError::new("cannot listen on the client ports", error))?;
     let authenticator =
         Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)
             .map_err(|error| StartError::new("failed to create token provider", error))?;
-    let opened = open(config, &dialer)?;
+    let opened = open(config, &dialer, &tasks)?;
     // After the database is open: if the system does not allow its size to be locked, that is reported here.
     if config.store.memory_mlock {
         lock_memory()?;
@@ -202,7 +208,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     running.start_history(opened.history)?;
     running.start_compactions(config)?;
     running.start_archive()?;
-    let open = running.start_workers(&workers, worker_count(config), metrics.into_iter().chain(clients).collect())?;
+    let open = running.start_workers(&workers, worker_count(config), reception.close())?;
     let client_port = PendingClientPort { core: Arc::clone(&core), open, urls: urls.clone() };
     let housekeeping = Housekeeping {
         core: Arc::clone(&core),
@@ -342,12 +348,16 @@ fn compare_with_others(core: &Arc<Core>, dialer: &Dialer) -> Result<(), StartErr
 }
 
 fn snapshots(config: &Config, backend: &Arc<LmdbBackend>) -> Result<Snapshots, StartError> {
-    let directory = SnapDirectory::open(Arc::new(RealFileSystem), &config.snapshot_dir())
+    let folder = config.snapshot_dir();
+    let directory = SnapDirectory::open(Arc::new(RealFileSystem), &folder)
+        .map_err(|error| StartError::new("snapshot files", error))?;
+    kvorum_disk::incoming::remove_incomplete(&RealFileSystem, &folder)
         .map_err(|error| StartError::new("snapshot files", error))?;
     Ok(Snapshots {
         backend: Arc::clone(backend),
         file_system: Arc::new(RealFileSystem),
         directory,
+        folder,
         lease_checkpoint_interval: checkpoint_interval(config),
         receiving: AtomicBool::new(false),
         prepared: Mutex::new(None),
@@ -359,9 +369,7 @@ fn peer_config(config: &Config, own: &CoreConfig, dialer: &Dialer, connections_m
         member_id: own.member_id,
         cluster_id: own.cluster_id,
         urls: config.listen.initial_advertise_peer_urls.clone(),
-        snapshot_folder: config.snapshot_dir(),
         data_dir: config.files.data_dir.clone(),
-        file_system: Arc::new(RealFileSystem),
         dial_timeout: Duration::from_secs(1) + config.cluster.election_timeout,
         read_timeout: config.cluster.raft_read_timeout,
         write_timeout: config.cluster.raft_write_timeout,

@@ -96,6 +96,7 @@ causes! {
     ArchiveNotWritten = "archive-not-written",
     ArchiveGap = "archive-gap",
 
+    LongTask = "long-task",
     PromotableLearner = "promotable-learner",
     DifferentVersions = "different-versions",
     DifferentSettings = "different-settings",

@@ -32,7 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let growth = measured("export", || backend.generation().write_bolt(&target, true))?;
     println!("  {} MiB", growth.file_bytes >> 20);
     let file = BoltFile::open(&RealFileSystem, &target)?;
-    let prepared = measured("import", || backend.prepare(&file))?;
+    let prepared = measured("import", || backend.prepare(&file, &mut |_| {}))?;
     measured("status", || snapshot::status(&file))?;
     backend.switch(prepared)?.remove()?;
     drop(backend);

@@ -1,8 +1,8 @@
 //! The store's backend on LMDB: one database for each of etcd's buckets, with etcd's keys and values, and one for all
 //! unknown buckets.
 //!
-//! [`generations`] determines which folder is live, and replaces it; [`exchange`] imports and exports bbolt files;
-//! [`shrink`] copies the live environment without its free pages while commits continue; [`read_only`] opens a file
+//! [`generations`] determines which folder is live, and replaces it; [`exchange`] imports and exports bbolt files,
+//! and [`record_stream`] what members of Kvorum send each other; [`shrink`] copies the live environment without its free pages while commits continue; [`read_only`] opens a file
 //! without changing it; [`map_size`] divides the address space; [`sizes`] counts what the quota limits.
 //!
 //! Commits are synchronous, on the caller's thread. A read transaction sees the last commit. It must be short: an old
@@ -16,8 +16,10 @@ mod long_keys;
 mod map_size;
 mod open_reads;
 mod read_only;
+mod record_stream;
 mod shrink;
 mod sizes;
+mod sweep;
 mod truncation;
 
 use std::fs::OpenOptions;
@@ -39,15 +41,17 @@ use crate::file::{RealFileSystem, available_bytes, create_durable_directories};
 use crate::{DiskError, FileSystem};
 
 pub use damage::{Damage, find_damage};
-pub use exchange::{ExchangeError, Exported, Records, import};
+pub use exchange::{ExchangeError, Exported, ImportStep, Records, import};
 pub(crate) use generations::Obsolete;
 pub use generations::{LiveDatabase, PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
 pub use map_size::ADDRESS_SPACE_SHARES;
+pub use record_stream::RecordStream;
 pub use shrink::{SHRINK_SPARE_BYTES, Shrink};
 pub use sizes::record_bytes;
 pub use truncation::{Truncation, find_truncation};
 pub(crate) use truncation::{is_lmdb, live_file};
 
+use damage::{Found, damage_of};
 use long_keys::{InKeyOrder, original_record, stored_key, stored_value};
 use open_reads::OpenRead;
 use shrink::Mirror;
@@ -74,6 +78,20 @@ pub struct LmdbOptions {
     pub unsafe_no_fsync: bool,
 }
 
+/// What [`LmdbBackend::open_reading`] finds as it reads the file.
+#[derive(Clone, Copy, Debug)]
+pub enum OpenStep<'f> {
+    /// A record of [`Bucket::Key`]. They come in any order.
+    Revision {
+        key: &'f [u8],
+        value: &'f [u8],
+    },
+    Progress {
+        done_bytes: u64,
+        total_bytes: u64,
+    },
+}
+
 /// The backend. It holds the live [`Generation`], which can be replaced while readers still use the old one.
 pub struct LmdbBackend {
     current: RwLock<Arc<Generation>>,
@@ -92,17 +110,25 @@ impl LmdbBackend {
     /// of an interrupted switch to a new generation. Rejects a file that has a later format, or is truncated or damaged:
     /// see [`crate::format`], [`find_truncation`] and [`find_damage`].
     pub fn open(directory: &Path, options: LmdbOptions) -> Result<Self, BackendError> {
-        if let Some(file) = live_file(directory)? {
-            format_record::check(&file).map_err(|error| BackendError(error.to_string()))?;
+        Self::open_reading(directory, options, &mut |_| {})
+    }
+
+    /// Like [`Self::open`], for a caller who would otherwise read all revisions again.
+    pub fn open_reading(
+        directory: &Path,
+        options: LmdbOptions,
+        report: &mut dyn FnMut(OpenStep<'_>),
+    ) -> Result<Self, BackendError> {
+        let file = live_file(directory)?;
+        if let Some(file) = &file {
+            format_record::check(file).map_err(|error| BackendError(error.to_string()))?;
         }
         if let Some(truncation) = find_truncation(directory)? {
             return Err(BackendError(truncation.to_string()));
         }
-        if let Some(damage) = find_damage(directory)? {
-            return Err(BackendError(damage.to_string()));
-        }
+        let record_bytes = file.map_or(Ok(0), |file| check_and_count(file, report))?;
         let newest = generations::clean_up(directory)?;
-        let current = RwLock::new(Arc::new(Generation::open(&newest, options)?));
+        let current = RwLock::new(Arc::new(Generation::open_counted(&newest, options, record_bytes)?));
         let next_number = AtomicU64::new(generations::number_of(directory, &newest).unwrap_or_default() + 1);
         let open_reads = Arc::clone(current.read().open_reads.get_or_init(Arc::default));
         Ok(Self {
@@ -215,6 +241,13 @@ pub struct Generation {
 impl Generation {
     /// Opens the environment in `directory`, creating it if necessary. A process cannot open the same folder twice.
     pub fn open(directory: &Path, options: LmdbOptions) -> Result<Self, BackendError> {
+        let generation = Self::open_counted(directory, options, 0)?;
+        generation.update_sizes(check_and_count(generation.path(), &mut |_| {})?)?;
+        Ok(generation)
+    }
+
+    /// Like [`Self::open`], for a caller who knows the size of all records.
+    fn open_counted(directory: &Path, options: LmdbOptions, record_bytes: u64) -> Result<Self, BackendError> {
         let disk_error = |error: DiskError| BackendError(error.to_string());
         let fail = |error| open_error(directory, error);
         create_durable_directories(&RealFileSystem, directory).map_err(disk_error)?;
@@ -234,7 +267,7 @@ impl Generation {
                 .map_err(|cause| disk_error(DiskError::new("sync", directory, cause)))?;
         }
         let generation = Self::from_parts(environment, databases, other, directory);
-        generation.update_sizes(generation.count_record_bytes()?)?;
+        generation.update_sizes(record_bytes)?;
         Ok(generation)
     }
 
@@ -387,6 +420,21 @@ impl Generation {
     }
 }
 
+/// Checks a file for damage, and returns the size of its records.
+fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<u64, BackendError> {
+    let mut bytes = 0;
+    let damage = damage_of(file, &mut |found| match found {
+        Found::Record { tree, key, value } => {
+            bytes += record_bytes(key, value);
+            if tree == Bucket::Key.name().as_bytes() {
+                report(OpenStep::Revision { key, value });
+            }
+        }
+        Found::Progress { done_bytes, total_bytes } => report(OpenStep::Progress { done_bytes, total_bytes }),
+    })?;
+    damage.map_or(Ok(bytes), |damage| Err(BackendError(damage.to_string())))
+}
+
 /// Creates an empty environment, which appears only when it is complete and durable: LMDB cannot open one whose first
 /// pages were torn by a crash. Remains of an interrupted attempt are removed.
 fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
@@ -451,7 +499,7 @@ fn delete(database: BucketDatabase, transaction: &mut RwTxn<'_>, key: &[u8]) -> 
 /// be working on.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Opens an LMDB environment. Read-ahead stays on: the scan of all revisions at startup needs it, and it costs random
+/// Opens an LMDB environment. Read-ahead stays on: hashes and copies need it, and it costs random
 /// reads little.
 fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<WithoutTls>, heed::Error> {
     // If a program restarts a member immediately, a thread of the old one may still be reading.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum TakeOverStep {
     /// All checks passed, and this database is being read.
     Begun { database: PathBuf, bytes: u64 },
-    /// Bytes of keys and values copied so far.
+    /// Bytes of records copied so far.
     Copied { bytes: u64 },
     /// The new environment is complete, but still has a temporary name.
     Prepared,

@@ -90,7 +90,7 @@ fn a_follower_that_installs_the_leaders_database_has_the_same_data() {
     let exported = leader.backend.generation().write_bolt(&file, true).unwrap();
     assert_eq!((exported.consistent_index, exported.term), (LogIndex(900), Term(1)));
 
-    let prepared = follower.backend.prepare(&BoltFile::open(&RealFileSystem, &file).unwrap()).unwrap();
+    let prepared = follower.backend.prepare(&BoltFile::open(&RealFileSystem, &file).unwrap(), &mut |_| {}).unwrap();
     let backend = follower.backend.clone();
     let received = prepared.received();
     let mut retired = None;

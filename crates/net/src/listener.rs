@@ -118,6 +118,14 @@ impl Listener {
         Ok(Listener::Local(LocalListener { socket, file: path.map(identify).transpose()? }))
     }
 
+    /// Another handle of the same port, which leaves a socket's file alone.
+    pub fn duplicate(&self) -> io::Result<Listener> {
+        Ok(match self {
+            Listener::Tcp(socket) => Listener::Tcp(socket.try_clone()?),
+            Listener::Local(local) => Listener::Local(LocalListener { socket: local.socket.try_clone()?, file: None }),
+        })
+    }
+
     /// Prepares the port for the async runtime on which this is called.
     pub fn into_acceptor(self) -> io::Result<Acceptor> {
         match self {

@@ -2,16 +2,15 @@
 //! peer port. No logic.
 
 use std::future::Future;
-use std::path::PathBuf;
 use std::pin::Pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::raftpb;
-use kvorum_api::{EtcdError, MemberId};
+use kvorum_api::{EtcdError, MemberId, Term};
 use kvorum_store::Member;
 
+use crate::database::IncomingSnapshot;
 use kvorum_cluster::versions::Versions;
 
 /// How messages were received.
@@ -30,20 +29,19 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// one.
     fn receive(&self, messages: Vec<raftpb::Message>, arrival: Arrival);
 
-    /// A `MsgSnap` with its database: a complete, durable file in the snapshot folder, named `<16 hexadecimal digits of
-    /// the index>.snap.db`.
+    /// A `MsgSnap` whose database is arriving. The member must begin to read that on another thread, before the answer is polled.
     ///
     /// Completes when the store has been replaced by the database, or with the reason why not; the sender waits for
-    /// this. The file now belongs to the member.
-    fn receive_snapshot(&self, message: raftpb::Message, database: PathBuf) -> Answer<Result<(), String>>;
+    /// this.
+    fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>>;
 
     /// Whether an earlier database is still being imported. Another is then refused before its contents are received.
     fn is_importing(&self) -> bool {
         false
     }
 
-    /// How long it took to receive and save a database, and how much of that to make the file durable. For the metrics.
-    fn database_saved(&self, took: Duration, synced_in: Duration);
+    /// The member's current term.
+    fn term(&self) -> Term;
 
     /// Whether the member was permanently removed from the cluster.
     fn is_removed(&self, member_id: MemberId) -> bool;

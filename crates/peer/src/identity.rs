@@ -22,6 +22,9 @@ pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 pub const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 
+/// Sent with every raft request and every stream, with the value 1: see [`Dialect`].
+pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions");
+
 /// [`CLUSTER_VERSION_MIN`] as a header value.
 const MIN_CLUSTER: &str = "3.0.0";
 
@@ -36,6 +39,21 @@ const URLS_CHARACTERS_MAX: usize = 200;
 
 /// The first release whose members support both streams.
 const STREAMS_SINCE: Version = Version::of(2, 1);
+
+/// What another member knows beyond etcd's protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Also the releases of Kvorum up to 49e52aa5.
+    Etcd,
+    /// It takes a database as records, and in a large store it expects hashes of only some compactions.
+    Kvorum,
+}
+
+impl Dialect {
+    pub fn of(headers: &HeaderMap) -> Self {
+        if headers.contains_key(EXTENSIONS) { Self::Kvorum } else { Self::Etcd }
+    }
+}
 
 pub struct Identity {
     member_id: HeaderValue,
@@ -73,6 +91,7 @@ impl Identity {
         headers.insert(SERVER_VERSION, HeaderValue::from_static(ETCD_VERSION));
         headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(MIN_CLUSTER));
         headers.insert(CLUSTER_ID, self.cluster_id.clone());
+        headers.insert(EXTENSIONS, 1.into());
         if let Some(urls) = &self.urls {
             headers.insert(PEER_URLS, urls.clone());
         }

@@ -3,7 +3,7 @@
 //!
 //! In reading order: the interface to the member ([`contract`]), the bytes of streams (`framing`), checks of a
 //! request's sender (`identity`, `callers`), send queues (`outbox`), one other member (`remote`: its URLs, stream
-//! readers and pipeline; `status`, `probe`), database transfer (`snapshot`), the peer port (`serve`, `answers`),
+//! readers and pipeline; `status`, `probe`), database transfer (`database`, `snapshot`), the peer port (`serve`, `answers`),
 //! connections (`timed`, `http_client`, `idle_connections`), and requests to other members ([`questions`]).
 //!
 //! All I/O happens on one thread, `peers`. Callers are never blocked: sending appends to bounded queues. This crate
@@ -15,6 +15,7 @@
 mod answers;
 mod callers;
 pub mod contract;
+mod database;
 mod dialer;
 pub mod framing;
 mod http_client;
@@ -45,18 +46,17 @@ use std::time::{Duration, Instant};
 use http_client::Connection;
 use hyper::body::Body;
 use kvorum_api::{MemberId, raftpb};
-use kvorum_disk::FileSystem;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 
 pub use contract::{Answer, Arrival, LeaseRefusal, PeerAnswers, PeerEvents};
+pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
-pub use snapshot::SnapshotSource;
 
 use crate::limits::{PEER_BLOCKING_THREADS_MAX, PEER_REMOTES_MAX};
 use callers::Callers;
-use identity::Identity;
+use identity::{Dialect, Identity};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::{Url, parse_many};
@@ -82,11 +82,8 @@ pub struct PeerConfig {
     pub cluster_id: u64,
     /// The advertised peer URLs, sent to other members with every request.
     pub urls: Vec<Url>,
-    /// The folder for received databases; must exist.
-    pub snapshot_folder: PathBuf,
     /// Used in log messages only.
     pub data_dir: PathBuf,
-    pub file_system: Arc<dyn FileSystem>,
     /// In etcd: one second plus the election timeout.
     pub dial_timeout: Duration,
     /// A stream that receives nothing for this long is closed. Senders keep idle streams alive with three heartbeats in
@@ -186,7 +183,6 @@ impl PeerTransport {
         events: Arc<dyn PeerEvents>,
         answers: Arc<dyn PeerAnswers>,
     ) -> io::Result<PeerTransport> {
-        snapshot::remove_leftovers(&*config.file_system, &config.snapshot_folder)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(PEER_BLOCKING_THREADS_MAX)
@@ -344,6 +340,17 @@ impl PeerTransport {
                 None => shared.events.snapshot_sent(message.recipient(), false),
             }
         });
+    }
+
+    /// What the member takes. That is known as soon as a message of it has arrived.
+    pub fn database_format(&self, member_id: MemberId) -> DatabaseFormat {
+        let dialect = self.shared.peer(member_id).and_then(|peer| peer.status.dialect());
+        if dialect == Some(Dialect::Kvorum) { DatabaseFormat::Records } else { DatabaseFormat::Bolt }
+    }
+
+    /// Whether a member was last heard to run etcd, or a release of Kvorum that hashes every compaction as etcd does.
+    pub fn has_etcd_peer(&self) -> bool {
+        self.shared.members.read().peers.values().any(|peer| peer.status.dialect() == Some(Dialect::Etcd))
     }
 
     /// Since when the connection with the member has been working; `None` if it is not.

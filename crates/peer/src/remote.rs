@@ -291,7 +291,10 @@ impl Remote {
             return Err(io::Error::other("unsupported stream type"));
         }
         match head.status {
-            StatusCode::OK => return Ok((body, connection)),
+            StatusCode::OK => {
+                self.status.note_dialect(identity::Dialect::of(&head.headers));
+                return Ok((body, connection));
+            }
             StatusCode::GONE => {
                 self.shared.events.removed_by_peer(self.shared.config.member_id);
                 return Err(io::Error::other("the member has been permanently removed from the cluster"));
@@ -480,7 +483,8 @@ impl Remote {
         self.status.metrics.snapshots_sending.add(1);
         let started = Instant::now();
         let url = self.pick_url();
-        let sent = match snapshot::post(&self.shared, &url, &message, database).await {
+        let sent = match snapshot::post(&self.shared, &url, &message, database, Arc::clone(&self.status.metrics)).await
+        {
             Ok(response) => self.check_posted(&url, message.sender(), response).await,
             Err(error) => Err(error),
         };
@@ -488,7 +492,6 @@ impl Remote {
         match sent {
             Ok(()) => {
                 self.status.activate();
-                self.status.metrics.sent_bytes.add(bytes);
                 self.status.metrics.snapshots_sent.add(1);
                 self.status.metrics.snapshot_send_seconds.observe_duration(started.elapsed());
                 tracing::info!(

@@ -17,12 +17,12 @@ use tokio::sync::Semaphore;
 
 use super::framing::{EnvelopeDecoder, StreamKind};
 use super::http_client::{collect, next_piece};
-use super::identity::{self, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
+use super::identity::{self, Dialect, EXTENSIONS, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use super::reply::{Reply, ResponseBody, TEXT, answer, failure, with_cluster_id, wrong_method};
 use super::snapshot::ReceiveError;
-use super::{Arrival, SharedTransport, answers, snapshot, timed};
+use super::{Arrival, DatabaseFormat, SharedTransport, answers, snapshot, timed};
 use crate::limits::{PEER_MESSAGE_BYTES_MAX, PEER_SNAPSHOT_MESSAGE_BYTES_MAX};
-use kvorum_api::{ETCD_VERSION, LogIndex, MemberId};
+use kvorum_api::{ETCD_VERSION, MemberId, Term};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
@@ -32,6 +32,8 @@ use kvorum_net::pages::HEAD_BYTES_MAX;
 use kvorum_net::tls::IncomingTls;
 
 const STREAM_PREFIX: &str = "/raft/stream/";
+const BOLT_PATH: &str = DatabaseFormat::Bolt.path();
+const RECORDS_PATH: &str = DatabaseFormat::Records.path();
 
 /// Why a message is refused; gives the text of a 403, etcd's where it has one.
 pub(crate) enum Refusal {
@@ -166,7 +168,8 @@ async fn respond(shared: &Arc<SharedTransport>, mut request: Request<Incoming>) 
     let path = request.uri().path().to_owned();
     match path.as_str() {
         "/raft" => receive_message(shared, &mut request).await,
-        "/raft/snapshot" => receive_snapshot(shared, &mut request).await,
+        BOLT_PATH => receive_snapshot(shared, &mut request, DatabaseFormat::Bolt).await,
+        RECORDS_PATH => receive_snapshot(shared, &mut request, DatabaseFormat::Records).await,
         "/raft/probing" => {
             let now = utc_text(SystemTime::now());
             answer(StatusCode::OK, TEXT, format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
@@ -183,14 +186,14 @@ async fn receive_message(shared: &Arc<SharedTransport>, request: &mut Request<In
     let reply = match shared.check_sender(request.headers()) {
         Ok(()) => {
             add_remote(shared, request.headers(), identity::text(request.headers(), &SERVER_FROM));
-            receive_body(shared, request.body_mut()).await
+            receive_body(shared, Dialect::of(request.headers()), request.body_mut()).await
         }
         Err(reason) => failure(StatusCode::PRECONDITION_FAILED, reason),
     };
     with_cluster_id(shared, reply)
 }
 
-async fn receive_body(shared: &Arc<SharedTransport>, body: &mut Incoming) -> Reply {
+async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mut Incoming) -> Reply {
     let local = to_hex(shared.config.member_id);
     let bytes = match collect(body, PEER_MESSAGE_BYTES_MAX, shared.config.read_timeout).await {
         Ok(bytes) => bytes,
@@ -209,6 +212,10 @@ async fn receive_body(shared: &Arc<SharedTransport>, body: &mut Incoming) -> Rep
     };
     if let Some(peer) = shared.peer(message.sender()) {
         peer.status.metrics.received_bytes.add(bytes.len() as u64);
+        // A follower passes on the proposals of others.
+        if message.r#type() != MessageType::MsgProp {
+            peer.status.note_dialect(dialect);
+        }
     }
     match shared.admit(&message) {
         Ok(()) => {
@@ -219,14 +226,18 @@ async fn receive_body(shared: &Arc<SharedTransport>, body: &mut Incoming) -> Rep
     }
 }
 
-async fn receive_snapshot(shared: &Arc<SharedTransport>, request: &mut Request<Incoming>) -> Reply {
+async fn receive_snapshot(
+    shared: &Arc<SharedTransport>,
+    request: &mut Request<Incoming>,
+    format: DatabaseFormat,
+) -> Reply {
     if request.method() != Method::POST {
         return wrong_method(Some("POST"));
     }
     let reply = match shared.check_sender(request.headers()) {
         Ok(()) => {
             add_remote(shared, request.headers(), identity::text(request.headers(), &SERVER_FROM));
-            match receive_database(shared, request.body_mut()).await {
+            match receive_database(shared, request, format).await {
                 Ok(()) => no_content(),
                 Err(reply) => *reply,
             }
@@ -236,7 +247,13 @@ async fn receive_snapshot(shared: &Arc<SharedTransport>, request: &mut Request<I
     with_cluster_id(shared, reply)
 }
 
-async fn receive_database(shared: &Arc<SharedTransport>, body: &mut Incoming) -> Result<(), Box<Reply>> {
+async fn receive_database(
+    shared: &Arc<SharedTransport>,
+    request: &mut Request<Incoming>,
+    format: DatabaseFormat,
+) -> Result<(), Box<Reply>> {
+    let (feed, database) = snapshot::incoming(format, request.headers());
+    let body = request.body_mut();
     let local = to_hex(shared.config.member_id);
     let (message, first) = receive_envelope(body, shared.config.read_timeout).await.map_err(|error| {
         tracing::warn!(local_member_id = local.as_str(), %error, "failed to decode Raft message");
@@ -276,20 +293,22 @@ async fn receive_database(shared: &Arc<SharedTransport>, body: &mut Incoming) ->
         peer.status.metrics.snapshots_receiving.add(1);
     }
     let started = std::time::Instant::now();
-    let received = snapshot::receive(shared, first, body, LogIndex(index)).await;
+    let term = Term(message.term());
+    let applied = shared.events.receive_snapshot(message, database);
+    let received = feed.pass_on(shared, term, first.freeze(), body).await;
     if let Some(peer) = &peer {
         let metrics = &peer.status.metrics;
         metrics.snapshots_receiving.add(-1);
         match &received {
-            Ok((_, bytes)) => {
+            Ok(Some(bytes)) => {
                 metrics.received_bytes.add(*bytes);
                 metrics.snapshots_received.increment();
                 metrics.snapshot_receive_seconds.observe_duration(started.elapsed());
             }
-            Err(_) => metrics.snapshot_receive_failures.increment(),
+            Ok(None) | Err(_) => metrics.snapshot_receive_failures.increment(),
         }
     }
-    let (path, bytes) = received.map_err(|error| {
+    received.map_err(|error| {
         tracing::warn!(
             local_member_id = local.as_str(),
             remote_snapshot_sender_id = from.as_str(),
@@ -300,16 +319,8 @@ async fn receive_database(shared: &Arc<SharedTransport>, body: &mut Incoming) ->
         );
         Box::new(failure(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed to save KV snapshot ({error})")))
     })?;
-    tracing::info!(
-        local_member_id = local.as_str(),
-        remote_snapshot_sender_id = from.as_str(),
-        member = sender.as_str(),
-        incoming_snapshot_index = index,
-        incoming_snapshot_size_bytes = bytes,
-        "received and saved database snapshot"
-    );
     // The sender continues after our response, and its next messages fit only once the database is applied.
-    shared.events.receive_snapshot(message, path).await.map_err(|reason| {
+    applied.await.map_err(|reason| {
         tracing::warn!(
             local_member_id = local.as_str(),
             remote_snapshot_sender_id = from.as_str(),
@@ -344,6 +355,7 @@ fn open_stream(shared: &Arc<SharedTransport>, request: &Request<Incoming>, path:
         Err(reason) => failure(StatusCode::PRECONDITION_FAILED, reason),
     };
     reply.headers_mut().insert(SERVER_VERSION, HeaderValue::from_static(ETCD_VERSION));
+    reply.headers_mut().insert(EXTENSIONS, 1.into());
     with_cluster_id(shared, reply)
 }
 

@@ -1,26 +1,30 @@
 //! Transfers databases between members: the message, then the database's bytes, in the body of one POST. Neither side
-//! keeps more than a few pieces in memory; files are read and written on blocking threads.
+//! keeps more than a few pieces in memory; the member reads and writes them on blocking threads.
 
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, Method, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use kvorum_api::LogIndex;
+use kvorum_api::Term;
 use kvorum_api::raftpb::Message;
-use kvorum_disk::{FileSystem, IncomingDatabase, incoming};
 use tokio::sync::mpsc;
 
 use super::SharedTransport;
+use super::database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 use super::framing::{FramingError, encode_message};
 use super::http_client::{next_piece, request};
+use super::identity;
 use crate::limits::{PEER_SNAPSHOT_PIECE_BYTES, PEER_SNAPSHOT_PIECES_MAX};
+use crate::metrics::PeerMetrics;
 use kvorum_base::urls::Url;
+
+/// The size of a database whose body has no length.
+const DATABASE_BYTES: HeaderName = HeaderName::from_static("x-kvorum-database-bytes");
 
 /// How long the receiver's socket may accept no data: its disk may be busy.
 const SEND_STALL: Duration = Duration::from_secs(60);
@@ -33,29 +37,8 @@ const IMPORT_BYTES_PER_SECOND_MIN: u64 = 4 * 1024 * 1024;
 /// How long the sender may pause in the middle of a database.
 const RECEIVE_STALL: Duration = Duration::from_secs(60);
 
-/// A database to send: its bytes and their number.
-pub struct SnapshotSource {
-    pub(crate) reader: Box<dyn Read + Send>,
-    pub(crate) length: u64,
-}
-
-impl SnapshotSource {
-    /// `reader` must return `length` bytes. It is read on a blocking thread, and dropped at the end.
-    pub fn new(reader: impl Read + Send + 'static, length: u64) -> SnapshotSource {
-        SnapshotSource { reader: Box::new(reader), length }
-    }
-
-    /// Sends a whole file. Once opened, the file may be removed from its folder.
-    pub fn open(path: &Path) -> io::Result<SnapshotSource> {
-        let file = std::fs::File::open(path)?;
-        let length = file.metadata()?.len();
-        Ok(SnapshotSource::new(file, length))
-    }
-}
-
-pub fn remove_leftovers(file_system: &dyn FileSystem, folder: &Path) -> io::Result<()> {
-    incoming::remove_incomplete(file_system, folder).map_err(|error| io::Error::other(error.to_string()))
-}
+/// How often a receiver that waits for the sender checks whether that is still the leader.
+const TERM_CHECK: Duration = Duration::from_secs(1);
 
 /// Posts a message with its database, and waits for the head of the response.
 pub(crate) async fn post(
@@ -63,45 +46,44 @@ pub(crate) async fn post(
     url: &Url,
     message: &Message,
     database: SnapshotSource,
+    metrics: Arc<PeerMetrics>,
 ) -> io::Result<Response<Incoming>> {
     let mut head = BytesMut::new();
     encode_message(message, &mut head);
     let (sender, pieces) = mpsc::channel(PEER_SNAPSHOT_PIECES_MAX);
-    let missing = head.len() as u64 + database.length;
+    let length = (database.format == DatabaseFormat::Bolt).then(|| head.len() as u64 + database.length);
     let answer_timeout = ANSWER_TIMEOUT + Duration::from_secs(database.length / IMPORT_BYTES_PER_SECOND_MIN);
-    let body = OutgoingDatabase { head: Some(head.freeze()), pieces, missing };
-    let mut request = request(Method::POST, url, "/raft/snapshot", body)?;
+    let body = OutgoingDatabase { head: Some(head.freeze()), pieces, length };
+    let mut request = request(Method::POST, url, database.format.path(), body)?;
+    if length.is_none() {
+        request.headers_mut().insert(DATABASE_BYTES, database.length.into());
+    }
     shared.identity.add_identity(request.headers_mut());
     let content_type = HeaderValue::from_static("application/octet-stream");
     request.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
     let mut connection = shared.dial(url, SEND_STALL).await?;
-    let (sent, mut all_sent) = tokio::sync::oneshot::channel::<()>();
-    tokio::task::spawn_blocking(move || {
-        read_pieces(database, &sender);
-        drop(sent);
-    });
+    let reading = tokio::task::spawn_blocking(move || read_pieces(database, &sender, &metrics));
     let mut answer = std::pin::pin!(connection.send(request));
-    // While the file is being read, only the stall timeouts apply.
+    // While the database is being read, only the stall timeouts apply.
     tokio::select! {
         answer = &mut answer => return answer,
-        _ = &mut all_sent => {}
+        read = reading => read?,
     }
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the receiver did not answer");
     tokio::time::timeout(answer_timeout, answer).await.map_err(late)?
 }
 
-/// Reads the database in pieces, on a blocking thread. Stops early if the receiver of the pieces is gone.
-fn read_pieces(mut database: SnapshotSource, pieces: &mpsc::Sender<io::Result<Bytes>>) {
-    let mut missing = database.length;
-    while missing > 0 {
-        let length = usize::try_from(missing).unwrap_or(usize::MAX).min(PEER_SNAPSHOT_PIECE_BYTES);
-        let mut piece = vec![0; length];
-        let read = database.reader.read_exact(&mut piece).map(|()| Bytes::from(piece));
-        let failed = read.is_err();
-        if pieces.blocking_send(read).is_err() || failed {
+/// Reads the database in pieces, on a blocking thread. An empty piece follows the last one. Stops early
+/// if the receiver of the pieces is gone.
+fn read_pieces(mut database: SnapshotSource, pieces: &mpsc::Sender<io::Result<Bytes>>, metrics: &PeerMetrics) {
+    loop {
+        let mut piece = Vec::with_capacity(PEER_SNAPSHOT_PIECE_BYTES);
+        let read = database.reader.by_ref().take(PEER_SNAPSHOT_PIECE_BYTES as u64).read_to_end(&mut piece);
+        let is_last = !matches!(read, Ok(1..));
+        metrics.sent_bytes.add(piece.len() as u64);
+        if pieces.blocking_send(read.map(|_| piece.into())).is_err() || is_last {
             return;
         }
-        missing -= length as u64;
     }
 }
 
@@ -109,7 +91,8 @@ fn read_pieces(mut database: SnapshotSource, pieces: &mpsc::Sender<io::Result<By
 struct OutgoingDatabase {
     head: Option<Bytes>,
     pieces: mpsc::Receiver<io::Result<Bytes>>,
-    missing: u64,
+    /// If it is known, HTTP checks it.
+    length: Option<u64>,
 }
 
 impl Body for OutgoingDatabase {
@@ -121,22 +104,14 @@ impl Body for OutgoingDatabase {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         let piece = match self.head.take() {
-            Some(head) => Ok(head),
-            None if self.missing == 0 => return Poll::Ready(None),
-            None => ready!(self.pieces.poll_recv(context)).unwrap_or(Err(io::ErrorKind::UnexpectedEof.into())),
+            Some(head) => head,
+            None => ready!(self.pieces.poll_recv(context)).unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()))?,
         };
-        Poll::Ready(Some(piece.map(|piece| {
-            self.missing = self.missing.saturating_sub(piece.len() as u64);
-            Frame::data(piece)
-        })))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.missing == 0 && self.head.is_none()
+        Poll::Ready((!piece.is_empty()).then(|| Ok(Frame::data(piece))))
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.missing)
+        self.length.map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }
 
@@ -149,64 +124,48 @@ pub(crate) enum ReceiveError {
     Framing(#[from] FramingError),
     #[error("unexpected EOF")]
     Incomplete,
-    #[error("{0}")]
-    Disk(kvorum_disk::DiskError),
-    #[error(transparent)]
-    Writer(#[from] tokio::task::JoinError),
+    #[error("its sender is no longer the leader")]
+    Outdated,
 }
 
-/// Writes the rest of a request's body to a file; returns its path and length. `first` are the bytes that have arrived
-/// already.
-pub(crate) async fn receive(
-    shared: &SharedTransport,
-    first: BytesMut,
-    body: &mut Incoming,
-    index: LogIndex,
-) -> Result<(PathBuf, u64), ReceiveError> {
-    let (sender, mut pieces) = mpsc::channel::<BodyChunk>(PEER_SNAPSHOT_PIECES_MAX);
-    let file_system = Arc::clone(&shared.config.file_system);
-    let folder = shared.config.snapshot_folder.clone();
-    let began = Instant::now();
-    let writing = tokio::task::spawn_blocking(move || {
-        let mut database = IncomingDatabase::create(file_system, &folder)?;
-        while let Some(piece) = pieces.blocking_recv() {
-            match piece {
-                BodyChunk::Bytes(bytes) => database.write(&bytes)?,
-                BodyChunk::End => {
-                    let written = Instant::now();
-                    let saved = database.finish(index)?;
-                    return Ok(Some((saved, written.elapsed())));
-                }
+/// The sending end of an [`IncomingSnapshot`].
+pub(crate) struct Feed(mpsc::Sender<Bytes>);
+
+pub(crate) fn incoming(format: DatabaseFormat, headers: &HeaderMap) -> (Feed, IncomingSnapshot) {
+    let (sender, pieces) = mpsc::channel(PEER_SNAPSHOT_PIECES_MAX);
+    let length = identity::text(headers, &DATABASE_BYTES).or(identity::text(headers, &http::header::CONTENT_LENGTH));
+    let length = length.and_then(|text| text.parse().ok()).unwrap_or(0);
+    (Feed(sender), IncomingSnapshot { format, length, pieces, piece: Some(Bytes::new()) })
+}
+
+impl Feed {
+    /// Passes on the rest of a body that a leader of `term` sends. `piece` has arrived already. Returns the number of bytes,
+    /// or `None` if the member stopped reading: it does not need the database, or has an error of its own.
+    pub(crate) async fn pass_on(
+        self,
+        shared: &SharedTransport,
+        term: Term,
+        mut piece: Bytes,
+        body: &mut Incoming,
+    ) -> Result<Option<u64>, ReceiveError> {
+        let mut bytes = 0;
+        let mut heard = Instant::now();
+        loop {
+            if !piece.is_empty() {
+                bytes += piece.len() as u64;
+                let Ok(()) = self.0.send(piece).await else { return Ok(None) };
+                heard = Instant::now();
             }
+            piece = match tokio::time::timeout(TERM_CHECK, next_piece(body, RECEIVE_STALL)).await {
+                Ok(next) => match next? {
+                    Some(next) => next,
+                    None => return Ok(self.0.send(Bytes::new()).await.ok().map(|()| bytes)),
+                },
+                // The member takes one database at a time, so this one would delay that of the next leader.
+                Err(_) if shared.events.term() > term => return Err(ReceiveError::Outdated),
+                Err(_) if heard.elapsed() < RECEIVE_STALL => Bytes::new(),
+                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "read: i/o timeout").into()),
+            };
         }
-        Ok(None)
-    });
-    let sent = send_pieces(first.freeze(), body, &sender).await;
-    drop(sender);
-    let written = writing.await?;
-    // A disk error takes precedence, since it is the reason why the body was not read further.
-    match written.map_err(ReceiveError::Disk)? {
-        Some((saved, synced_in)) => {
-            shared.events.database_saved(began.elapsed(), synced_in);
-            Ok(saved)
-        }
-        None => Err(sent.err().map_or(ReceiveError::Incomplete, ReceiveError::Connection)),
     }
-}
-
-enum BodyChunk {
-    Bytes(Bytes),
-    /// The body is complete.
-    End,
-}
-
-async fn send_pieces(first: Bytes, body: &mut Incoming, pieces: &mpsc::Sender<BodyChunk>) -> io::Result<()> {
-    let gone = |_| io::Error::other("writing the file has failed");
-    if !first.is_empty() {
-        pieces.send(BodyChunk::Bytes(first)).await.map_err(gone)?;
-    }
-    while let Some(piece) = next_piece(body, RECEIVE_STALL).await? {
-        pieces.send(BodyChunk::Bytes(piece)).await.map_err(gone)?;
-    }
-    pieces.send(BodyChunk::End).await.map_err(gone)
 }

@@ -7,6 +7,7 @@ use kvorum_api::MemberId;
 use parking_lot::Mutex;
 
 use super::PeerAnswers;
+use crate::identity::Dialect;
 use crate::metrics::PeerMetrics;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::NEVER_OMITTED;
@@ -32,6 +33,8 @@ pub(crate) struct PeerStatus {
     inactive_since: Mutex<Option<Instant>>,
     /// The id of another cluster that answered at the member's address, and when.
     other_cluster: Mutex<Option<(u64, Instant)>>,
+    /// From the last stream or request that brought messages of the member.
+    dialect: Mutex<Option<Dialect>>,
     pub metrics: Arc<PeerMetrics>,
 }
 
@@ -43,6 +46,7 @@ impl PeerStatus {
             active_since: Mutex::new(None),
             inactive_since: Mutex::new(None),
             other_cluster: Mutex::new(None),
+            dialect: Mutex::new(None),
             metrics: Arc::new(PeerMetrics::new(member_id)),
         }
     }
@@ -55,6 +59,14 @@ impl PeerStatus {
     /// The member with its name and URLs if known, for messages.
     pub fn describe(&self) -> String {
         describe(&*self.answers, self.member_id)
+    }
+
+    pub fn dialect(&self) -> Option<Dialect> {
+        *self.dialect.lock()
+    }
+
+    pub fn note_dialect(&self, dialect: Dialect) {
+        *self.dialect.lock() = Some(dialect);
     }
 
     pub fn active_since(&self) -> Option<Instant> {

@@ -290,6 +290,17 @@ impl Writer {
         self.compactions.note_wait(time, &self.shared, self.size_in_use_bytes, self.config.quota_bytes);
     }
 
+    /// Lets the scheduled compaction of a large store begin without its hash, unless it is one of those that all members
+    /// hash. `HashKV` at its revision is then answered as after a restart.
+    pub fn skip_hash_unless_due(&mut self) {
+        self.compactions.skip_hash_unless_due();
+    }
+
+    /// How many revisions the running compaction has removed, and how many it has found to remove.
+    pub fn compaction_progress(&self) -> (u64, u64) {
+        self.compactions.progress()
+    }
+
     /// The hash job with which the scheduled compaction starts, to be run without holding the writer. The compaction is
     /// blocked until [`Self::finish_hash_job`].
     pub fn take_hash_job(&mut self) -> Option<HashJob> {
@@ -452,7 +463,7 @@ impl Writer {
         self.check_corrupt()?;
         {
             // Readers read the revision and the compact revision together under this lock.
-            let _index = self.shared.index.write();
+            let index = self.shared.index.write();
             let previous = self.shared.compact_revision();
             if request.revision <= previous {
                 return Err(EtcdError::Compacted.into());
@@ -460,7 +471,7 @@ impl Writer {
             if request.revision > self.shared.revision() {
                 return Err(EtcdError::FutureRev.into());
             }
-            self.compactions.schedule(request.revision, previous, &self.shared);
+            self.compactions.schedule(request.revision, previous, index.live_keys(), &self.shared);
             self.shared.publish_compact_revision(request.revision);
         }
         self.set(Bucket::Meta, meta::SCHEDULED_COMPACTION.into(), Some(meta::compaction(request.revision)));

@@ -1,6 +1,8 @@
 //! Opens the store from a backend: the index is rebuilt from the stored revisions, everything else is read. The same
 //! happens in place when another member sends its state.
 
+mod revisions;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -12,24 +14,18 @@ use crate::apply::{Pauses, Writer};
 use crate::auth::AuthState;
 use crate::backend::{Backend, BackendError, Bucket, ReadTransaction};
 use crate::error::OpenError;
-use crate::event::KEY_TAG;
-use crate::keyspace::key_value::KeyValueParts;
 use crate::keyspace::{alarm, auth, cluster, lease, members, meta};
 use crate::kv::compaction::Compactions;
 use crate::kv::hash::FinishedHashes;
-use crate::kv::index::{Index, KeyEntry, Stamp};
-use crate::kv::key_entry::encode_key_only;
-use crate::kv::key_order::key_order;
+use crate::kv::index::Index;
 use crate::kv::write::Uncommitted;
 use crate::lease::{LeaseInfo, Leases};
 use crate::member::Membership;
 use crate::reader::Reader;
-use crate::revision::Revision;
 use crate::shared::SharedStore;
 use crate::{Position, RecordError};
 
-/// Revisions read in one backend transaction.
-const STEP_RECORDS: usize = 10_000;
+pub use revisions::StoredRevisions;
 
 /// The store's revision before the first write.
 const FIRST_REVISION: i64 = 1;
@@ -92,7 +88,17 @@ pub fn has_client_data(backend: &dyn Backend) -> Result<bool, BackendError> {
 
 /// Opens the store over a backend, which may be empty.
 pub fn open(config: StoreConfig, backend: Arc<dyn Backend>) -> Result<(Writer, Reader, Restored), OpenError> {
-    let loaded = Loaded::read(&config, &*backend)?;
+    let revisions = StoredRevisions::read(&*backend, config.value_budget_bytes)?;
+    open_with(config, backend, revisions)
+}
+
+/// Like [`open`], for a caller who has seen all revisions of the backend.
+pub fn open_with(
+    config: StoreConfig,
+    backend: Arc<dyn Backend>,
+    revisions: StoredRevisions,
+) -> Result<(Writer, Reader, Restored), OpenError> {
+    let loaded = Loaded::read(&config, &*backend, revisions)?;
     let shared = Arc::new(SharedStore::new(backend.clone(), Index::new(config.value_budget_bytes)));
     let compactions = loaded.compactions(&shared, 0);
     let applied = loaded.applied();
@@ -185,7 +191,12 @@ pub struct Received(Loaded);
 
 impl Received {
     pub fn read(config: &StoreConfig, backend: &dyn Backend) -> Result<Self, OpenError> {
-        Ok(Self(Loaded::read(config, backend)?))
+        Self::with(config, backend, StoredRevisions::read(backend, config.value_budget_bytes)?)
+    }
+
+    /// Like [`Self::read`], for a caller who has seen all revisions of the backend.
+    pub fn with(config: &StoreConfig, backend: &dyn Backend, revisions: StoredRevisions) -> Result<Self, OpenError> {
+        Ok(Self(Loaded::read(config, backend, revisions)?))
     }
 
     /// The last entry whose effects are included.
@@ -208,9 +219,9 @@ struct Loaded {
 }
 
 impl Loaded {
-    fn read(config: &StoreConfig, backend: &dyn Backend) -> Result<Self, OpenError> {
+    fn read(config: &StoreConfig, backend: &dyn Backend, revisions: StoredRevisions) -> Result<Self, OpenError> {
         let meta = read_meta(backend)?;
-        let (mut index, last_revision) = read_index(backend, config.value_budget_bytes)?;
+        let (mut index, last_revision) = revisions.into_index()?;
         let leases = read_leases(backend, config.lease_ttl_seconds_min)?;
         // A compaction may have removed the newest revisions.
         let revision = last_revision.max(meta.compact_revision()).max(FIRST_REVISION);
@@ -240,7 +251,7 @@ impl Loaded {
         let mut compactions = Compactions::restored(scheduled, finished, epoch);
         if self.meta.compaction_pending() {
             let target = scheduled.expect("a pending compaction was scheduled");
-            compactions.schedule(target, finished.unwrap_or(-1), shared);
+            compactions.schedule(target, finished.unwrap_or(-1), self.index.live_keys(), shared);
         }
         compactions
     }
@@ -331,81 +342,6 @@ fn read_meta(backend: &dyn Backend) -> Result<Meta, OpenError> {
         Ok(())
     })?;
     Ok(found)
-}
-
-/// Reads all revisions in order, sorts them by key, and builds the index in one pass. Also returns the last main
-/// revision found, or 0.
-fn read_index(backend: &dyn Backend, value_bytes_max: u64) -> Result<(Index, i64), OpenError> {
-    let mut restored: Vec<Option<KeyEntry>> = Vec::new();
-    let mut value_bytes_free = value_bytes_max;
-    let mut last = Revision::default();
-    let mut from = Revision::default();
-    loop {
-        let mut read = 0;
-        let mut problem = None;
-        backend.read(&mut |transaction| {
-            transaction.scan(Bucket::Key, &from.to_key(), None, &mut |key, value| {
-                match restore_revision(key, value, &mut value_bytes_free) {
-                    Ok((revision, entry)) => {
-                        last = revision;
-                        restored.extend(entry.map(Some));
-                    }
-                    Err(reason) => {
-                        problem = Some(malformed(Bucket::Key, key, reason));
-                        return ControlFlow::Break(());
-                    }
-                }
-                read += 1;
-                if read < STEP_RECORDS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })
-        })?;
-        if let Some(problem) = problem {
-            return Err(problem);
-        }
-        if read < STEP_RECORDS {
-            break;
-        }
-        from = Revision::new(last.main, last.sub + 1);
-    }
-    let order = key_order(restored.len(), |position| restored[position].as_ref().expect("none is taken yet").key());
-    Ok((Index::from_sorted(restored, &order, value_bytes_max), last.main))
-}
-
-/// Parses a stored revision. The entry is `None` for a revision without content: `snapshot restore --bump-revision`
-/// leaves one, which only says how far revisions were counted.
-fn restore_revision(
-    key: &[u8],
-    value: &[u8],
-    value_bytes_free: &mut u64,
-) -> Result<(Revision, Option<KeyEntry>), &'static str> {
-    let (revision, tombstone) = Revision::from_key(key).ok_or("not a revision")?;
-    if u32::try_from(revision.sub).is_err() {
-        return Err("the sub revision is out of range");
-    }
-    if value.is_empty() && !tombstone {
-        return Ok((revision, None));
-    }
-    let parts = KeyValueParts::parse(value).ok_or("not a KeyValue")?;
-    if parts.key.is_empty() {
-        return Err("the KeyValue has no key");
-    }
-    if tombstone {
-        return Ok((revision, Some(KeyEntry::new(encode_key_only(parts.key), false, Stamp::tombstone(revision), 0))));
-    }
-    let stamp = Stamp { revision, create_revision: parts.create_revision, version: parts.version };
-    if stamp.is_tombstone() {
-        return Err("the KeyValue has no version");
-    }
-    if value[0] != KEY_TAG {
-        return Err("the KeyValue does not begin with its key");
-    }
-    let length = value.len() as u64;
-    let kept = length <= *value_bytes_free;
-    if kept {
-        *value_bytes_free -= length;
-    }
-    let kv = if kept { value.into() } else { encode_key_only(parts.key) };
-    Ok((revision, Some(KeyEntry::new(kv, kept, stamp, parts.lease))))
 }
 
 fn read_leases(backend: &dyn Backend, ttl_seconds_min: i64) -> Result<Vec<RestoredLease>, OpenError> {

@@ -70,7 +70,7 @@ pub fn check(request: &ExamineRequest) -> Result<(), TooLong> {
     }
 }
 
-fn list_lengths(report: &MemberReport) -> [usize; 11] {
+fn list_lengths(report: &MemberReport) -> [usize; 12] {
     [
         report.activity.as_ref().map_or(0, |own| own.links.len()),
         report.activity.as_ref().map_or(0, |own| own.alarms.len() / 2),
@@ -82,6 +82,7 @@ fn list_lengths(report: &MemberReport) -> [usize; 11] {
         report.listen_peer_urls.len(),
         report.late_followers.len(),
         report.last_errors.len(),
+        report.tasks.len(),
         report.failed_calls.len() / 2,
     ]
 }

@@ -4,7 +4,8 @@
 //!   [`rotating_file`], and neither lets a control character through (`escapes`).
 //! - [`activity`] counts what clients do. [`timeline`] remembers when each log entry passed each stage, with which
 //!   [`slow_requests`] explains a slow request.
-//! - [`condition`] tells how the process is doing, and [`outlook`] what runs out or expires, and the incidents of the last hour.
+//! - [`condition`] tells how the process is doing, [`progress`] how far long work has come, and [`outlook`]
+//!   what runs out or expires, and the incidents of the last hour.
 //! - [`diagnosis`] finds what is wrong in a cluster. Its rules and those of the outlook return [`findings`].
 //! - [`traces`]: distributed tracing.
 //!
@@ -20,6 +21,7 @@ pub mod limits;
 pub mod log;
 pub mod metrics;
 pub mod outlook;
+pub mod progress;
 pub mod rotating_file;
 pub mod slow_requests;
 pub mod timeline;

@@ -47,7 +47,7 @@ spec:
         - name: probe-port
           containerPort: 2381
       startupProbe:
-        httpGet: {host: 127.0.0.1, port: probe-port, path: /readyz}
+        httpGet: {host: 127.0.0.1, port: probe-port, path: /livez}
         initialDelaySeconds: 10
         periodSeconds: 10
         timeoutSeconds: 15

@@ -2,6 +2,7 @@
 //! ready, nor beyond the limit of connections, so that its client uses another member. Only one that has the
 //! [mark of a diagnosis](diagnosis_mark) passes those that wait, and is served nothing else.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 use std::net::TcpStream;
@@ -20,8 +21,14 @@ use crate::front::transport::{Port, PortContent};
 use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, WAITING_CONNECTIONS_MAX};
 use crate::member::core::Core;
 
-/// Open ports and their sockets.
-pub type Listeners = Vec<(Arc<Port>, Listener)>;
+pub type Listeners = Vec<OpenPort>;
+
+pub struct OpenPort {
+    pub port: Arc<Port>,
+    pub listener: Listener,
+    /// Connections that were accepted during a long start, and have got no answer.
+    pub accepted: Vec<TcpStream>,
+}
 
 /// An accepted connection for a thread, with its permit from the connection limit.
 pub type AcceptedConnection = (Arc<Port>, TcpStream, OwnedSemaphorePermit);
@@ -36,7 +43,7 @@ pub fn start(
 ) {
     let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
     let diagnosis_permits = Arc::new(Semaphore::new(DIAGNOSIS_CONNECTIONS_MAX));
-    for (port, listener) in listeners {
+    for OpenPort { port, listener, accepted } in listeners {
         let listener = match listener.into_acceptor() {
             Ok(listener) => listener,
             Err(error) => return core.fail(format!("cannot listen on a client port: {error}")),
@@ -44,6 +51,7 @@ pub fn start(
         let entrance = Entrance {
             port,
             listener,
+            accepted: accepted.into(),
             serving: serving.clone(),
             threads: threads.to_vec(),
             next_thread: 0.into(),
@@ -62,6 +70,7 @@ type Waiting = VecDeque<oneshot::Sender<OwnedSemaphorePermit>>;
 struct Entrance {
     port: Arc<Port>,
     listener: Acceptor,
+    accepted: RefCell<Vec<TcpStream>>,
     serving: watch::Receiver<bool>,
     threads: Vec<mpsc::UnboundedSender<AcceptedConnection>>,
     next_thread: std::cell::Cell<usize>,
@@ -107,11 +116,10 @@ impl Entrance {
         self.port.serves == PortContent::Metrics || *self.serving.borrow()
     }
 
-    fn has_calls(&self) -> bool {
-        matches!(self.port.serves, PortContent::Everything | PortContent::Calls)
-    }
-
     async fn accept(&self) -> TcpStream {
+        if let Some(stream) = self.accepted.borrow_mut().pop() {
+            return stream;
+        }
         loop {
             match self.listener.accept().await {
                 Ok(stream) => return stream,
@@ -127,7 +135,7 @@ impl Entrance {
     /// Connections wait in the system's queue. If that does not move, a diagnosis at its end is reached only by closing those
     /// in front of it. Runs until it is dropped.
     async fn accept_beyond_limit(self: &Rc<Self>, waiting: &mut Waiting) {
-        if !self.has_calls() {
+        if !self.port.has_calls() {
             return std::future::pending().await;
         }
         tokio::time::sleep(CONNECTION_STANDSTILL).await;
@@ -159,7 +167,9 @@ impl Entrance {
                 Some((Arc::clone(&self.port), permit))
             });
             let diagnosis = async {
-                wait_for_mark(&stream, self.has_calls()).await.ok()?;
+                wait_for_first_bytes(&stream, |first| self.port.has_calls() && diagnosis_mark::is_in(first))
+                    .await
+                    .ok()?;
                 let port = Port { serves: PortContent::Diagnosis, plain: self.port.plain, tls: self.port.tls.clone() };
                 Some((Arc::new(port), Arc::clone(&self.diagnosis_permits).acquire_owned().await.ok()?))
             };
@@ -181,7 +191,10 @@ impl Entrance {
 }
 
 /// Reads nothing. Fails when the client gives up, so that its attempts do not use up the connections.
-async fn wait_for_mark(stream: &tokio::net::TcpStream, is_possible: bool) -> io::Result<()> {
+pub async fn wait_for_first_bytes(
+    stream: &tokio::net::TcpStream,
+    are_awaited: impl Fn(&[u8]) -> bool,
+) -> io::Result<()> {
     loop {
         if stream.ready(Interest::READABLE).await?.is_read_closed() {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -190,11 +203,7 @@ async fn wait_for_mark(stream: &tokio::net::TcpStream, is_possible: bool) -> io:
             let mut first = [0; diagnosis_mark::FIRST_BYTES];
             let (count, _) = rustix::net::recv(stream, &mut first, RecvFlags::PEEK)?;
             // After `WouldBlock`, only new bytes wake this task.
-            if is_possible && diagnosis_mark::is_in(&first[..count]) {
-                Ok(())
-            } else {
-                Err(io::ErrorKind::WouldBlock.into())
-            }
+            if are_awaited(&first[..count]) { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
         });
         if !peeked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             return peeked;

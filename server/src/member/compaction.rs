@@ -7,6 +7,7 @@ use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
 use kvorum_store::{BackendError, CompactionStep};
+use kvorum_telemetry::progress::TaskKind;
 
 use crate::member::core::commit_schedule::AppliedWork;
 use crate::member::core::lifecycle::Lifecycle;
@@ -45,6 +46,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
         let target = core.reader.compact_revision();
         let began = Instant::now();
         let mut pauses = 0u32;
+        let mut task = None;
         loop {
             if let Err(error) = hash_for_compaction(core, batch_limit, pause) {
                 return core.fail(error.to_string());
@@ -53,7 +55,11 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 return;
             }
             let step_began = Instant::now();
-            let step = core.machine().writer().compaction_step(batch_limit);
+            let mut machine = core.machine();
+            let step = machine.writer().compaction_step(batch_limit);
+            let (removed, found) = machine.writer().compaction_progress();
+            drop(machine);
+            task.get_or_insert_with(|| core.records.tasks.begin(TaskKind::Compacting)).note(removed, found);
             if matches!(step, Ok(CompactionStep::Removed | CompactionStep::Finished)) {
                 let took = step_began.elapsed();
                 core.backend.note_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
@@ -95,6 +101,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 core.backend.request_commit();
             }
         }
+        drop(task);
         // After two more commits, everything that was removed is durable.
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
             return;
@@ -119,9 +126,18 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
 /// Computes the hash of the store that some compactions begin with. Holds no lock while it reads the backend, so pages
 /// that are not in memory delay no other thread.
 fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Result<(), BackendError> {
-    let job = core.machine().writer().take_hash_job();
-    let Some(mut job) = job else { return Ok(()) };
+    // A leader that runs etcd would ask again and again for a hash that is missing, and each time all data would be read.
+    let hashes_all = core.has_etcd_peer();
+    let mut machine = core.machine();
+    if !hashes_all {
+        machine.writer().skip_hash_unless_due();
+    }
+    let Some(mut job) = machine.writer().take_hash_job() else { return Ok(()) };
+    drop(machine);
+    let task = core.records.tasks.begin(TaskKind::Hashing);
     while job.step(batch_limit)? {
+        let (hashed, expected) = job.progress();
+        task.note(hashed, expected);
         if !sleep_unless_stopped(&core.lifecycle, pause / QUICK_STEPS_PER_PAUSE) {
             return Ok(());
         }

@@ -56,6 +56,7 @@ use kvorum_telemetry::audit::{Audit, Requester};
 use kvorum_telemetry::condition::Readings;
 use kvorum_telemetry::metrics::{Metrics, RequestType, is_proposal_failure};
 use kvorum_telemetry::outlook::{self, OutlookRecords};
+use kvorum_telemetry::progress::Tasks;
 use kvorum_telemetry::timeline::Timeline;
 use kvorum_watch::WatchPublisher;
 
@@ -179,6 +180,8 @@ pub struct Records {
     pub readings: Readings,
     /// What may run out, and the incidents of the last hour.
     pub outlook: Arc<OutlookRecords>,
+    /// Long work, and how far it has come.
+    pub tasks: Tasks,
     /// For systemd's watchdog.
     pub turns: Arc<Turns>,
 }
@@ -280,6 +283,7 @@ impl Core {
                 timeline: Timeline::default(),
                 readings: Readings::begin(),
                 outlook: Arc::new(OutlookRecords::new(workers)),
+                tasks: Tasks::default(),
                 turns: Arc::new(Turns::new(workers)),
             },
             lifecycle: Arc::default(),
@@ -425,6 +429,11 @@ impl Core {
 
     pub fn peer_metrics(&self) -> Vec<Arc<PeerMetrics>> {
         self.outgoing.peers().map(|peers| peers.metrics()).unwrap_or_default()
+    }
+
+    /// See [`Peers::has_etcd_peer`].
+    pub fn has_etcd_peer(&self) -> bool {
+        self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
     }
 
     /// The error for a proposal that has timed out and may still be applied. As in etcd, it tells whether the leader was

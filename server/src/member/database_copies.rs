@@ -1,4 +1,4 @@
-//! Copies of the database in etcd's format, for operators and other members. A separate thread converts one read
+//! Copies of the database, for operators and other members. A separate thread converts one read
 //! transaction while the receiver reads, so a copy is never stored. A connection thread never does this work, and holds
 //! only a few pieces at a time.
 //!
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use kvorum_disk::LmdbBackend;
 use kvorum_disk::file::available_bytes;
 use kvorum_disk::lmdb::Exported;
+use kvorum_peer::DatabaseFormat;
 use kvorum_store::Backend;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
@@ -102,20 +103,23 @@ impl Databases {
 
     /// See [`copy`].
     pub fn copy(&self) -> mpsc::Receiver<CopyEvent> {
-        copy(&self.backend)
+        copy(&self.backend, DatabaseFormat::Bolt)
     }
 }
 
 /// Starts a copy of the backend's committed data. Dropping the receiver aborts it. If the events stop without `Ended` or
 /// `Failed`, the thread did not start.
-pub fn copy(backend: &LmdbBackend) -> mpsc::Receiver<CopyEvent> {
+pub fn copy(backend: &LmdbBackend, format: DatabaseFormat) -> mpsc::Receiver<CopyEvent> {
     let (sender, receiver) = mpsc::channel(DATABASE_PIECES_MAX);
     let generation = backend.generation();
     let work = move || {
         let mut pieces = Pieces { sender: &sender, piece: Vec::new() };
         // An event cannot be sent if the receiver is gone, which cancels the copy.
         let begin = &mut |exported| drop(sender.blocking_send(CopyEvent::Begun(exported)));
-        let streamed = generation.stream_bolt(&|| sender.is_closed(), begin, &mut pieces);
+        let streamed = match format {
+            DatabaseFormat::Bolt => generation.stream_bolt(&|| sender.is_closed(), begin, &mut pieces),
+            DatabaseFormat::Records => generation.stream_records(begin, &mut pieces),
+        };
         drop(generation);
         drop(match streamed {
             Ok(()) => pieces.flush().and_then(|()| pieces.send(CopyEvent::Ended)),

@@ -38,6 +38,9 @@ pub trait Peers: Send + Sync {
     /// How long the connection with a member has been working; `None` if it is not.
     fn up_milliseconds(&self, member_id: MemberId) -> Option<u64>;
 
+    /// Whether another member expects a hash of every compaction, as etcd does.
+    fn has_etcd_peer(&self) -> bool;
+
     /// Metrics of the connections to each peer.
     fn metrics(&self) -> Vec<Arc<PeerMetrics>>;
 }

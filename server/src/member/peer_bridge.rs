@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
-use kvorum_api::{EtcdError, MemberId, raftpb};
+use kvorum_api::{EtcdError, MemberId, Term, raftpb};
 use kvorum_disk::wal::EntryReader;
 use kvorum_disk::{FileSystem, Wal};
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
@@ -34,7 +34,7 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::versions::Versions;
 use kvorum_peer::contract::HashRefusal;
 use kvorum_peer::metrics::PeerMetrics;
-use kvorum_peer::{Answer, Arrival, LeaseRefusal, PeerAnswers, PeerEvents, PeerTransport};
+use kvorum_peer::{Answer, Arrival, IncomingSnapshot, LeaseRefusal, PeerAnswers, PeerEvents, PeerTransport};
 
 /// How long a removed member keeps running, so that the others learn that its removal is committed; as in etcd.
 const REMOVED_GRACE: Duration = Duration::from_secs(1);
@@ -255,14 +255,15 @@ impl Peers for PeerBridge {
         let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) else { return };
         let to = message.recipient();
         let report = Arc::clone(&core);
-        let body = move || match (bridge.snapshots.export(&core, &mut message), bridge.transport()) {
-            (Ok(source), Some(transport)) => transport.send_snapshot(message, source),
-            (exported, _) => {
-                if let Err(reason) = exported {
+        let body = move || {
+            let Some(transport) = bridge.transport() else { return };
+            match bridge.snapshots.export(&core, &mut message, transport.database_format(to)) {
+                Ok(source) => transport.send_snapshot(message, source),
+                Err(reason) => {
                     let member = core.reader.members().describe(to);
                     tracing::warn!(error = reason, member, "failed to send database snapshot");
+                    core.with_raft(|raft, _, _| raft.consensus_mut().report_snapshot(to, false));
                 }
-                core.with_raft(|raft, _, _| raft.consensus_mut().report_snapshot(to, false));
             }
         };
         if std::thread::Builder::new().name("snapshot-sender".to_owned()).spawn(body).is_err() {
@@ -301,6 +302,10 @@ impl Peers for PeerBridge {
         Some(u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
+    fn has_etcd_peer(&self) -> bool {
+        self.transport().is_some_and(|transport| transport.has_etcd_peer())
+    }
+
     fn metrics(&self) -> Vec<Arc<PeerMetrics>> {
         self.transport().map(|transport| transport.metrics()).unwrap_or_default()
     }
@@ -319,15 +324,12 @@ impl PeerEvents for PeerBridge {
         }
     }
 
-    fn receive_snapshot(&self, mut message: raftpb::Message, database: PathBuf) -> Answer<Result<(), String>> {
+    fn receive_snapshot(&self, mut message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {
         mark_unverified(&mut message);
         let (sender, receiver) = oneshot::channel();
         if let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) {
             let body = move || {
-                let imported = bridge.snapshots.import(&core, message, &database);
-                if let Err(error) = bridge.file_system.remove_file(&database) {
-                    tracing::warn!(path = %database.display(), error = %error, "failed to remove a received database file; delete it to free its space");
-                }
+                let imported = bridge.snapshots.receive(&core, message, database).map_err(|error| error.to_string());
                 // The receiver is gone if the sender gave up. It sends the snapshot again if necessary.
                 sender.send(imported).ok();
             };
@@ -368,11 +370,8 @@ impl PeerEvents for PeerBridge {
         }
     }
 
-    fn database_saved(&self, took: Duration, synced_in: Duration) {
-        if let Some(core) = self.core.upgrade() {
-            core.metrics.received_database_seconds.observe_duration(took);
-            core.metrics.received_database_fsync_seconds.observe_duration(synced_in);
-        }
+    fn term(&self) -> Term {
+        self.core.upgrade().map(|core| core.term()).unwrap_or_default()
     }
 
     fn snapshot_sent(&self, member_id: MemberId, ok: bool) {

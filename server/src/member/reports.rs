@@ -93,6 +93,7 @@ pub async fn own(core: &Core) -> MemberReport {
         advertised_peer_urls: core.config.advertised_peer_urls.clone(),
         listen_peer_urls: core.config.listen_peer_urls.clone(),
         position,
+        tasks: core.records.tasks.report(),
         ..MemberReport::default()
     };
     core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));

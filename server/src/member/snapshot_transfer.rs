@@ -6,19 +6,19 @@
 //! which tells the next start that the log record may be missing and must be written first (see
 //! [`crate::start::recovery`]).
 
+mod receiving;
+
 use std::io::{self, Read};
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::{LogIndex, Term, raftpb};
-use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::lmdb::{Exported, PreparedGeneration};
 use kvorum_disk::{FileSystem, LmdbBackend, SnapDirectory, Wal};
 use kvorum_node::{LeaseTimers, conf_state};
-use kvorum_replica::ApplyBudget;
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Backend, Received, membership_v2_json};
 use parking_lot::Mutex;
@@ -28,7 +28,8 @@ use crate::member::core::Core;
 use crate::member::database_copies::{self, CopyEvent};
 use crate::member::defragmentation;
 use crate::member::fatal::Fatal;
-use kvorum_peer::SnapshotSource;
+use kvorum_peer::{DatabaseFormat, SnapshotSource};
+use kvorum_telemetry::progress::{Task, TaskKind};
 
 /// How often the sender checks for a stop while the size of a copy is computed.
 const STOP_CHECK: Duration = Duration::from_millis(10);
@@ -40,6 +41,8 @@ pub struct Snapshots {
     pub backend: Arc<LmdbBackend>,
     pub file_system: Arc<dyn FileSystem>,
     pub directory: SnapDirectory,
+    /// Its path.
+    pub folder: PathBuf,
     pub lease_checkpoint_interval: Option<Duration>,
     /// Whether a database is being received; only one at a time is allowed.
     pub receiving: AtomicBool,
@@ -49,20 +52,23 @@ pub struct Snapshots {
 
 /// A received database, on disk and in memory, that has not replaced the store yet.
 pub struct Prepared {
-    index: LogIndex,
     generation: PreparedGeneration,
     received: Received,
 }
 
 impl Snapshots {
     /// Starts a copy of the database, and adds its position and members to the message.
-    pub fn export(&self, core: &Arc<Core>, message: &mut raftpb::Message) -> Result<SnapshotSource, String> {
-        let wanted = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
-        let wanted_index = wanted.and_then(|metadata| metadata.index).unwrap_or(0);
+    pub fn export(
+        &self,
+        core: &Arc<Core>,
+        message: &mut raftpb::Message,
+        format: DatabaseFormat,
+    ) -> Result<SnapshotSource, String> {
+        let wanted_index = index_of(message);
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
             return Err("this member is stopping".to_owned());
         }
-        let mut events = database_copies::copy(&self.backend);
+        let mut events = database_copies::copy(&self.backend, format);
         let exported = loop {
             match events.try_recv() {
                 Ok(CopyEvent::Begun(exported)) => break exported,
@@ -71,7 +77,7 @@ impl Snapshots {
                 _ => return Err(INTERRUPTED.to_owned()),
             }
         };
-        if exported.consistent_index < LogIndex(wanted_index) {
+        if exported.consistent_index < wanted_index {
             return Err(format!(
                 "the database holds entries up to {}, not yet up to {wanted_index}",
                 exported.consistent_index
@@ -87,53 +93,18 @@ impl Snapshots {
             member = core.reader.members().describe(message.recipient()),
             "exported a database snapshot for a member that lags behind"
         );
-        let reader = CopyReader { core: Arc::downgrade(core), term: Term(message.term()), events, piece: Bytes::new() };
-        Ok(SnapshotSource::new(reader, exported.file_bytes))
-    }
-
-    /// Imports a received database file and passes its message to raft, which installs or refuses it. Blocks while the
-    /// file is read and written.
-    pub fn import(&self, core: &Core, message: raftpb::Message, file: &Path) -> Result<(), String> {
-        if self.receiving.swap(true, Ordering::AcqRel) {
-            return Err("another database snapshot is being received".to_owned());
-        }
-        let imported = self.import_alone(core, message, file);
-        self.receiving.store(false, Ordering::Release);
-        imported
-    }
-
-    fn import_alone(&self, core: &Core, message: raftpb::Message, file: &Path) -> Result<(), String> {
-        let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
-        let index = metadata.and_then(|metadata| metadata.index).unwrap_or(0);
-        // If the leader did not get the reply to an earlier one, raft replies now. It also tells a former leader of its end.
-        let mut needed = None;
-        core.with_raft(|raft, _, output| needed = raft.offer_database(message, output));
-        let Some(message) = needed else {
-            tracing::info!(
-                snapshot_index = index,
-                "ignored a database snapshot: this member has its data already, or a newer leader"
-            );
-            return Ok(());
+        let reader = CopyReader {
+            core: Arc::downgrade(core),
+            term: Term(message.term()),
+            events,
+            piece: Bytes::new(),
+            has_ended: false,
+            // How many bytes compressed records have is unknown, and their receiver shows its own progress.
+            task: (format == DatabaseFormat::Bolt).then(|| core.records.tasks.begin(TaskKind::Sending)),
+            sent_bytes: 0,
+            total_bytes: exported.file_bytes,
         };
-        let database = BoltFile::open(&*self.file_system, file).map_err(|error| error.to_string())?;
-        let prepared = self.backend.prepare(&database).map_err(|error| error.to_string())?;
-        let config = core.machine().writer().config().clone();
-        let received = Received::read(&config, &*prepared.received()).map_err(|error| error.to_string())?;
-        if received.applied().index != LogIndex(index) {
-            return Err(format!(
-                "it was announced with entries up to {index}, but holds those up to {}",
-                received.applied().index
-            ));
-        }
-        prepared.mark_received().map_err(|error| error.to_string())?;
-        *self.prepared.lock() = Some(Prepared { index: LogIndex(index), generation: prepared, received });
-        core.with_raft(|raft, _, output| raft.handle_message(message, output));
-        // If raft accepts it, it is installed right here, or by the thread that is writing the log.
-        core.write_round(ApplyBudget::All);
-        match self.prepared.lock().take() {
-            Some(_) => Err(format!("snapshot at entry {index} is obsolete")),
-            None => Ok(()),
-        }
+        Ok(SnapshotSource::new(reader, exported.file_bytes).in_format(format))
     }
 
     /// Replaces the store with the database that raft has accepted. The caller holds the log's lock, and commits are
@@ -141,7 +112,8 @@ impl Snapshots {
     pub fn install(&self, core: &Core, log: &mut Wal, install: Install) -> Result<Append, Fatal> {
         let wanted = install.position().index;
         let prepared = self.prepared.lock().take().ok_or(Fatal::SnapshotMissing)?;
-        let Prepared { index, generation, received } = prepared;
+        let Prepared { generation, received } = prepared;
+        let index = received.applied().index;
         if index != wanted {
             return Err(Fatal::OtherSnapshot { accepted: wanted, prepared: index });
         }
@@ -192,6 +164,12 @@ impl Snapshots {
     }
 }
 
+/// The entry up to which a `MsgSnap` is to bring its receiver.
+fn index_of(message: &raftpb::Message) -> LogIndex {
+    let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
+    LogIndex(metadata.and_then(|metadata| metadata.index).unwrap_or(0))
+}
+
 fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
     let json = exported.conf_state.as_deref().ok_or("the database does not hold the members yet")?;
     Ok(raftpb::SnapshotMetadata {
@@ -209,6 +187,10 @@ struct CopyReader {
     events: mpsc::Receiver<CopyEvent>,
     /// The rest of the last piece.
     piece: Bytes,
+    has_ended: bool,
+    task: Option<Task>,
+    sent_bytes: u64,
+    total_bytes: u64,
 }
 
 impl Read for CopyReader {
@@ -216,16 +198,21 @@ impl Read for CopyReader {
         if self.core.upgrade().is_none_or(|core| core.term() != self.term) {
             return Err(io::Error::other("the leader has changed"));
         }
-        if self.piece.is_empty() {
+        if self.piece.is_empty() && !self.has_ended {
             self.piece = match self.events.blocking_recv() {
                 Some(CopyEvent::Piece(piece)) => piece,
-                Some(CopyEvent::Ended) => return Ok(0),
+                Some(CopyEvent::Ended) => {
+                    self.has_ended = true;
+                    return Ok(0);
+                }
                 Some(CopyEvent::Failed(reason)) => return Err(io::Error::other(reason)),
                 Some(CopyEvent::Begun(_)) | None => return Err(io::Error::other(INTERRUPTED)),
             };
         }
         let length = buffer.len().min(self.piece.len());
         buffer[..length].copy_from_slice(&self.piece.split_to(length));
+        self.sent_bytes += length as u64;
+        self.task.iter().for_each(|task| task.note(self.sent_bytes, self.total_bytes));
         Ok(length)
     }
 }

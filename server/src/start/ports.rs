@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tracing::info;
 
-use crate::front::accepting::Listeners;
+use crate::front::accepting::{Listeners, OpenPort};
 use crate::front::connection::PROTOCOLS;
 use crate::front::transport::{Port, PortContent};
 use crate::start::StartError;
@@ -144,9 +144,13 @@ struct BoundPort {
 }
 
 impl BoundPort {
-    fn serving(self, serves: PortContent, tls: Option<&Arc<IncomingTls>>) -> (Arc<Port>, Listener) {
+    fn serving(self, serves: PortContent, tls: Option<&Arc<IncomingTls>>) -> OpenPort {
         let tls = tls.filter(|_| self.secure).cloned();
-        (Arc::new(Port { serves, plain: self.plain, tls }), self.socket)
+        OpenPort {
+            port: Arc::new(Port { serves, plain: self.plain, tls }),
+            listener: self.socket,
+            accepted: Vec::new(),
+        }
     }
 }
 

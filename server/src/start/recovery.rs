@@ -12,7 +12,7 @@ use kvorum_disk::REPLACE;
 use kvorum_disk::directory::log_id;
 use kvorum_disk::file::sync_name;
 use kvorum_disk::history::HistoryFile;
-use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
+use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions, OpenStep};
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::wal::{Recovered, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{DiskError, FileSystem, RealFileSystem, ReopenError, Reopened, create_durable_directories};
@@ -20,7 +20,8 @@ use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
 use kvorum_replica::{Machine, Raft, ReplicaConfig, SharedReplica};
-use kvorum_store::{Backend, Membership, Restored, StoreConfig, Version};
+use kvorum_store::{Backend, Membership, Restored, StoreConfig, StoredRevisions, Version};
+use kvorum_telemetry::progress::{Task, TaskKind, Tasks};
 use tracing::info;
 
 use crate::member::background::SnapshotPolicy;
@@ -73,7 +74,7 @@ pub struct Opened {
     pub initial_peers: Vec<kvorum_store::Member>,
 }
 
-pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
+pub fn open(config: &Config, dialer: &Dialer, tasks: &Tasks) -> Result<Opened, StartError> {
     descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
     let wal_directory = config.effective_wal_dir();
     let snapshot_directory = config.snapshot_dir();
@@ -94,9 +95,11 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     for warning in misplaced_logs(config) {
         tracing::warn!("{warning}");
     }
-    take_over::take_over_if_etcd(config)?;
+    take_over::take_over_if_etcd(config, tasks)?;
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
-    let backend = open_backend(&config.member_dir().join("backend"), lmdb_options)?;
+    let reading = tasks.begin(TaskKind::Opening);
+    let (backend, revisions) = open_backend(config, lmdb_options, &reading)?;
+    drop(reading);
     check_stored_versions(&*backend.generation(), &backend.generation().path()).map_err(StartError::of)?;
     crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
     let backend = Arc::new(backend);
@@ -135,7 +138,8 @@ pub fn open(config: &Config, dialer: &Dialer) -> Result<Opened, StartError> {
     let initial_peers = std::mem::take(&mut log.initial_peers);
     let store_config = StoreConfig { member_id: log.metadata.node_id, ..store_config };
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
-    let (writer, reader, restored) = kvorum_store::open(store_config, store_backend).map_err(StartError::of)?;
+    let (writer, reader, restored) =
+        kvorum_store::open_with(store_config, store_backend, revisions).map_err(StartError::of)?;
     check_membership(&restored.membership, config)?;
     let newest_snapshot = log.snapshot.index;
     let start = log.into_start(&restored, config, &backend)?;
@@ -390,12 +394,26 @@ fn identify(config: &Config, dialer: &Dialer, logged: Option<Logged>) -> Result<
     })
 }
 
-fn open_backend(directory: &Path, options: LmdbOptions) -> Result<LmdbBackend, StartError> {
+/// Reads the file once, to check it and for the index.
+fn open_backend(
+    config: &Config,
+    options: LmdbOptions,
+    task: &Task,
+) -> Result<(LmdbBackend, StoredRevisions), StartError> {
+    let directory = &config.member_paths().backend();
     for path in LmdbBackend::unused_folders(directory).map_err(StartError::of)? {
         tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
             it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
     }
-    LmdbBackend::open(directory, options).map_err(StartError::of)
+    let mut revisions = StoredRevisions::new(config.store.value_budget_bytes);
+    let backend = LmdbBackend::open_reading(directory, options, &mut |step| match step {
+        OpenStep::Revision { key, value } => revisions.add(key, value),
+        OpenStep::Progress { done_bytes, total_bytes } => {
+            crate::huge_pages::allow_if_large(total_bytes);
+            task.note(done_bytes, total_bytes);
+        }
+    });
+    Ok((backend.map_err(StartError::of)?, revisions))
 }
 
 fn reopen_log(

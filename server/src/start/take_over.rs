@@ -16,6 +16,7 @@ use kvorum_disk::wal::parse_segment_name;
 use kvorum_disk::{Generation, RealFileSystem};
 use kvorum_node::conf_state;
 use kvorum_store::{Received, StoreConfig};
+use kvorum_telemetry::progress::{Task, TaskKind, Tasks};
 
 use crate::service_manager;
 use crate::start::stored_versions::check_stored_versions;
@@ -26,7 +27,7 @@ use kvorum_config::Config;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Converts the directory if etcd wrote it. The caller holds the directory's lock.
-pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
+pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartError> {
     let places = config.member_paths();
     let failed = |error: DirectoryError| StartError::new("cannot take over the data of etcd", error);
     match directory::settle(&RealFileSystem, &places).map_err(failed)? {
@@ -52,7 +53,8 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
             Ok(())
         }
         DirectoryContents::Etcd => {
-            let mut progress = Progress { began: Instant::now(), last_report: Instant::now(), total_bytes: 0 };
+            let task = tasks.begin(TaskKind::TakingOver);
+            let mut progress = Progress { task, began: Instant::now(), last_report: Instant::now(), total_bytes: 0 };
             directory::take_over(TakeOver {
                 places: &places,
                 options: LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync },
@@ -74,6 +76,7 @@ pub fn take_over_if_etcd(config: &Config) -> Result<(), StartError> {
 
 /// Logs the steps of a take-over, and keeps the service manager waiting.
 struct Progress {
+    task: Task,
     began: Instant,
     last_report: Instant,
     total_bytes: u64,
@@ -88,6 +91,7 @@ impl Progress {
                 tracing::info!(path = %database.display(), bytes, "taking over the data of etcd");
             }
             TakeOverStep::Copied { bytes } => {
+                self.task.note(bytes, self.total_bytes);
                 if self.last_report.elapsed() >= PROGRESS_INTERVAL {
                     self.last_report = Instant::now();
                     service_manager::extend_timeout();

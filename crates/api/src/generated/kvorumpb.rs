@@ -777,6 +777,24 @@ pub struct MemberReport {
     /// What may run out or expire, and the incidents of the last hour.
     #[prost(message, optional, tag = "40")]
     pub outlook: ::core::option::Option<Outlook>,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "41")]
+    pub tasks: ::prost::alloc::vec::Vec<Progress>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Progress {
+    #[prost(enumeration = "TaskKind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint32, tag = "2")]
+    pub percent: u32,
+    #[prost(uint64, tag = "3")]
+    pub lasted_milliseconds: u64,
+    /// Since it last advanced.
+    #[prost(uint64, tag = "4")]
+    pub idle_milliseconds: u64,
+    /// At its speed so far; missing until it has one.
+    #[prost(uint64, optional, tag = "5")]
+    pub left_milliseconds: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContactFailure {
@@ -1020,6 +1038,8 @@ pub enum FailureKind {
     OtherMember = 9,
     /// The connection ended, or failed in another way.
     Broken = 10,
+    /// The member is still opening its data, and has answered Report with the code OUT_OF_RANGE.
+    Starting = 11,
 }
 impl FailureKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1039,6 +1059,7 @@ impl FailureKind {
             Self::OtherCluster => "OTHER_CLUSTER",
             Self::OtherMember => "OTHER_MEMBER",
             Self::Broken => "BROKEN",
+            Self::Starting => "STARTING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1055,6 +1076,58 @@ impl FailureKind {
             "OTHER_CLUSTER" => Some(Self::OtherCluster),
             "OTHER_MEMBER" => Some(Self::OtherMember),
             "BROKEN" => Some(Self::Broken),
+            "STARTING" => Some(Self::Starting),
+            _ => None,
+        }
+    }
+}
+/// Work whose time grows with the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TaskKind {
+    OtherTask = 0,
+    /// In a start: converting etcd's database, and reading its own.
+    TakingOver = 1,
+    Opening = 2,
+    /// The steps of a database's way to another member. One that arrives as etcd's file is imported afterwards.
+    Sending = 3,
+    Receiving = 4,
+    Importing = 5,
+    Verifying = 6,
+    /// The steps of a compaction.
+    Hashing = 7,
+    Compacting = 8,
+}
+impl TaskKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::OtherTask => "OTHER_TASK",
+            Self::TakingOver => "TAKING_OVER",
+            Self::Opening => "OPENING",
+            Self::Sending => "SENDING",
+            Self::Receiving => "RECEIVING",
+            Self::Importing => "IMPORTING",
+            Self::Verifying => "VERIFYING",
+            Self::Hashing => "HASHING",
+            Self::Compacting => "COMPACTING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OTHER_TASK" => Some(Self::OtherTask),
+            "TAKING_OVER" => Some(Self::TakingOver),
+            "OPENING" => Some(Self::Opening),
+            "SENDING" => Some(Self::Sending),
+            "RECEIVING" => Some(Self::Receiving),
+            "IMPORTING" => Some(Self::Importing),
+            "VERIFYING" => Some(Self::Verifying),
+            "HASHING" => Some(Self::Hashing),
+            "COMPACTING" => Some(Self::Compacting),
             _ => None,
         }
     }

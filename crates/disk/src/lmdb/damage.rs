@@ -2,6 +2,9 @@
 //! the process, or make LMDB overwrite a page that is in use. So before a database is opened, every page that belongs
 //! to a tree is checked, without mapping the file and without changing it. Values are not checked.
 //!
+//! The check reads each level of a tree, and then its long values, in the order of the file. It passes on the records
+//! that it finds, so that a start reads the file only once.
+//!
 //! Properties of an intact file (`lmdb.h`; `mdb.c`, "Each non-metapage up to mm_last_pg is reachable exactly once"):
 //! each page contains its own number and type; its nodes lie within the page; keys ascend within the page and stay
 //! between the keys of its parent; all leaves have the same depth; no page is used twice, or both used and free.
@@ -10,9 +13,12 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::fs::File;
 use std::io;
+use std::num::NonZero;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use super::sweep::{READ_BYTES_MAX, sweep};
 use super::truncation::{
     HAS_OVERFLOW_VALUE, IS_BRANCH, IS_LEAF, LAST_PAGE_AT, META_BYTES, META_PAGES, NO_PAGE, NODE_FLAGS_AT,
     NODE_HEADER_BYTES, NODE_KEY_LENGTH_AT, NODES_END_AT, PAGE_BYTES_MAX, PAGE_BYTES_MIN, PAGE_FLAGS_AT,
@@ -73,14 +79,22 @@ impl fmt::Display for Damage {
 /// # Errors
 /// If the file cannot be read.
 pub fn find_damage(directory: &Path) -> Result<Option<Damage>, BackendError> {
-    live_file(directory)?.map_or(Ok(None), damage_of)
+    live_file(directory)?.map_or(Ok(None), |path| damage_of(path, &mut |_| {}))
+}
+
+/// What a check passes on. Damage may still be found afterwards.
+pub(super) enum Found<'f> {
+    /// A record as LMDB stores it, with the name of its tree. They come in any order.
+    Record { tree: &'f [u8], key: &'f [u8], value: &'f [u8] },
+    /// Of the pages that are in use.
+    Progress { done_bytes: u64, total_bytes: u64 },
 }
 
 /// Like [`find_damage`], for any data file.
-pub(super) fn damage_of(path: PathBuf) -> Result<Option<Damage>, BackendError> {
+pub(super) fn damage_of(path: PathBuf, found: &mut dyn FnMut(Found<'_>)) -> Result<Option<Damage>, BackendError> {
     let failed = |cause| BackendError(DiskError::new("read", &path, cause).to_string());
     let file = File::open(&path).map_err(failed)?;
-    match check_file(&file) {
+    match check_file(&file, found) {
         Ok(()) => Ok(None),
         Err(CheckError::Io(error)) => Err(failed(error)),
         Err(CheckError::Damaged { page, what }) => Ok(Some(Damage { path, page, what })),
@@ -104,7 +118,7 @@ fn damaged<T>(page: u64, what: &'static str) -> CheckResult<T> {
     Err(CheckError::Damaged { page, what })
 }
 
-fn check_file(file: &File) -> CheckResult {
+fn check_file(file: &File, found: &mut dyn FnMut(Found<'_>)) -> CheckResult {
     let mut metas = [vec![0; META_BYTES], vec![0; META_BYTES]];
     file.read_exact_at(&mut metas[0], 0)?;
     let page_bytes = u32_at(&metas[0], PAGE_SIZE_AT).unwrap_or_default();
@@ -130,35 +144,95 @@ fn check_file(file: &File) -> CheckResult {
     let Some(words) = words.filter(|_| pages >= META_PAGES) else {
         return damaged(number, "has an invalid number of pages");
     };
-    let mut checker = TreeChecker { file, page_bytes, pages, seen: vec![0; words], spare: Vec::new(), counts: [0; 4] };
+    let seen = vec![0; words];
+    let mut checker =
+        FileChecker { file, page_bytes, pages, seen, used: 0, free: META_PAGES, named: Vec::new(), found };
     checker.check_tree(number, &meta[FREE_TREE_AT..FREE_TREE_AT + TREE_BYTES], TreeKind::Free)?;
-    checker.check_tree(number, &meta[NAMES_TREE_AT..NAMES_TREE_AT + TREE_BYTES], TreeKind::Names)
+    checker.check_tree(number, &meta[NAMES_TREE_AT..NAMES_TREE_AT + TREE_BYTES], TreeKind::Names)?;
+    for NamedTree { referrer, name, record } in std::mem::take(&mut checker.named) {
+        checker.check_tree(referrer, &record, TreeKind::Records(&name))?;
+    }
+    Ok(())
 }
+
+/// Pages between two reports of the progress.
+const PROGRESS_PAGES: u64 = 1024;
 
 /// Enough bits for all pages in the reserved address space.
 const WORDS_MAX: usize = super::map_size::MAP_SIZE_BYTES_MAX / 512 / 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum TreeKind {
+enum TreeKind<'n> {
     Free,
     Names,
-    Records,
+    /// With the name of the tree.
+    Records(&'n [u8]),
 }
 
-impl TreeKind {
+impl TreeKind<'_> {
     fn compare(self, left: &[u8], right: &[u8]) -> Ordering {
         match self {
             TreeKind::Free => u64_at(left, 0).cmp(&u64_at(right, 0)),
-            TreeKind::Names | TreeKind::Records => left.cmp(right),
+            TreeKind::Names | TreeKind::Records(_) => left.cmp(right),
         }
     }
 }
 
-/// The range of the keys on a page: from `low` (included) to `high` (excluded).
-#[derive(Clone, Copy, Default)]
-struct KeyRange<'k> {
-    low: Option<&'k [u8]>,
-    high: Option<&'k [u8]>,
+/// Copies of keys, each after its length in two bytes.
+#[derive(Default)]
+struct Keys(Vec<u8>);
+
+/// Where a key begins in [`Keys`].
+#[derive(Clone, Copy)]
+struct KeyAt(NonZero<usize>);
+
+impl Keys {
+    fn add(&mut self, key: &[u8]) -> KeyAt {
+        self.0.extend(u16::try_from(key.len()).expect("a node states the length in two bytes").to_le_bytes());
+        let at = NonZero::new(self.0.len()).expect("the length precedes the key");
+        self.0.extend(key);
+        KeyAt(at)
+    }
+
+    fn key(&self, KeyAt(at): KeyAt) -> &[u8] {
+        let (before, rest) = self.0.split_at(at.get());
+        &rest[..u16::from_le_bytes(*before.last_chunk().expect("the length precedes the key")).into()]
+    }
+}
+
+/// A page of a tree that is still to be read. Its keys must lie between `low` (included) and `high` (excluded).
+#[derive(Clone, Copy)]
+struct Child {
+    number: u64,
+    low: Option<KeyAt>,
+    high: Option<KeyAt>,
+}
+
+/// A value with pages of its own that is still to be read.
+struct LongValue {
+    first: u64,
+    length: u32,
+    key: KeyAt,
+    /// The leaf.
+    referrer: u64,
+}
+
+struct NamedTree {
+    referrer: u64,
+    name: Vec<u8>,
+    record: Vec<u8>,
+}
+
+/// What is known of a tree while it is checked.
+struct Tree<'n> {
+    kind: TreeKind<'n>,
+    /// Of the level that is being read; leaves have 1.
+    depth: u16,
+    keys: Keys,
+    next_level: Vec<Child>,
+    long_values: Vec<LongValue>,
+    /// The numbers of branch, leaf and overflow pages, and of entries.
+    counts: [u64; 4],
 }
 
 pub(super) struct Node<'p> {
@@ -177,58 +251,59 @@ impl Node<'_> {
     }
 }
 
-struct TreeChecker<'f> {
+struct FileChecker<'f> {
     file: &'f File,
     page_bytes: usize,
     pages: u64,
-    /// One bit for each page that belongs to a tree or is free.
+    /// One bit for each page that belongs to a tree or is free, and how many there are of both kinds.
     seen: Vec<u64>,
-    /// Page buffers for reuse.
-    spare: Vec<Vec<u8>>,
-    /// For the current tree: the numbers of branch, leaf and overflow pages, and of entries.
-    counts: [u64; 4],
+    used: u64,
+    free: u64,
+    /// The trees in the tree of names.
+    named: Vec<NamedTree>,
+    found: &'f mut dyn FnMut(Found<'_>),
 }
 
-impl TreeChecker<'_> {
+impl FileChecker<'_> {
     /// Checks a tree. `record` is its tree record, found on the page `referrer`.
-    fn check_tree(&mut self, referrer: u64, record: &[u8], kind: TreeKind) -> CheckResult {
+    fn check_tree(&mut self, referrer: u64, record: &[u8], kind: TreeKind<'_>) -> CheckResult {
         let fields = u16_at(record, TREE_FLAGS_AT).zip(u16_at(record, TREE_DEPTH_AT)).zip(u64_at(record, TREE_ROOT_AT));
         let Some(((flags, depth), root)) = fields else { return damaged(referrer, "has an incomplete tree record") };
         let expected = if kind == TreeKind::Free { HAS_NUMBERS_AS_KEYS } else { 0 };
         if flags & TREE_FLAGS != expected || usize::from(depth) > TREE_DEPTH_MAX || (root == NO_PAGE) != (depth == 0) {
             return damaged(referrer, "has an invalid tree record");
         }
-        // A nested tree has its own counts.
-        let outer = std::mem::take(&mut self.counts);
+        let next_level = vec![Child { number: root, low: None, high: None }];
+        let mut tree = Tree { kind, depth, keys: Keys::default(), next_level, long_values: Vec::new(), counts: [0; 4] };
         if root != NO_PAGE {
-            self.check_page(root, depth, kind, KeyRange::default())?;
+            self.check_exists(root, referrer)?;
         }
-        let counts = std::mem::replace(&mut self.counts, outer);
+        let page_bytes = self.page_bytes as u64;
+        while tree.depth > 0 {
+            let mut level = std::mem::take(&mut tree.next_level);
+            level.sort_unstable_by_key(|child| child.number);
+            let piece = |child: &Child| piece_at(child.number, page_bytes, page_bytes);
+            sweep(self.file, &level, piece, |child, page| self.check_page(&mut tree, child, page))?;
+            tree.depth -= 1;
+        }
+        let mut values = std::mem::take(&mut tree.long_values);
+        values.sort_unstable_by_key(|value| value.first);
+        let piece = |value: &LongValue| piece_at(value.first, page_bytes, value.bytes().min(READ_BYTES_MAX));
+        sweep(self.file, &values, piece, |value, bytes| self.check_long_value(&mut tree, value, bytes))?;
         // LMDB would later decrement a count that is too small below zero.
-        if counts.iter().zip(TREE_COUNTS_AT).any(|(count, at)| u64_at(record, at) != Some(*count)) {
+        if tree.counts.iter().zip(TREE_COUNTS_AT).any(|(count, at)| u64_at(record, at) != Some(*count)) {
             return damaged(referrer, "has a tree record with wrong counts");
         }
         Ok(())
     }
 
-    fn check_page(&mut self, number: u64, depth: u16, kind: TreeKind, key_range: KeyRange<'_>) -> CheckResult {
-        self.mark_pages(number, 1, number)?;
-        let mut page = self.spare.pop().unwrap_or_else(|| vec![0; self.page_bytes]);
-        self.read(number, &mut page)?;
-        self.check_nodes(number, &page, depth, kind, key_range)?;
-        self.spare.push(page);
-        Ok(())
-    }
-
-    fn check_nodes(
-        &mut self,
-        number: u64,
-        page: &[u8],
-        depth: u16,
-        kind: TreeKind,
-        key_range: KeyRange<'_>,
-    ) -> CheckResult {
-        let is_leaf = depth == 1;
+    fn check_page(&mut self, tree: &mut Tree<'_>, child: &Child, page: &[u8]) -> CheckResult {
+        let number = child.number;
+        self.mark_used(number, 1, number)?;
+        if page.len() < self.page_bytes {
+            return damaged(number, "is missing from the file");
+        }
+        let is_leaf = tree.depth == 1;
         let [flags, end, begin] =
             [PAGE_FLAGS_AT, NODES_END_AT, NODES_BEGIN_AT].map(|at| u16_at(page, at).unwrap_or_default());
         if u64_at(page, 0) != Some(number) || flags & PAGE_KINDS != if is_leaf { IS_LEAF } else { IS_BRANCH } {
@@ -240,84 +315,87 @@ impl TreeChecker<'_> {
             return damaged(number, "has an invalid number of nodes");
         }
         let count = (end - PAGE_HEADER_BYTES) / 2;
-        let [branches, leaves, _, entries] = &mut self.counts;
+        let [branches, leaves, _, entries] = &mut tree.counts;
         *if is_leaf { leaves } else { branches } += 1;
         *entries += if is_leaf { count as u64 } else { 0 };
-        let node = |index: usize| {
-            let offset = usize::from(u16_at(page, PAGE_HEADER_BYTES + index * 2).unwrap_or_default());
-            node_at(page, offset, begin).map_or_else(|| damaged(number, "has a node outside the page"), Ok)
-        };
-        let mut newest: Option<&[u8]> = key_range.low;
+        let mut previous = None;
         for index in 0..count {
-            let current = node(index)?;
-            let key = current.key;
+            let offset = usize::from(u16_at(page, PAGE_HEADER_BYTES + index * 2).unwrap_or_default());
+            let Some(node) = node_at(page, offset, begin) else {
+                return damaged(number, "has a node outside the page");
+            };
             // LMDB ignores the first key of a branch.
-            if is_leaf || index > 0 {
-                let is_first = index == 0 || (!is_leaf && index == 1);
-                let rises = newest.is_none_or(|newest| match kind.compare(newest, key) {
-                    Ordering::Less => true,
-                    Ordering::Equal => is_first,
-                    Ordering::Greater => false,
-                });
-                let is_below = key_range.high.is_none_or(|high| kind.compare(key, high) == Ordering::Less);
-                if (kind == TreeKind::Free && key.len() != PAGE_NUMBER_BYTES) || !rises || !is_below {
-                    return damaged(number, "has a key in the wrong place");
-                }
-                newest = Some(key);
+            if (is_leaf || index > 0) && !tree.is_in_place(node.key, previous.replace(node.key), child) {
+                return damaged(number, "has a key in the wrong place");
             }
             if is_leaf {
-                self.check_value(number, &current, kind)?;
-                continue;
+                self.check_leaf_node(tree, number, &node)?;
+            } else {
+                self.check_exists(node.child(), number)?;
+                tree.add_child(node.child(), previous, child);
             }
-            let high = if index + 1 < count { Some(node(index + 1)?.key) } else { key_range.high };
-            let low_key = if index == 0 { key_range.low } else { Some(key) };
-            self.check_page(current.child(), depth - 1, kind, KeyRange { low: low_key, high })?;
         }
         Ok(())
     }
 
-    /// Checks the value of a leaf's node.
-    fn check_value(&mut self, number: u64, node: &Node<'_>, kind: TreeKind) -> CheckResult {
-        let length = node.low as usize;
-        let is_tree = kind == TreeKind::Names && node.flags & IS_TREE != 0;
-        if node.flags & !(HAS_OVERFLOW_VALUE | if is_tree { IS_TREE } else { 0 }) != 0 {
+    fn check_leaf_node(&mut self, tree: &mut Tree<'_>, number: u64, node: &Node<'_>) -> CheckResult {
+        let is_tree = tree.kind == TreeKind::Names && node.flags == IS_TREE;
+        if node.flags == HAS_OVERFLOW_VALUE {
+            let Some(first) = u64_at(node.rest, 0) else { return damaged(number, "has a node outside the page") };
+            self.check_exists(first, number)?;
+            tree.long_values.push(LongValue {
+                first,
+                length: node.low,
+                key: tree.keys.add(node.key),
+                referrer: number,
+            });
+            return Ok(());
+        }
+        if node.flags != 0 && !is_tree {
             return damaged(number, "has a node of an unknown kind");
         }
-        let long;
-        let value = if node.flags & HAS_OVERFLOW_VALUE != 0 {
-            let Some(first) = u64_at(node.rest, 0) else { return damaged(number, "has a node outside the page") };
-            let count = self.overflow_page_count(first, length)?;
-            self.mark_pages(first, count, number)?;
-            self.counts[2] += count;
-            let mut list = vec![0; if kind == TreeKind::Free { PAGE_HEADER_BYTES + length } else { 0 }];
-            self.read(first, &mut list)?;
-            long = list;
-            long.get(PAGE_HEADER_BYTES..).unwrap_or_default()
-        } else {
-            let Some(value) = node.rest.get(..length) else {
-                return damaged(number, "has a node outside the page");
-            };
-            value
+        let Some(value) = node.rest.get(..node.low as usize) else {
+            return damaged(number, "has a node outside the page");
         };
-        match kind {
-            TreeKind::Free => self.check_free_list(number, value),
-            TreeKind::Names if is_tree => self.check_tree(number, value, TreeKind::Records),
-            TreeKind::Names | TreeKind::Records => Ok(()),
+        if is_tree {
+            self.named.push(NamedTree { referrer: number, name: node.key.to_vec(), record: value.to_vec() });
         }
+        self.check_record(tree.kind, number, node.key, value)
     }
 
-    /// The number of pages of an overflow value. It may be higher than necessary: a value that was written twice within
-    /// a commit keeps the pages of the longer version.
-    fn overflow_page_count(&self, first: u64, length: usize) -> CheckResult<u64> {
-        let mut head = [0; PAGE_HEADER_BYTES];
-        self.read(first, &mut head)?;
-        let needed = (PAGE_HEADER_BYTES + length).div_ceil(self.page_bytes) as u64;
-        let is_overflow_page = u64_at(&head, 0) == Some(first)
-            && u16_at(&head, PAGE_FLAGS_AT).is_some_and(|flags| flags & PAGE_KINDS == IS_OVERFLOW);
-        match u32_at(&head, OVERFLOW_PAGES_AT).map(u64::from) {
-            Some(count) if is_overflow_page && count >= needed => Ok(count),
-            _ => damaged(first, "is not the expected page"),
+    /// `bytes` begin with the value's first page. It may have more pages than necessary: a value that was written twice
+    /// within a commit keeps the pages of the longer version.
+    fn check_long_value(&mut self, tree: &mut Tree<'_>, value: &LongValue, bytes: &[u8]) -> CheckResult {
+        let LongValue { first, referrer, .. } = *value;
+        let is_overflow_page = u64_at(bytes, 0) == Some(first)
+            && u16_at(bytes, PAGE_FLAGS_AT).is_some_and(|flags| flags & PAGE_KINDS == IS_OVERFLOW);
+        let count = u32_at(bytes, OVERFLOW_PAGES_AT).map_or(0, u64::from);
+        if !is_overflow_page || count < value.bytes().div_ceil(self.page_bytes as u64) {
+            return damaged(first, "is not the expected page");
         }
+        self.mark_used(first, count, referrer)?;
+        tree.counts[2] += count;
+        let mut whole = Vec::new();
+        if (bytes.len() as u64) < value.bytes() {
+            whole.resize(value.bytes() as usize, 0);
+            match self.file.read_exact_at(&mut whole, first * self.page_bytes as u64) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    return damaged(first, "is missing from the file");
+                }
+                read => read?,
+            }
+        }
+        let bytes = if whole.is_empty() { bytes } else { &whole };
+        self.check_record(tree.kind, referrer, tree.keys.key(value.key), &bytes[PAGE_HEADER_BYTES..])
+    }
+
+    fn check_record(&mut self, kind: TreeKind<'_>, leaf: u64, key: &[u8], value: &[u8]) -> CheckResult {
+        match kind {
+            TreeKind::Free => return self.check_free_list(leaf, value),
+            TreeKind::Names => {}
+            TreeKind::Records(tree) => (self.found)(Found::Record { tree, key, value }),
+        }
+        Ok(())
     }
 
     /// Checks the list of pages that a commit freed: their count, then their numbers in descending order.
@@ -337,23 +415,30 @@ impl TreeChecker<'_> {
             }
             newest = free;
             self.mark_page(free, number)?;
+            self.free += 1;
         }
         Ok(())
     }
 
     /// Marks consecutive pages of a tree as used.
-    fn mark_pages(&mut self, first: u64, count: u64, referrer: u64) -> CheckResult {
-        for page in first..first.saturating_add(count) {
+    fn mark_used(&mut self, first: u64, count: u64, referrer: u64) -> CheckResult {
+        for page in first..first + count {
             self.mark_page(page, referrer)?;
+            self.used += 1;
+            if self.used.is_multiple_of(PROGRESS_PAGES) {
+                let bytes = |pages| pages * self.page_bytes as u64;
+                (self.found)(Found::Progress {
+                    done_bytes: bytes(self.used),
+                    total_bytes: bytes(self.pages - self.free),
+                });
+            }
         }
         Ok(())
     }
 
     /// Marks a page as used or free, and reports an error if it already was. `referrer` is the page that refers to it.
     fn mark_page(&mut self, page: u64, referrer: u64) -> CheckResult {
-        if !(META_PAGES..self.pages).contains(&page) {
-            return damaged(referrer, "points to a page that does not exist");
-        }
+        self.check_exists(page, referrer)?;
         let word = &mut self.seen[(page / 64) as usize];
         let bit = 1 << (page % 64);
         if *word & bit != 0 {
@@ -363,15 +448,42 @@ impl TreeChecker<'_> {
         Ok(())
     }
 
-    fn read(&self, number: u64, bytes: &mut [u8]) -> CheckResult {
-        if number >= self.pages {
-            return damaged(number, "is beyond the last page");
-        }
-        match self.file.read_exact_at(bytes, number.saturating_mul(self.page_bytes as u64)) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => damaged(number, "is missing from the file"),
-            read => Ok(read?),
-        }
+    fn check_exists(&self, page: u64, referrer: u64) -> CheckResult {
+        let exists = (META_PAGES..self.pages).contains(&page);
+        if exists { Ok(()) } else { damaged(referrer, "points to a page that does not exist") }
     }
+}
+
+impl Tree<'_> {
+    /// Whether a key follows the previous one of its page, and lies between the keys of the page's parent.
+    fn is_in_place(&self, key: &[u8], previous: Option<&[u8]>, page: &Child) -> bool {
+        let rises = match previous {
+            Some(previous) => self.kind.compare(previous, key).is_lt(),
+            None => page.low.is_none_or(|low| self.kind.compare(self.keys.key(low), key).is_le()),
+        };
+        let is_below = page.high.is_none_or(|high| self.kind.compare(key, self.keys.key(high)).is_lt());
+        rises && is_below && (self.kind != TreeKind::Free || key.len() == PAGE_NUMBER_BYTES)
+    }
+
+    /// Adds the next child of a branch. Its key, which the first child lacks, is where the previous child ends.
+    fn add_child(&mut self, number: u64, key: Option<&[u8]>, branch: &Child) {
+        let key = key.map(|key| self.keys.add(key));
+        if let Some(previous) = self.next_level.last_mut().filter(|_| key.is_some()) {
+            previous.high = key;
+        }
+        self.next_level.push(Child { number, low: key.or(branch.low), high: branch.high });
+    }
+}
+
+impl LongValue {
+    /// With the header of its first page.
+    fn bytes(&self) -> u64 {
+        PAGE_HEADER_BYTES as u64 + u64::from(self.length)
+    }
+}
+
+fn piece_at(page: u64, page_bytes: u64, length: u64) -> Range<u64> {
+    page * page_bytes..page * page_bytes + length
 }
 
 /// Parses the node at `offset`. Returns `None` if it does not lie between `begin` and the end of the page.

@@ -47,6 +47,9 @@ pub enum ExchangeError {
     /// The file is intact, but contains something that this backend cannot store.
     #[error("{0}")]
     Unstorable(String),
+    /// A stream of records broke off, or is malformed.
+    #[error("the stream of records failed: {0}")]
+    Stream(String),
     /// The caller cancelled the operation.
     #[error("cancelled")]
     Cancelled,
@@ -152,7 +155,7 @@ impl Generation {
         Ok((layout, exported))
     }
 
-    fn log_position(&self, reader: &Reader<'_>) -> Result<Exported, ExchangeError> {
+    pub(super) fn log_position(&self, reader: &Reader<'_>) -> Result<Exported, ExchangeError> {
         let fetch = |key: &[u8]| {
             let found = self.database(Bucket::Meta).get(&reader.transaction, key);
             found.map(|value| value.map(<[u8]>::to_vec)).map_err(|error| self.error("read", error))
@@ -175,7 +178,7 @@ impl Generation {
 
     /// Visits all records in the order of a bbolt file: buckets sorted by name, including those that etcd does not
     /// define.
-    fn visit_all(
+    pub(super) fn visit_all(
         &self,
         transaction: &RoTxn<'_, WithoutTls>,
         visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>,
@@ -251,6 +254,15 @@ pub fn import(file: &dyn Records, directory: &Path, options: LmdbOptions) -> Res
     import_with_progress(file, directory, options, &mut |_| {})
 }
 
+/// What an import has done.
+#[derive(Clone, Copy, Debug)]
+pub enum ImportStep<'r> {
+    /// It has written records of this size so far. Reported after each transaction.
+    Copied { bytes: u64 },
+    /// It has written everything, and now reads this record of [`Bucket::Key`] back.
+    Revision { key: &'r [u8], value: &'r [u8] },
+}
+
 /// A database in any format.
 pub trait Records {
     /// The file, for error messages.
@@ -280,12 +292,12 @@ impl Records for Generation {
     }
 }
 
-/// Like [`import`], but calls `progress` now and then with the bytes of keys and values imported so far.
+/// Like [`import`], and reports its steps.
 pub(super) fn import_with_progress(
     file: &dyn Records,
     directory: &Path,
     options: LmdbOptions,
-    progress: &mut dyn FnMut(u64),
+    progress: &mut dyn FnMut(ImportStep<'_>),
 ) -> Result<Generation, ExchangeError> {
     create_durable_directories(&RealFileSystem, directory)?;
     let fail = |error| ExchangeError::from(backend_error("write", directory, error));
@@ -304,30 +316,30 @@ pub(super) fn import_with_progress(
         bucket: None,
         depth: 0,
         other_records_written: 0,
+        record_bytes: 0,
         digest: Digest::default(),
     };
-    let mut bytes = 0;
-    let mut reported = 0;
     file.visit(&mut |step| {
-        if let Walk::Entry { key, value } = step {
-            bytes += (key.len() + value.len()) as u64;
-            if bytes >= reported + PROGRESS_BYTES {
-                reported = bytes;
-                progress(bytes);
-            }
+        import.import_step(step)?;
+        if import.transaction.is_none() {
+            progress(ImportStep::Copied { bytes: import.record_bytes });
         }
-        import.import_step(step)
+        Ok(())
     })?;
+    let record_bytes = import.record_bytes;
     let digest = import.finish()?;
     if !options.unsafe_no_fsync {
         environment.force_sync().map_err(fail)?;
     }
     environment.prepare_for_closing().wait();
-    let generation = Generation::open(directory, options)?;
+    let generation = Generation::open_counted(directory, options, record_bytes)?;
     let transaction = generation.environment.read_txn().map_err(fail)?;
     let mut stored = Digest::default();
     generation.visit_all(&transaction, &mut |step| {
         stored.add(step);
+        if let (Walk::Entry { key, value }, Some(Bucket::Key)) = (step, stored.bucket) {
+            progress(ImportStep::Revision { key, value });
+        }
         Ok(())
     })?;
     drop(transaction);
@@ -351,6 +363,7 @@ struct Import<'e> {
     bucket: Option<Bucket>,
     depth: usize,
     other_records_written: u64,
+    record_bytes: u64,
     digest: Digest,
 }
 
@@ -411,7 +424,8 @@ impl Import<'_> {
             Some(transaction) => transaction,
             none => none.insert(self.environment.write_txn().map_err(fail)?),
         };
-        append(database, transaction, key, value).map_err(fail)?;
+        let (added, replaced) = append(database, transaction, key, value).map_err(fail)?;
+        self.record_bytes = self.record_bytes + added - replaced;
         self.transaction_bytes += key.len() + value.len();
         if self.transaction_bytes < IMPORT_TRANSACTION_BYTES {
             return Ok(());

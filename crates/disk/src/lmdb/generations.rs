@@ -7,9 +7,7 @@
 //!
 //! A member installs a received database in these steps: [`LmdbBackend::prepare`], on any thread, while everything else
 //! continues; then, with no commit running, [`kvorum_store::Writer::restore`] with [`PreparedGeneration::received`] and
-//! a callback that calls [`LmdbBackend::switch`]; then, without holding a lock, [`RetiredGeneration::remove`]. It keeps
-//! the received file until the switch is done: if a start finds that the log begins after the backend's consistent
-//! index, it imports the file again.
+//! a callback that calls [`LmdbBackend::switch`]; then, without holding a lock, [`RetiredGeneration::remove`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +18,7 @@ use kvorum_api::LogIndex;
 use kvorum_store::backend::BackendError;
 use rustix::process::{FlockType, fcntl_getlk};
 
-use super::exchange::{ExchangeError, import, import_with_progress};
+use super::exchange::{ExchangeError, ImportStep, Records, import_with_progress};
 use super::{DATA_FILE, Generation, LmdbBackend, LmdbOptions};
 use crate::bolt::BoltFile;
 use crate::file::{RealFileSystem, read_whole};
@@ -154,10 +152,15 @@ impl RemovedGeneration {
 }
 
 impl LmdbBackend {
-    /// Imports a bbolt file into a new environment next to the live one, which is not affected. This takes a while: the
-    /// file is read, written and compared.
-    pub fn prepare(&self, file: &BoltFile) -> Result<PreparedGeneration, ExchangeError> {
-        let (temporary, generation) = self.build_generation(|directory| import(file, directory, self.options))?;
+    /// Imports a database into a new environment next to the live one, which is not affected. This takes a while: it is
+    /// read, written and compared.
+    pub fn prepare(
+        &self,
+        records: &dyn Records,
+        progress: &mut dyn FnMut(ImportStep<'_>),
+    ) -> Result<PreparedGeneration, ExchangeError> {
+        let (temporary, generation) =
+            self.build_generation(|directory| import_with_progress(records, directory, self.options, progress))?;
         Ok(PreparedGeneration::new(Arc::new(generation), temporary))
     }
 
@@ -244,7 +247,11 @@ impl LmdbBackend {
         let target = generation_directory(directory, 1);
         let temporary = temporary_directory(directory, 1);
         remove_if_present(&temporary)?;
-        let report = &mut |bytes| progress(TakeOverStep::Copied { bytes });
+        let report = &mut |step: ImportStep<'_>| {
+            if let ImportStep::Copied { bytes } = step {
+                progress(TakeOverStep::Copied { bytes });
+            }
+        };
         let built = import_with_progress(file, &temporary, options, report).and_then(|generation| {
             check(&generation).map_err(ExchangeError::Unstorable)?;
             // This is the last reference, so dropping it closes the environment.

@@ -24,7 +24,7 @@ impl Generation {
                 "{path} was cut off: it has {has} bytes, but should have at least {needs}"
             )));
         }
-        if let Some(damage) = damage_of(file.to_owned())? {
+        if let Some(damage) = damage_of(file.to_owned(), &mut |_| {})? {
             return Err(BackendError(format!("{path} is damaged: page {} {}", damage.page, damage.what)));
         }
         let fail = |error| BackendError(format!("cannot open {path}: {error}{}", map_size::advice(&error)));

@@ -10,7 +10,6 @@ use heed::types::{Bytes, DecodeIgnore};
 use heed::{Database, DatabaseStat, RoTxn};
 use kvorum_store::backend::BackendError;
 
-use super::exchange::MappedRange;
 use super::long_keys::original_record;
 use super::{BucketDatabase, Generation};
 
@@ -29,23 +28,6 @@ impl Generation {
     /// The address space of the file, beyond which it cannot grow while it is open.
     pub fn map_bytes(&self) -> u64 {
         self.map_bytes
-    }
-
-    /// Reads the size of every record. Values that have pages of their own are not touched.
-    pub(super) fn count_record_bytes(&self) -> Result<u64, BackendError> {
-        let fail = |error| self.error("read", error);
-        let transaction = self.begin_read().map_err(fail)?;
-        let mut bytes = 0;
-        let mut mapped = MappedRange::default();
-        for database in self.databases.iter().chain([&self.other]) {
-            for record in database.iter(&transaction).map_err(fail)? {
-                let (key, value) = record.map_err(fail)?;
-                bytes += record_bytes(key, value);
-                mapped.add(key);
-                mapped.add(value);
-            }
-        }
-        Ok(bytes)
     }
 
     /// Sets the size of the records, and reads the others.

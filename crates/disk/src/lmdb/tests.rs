@@ -301,3 +301,36 @@ fn a_database_can_be_reopened_while_its_last_owner_closes_it() {
         assert!(again.is_ok(), "{:?}", again.err());
     }
 }
+
+#[test]
+fn opening_passes_on_each_revision_once_and_counts_all_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(&folder);
+    let value = |main: i64| {
+        vec![main as u8; [0, 300, 3_000, 9_000, 300_000][if main % 500 == 0 { 4 } else { main as usize % 4 }]]
+    };
+    // The second half takes pages that the first has freed.
+    commit(&backend, (2..2_000).map(|main| append(main, false, &value(main))).collect());
+    let remove = |main| Operation::RemoveRevision { revision: Revision::new(main, 0), tombstone: false };
+    commit(&backend, (2..1_000).map(remove).collect());
+    commit(&backend, vec![put(Bucket::AuthUsers, &[b'u'; 5_000], b"long")]);
+    commit(&backend, (2_000..3_000).map(|main| append(main, false, &value(main))).collect());
+    let in_use = backend.size_in_use_bytes();
+    drop(backend);
+    let mut revisions = Vec::new();
+    let mut progress = Vec::new();
+    let directory = folder.path().join("member/snap/kvorum.lmdb");
+    let backend = LmdbBackend::open_reading(&directory, LmdbOptions::default(), &mut |step| match step {
+        super::OpenStep::Revision { key, value } => revisions.push((key.to_vec(), value.to_vec())),
+        super::OpenStep::Progress { done_bytes, total_bytes } => progress.push(done_bytes * 100 / total_bytes),
+    });
+    assert_eq!(backend.unwrap().size_in_use_bytes(), in_use);
+    assert!(
+        !progress.is_empty() && progress.is_sorted() && progress.iter().all(|percent| *percent <= 100),
+        "{progress:?}"
+    );
+    revisions.sort();
+    assert!(
+        revisions.into_iter().eq((1_000..3_000).map(|main| (Revision::new(main, 0).to_key().to_vec(), value(main))))
+    );
+}

@@ -5,9 +5,9 @@ use bytes::BytesMut;
 use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 
-use super::world::{CLUSTER, Node, ask};
-use crate::SnapshotSource;
+use super::world::{CLUSTER, Node, ask, heartbeat};
 use crate::framing::encode_message;
+use crate::{DatabaseFormat, SnapshotSource};
 use kvorum_base::ids::to_hex;
 
 pub fn snapshot(from: u64, to: u64, index: u64) -> Message {
@@ -26,34 +26,42 @@ fn database(length: usize) -> Vec<u8> {
     (0..length).map(|index| u8::try_from(index % 251).expect("below 251")).collect()
 }
 
-fn names(node: &Node) -> Vec<String> {
-    let entries = std::fs::read_dir(node.folder.path()).expect("the folder exists");
-    let mut names: Vec<String> =
-        entries.map(|entry| entry.expect("readable").file_name().into_string().expect("plain")).collect();
-    names.sort();
-    names
-}
-
 #[test]
 fn a_database_arrives_complete_with_its_message() {
     let one = Node::start(1);
     let two = Node::start(2);
     one.transport.add_peer(MemberId(2), &two.urls()).expect("a URL");
-    for (index, length) in [(0x1f, 5_000_003), (0x20, 0), (0x21, 1)] {
-        let contents = database(length);
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), &contents).expect("written");
-        let source = SnapshotSource::open(file.path()).expect("the file exists");
-        drop(file);
-        one.transport.send_snapshot(snapshot(1, 2, index), source);
-        assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (2, true));
-        let (message, path) = two.recorder.wait("the snapshot", |notes| notes.snapshots.pop());
-        assert_eq!(message, snapshot(1, 2, index));
-        assert_eq!(path, two.folder.path().join(format!("{index:016x}.snap.db")));
-        assert!(std::fs::read(path).expect("readable") == contents);
+    for format in [DatabaseFormat::Bolt, DatabaseFormat::Records] {
+        for (index, length) in [(0x1f, 5_000_003), (0x20, 0), (0x21, 1)] {
+            let source = SnapshotSource::new(std::io::Cursor::new(database(length)), length as u64).in_format(format);
+            one.transport.send_snapshot(snapshot(1, 2, index), source);
+            assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (2, true));
+            let (message, received, read) = two.recorder.wait("the snapshot", |notes| notes.snapshots.pop());
+            assert_eq!((message, received), (snapshot(1, 2, index), format));
+            assert!(read.expect("it is complete") == database(length));
+        }
     }
-    assert_eq!(names(&two).len(), 3, "no temporary file is left");
-    assert_eq!(one.transport.metrics()[0].snapshots_sent.value(), 3);
+    assert_eq!(one.transport.metrics()[0].snapshots_sent.value(), 6);
+}
+
+#[test]
+fn records_are_only_for_a_member_that_said_so_with_its_last_message() {
+    let one = Node::start(1);
+    let two = Node::start(2);
+    let known = || (one.transport.database_format(MemberId(2)), one.transport.has_etcd_peer());
+    one.transport.add_peer(MemberId(2), &two.urls()).expect("a URL");
+    assert_eq!(known(), (DatabaseFormat::Bolt, false));
+    let headers = headers();
+    let headers: Vec<&str> = headers.iter().map(String::as_str).collect();
+    assert_eq!(
+        ask(one.address, "POST", "/raft", &headers, &prost::Message::encode_to_vec(&heartbeat(2, 1, 1))).status,
+        204
+    );
+    assert_eq!(known(), (DatabaseFormat::Bolt, true));
+    two.transport.add_peer(MemberId(1), &one.urls()).expect("a URL");
+    two.transport.send(vec![heartbeat(2, 1, 2)]);
+    one.recorder.wait("both messages", |notes| (notes.messages.len() == 2).then_some(()));
+    assert_eq!(known(), (DatabaseFormat::Records, false));
 }
 
 #[test]
@@ -70,7 +78,9 @@ fn failed_transfers_are_reported() {
     one.transport.add_peer(MemberId(3), &two.urls()).expect("a URL");
     one.transport.send_snapshot(snapshot(1, 3, 1), SnapshotSource::new(&b"x"[..], 1));
     assert_eq!(one.recorder.wait("the result", |notes| notes.snapshots_sent.pop()), (3, false));
-    assert!(two.recorder.wait("the current notes", |notes| Some(notes.snapshots.is_empty())));
+    assert!(
+        two.recorder.wait("the current notes", |notes| Some(notes.snapshots.iter().all(|(.., read)| read.is_err())))
+    );
     assert!(!one.recorder.wait("the current notes", |notes| Some(notes.removed_by_peer.is_some())));
 }
 
@@ -79,9 +89,8 @@ fn headers() -> Vec<String> {
     vec![cluster, "X-Server-Version: 3.7.1".to_owned(), "X-Min-Cluster-Version: 3.0.0".to_owned()]
 }
 
-#[test]
-fn an_interrupted_transfer_leaves_no_file() {
-    let two = Node::start(2);
+/// Sends all but the last byte of a database.
+fn begin_transfer(two: &Node) -> TcpStream {
     let mut body = BytesMut::new();
     encode_message(&snapshot(1, 2, 5), &mut body);
     body.extend_from_slice(&database(300_000));
@@ -90,14 +99,25 @@ fn an_interrupted_transfer_leaves_no_file() {
     let mut stream = TcpStream::connect(two.address).expect("connected");
     stream.write_all(request.as_bytes()).expect("written");
     stream.write_all(&body).expect("written");
-    stream.shutdown(std::net::Shutdown::Write).expect("shut down");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("closed");
-    // The file is removed shortly after the connection closes.
-    while !names(&two).is_empty() {
-        std::thread::yield_now();
-    }
-    assert!(two.recorder.wait("the current notes", |notes| Some(notes.snapshots.is_empty())));
+    stream
+}
+
+#[test]
+fn an_interrupted_transfer_is_an_error_for_its_reader() {
+    let two = Node::start(2);
+    begin_transfer(&two).shutdown(std::net::Shutdown::Write).expect("shut down");
+    let (.., read) = two.recorder.wait("the snapshot", |notes| notes.snapshots.pop());
+    assert_eq!(read.expect_err("a byte is missing").to_string(), "the transfer was interrupted");
+}
+
+#[test]
+fn a_silent_sender_is_given_up_when_a_later_term_begins() {
+    let two = Node::start(2);
+    let mut stream = begin_transfer(&two);
+    two.recorder.change(|notes| notes.term = 3);
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).expect("closed");
+    assert!(answer.ends_with("(its sender is no longer the leader)\n"), "{answer}");
 }
 
 #[test]
@@ -125,5 +145,5 @@ fn malformed_snapshots_are_refused_with_etcds_texts() {
     let mut other = BytesMut::new();
     encode_message(&snapshot(1, 7, 5), &mut other);
     assert_eq!(post(&other), (403, r#"{"message":"cannot process message to mismatch member"}"#.to_owned()));
-    assert!(names(&two).is_empty());
+    assert!(two.recorder.wait("the current notes", |notes| Some(notes.snapshots.is_empty())));
 }

@@ -10,18 +10,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader};
 use kvorum_api::raftpb::{Entry, Message, MessageType};
-use kvorum_api::{EtcdError, MemberId};
-use kvorum_disk::RealFileSystem;
+use kvorum_api::{EtcdError, MemberId, Term};
 use kvorum_store::Member;
 use parking_lot::{Condvar, Mutex};
-use tempfile::TempDir;
 
 use crate::contract::HashRefusal;
 use crate::framing::StreamKind;
 use crate::limits::PEER_CONNECTIONS_MAX;
 use crate::{
-    Answer, Arrival, Dialer, LeaseRefusal, PeerAnswers, PeerConfig, PeerEvents, PeerTransport, READ_TIMEOUT_MIN,
-    WRITE_TIMEOUT_MIN,
+    Answer, Arrival, DatabaseFormat, Dialer, IncomingSnapshot, LeaseRefusal, PeerAnswers, PeerConfig, PeerEvents,
+    PeerTransport, READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN,
 };
 use kvorum_base::urls::Url;
 use kvorum_cluster::versions::Versions;
@@ -36,7 +34,9 @@ pub struct Notes {
     pub messages: Vec<Message>,
     /// In how many calls they were passed on.
     pub batches: usize,
-    pub snapshots: Vec<(Message, PathBuf)>,
+    /// With what was read of each database.
+    pub snapshots: Vec<(Message, DatabaseFormat, std::io::Result<Vec<u8>>)>,
+    pub term: u64,
     pub gone: Vec<u64>,
     pub unreachable: Vec<u64>,
     pub snapshots_sent: Vec<(u64, bool)>,
@@ -52,10 +52,10 @@ impl Notes {
 }
 
 /// Records the events that the transport reports.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Recorder {
-    notes: Mutex<Notes>,
-    changed: Condvar,
+    notes: Arc<Mutex<Notes>>,
+    changed: Arc<Condvar>,
 }
 
 impl Recorder {
@@ -91,9 +91,18 @@ impl PeerEvents for Recorder {
         });
     }
 
-    fn receive_snapshot(&self, message: Message, database: PathBuf) -> Answer<Result<(), String>> {
-        self.change(|notes| notes.snapshots.push((message, database)));
-        Box::pin(async { Ok(()) })
+    fn receive_snapshot(&self, message: Message, mut database: IncomingSnapshot) -> Answer<Result<(), String>> {
+        let recorder = self.clone();
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut bytes = Vec::new();
+            let read = database.read_to_end(&mut bytes).map(|_| bytes);
+            recorder.change(|notes| notes.snapshots.push((message, database.format, read)));
+        });
+        Box::pin(async { reading.await.map_err(|error| error.to_string()) })
+    }
+
+    fn term(&self) -> Term {
+        Term(self.notes.lock().term)
     }
 
     fn is_removed(&self, member_id: MemberId) -> bool {
@@ -107,8 +116,6 @@ impl PeerEvents for Recorder {
     fn gone(&self, member_id: MemberId) {
         self.change(|notes| notes.gone.push(member_id.0));
     }
-
-    fn database_saved(&self, _took: Duration, _synced_in: Duration) {}
 
     fn snapshot_sent(&self, member_id: MemberId, ok: bool) {
         self.change(|notes| notes.snapshots_sent.push((member_id.0, ok)));
@@ -222,7 +229,6 @@ pub struct Node {
     pub transport: PeerTransport,
     pub recorder: Arc<Recorder>,
     pub address: SocketAddr,
-    pub folder: TempDir,
 }
 
 impl Node {
@@ -246,15 +252,12 @@ impl Node {
         change: impl Fn(&mut PeerConfig),
     ) -> Node {
         let address = listeners[0].local_addr().expect("a bound socket has an address");
-        let folder = tempfile::tempdir().expect("a folder");
         let recorder = Arc::new(Recorder::default());
         let mut config = PeerConfig {
             member_id: MemberId(id),
             cluster_id,
             urls: vec![Url::parse(&format!("http://{address}")).expect("a URL")],
-            snapshot_folder: folder.path().to_owned(),
-            data_dir: folder.path().to_owned(),
-            file_system: Arc::new(RealFileSystem),
+            data_dir: PathBuf::from("data"),
             dial_timeout: Duration::from_secs(2),
             read_timeout: READ_TIMEOUT_MIN,
             write_timeout: WRITE_TIMEOUT_MIN,
@@ -266,7 +269,7 @@ impl Node {
         change(&mut config);
         let listeners = listeners.into_iter().map(|listener| (None, listener.into())).collect();
         let transport = PeerTransport::start(config, listeners, events, Arc::new(Answers)).expect("started");
-        Node { id, transport, recorder, address, folder }
+        Node { id, transport, recorder, address }
     }
 
     pub fn urls(&self) -> Vec<String> {

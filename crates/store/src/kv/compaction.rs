@@ -1,6 +1,7 @@
 //! Compaction: removes history in small steps, concurrently with everything else.
 //!
-//! It first hashes the stored revisions, because etcd answers `HashKV` at a compacted revision with that hash. Then it
+//! It first hashes the stored revisions, because etcd answers `HashKV` at a compacted revision with that hash; a large
+//! store needs to do so only now and then ([`is_hash_due`]). Then it
 //! walks the changed parts of the index in key order and drops the revisions that become unreachable. Finally it removes their records from
 //! the backend in revision order: they are stored in that order, and removing them in key order would dirty a page for
 //! almost every record. A compaction that a restart interrupts starts over; removing a record twice does no harm.
@@ -20,6 +21,9 @@ use crate::backend::{BackendError, Operation};
 use crate::revision::Revision;
 use crate::shared::SharedStore;
 
+/// A store with at most this many keys hashes every compaction.
+const ALWAYS_HASHED_KEYS_MAX: u64 = 100_000;
+
 /// Compactions that were requested and are not finished, oldest first; each has a higher revision than the one before.
 pub(crate) struct Compactions {
     queue: VecDeque<Compaction>,
@@ -33,6 +37,7 @@ pub(crate) struct Compactions {
 struct Compaction {
     target: i64,
     previous: i64,
+    is_hash_due: bool,
     phase: Phase,
     wait: Wait,
 }
@@ -76,14 +81,24 @@ pub struct HashJob {
     previous: i64,
     target: i64,
     next: Revision,
+    /// Records so far, and about how many there are.
+    hashed: u64,
+    expected: u64,
     hasher: Option<KeyHasher>,
     done: bool,
 }
 
 impl HashJob {
-    fn new(shared: &Arc<SharedStore>, epoch: u64, previous: i64, target: i64) -> Self {
+    fn new(shared: &Arc<SharedStore>, epoch: u64, previous: i64, target: i64, keys: u64) -> Self {
         let next = Revision::new(1, 0);
-        Self { shared: shared.clone(), epoch, previous, target, next, hasher: None, done: false }
+        let changes = target.abs_diff(previous);
+        let expected = if previous > 0 { keys + changes } else { keys.max(changes) };
+        Self { shared: shared.clone(), epoch, previous, target, next, hashed: 0, expected, hasher: None, done: false }
+    }
+
+    /// How many records it has hashed, and an estimate of how many there are.
+    pub fn progress(&self) -> (u64, u64) {
+        (self.hashed, self.expected)
     }
 
     /// Hashes about `limit` revisions. True while more are left.
@@ -102,6 +117,7 @@ impl HashJob {
             Some(revision) => self.next = revision,
             None => self.done = true,
         }
+        self.hashed += limit as u64;
         Ok(!self.done)
     }
 
@@ -119,6 +135,8 @@ impl HashJob {
 #[derive(Default)]
 struct Dropped {
     runs: BinaryHeap<Reverse<Run>>,
+    added: u64,
+    taken: u64,
 }
 
 /// Ordered by its next revision; no two runs have the same.
@@ -131,6 +149,7 @@ struct Run {
 
 impl Dropped {
     fn add(&mut self, mut revisions: Vec<(Revision, bool)>) {
+        self.added += revisions.len() as u64;
         revisions.sort_unstable_by_key(|revision| Reverse(*revision));
         if let Some(next) = revisions.pop() {
             self.runs.push(Reverse(Run { next, rest: revisions }));
@@ -140,6 +159,7 @@ impl Dropped {
     /// Removes and returns the lowest revision.
     fn take(&mut self) -> Option<(Revision, bool)> {
         let mut lowest = self.runs.peek_mut()?;
+        self.taken += 1;
         let Reverse(run) = &mut *lowest;
         match run.rest.pop() {
             Some(next) => Some(std::mem::replace(&mut run.next, next)),
@@ -167,15 +187,33 @@ impl Compactions {
         self.epoch
     }
 
-    /// `previous` is the compact revision before this one.
-    pub(crate) fn schedule(&mut self, target: i64, previous: i64, shared: &Arc<SharedStore>) {
+    /// `previous` is the compact revision before this one, and `keys` exist now.
+    pub(crate) fn schedule(&mut self, target: i64, previous: i64, keys: u64, shared: &Arc<SharedStore>) {
         let phase = match self.scheduled == self.finished {
-            true => Phase::Hash { job: Some(HashJob::new(shared, self.epoch, previous, target)) },
+            true => Phase::Hash { job: Some(HashJob::new(shared, self.epoch, previous, target, keys)) },
             // The hash would not cover all revisions since the last compaction, so etcd does not keep it.
             false => Phase::drop(None),
         };
-        self.queue.push_back(Compaction { target, previous, phase, wait: Wait::default() });
+        let is_hash_due = is_hash_due(previous, target, keys);
+        self.queue.push_back(Compaction { target, previous, is_hash_due, phase, wait: Wait::default() });
         self.scheduled = Some(target);
+    }
+
+    /// Lets the next compaction begin without its hash, unless that is due or another thread has its job.
+    pub(crate) fn skip_hash_unless_due(&mut self) {
+        if let Some(Compaction { is_hash_due: false, phase: phase @ Phase::Hash { job: Some(_) }, .. }) =
+            self.queue.front_mut()
+        {
+            *phase = Phase::drop(None);
+        }
+    }
+
+    /// How many revisions the running compaction has removed, and how many it has found to remove.
+    pub(crate) fn progress(&self) -> (u64, u64) {
+        match self.queue.front().map(|compaction| &compaction.phase) {
+            Some(Phase::Drop { dropped, .. } | Phase::Remove { dropped, .. }) => (dropped.taken, dropped.added),
+            Some(Phase::Hash { .. }) | None => (0, 0),
+        }
     }
 
     /// The hash job with which the next compaction starts. The steps of the compaction block until
@@ -282,6 +320,13 @@ impl Compactions {
     }
 }
 
+/// A hash reads all keys, so a large store makes one for about as many revisions as it has keys: when a compaction passes a
+/// multiple of the next power of two. All members choose the same compactions, and so can compare their hashes.
+fn is_hash_due(previous: i64, target: i64, keys: u64) -> bool {
+    let period = |revision: i64| revision.max(0).unsigned_abs() / keys.next_power_of_two();
+    keys <= ALWAYS_HASHED_KEYS_MAX || period(previous) != period(target)
+}
+
 /// In a compaction, etcd's "keep" set also contains tombstones exactly at its revision.
 fn begin_hash(shared: &SharedStore, previous: i64, target: i64) -> KeyHasher {
     let kept = |entry: &super::index::KeyEntry| {
@@ -294,6 +339,17 @@ fn begin_hash(shared: &SharedStore, previous: i64, target: i64) -> KeyHasher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_store_hashes_about_one_record_for_each_revision() {
+        for (keys, step, hashes) in
+            [(0, 1_000, 10_000), (100_000, 7, 10_000), (100_001, 1_000, 76), (3_000_000, 1_000, 2)]
+        {
+            let due = (0..10_000).filter(|number| is_hash_due(number * step - 1, (number + 1) * step - 1, keys));
+            assert_eq!(due.count(), hashes, "{keys} keys");
+        }
+        assert!(is_hash_due(-1, 1 << 22, 3_000_000) && is_hash_due(5, 1 << 40, 3_000_000));
+    }
 
     #[test]
     fn dropped_revisions_are_taken_in_ascending_order() {

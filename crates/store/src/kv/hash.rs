@@ -87,7 +87,7 @@ impl KeyHasher {
     }
 
     pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
-        // A revision without content (see `restore_revision` in `open.rs`) has an empty key in etcd, and no compaction
+        // A revision without content (see `restore_revision` in `open/revisions.rs`) has an empty key in etcd, and no compaction
         // removes it. A record that the disk damaged belongs to no key; it is hashed, so that the damage is detected.
         if revision.main <= self.compact_revision
             && let Some(key) = checked_key_of(value)

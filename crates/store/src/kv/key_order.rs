@@ -4,8 +4,12 @@
 /// Bytes of a key in one number. The last byte of the number is the length of the rest, up to one more than this.
 const PIECE_BYTES: usize = 7;
 
-/// The positions `0..count`, sorted by their keys. Those of one key ascend.
-pub(crate) fn key_order<'a>(count: usize, key: impl Fn(usize) -> &'a [u8]) -> Vec<usize> {
+/// The positions `0..count`, sorted by their keys, and those of one key by their revisions.
+pub(crate) fn key_order<'a, R: Ord>(
+    count: usize,
+    key: impl Fn(usize) -> &'a [u8],
+    revision: impl Fn(usize) -> R,
+) -> Vec<usize> {
     let mut order: Vec<(u64, usize)> = (0..count).map(|position| (0, position)).collect();
     // Each with a number of bytes in which its keys agree.
     let mut unsorted: Vec<(&mut [(u64, usize)], usize)> = vec![(&mut order, 0)];
@@ -15,14 +19,19 @@ pub(crate) fn key_order<'a>(count: usize, key: impl Fn(usize) -> &'a [u8]) -> Ve
             *piece = piece_of(&key(*position)[equal..]);
         }
         ties.sort_unstable();
-        let runs = ties.chunk_by_mut(|one, other| one.0 == other.0);
-        let open = runs.filter(|run| run.len() > 1 && has_more(run[0].0));
-        unsorted.extend(open.map(|run| (run, equal + PIECE_BYTES)));
+        for run in ties.chunk_by_mut(|one, other| one.0 == other.0).filter(|run| run.len() > 1) {
+            if has_more(run[0].0) {
+                unsorted.push((run, equal + PIECE_BYTES));
+            } else {
+                run.sort_unstable_by_key(|(_, position)| revision(*position));
+            }
+        }
     }
     order.into_iter().map(|(_, position)| position).collect()
 }
 
-fn common_length<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
+/// The length of the prefix that all keys share.
+pub(crate) fn common_length<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
     let mut common = keys.next().unwrap_or_default();
     for key in keys {
         if !key.starts_with(common) {
@@ -59,12 +68,13 @@ mod tests {
     proptest! {
         /// Few different pieces, so that keys repeat, begin with each other, and end with zeros.
         #[test]
-        fn equals_a_stable_sort(keys in prop::collection::vec(prop::collection::vec(0..4usize, 0..6), 0..200)) {
+        fn equals_a_sort_by_key_and_revision(keys in prop::collection::vec(prop::collection::vec(0..4usize, 0..6), 0..200)) {
             let pieces: [&[u8]; 4] = [b"\0", b"\xff", b"\0\0\0\0\0\0", b"/registry/"];
             let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.iter().flat_map(|n| pieces[*n]).copied().collect()).collect();
             let mut expected: Vec<usize> = (0..keys.len()).collect();
-            expected.sort_by_key(|position| &keys[*position]);
-            prop_assert_eq!(key_order(keys.len(), |position| &keys[position]), expected);
+            let revision = |position: usize| mix(position as u64);
+            expected.sort_by_key(|position| (&keys[*position], revision(*position)));
+            prop_assert_eq!(key_order(keys.len(), |position| &keys[position], revision), expected);
         }
     }
 
@@ -74,10 +84,11 @@ mod tests {
         let name = |n: u64| format!("/registry/{}/namespace-{}/name-{:x}", resources[n as usize % 3], n % 100, mix(n));
         let keys: Vec<String> = (0..100_000).map(name).collect();
         let reads = Cell::new(0);
-        key_order(keys.len(), |position| {
+        let key = |position: usize| {
             reads.set(reads.get() + 1);
             keys[position].as_bytes()
-        });
+        };
+        key_order(keys.len(), key, |position| position);
         assert!(reads.get() <= 8 * keys.len(), "{} reads", reads.get());
     }
 }

@@ -18,6 +18,7 @@ use std::ops::{Bound, ControlFlow};
 pub(crate) use self::count::Counted;
 use self::count::LiveKeys;
 use super::key_entry::{KeyEntry, head_of};
+use super::key_order::common_length;
 
 /// Maximum number of entries in a chunk. More make insertions in the middle more expensive, fewer make more chunks.
 const CHUNK_KEYS: usize = 64;
@@ -320,7 +321,7 @@ impl Chunk {
         self.live = LiveKeys::of(&self.entries);
         self.find_outdated();
         let (Some(first), Some(last)) = (self.entries.first(), self.entries.last()) else { return };
-        self.shared = first.key().iter().zip(last.key()).take_while(|(one, other)| one == other).count();
+        self.shared = common_length([first.key(), last.key()].into_iter());
         self.entries.iter_mut().for_each(|entry| entry.set_head(self.shared));
     }
 

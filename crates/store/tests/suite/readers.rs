@@ -80,6 +80,23 @@ fn a_compaction_waits_for_a_range_in_progress() {
     }
 }
 
+#[test]
+fn a_large_store_keeps_the_hashes_of_only_some_compactions() {
+    for (keys, is_skipping, hashes) in [(100_000, true, 1), (100_001, true, 0), (100_001, false, 1)] {
+        let mut store = Harness::new(config(0), Commits::Manual);
+        let success = (0..keys).map(|number| put_op(format!("{number:06}"), String::new())).collect();
+        let txn = Some(TxnRequest { success, ..Default::default() });
+        store.apply(InternalRaftRequest { txn, ..Default::default() }).expect("applied");
+        let compaction = Some(CompactionRequest { revision: 2, physical: false });
+        store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+        if is_skipping {
+            store.writer.skip_hash_unless_due();
+        }
+        store.compact_fully(10_000);
+        assert_eq!(store.reader.finished_hashes().len(), hashes, "{keys} keys");
+    }
+}
+
 /// The hash is computed without holding the writer: it excludes concurrent writes, and the compaction waits for it.
 #[test]
 fn a_hash_job_gives_the_same_hash_as_compaction_steps() {

@@ -152,6 +152,13 @@ impl Cluster {
         for silent in &mut silent_endpoints {
             silent.set_kind(classify(silent.kind(), &silent.reason));
         }
+        // Such a member answers only at its client port.
+        for starting in silent_endpoints.iter().filter(|silent| silent.kind() == FailureKind::Starting) {
+            for member in members.iter_mut().filter(|member| member.is_down() && member.is_at(&starting.endpoint)) {
+                member.failure = Some(FailureKind::Starting);
+                member.activity.unavailable.clone_from(&starting.reason);
+            }
+        }
         Self { id, members, strangers, slow_requests, silent_endpoints }
     }
 

@@ -52,6 +52,7 @@ pub fn remedy(kind: FailureKind, target: Target) -> &'static str {
              their data. If one of them was just added with `member add`, it has founded a cluster of its own: stop only that new \
              member, move its data directory aside, and start it with --initial-cluster-state=existing."
         }
+        (FailureKind::Starting, _) => "Wait for the member that is starting: a restart would begin that again.",
         (FailureKind::OtherMember, _) => {
             "Compare the peer URLs in `kvorumctl member list` with the address and data directory of each member."
         }

@@ -218,6 +218,7 @@ fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let client_port = cluster.silent_endpoint(member);
     let runs = client_port.is_some_and(|silent| silent.is_connected);
     let evidence = match client_port.map(SilentEndpoint::kind) {
+        _ if kind == FailureKind::Starting => "",
         _ if runs => " It runs: its client port accepts connections.",
         Some(FailureKind::Silent) if kind == FailureKind::TimedOut => {
             " Its client port accepts connections, so its machine is up: the process is probably paused, or hangs."

@@ -1,15 +1,17 @@
 //! How the members follow their leader: those that are late, lag or do not serve yet, learners, and leaders that keep changing.
+//! Also their long tasks, which are often the reason.
 
 use std::time::Duration;
 
 use kvorum_api::MemberId;
-use kvorum_api::kvorumpb::{LateFollower, Stall};
+use kvorum_api::kvorumpb::{LateFollower, Progress, Stall, TaskKind};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::{count, time};
 
 use super::cluster::{Cluster, Member};
 use super::disks::slow_syncs;
 use crate::findings::{Cause, Finding, Subject, warning_if};
+use crate::progress;
 
 /// A follower gets an entry within milliseconds; a database may take minutes.
 const LATE_MILLISECONDS_MIN: u64 = 3_000;
@@ -24,6 +26,9 @@ const BEHIND_ENTRIES_MIN: u64 = 5_000;
 /// A member with a leader serves clients within this time after its start. It may need longer to catch up.
 const READY_SECONDS: u64 = 15;
 const CATCH_UP_SECONDS: u64 = 30;
+
+/// A shorter task has no speed to speak of.
+const SHOWN_TASK_TIME_MIN: Duration = Duration::from_secs(3);
 
 /// A learner may be promoted when it has this share of the leader's entries, as in etcd.
 const READY_PERCENT: u64 = 90;
@@ -40,6 +45,7 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let committed = cluster.answering().map(|member| member.activity.commit_index).max().unwrap_or(0);
     found.extend(cluster.answering().filter_map(not_serving));
     found.extend(cluster.answering().filter_map(|member| lagging(cluster, member, committed)));
+    found.extend(cluster.answering().flat_map(long_tasks));
     found.extend(leader_changes(cluster));
     found.extend(cluster.answering().filter_map(|member| promotable(member, committed)));
     found
@@ -57,7 +63,7 @@ fn late_follower(cluster: &Cluster, leader: &Member, late: &LateFollower) -> Opt
         return None;
     }
     let is_normal = match late.needs_database {
-        true => late.milliseconds < DATABASE_MILLISECONDS_MAX,
+        true => late.milliseconds < DATABASE_MILLISECONDS_MAX || is_getting_database(member),
         false => {
             member.answers() && member.activity.uptime_seconds < READY_SECONDS && late.entries > BEHIND_ENTRIES_MIN
         }
@@ -76,10 +82,25 @@ fn late_follower(cluster: &Cluster, leader: &Member, late: &LateFollower) -> Opt
     Some(Finding::new(warning_if(!is_normal), Cause::LateFollower, member.subject(), summary))
 }
 
+fn is_getting_database(member: &Member) -> bool {
+    let is_transfer = |kind| matches!(kind, TaskKind::Receiving | TaskKind::Importing | TaskKind::Verifying);
+    member.report.tasks.iter().any(|task| is_transfer(task.kind()) && !progress::is_stuck(task))
+}
+
+fn long_tasks(member: &Member) -> impl Iterator<Item = Finding> {
+    let is_long = |task: &&Progress| Duration::from_millis(task.lasted_milliseconds) >= SHOWN_TASK_TIME_MIN;
+    member.report.tasks.iter().filter(is_long).map(|task| {
+        let summary = format!("{} has been {}.", member.name, progress::describe(task));
+        Finding::new(warning_if(progress::is_stuck(task)), Cause::LongTask, member.subject(), summary)
+    })
+}
+
 fn not_serving(member: &Member) -> Option<Finding> {
     let is_late = member.report.is_not_serving && member.activity.uptime_seconds >= READY_SECONDS;
     let summary = format!("{} runs, but serves no clients: it has not caught up since its start.", member.name);
-    is_late.then(|| Finding::warning(Cause::MemberNotServing, member.subject(), summary))
+    is_late.then(|| {
+        Finding::new(warning_if(!is_getting_database(member)), Cause::MemberNotServing, member.subject(), summary)
+    })
 }
 
 fn lagging(cluster: &Cluster, member: &Member, committed: u64) -> Option<Finding> {
@@ -91,7 +112,12 @@ fn lagging(cluster: &Cluster, member: &Member, committed: u64) -> Option<Finding
     }
     let summary =
         format!("{} lags behind: {} log entries are committed that it has not applied.", member.name, count(behind));
-    Some(Finding::new(warning_if(!is_new), Cause::LaggingMember, member.subject(), summary))
+    Some(Finding::new(
+        warning_if(!is_new && !is_getting_database(member)),
+        Cause::LaggingMember,
+        member.subject(),
+        summary,
+    ))
 }
 
 fn leader_changes(cluster: &Cluster) -> Option<Finding> {

@@ -220,6 +220,8 @@ pub fn entry(cause: Cause) -> Entry {
             "Points before and after it can be restored; `kvorumutl archive list` shows them. To survive longer outages of the \
              store, compact less history."),
 
+        LongTask => row("A member transfers or compacts [a large database](../size.md). A warning if that has stopped.",
+            "Wait: a restart would begin it again. Without progress, check the disks and the network."),
         PromotableLearner => row("A learner has caught up.", "Promote it with `kvorumctl member promote`."),
         DifferentVersions => row("The members run different versions.",
             "This is expected during an upgrade. Finish it: new features stay off until all members have the new version."),

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join, join_all};
 use kvorum_api::kvorumpb::{ExamineRequest, MemberReport, SilentEndpoint};
-use kvorum_api::{Cause, EtcdError};
+use kvorum_api::{Cause, Code, EtcdError};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_client::diagnostics::{
     DiagnoseResponse, ExamineResponse, Finding, MemberView, Severity, Survey, Unanswered,
@@ -146,8 +146,9 @@ async fn complete(
     let silent: Vec<_> = given.chain(at_advertised.iter().map(|silent| asking.describe(silent, true))).collect();
     // A client port tells whether a process has ended or is paused. Without a majority, any reason matters.
     let has_no_leader = answer.findings.iter().any(|finding| Cause::of(finding) == Some(Cause::NoLeader));
-    let matters =
-        |one: &&SilentEndpoint| has_no_leader || matches!(one.kind(), FailureKind::Refused | FailureKind::Silent);
+    let matters = |one: &&SilentEndpoint| {
+        has_no_leader || matches!(one.kind(), FailureKind::Refused | FailureKind::Silent | FailureKind::Starting)
+    };
     let has_news = silent.iter().filter(matters).any(|one| !request.silent_endpoints.contains(one));
     if asking.survey.reports().len() == known && !has_news {
         return answer;
@@ -210,6 +211,9 @@ impl<'a> Asking<'a> {
         let failure = match &silent.error {
             Some(error) if error.kind() == ErrorKind::Unimplemented => {
                 ConnectionFailure::new(FailureKind::Protocol, "it runs etcd, or an older version of Kvorum")
+            }
+            Some(error) if error.code() == Code::OutOfRange => {
+                ConnectionFailure::new(FailureKind::Starting, error.text())
             }
             Some(error) if is_connected => ConnectionFailure::new(FailureKind::Broken, session::error_text(error)),
             _ if is_connected => timed_out(),

@@ -50,6 +50,12 @@ pub struct Port {
     pub tls: Option<Arc<IncomingTls>>,
 }
 
+impl Port {
+    pub fn has_calls(&self) -> bool {
+        matches!(self.serves, PortContent::Everything | PortContent::Calls)
+    }
+}
+
 /// Facts about a connection that its calls can use.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {

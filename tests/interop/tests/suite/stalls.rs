@@ -2,6 +2,7 @@
 
 mod disks;
 mod leases;
+mod long_work;
 mod messages;
 mod recovery;
 mod stops;
@@ -24,6 +25,9 @@ const OTHER_FOLLOWER: usize = 2;
 
 /// Members can be removed before connections are five seconds old.
 const ANY_REMOVAL: &str = "--strict-reconfig-check=false";
+
+/// The folders in which a member builds a database.
+const NEW_DATABASES: &str = ".kvorum.tmp";
 
 /// A cluster whose disks and network a test controls.
 struct Stage {

@@ -167,7 +167,7 @@ fn an_exported_database_can_be_imported_again() {
     };
     assert_eq!(exported, expected);
     let file = BoltFile::open(&RealFileSystem, &path).unwrap();
-    let retired = backend.switch(backend.prepare(&file).unwrap()).unwrap();
+    let retired = backend.switch(backend.prepare(&file, &mut |_| {}).unwrap()).unwrap();
     let old = retired.generation().clone();
     drop(retired.remove().unwrap());
     assert_eq!(count(&backend, Bucket::Key), 2_998);
@@ -201,7 +201,7 @@ fn unknown_buckets_survive() {
     let source = foreign_file(folder.path(), "foreign");
     let backend = open(folder.path());
     let file = BoltFile::open(&RealFileSystem, &source).unwrap();
-    backend.switch(backend.prepare(&file).unwrap()).unwrap().remove().unwrap();
+    backend.switch(backend.prepare(&file, &mut |_| {}).unwrap()).unwrap().remove().unwrap();
     assert_eq!(mark(&backend), "foreign");
     let target = folder.path().join("out.db");
     backend.generation().write_bolt(&target, false).unwrap();
@@ -225,7 +225,7 @@ fn unstorable_files_are_refused_without_leftovers() {
     writer.begin_bucket(b"key", 0).unwrap();
     writer.begin_bucket(b"within", 0).unwrap();
     writer.finish(false).unwrap();
-    let error = backend.prepare(&BoltFile::open(&RealFileSystem, &path).unwrap()).err().unwrap();
+    let error = backend.prepare(&BoltFile::open(&RealFileSystem, &path).unwrap(), &mut |_| {}).err().unwrap();
     assert!(matches!(error, ExchangeError::Unstorable(_)), "{error}");
     let mut damaged = fs::read(foreign_file(folder.path(), "x")).unwrap();
     // An overflow page has no header, which begins with the number of the page.
@@ -233,7 +233,7 @@ fn unstorable_files_are_refused_without_leftovers() {
     let page = (damaged.len() / 4096 / 2..).find(has_header).unwrap();
     damaged[page * 4096..page * 4096 + 16].fill(0xff);
     fs::write(&path, damaged).unwrap();
-    let error = backend.prepare(&BoltFile::open(&RealFileSystem, &path).unwrap()).err().unwrap();
+    let error = backend.prepare(&BoltFile::open(&RealFileSystem, &path).unwrap(), &mut |_| {}).err().unwrap();
     assert!(matches!(error, ExchangeError::File(BoltError::Malformed { .. })), "{error}");
     assert_eq!(names(folder.path()), ["backend", "bad.db", "foreign.db"]);
     assert_eq!(mark(&backend), "one");
@@ -249,7 +249,7 @@ fn a_crash_during_a_switch_leaves_the_old_or_the_new_generation() {
     fill(&backend, "old");
 
     // A crash before the rename.
-    let prepared = backend.prepare(&file).unwrap();
+    let prepared = backend.prepare(&file, &mut |_| {}).unwrap();
     let temporary = prepared.temporary.clone();
     drop(prepared);
     fs::create_dir(&temporary).unwrap();
@@ -260,7 +260,7 @@ fn a_crash_during_a_switch_leaves_the_old_or_the_new_generation() {
     assert_eq!((mark(&backend), names(&member)), ("old".to_owned(), vec!["backend".to_owned()]));
 
     // A crash after the rename, with the old environment still there.
-    let prepared = backend.prepare(&file).unwrap();
+    let prepared = backend.prepare(&file, &mut |_| {}).unwrap();
     // Simulates the crash: this process gives the environment up under its temporary name.
     fs::rename(&prepared.temporary, member.join("backend.1")).unwrap();
     drop(prepared);
@@ -271,7 +271,7 @@ fn a_crash_during_a_switch_leaves_the_old_or_the_new_generation() {
 
     // Two switches in one process, and writable afterwards.
     for number in [2, 3] {
-        backend.switch(backend.prepare(&file).unwrap()).unwrap().remove().unwrap();
+        backend.switch(backend.prepare(&file, &mut |_| {}).unwrap()).unwrap().remove().unwrap();
         assert_eq!(names(&member), [format!("backend.{number}")]);
     }
     backend.commit(&CommitBatch { sequence: 2, operations: vec![put(Bucket::Auth, b"k", b"v")] }).unwrap();

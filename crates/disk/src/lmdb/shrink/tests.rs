@@ -265,7 +265,8 @@ fn a_received_database_makes_a_running_shrink_obsolete() {
     shrink.step(SLICE_BYTES).unwrap();
     let file = folder.path().join("received.db");
     backend.generation().write_bolt(&file, false).unwrap();
-    let prepared = backend.prepare(&crate::bolt::BoltFile::open(&crate::RealFileSystem, &file).unwrap()).unwrap();
+    let prepared =
+        backend.prepare(&crate::bolt::BoltFile::open(&crate::RealFileSystem, &file).unwrap(), &mut |_| {}).unwrap();
     backend.switch(prepared).unwrap().remove().unwrap();
     commit(&backend, vec![append(1_000, 10)]);
     assert!(shrink.is_overtaken());
@@ -298,4 +299,21 @@ fn space_with_readers_is_not_freed() {
     drop(before);
     assert_eq!(removed.free(4096).unwrap(), ReclaimStatus::More);
     assert_eq!(removed.free(u64::MAX).unwrap(), ReclaimStatus::Done);
+}
+
+#[test]
+fn a_copy_ends_although_each_pause_brings_more_than_a_slice() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(folder.path());
+    commit(&backend, (2..100).map(|main| append(main, SLICE_BYTES)).collect());
+    let mut shrink = Shrink::begin(&backend).unwrap();
+    let mut next = 100;
+    while !shrink.step(SLICE_BYTES).unwrap() {
+        if shrink.outruns_writes() {
+            commit(&backend, (next..next + 5).map(|main| append(main, SLICE_BYTES)).collect());
+            next += 5;
+        }
+        assert!(next <= 205, "writes have added more than the copy had to read");
+    }
+    assert!(next > 100);
 }

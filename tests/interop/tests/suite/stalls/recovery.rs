@@ -4,14 +4,15 @@ use kvorum_testkit::slow_disk::BACKEND_FILES;
 
 use super::*;
 
-const INCOMING_DATABASES: &str = "/member/snap/tmp";
+pub const SHORT_LOG: &[&str] =
+    &["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--wal-segment-bytes=5000"];
 
 async fn revision(cluster: &Cluster, member: usize) -> i64 {
     cluster.client(member).status().await.header.expect("a header").revision
 }
 
 /// Writes until the leader has recorded some more snapshots, each of which is followed by a purge.
-async fn write_through_purges(cluster: &Cluster) {
+pub async fn write_through_purges(cluster: &Cluster) {
     let snapshots = || cluster.members[LEADER].log().matches("saved snapshot").count();
     let wanted = snapshots() + 4;
     let client = cluster.client(LEADER);
@@ -22,14 +23,13 @@ async fn write_through_purges(cluster: &Cluster) {
 
 #[tokio::test]
 async fn a_member_needs_one_database_although_its_transfer_outlasts_the_retention_of_the_log() {
-    let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--wal-segment-bytes=5000"];
-    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, &flags).await else {
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, SHORT_LOG).await else {
         return;
     };
     cluster.members[OTHER_FOLLOWER].kill();
     write_through_purges(cluster).await;
     // The leader waits for minutes for the receiver's disk. A request that the network holds is closed after 5 s.
-    disks[OTHER_FOLLOWER].stall(INCOMING_DATABASES);
+    disks[OTHER_FOLLOWER].stall(NEW_DATABASES);
     cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
     let copies = || cluster.members[LEADER].log().matches("sending database snapshot").count();
     eventually(|| disks[OTHER_FOLLOWER].has_stalled_sync()).await;

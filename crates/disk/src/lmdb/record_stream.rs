@@ -1,0 +1,241 @@
+//! A database as a stream of records, for a transfer between members of Kvorum. Unlike a bbolt file it can be written in one
+//! pass, and imported while it arrives.
+//!
+//! The stream is one LZ4 frame with a checksum of its content. That has the steps of a [`Walk`], each a kind and its
+//! fields, and then [`FINISHED`]. Numbers are little-endian, and each byte string follows its length in four bytes.
+
+use std::cell::RefCell;
+use std::io::{self, BufRead, Read, Write};
+use std::path::PathBuf;
+
+use kvorum_store::backend::Backend;
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+
+use super::{ExchangeError, Exported, Generation, Records};
+use crate::bolt::{BUCKET_DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Walk};
+
+/// With a name and a sequence number of eight bytes.
+const BEGIN: u8 = 1;
+/// With a key and a value.
+const ENTRY: u8 = 2;
+const END: u8 = 3;
+const FINISHED: u8 = 4;
+
+impl Generation {
+    /// Like [`Self::stream_bolt`], as a stream of records. [`Exported::file_bytes`] is the size in use.
+    pub fn stream_records(&self, begin: &mut dyn FnMut(Exported), stream: &mut dyn Write) -> Result<(), ExchangeError> {
+        let reader = self.reader()?;
+        begin(Exported { file_bytes: self.size_in_use_bytes(), ..self.log_position(&reader)? });
+        let frame = FrameInfo::new().block_size(BlockSize::Max256KB).content_checksum(true);
+        let mut encoder = FrameEncoder::with_frame_info(frame, stream);
+        self.visit_all(&reader.transaction, &mut |step| write_step(&mut encoder, step).map_err(broken))?;
+        encoder.write_all(&[FINISHED]).map_err(broken)?;
+        encoder.finish().map(drop).map_err(|error| broken(error.into()))
+    }
+}
+
+fn write_step(stream: &mut dyn Write, step: Walk<'_>) -> io::Result<()> {
+    match step {
+        Walk::Begin { name, sequence } => {
+            stream.write_all(&[BEGIN])?;
+            write_string(stream, name)?;
+            stream.write_all(&sequence.to_le_bytes())
+        }
+        Walk::Entry { key, value } => {
+            stream.write_all(&[ENTRY])?;
+            write_string(stream, key)?;
+            write_string(stream, value)
+        }
+        Walk::End => stream.write_all(&[END]),
+    }
+}
+
+fn write_string(stream: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+    stream.write_all(&length.to_le_bytes())?;
+    stream.write_all(bytes)
+}
+
+fn broken(error: io::Error) -> ExchangeError {
+    ExchangeError::Stream(error.to_string())
+}
+
+/// The receiving end. It can be visited once, and accepts only what a bbolt file could hold.
+pub struct RecordStream<'s>(RefCell<FrameDecoder<Unended<'s>>>);
+
+impl<'s> RecordStream<'s> {
+    pub fn new(stream: &'s mut dyn Read) -> Self {
+        Self(RefCell::new(FrameDecoder::new(Unended(stream))))
+    }
+}
+
+impl Records for RecordStream<'_> {
+    fn file(&self) -> PathBuf {
+        PathBuf::from("the received database")
+    }
+
+    fn visit(&self, visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>) -> Result<(), ExchangeError> {
+        let mut stream = self.0.borrow_mut();
+        let mut steps = Steps { stream: &mut *stream, last_keys: vec![Vec::new()], key: Vec::new(), value: Vec::new() };
+        while let Some(step) = steps.read().map_err(broken)? {
+            visit(step)?;
+        }
+        Ok(())
+    }
+}
+
+/// Fails at the end of its bytes. The decoder would take that for the end of its frame, and skip the checksum.
+struct Unended<'s>(&'s mut dyn Read);
+
+impl Read for Unended<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.0.read(buffer)? {
+            0 if !buffer.is_empty() => Err(io::Error::other("it ends within its frame")),
+            count => Ok(count),
+        }
+    }
+}
+
+struct Steps<'s> {
+    stream: &'s mut dyn BufRead,
+    /// The last key or name among the buckets, and in each bucket that is open.
+    last_keys: Vec<Vec<u8>>,
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
+
+impl Steps<'_> {
+    /// `None` after the last step, if the checksum is right.
+    fn read(&mut self) -> io::Result<Option<Walk<'_>>> {
+        let depth = self.last_keys.len() - 1;
+        match read_array(self.stream)? {
+            [BEGIN] if depth < BUCKET_DEPTH_MAX => {
+                self.read_key()?;
+                self.last_keys.push(Vec::new());
+                Ok(Some(Walk::Begin { name: &self.key, sequence: u64::from_le_bytes(read_array(self.stream)?) }))
+            }
+            [ENTRY] if depth > 0 => {
+                self.read_key()?;
+                read_string(self.stream, &mut self.value, VALUE_BYTES_MAX)?;
+                Ok(Some(Walk::Entry { key: &self.key, value: &self.value }))
+            }
+            [END] if depth > 0 => {
+                self.last_keys.pop();
+                Ok(Some(Walk::End))
+            }
+            [FINISHED] if depth == 0 && self.stream.fill_buf()?.is_empty() => Ok(None),
+            _ => Err(io::Error::other("a record is in the wrong place")),
+        }
+    }
+
+    fn read_key(&mut self) -> io::Result<()> {
+        read_string(self.stream, &mut self.key, KEY_BYTES_MAX)?;
+        let last = self.last_keys.last_mut().expect("the list of buckets is never closed");
+        if self.key <= *last {
+            return Err(io::Error::other("the keys do not ascend"));
+        }
+        last.clone_from(&self.key);
+        Ok(())
+    }
+}
+
+fn read_array<const LENGTH: usize>(stream: &mut dyn BufRead) -> io::Result<[u8; LENGTH]> {
+    let mut bytes = [0; LENGTH];
+    stream.read_exact(&mut bytes).map(|()| bytes)
+}
+
+/// Takes memory only for bytes that have arrived.
+fn read_string(stream: &mut dyn BufRead, bytes: &mut Vec<u8>, length_max: usize) -> io::Result<()> {
+    let length = u32::from_le_bytes(read_array(stream)?) as usize;
+    if length > length_max {
+        return Err(io::Error::other("a key or value is too long"));
+    }
+    bytes.clear();
+    while bytes.len() < length {
+        let arrived = stream.fill_buf()?;
+        let taken = arrived.len().min(length - bytes.len());
+        if taken == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        bytes.extend_from_slice(&arrived[..taken]);
+        stream.consume(taken);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_store::backend::{Bucket, CommitBatch, Operation};
+
+    use super::*;
+    use crate::lmdb::truncation::tests::append;
+    use crate::lmdb::{LmdbBackend, LmdbOptions};
+
+    fn steps_of(records: &dyn Records) -> Result<Vec<String>, ExchangeError> {
+        let mut steps = Vec::new();
+        let visited = records.visit(&mut |step| {
+            steps.push(format!("{step:?}"));
+            Ok(())
+        });
+        visited.map(|()| steps)
+    }
+
+    fn streamed(lengths: &[usize]) -> (Vec<u8>, Vec<String>) {
+        let folder = tempfile::tempdir().expect("a folder");
+        let backend = LmdbBackend::open(&folder.path().join("backend"), LmdbOptions { unsafe_no_fsync: true });
+        let backend = backend.expect("it opens");
+        let mut operations: Vec<_> = (2..).zip(lengths).map(|(main, length)| append(main, *length)).collect();
+        let key = vec![b'u'; 3_000].into();
+        operations.push(Operation::Put { bucket: Bucket::AuthRoles, key, value: Vec::new().into() });
+        backend.commit(&CommitBatch { sequence: 1, operations }).expect("a commit");
+        let mut stream = Vec::new();
+        backend.generation().stream_records(&mut |_| {}, &mut stream).expect("it is written");
+        (stream, steps_of(&*backend.generation()).expect("it is read"))
+    }
+
+    #[test]
+    fn all_records_arrive_compressed() {
+        let (stream, expected) = streamed(&[0, 300, 600_000, 9_000]);
+        assert!(steps_of(&RecordStream::new(&mut &stream[..])).expect("it is valid") == expected);
+        assert!(stream.len() < 60_000, "{}", stream.len());
+    }
+
+    #[test]
+    fn a_cut_or_changed_stream_never_gives_other_records() {
+        let (stream, expected) = streamed(&[300, 20]);
+        for length in 0..stream.len() {
+            assert!(steps_of(&RecordStream::new(&mut &stream[..length])).is_err(), "cut at {length}");
+        }
+        for position in 0..stream.len() {
+            let mut changed = stream.clone();
+            changed[position] ^= 4;
+            let steps = steps_of(&RecordStream::new(&mut &changed[..]));
+            assert!(steps.is_err() || steps.is_ok_and(|steps| steps == expected), "changed at {position}");
+        }
+    }
+
+    #[test]
+    fn what_a_bbolt_file_cannot_hold_is_refused() {
+        let begin = |name| Walk::Begin { name, sequence: 0 };
+        let entry = |key| Walk::Entry { key, value: b"" };
+        let long = vec![1; KEY_BYTES_MAX + 1];
+        let deep = [vec![begin(b"a"); BUCKET_DEPTH_MAX + 1], vec![Walk::End; BUCKET_DEPTH_MAX + 1]].concat();
+        for (steps, is_valid) in [
+            (vec![begin(b"a"), entry(b"x"), begin(b"y"), Walk::End, Walk::End], true),
+            (vec![Walk::End], false),
+            (vec![entry(b"x")], false),
+            (vec![begin(b"a")], false),
+            (vec![begin(b"a"), entry(b""), Walk::End], false),
+            (vec![begin(b"a"), entry(b"x"), entry(b"x"), Walk::End], false),
+            (vec![begin(b"b"), Walk::End, begin(b"a"), Walk::End], false),
+            (vec![begin(b"a"), entry(&long), Walk::End], false),
+            (deep, false),
+        ] {
+            let mut encoder = FrameEncoder::new(Vec::new());
+            steps.iter().for_each(|step| write_step(&mut encoder, *step).expect("it is written"));
+            encoder.write_all(&[FINISHED]).expect("it is written");
+            let stream = encoder.finish().expect("it is written");
+            assert_eq!(steps_of(&RecordStream::new(&mut &stream[..])).is_ok(), is_valid, "{steps:?}");
+        }
+    }
+}

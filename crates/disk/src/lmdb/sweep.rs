@@ -1,0 +1,120 @@
+//! Reads many pieces of a file in the order of their offsets. Neighbours share one read, and the system is told what comes
+//! next, so pieces that are not in the page cache arrive at about the speed of a sequential read.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+/// The longest read, and so the longest piece.
+pub(super) const READ_BYTES_MAX: u64 = 256 * 1024;
+
+/// Reading this much between two pieces is cheaper than another request to the disk.
+const GAP_BYTES_MAX: u64 = 32 * 1024;
+
+/// How many reads the system knows in advance.
+const READS_AHEAD: usize = 128;
+
+/// Passes each item to `visit`, with its `piece` of the file, which is cut short at the end of the file. The items must be
+/// sorted by the start of their pieces, which may overlap.
+pub(super) fn sweep<T, E: From<io::Error>>(
+    file: &File,
+    items: &[T],
+    piece: impl Fn(&T) -> Range<u64>,
+    mut visit: impl FnMut(&T, &[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut unplanned = items;
+    let mut planned = VecDeque::new();
+    let mut buffer = Vec::new();
+    loop {
+        while planned.len() < READS_AHEAD && !unplanned.is_empty() {
+            let (read, count) = next_read(unplanned.iter().map(&piece));
+            announce(file, &read);
+            let (covered, rest) = unplanned.split_at(count);
+            planned.push_back((read, covered));
+            unplanned = rest;
+        }
+        let Some((read, covered)) = planned.pop_front() else { return Ok(()) };
+        let bytes = read_up_to_end(file, &read, &mut buffer)?;
+        let position = |offset: u64| bytes.len().min((offset - read.start) as usize);
+        for item in covered {
+            let Range { start, end } = piece(item);
+            visit(item, &bytes[position(start)..position(end)])?;
+        }
+    }
+}
+
+/// The read that begins with the first piece, and how many pieces it covers.
+fn next_read(mut pieces: impl Iterator<Item = Range<u64>>) -> (Range<u64>, usize) {
+    let mut read = pieces.next().expect("a piece is left");
+    let mut count = 1;
+    for piece in pieces {
+        if piece.start > read.end + GAP_BYTES_MAX || piece.end - read.start > READ_BYTES_MAX {
+            break;
+        }
+        read.end = read.end.max(piece.end);
+        count += 1;
+    }
+    (read, count)
+}
+
+fn read_up_to_end<'b>(file: &File, read: &Range<u64>, buffer: &'b mut Vec<u8>) -> io::Result<&'b [u8]> {
+    let wanted = (read.end - read.start) as usize;
+    buffer.resize(wanted.max(buffer.len()), 0);
+    let mut filled = 0;
+    while filled < wanted {
+        match file.read_at(&mut buffer[filled..wanted], read.start + filled as u64) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(&buffer[..filled])
+}
+
+#[cfg(target_os = "linux")]
+fn announce(file: &File, read: &Range<u64>) {
+    let length = std::num::NonZero::new(read.end - read.start);
+    // Without the advice, the read is only slower.
+    rustix::fs::fadvise(file, read.start, length, rustix::fs::Advice::WillNeed).ok();
+}
+
+#[cfg(not(target_os = "linux"))]
+fn announce(_: &File, _: &Range<u64>) {}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn each_item_gets_its_bytes(mut pieces in prop::collection::vec((0..1_100_000u64, 1..READ_BYTES_MAX), 0..400)) {
+            let content: Vec<u8> = (0..251).collect::<Vec<u8>>().repeat(4_000);
+            let mut file = tempfile::tempfile()?;
+            file.write_all(&content)?;
+            pieces.sort_unstable();
+            let mut expected = pieces.iter();
+            sweep(&file, &pieces, |(start, length)| *start..start + length, |item @ (start, length), bytes| {
+                let rest = content.get(*start as usize..).unwrap_or_default();
+                assert!(expected.next() == Some(item) && bytes == &rest[..rest.len().min(*length as usize)]);
+                io::Result::Ok(())
+            })?;
+            prop_assert_eq!(expected.next(), None);
+        }
+    }
+
+    #[test]
+    fn neighbours_share_a_read() {
+        let pages = |step: u64| (0..1_000).map(move |page| page * step..page * step + 4096);
+        assert_eq!(next_read(pages(4096)), (0..READ_BYTES_MAX, 64));
+        assert_eq!(next_read(pages(12_288)), (0..21 * 12_288 + 4096, 22));
+        assert_eq!(next_read(pages(1 << 20)), (0..4096, 1));
+    }
+}

@@ -1,0 +1,163 @@
+//! Turns a database that the leader sends into a prepared one. Records are imported as they arrive; a bbolt file can be read
+//! only when it is complete, so it is saved first.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use kvorum_api::raftpb;
+use kvorum_base::ids::to_hex;
+use kvorum_disk::IncomingDatabase;
+use kvorum_disk::bolt::BoltFile;
+use kvorum_disk::lmdb::{ImportStep, RecordStream, Records, record_bytes};
+use kvorum_peer::limits::PEER_SNAPSHOT_PIECE_BYTES;
+use kvorum_peer::{DatabaseFormat, IncomingSnapshot};
+use kvorum_replica::ApplyBudget;
+use kvorum_store::{Received, StoredRevisions};
+use kvorum_telemetry::progress::TaskKind;
+
+use super::{Prepared, Snapshots, index_of};
+use crate::member::core::Core;
+
+impl Snapshots {
+    /// Imports a database and passes its message to raft, which installs or refuses it. Blocks until then.
+    pub fn receive(&self, core: &Core, message: raftpb::Message, mut database: IncomingSnapshot) -> anyhow::Result<()> {
+        let bytes = database.length;
+        let began = Instant::now();
+        if database.format == DatabaseFormat::Records {
+            return self.import(core, message, |message| {
+                let records = RecordStream::new(&mut database);
+                let (prepared, sync) = self.prepare(core, &records, TaskKind::Receiving, bytes)?;
+                note_saved(core, message, bytes, began, sync);
+                Ok(prepared)
+            });
+        }
+        let (file, bytes) = self.save(core, &message, &mut database)?;
+        let imported = self.import(core, message, |_| {
+            let records = BoltFile::open(&*self.file_system, &file)?;
+            Ok(self.prepare(core, &records, TaskKind::Importing, bytes)?.0)
+        });
+        self.remove(&file);
+        imported
+    }
+
+    /// Returns the file and its length.
+    fn save(
+        &self,
+        core: &Core,
+        message: &raftpb::Message,
+        database: &mut IncomingSnapshot,
+    ) -> anyhow::Result<(PathBuf, u64)> {
+        let began = Instant::now();
+        let task = core.records.tasks.begin(TaskKind::Receiving);
+        let mut file = IncomingDatabase::create(Arc::clone(&self.file_system), &self.folder)?;
+        let mut piece = vec![0; PEER_SNAPSHOT_PIECE_BYTES];
+        let mut bytes = 0;
+        while let count @ 1.. = database.read(&mut piece)? {
+            file.write(&piece[..count])?;
+            bytes += count as u64;
+            task.note(bytes, database.length);
+        }
+        let written = Instant::now();
+        let saved = file.finish(index_of(message))?;
+        note_saved(core, message, bytes, began, written.elapsed());
+        Ok(saved)
+    }
+
+    fn remove(&self, file: &Path) {
+        if let Err(error) = self.file_system.remove_file(file) {
+            tracing::warn!(path = %file.display(), error = %error, "failed to remove a received database file; delete it to free its space");
+        }
+    }
+
+    /// Calls `prepare` if raft needs the database.
+    fn import(
+        &self,
+        core: &Core,
+        message: raftpb::Message,
+        prepare: impl FnOnce(&raftpb::Message) -> anyhow::Result<Prepared>,
+    ) -> anyhow::Result<()> {
+        anyhow::ensure!(!self.receiving.swap(true, Ordering::AcqRel), "another database snapshot is being received");
+        let _receiving = Receiving(self);
+        let index = index_of(&message);
+        // If the leader did not get the reply to an earlier one, raft replies now. It also tells a former leader of its end.
+        let mut needed = None;
+        core.with_raft(|raft, _, output| needed = raft.offer_database(message, output));
+        let Some(message) = needed else {
+            tracing::info!(
+                snapshot_index = index.0,
+                "ignored a database snapshot: this member has its data already, or a newer leader"
+            );
+            return Ok(());
+        };
+        let prepared = prepare(&message)?;
+        let held = prepared.received.applied().index;
+        anyhow::ensure!(held == index, "it was announced with entries up to {index}, but holds those up to {held}");
+        prepared.generation.mark_received()?;
+        *self.prepared.lock() = Some(prepared);
+        core.with_raft(|raft, _, output| raft.handle_message(message, output));
+        // If raft accepts it, it is installed right here, or by the thread that is writing the log.
+        core.write_round(ApplyBudget::All);
+        anyhow::ensure!(self.prepared.lock().take().is_none(), "snapshot at entry {index} is obsolete");
+        Ok(())
+    }
+
+    /// Writes records of about `total` bytes, and builds their index while they are read back. Also returns the time between
+    /// both, which is that of the sync.
+    fn prepare(
+        &self,
+        core: &Core,
+        records: &dyn Records,
+        kind: TaskKind,
+        total: u64,
+    ) -> anyhow::Result<(Prepared, Duration)> {
+        let config = core.machine().writer().config().clone();
+        let mut revisions = StoredRevisions::new(config.value_budget_bytes);
+        let mut task = core.records.tasks.begin(kind);
+        let mut written = Instant::now();
+        let mut sync = None;
+        let mut verified = 0;
+        let generation = self.backend.prepare(records, &mut |step| match step {
+            ImportStep::Copied { bytes } => {
+                task.note(bytes, total);
+                written = Instant::now();
+            }
+            ImportStep::Revision { key, value } => {
+                if sync.is_none() {
+                    sync = Some(written.elapsed());
+                    task = core.records.tasks.begin(TaskKind::Verifying);
+                }
+                revisions.add(key, value);
+                verified += record_bytes(key, value);
+                task.note(verified, total);
+            }
+        })?;
+        let sync = sync.unwrap_or_else(|| written.elapsed());
+        let received = Received::with(&config, &*generation.received(), revisions)?;
+        Ok((Prepared { generation, received }, sync))
+    }
+}
+
+/// Lets the next database in when it is dropped.
+struct Receiving<'s>(&'s Snapshots);
+
+impl Drop for Receiving<'_> {
+    fn drop(&mut self) {
+        self.0.receiving.store(false, Ordering::Release);
+    }
+}
+
+fn note_saved(core: &Core, message: &raftpb::Message, bytes: u64, began: Instant, sync: Duration) {
+    core.metrics.received_database_seconds.observe_duration(began.elapsed());
+    core.metrics.received_database_fsync_seconds.observe_duration(sync);
+    tracing::info!(
+        local_member_id = to_hex(core.config.member_id),
+        remote_snapshot_sender_id = to_hex(message.from()),
+        member = core.reader.members().describe(message.sender()),
+        incoming_snapshot_index = index_of(message).0,
+        incoming_snapshot_size_bytes = bytes,
+        "received and saved database snapshot"
+    );
+}

@@ -1,0 +1,173 @@
+//! Answers at the ports while a long start has no connection threads yet: a diagnosis learns how far the start has come, and
+//! a probe of `/livez` at a port for metrics learns that a restart would not help. Every other connection waits, as it would in
+//! the system's queue, and is handed to the connection threads.
+
+use std::io;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use kvorum_api::Code;
+use kvorum_api::status::Status;
+use kvorum_net::listener::Listener;
+use kvorum_net::protocol::{self, Protocol};
+use kvorum_net::stream::Stream;
+use kvorum_net::{diagnosis_mark, grpc};
+use kvorum_telemetry::progress::{self, Tasks};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
+
+use crate::front::accepting::{Listeners, wait_for_first_bytes};
+use crate::front::transport::{Port, PortContent};
+use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, STARTING_CONNECTIONS_MAX};
+
+/// A shorter start lets all connections wait.
+const LONG_START_TIME: Duration = Duration::from_secs(1);
+
+const ALIVE: &[u8] =
+    b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n";
+
+/// The ports of a member that starts. Dropping it closes them.
+pub struct Reception {
+    listeners: Listeners,
+    ended: watch::Sender<bool>,
+    /// Returns the connections that wait at each port.
+    thread: Option<JoinHandle<Vec<Vec<TcpStream>>>>,
+}
+
+/// One port, on the thread of the reception.
+struct Desk {
+    port: Arc<Port>,
+    tasks: Arc<Tasks>,
+    ended: watch::Receiver<bool>,
+    connections_max: usize,
+}
+
+impl Reception {
+    /// Holds at most `connections_max` connections over all ports.
+    pub fn open(listeners: Listeners, tasks: &Arc<Tasks>, connections_max: usize) -> io::Result<Self> {
+        let (sender, ended) = watch::channel(false);
+        let connections_max = STARTING_CONNECTIONS_MAX.min(connections_max / listeners.len().max(1));
+        let mut desks = Vec::new();
+        for open in &listeners {
+            let desk =
+                Desk { port: Arc::clone(&open.port), tasks: Arc::clone(tasks), ended: ended.clone(), connections_max };
+            desks.push(desk.serve(open.listener.duplicate()?));
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let thread = std::thread::Builder::new().name("reception".to_owned());
+        let thread = thread.spawn(move || runtime.block_on(join_all(desks)))?;
+        Ok(Self { listeners, ended: sender, thread: Some(thread) })
+    }
+
+    /// Returns the ports with the connections that wait.
+    pub fn close(mut self) -> Listeners {
+        let waiting = self.stop();
+        let mut listeners = std::mem::take(&mut self.listeners);
+        for (open, waiting) in listeners.iter_mut().zip(waiting) {
+            open.accepted = waiting;
+        }
+        listeners
+    }
+
+    fn stop(&mut self) -> Vec<Vec<TcpStream>> {
+        self.ended.send_replace(true);
+        self.thread.take().and_then(|thread| thread.join().ok()).unwrap_or_default()
+    }
+}
+
+impl Drop for Reception {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Desk {
+    async fn serve(self, listener: Listener) -> Vec<TcpStream> {
+        let is_short = tokio::time::timeout(LONG_START_TIME, self.end()).await.is_ok();
+        let Some(acceptor) = (!is_short).then(|| listener.into_acceptor().ok()).flatten() else { return Vec::new() };
+        let mut held = FuturesUnordered::new();
+        let mut waiting = Vec::new();
+        loop {
+            tokio::select! {
+                biased;
+                () = self.end() => break,
+                Some(stream) = held.next() => waiting.extend(stream),
+                accepted = acceptor.accept(), if held.len() < self.connections_max => match accepted {
+                    Ok(stream) => held.push(self.hold(stream)),
+                    Err(_) => tokio::time::sleep(kvorum_net::ACCEPT_PAUSE).await,
+                },
+            }
+        }
+        while let Some(stream) = held.next().await {
+            waiting.extend(stream);
+        }
+        waiting
+    }
+
+    async fn end(&self) {
+        // An error means that the reception is gone.
+        drop(self.ended.clone().wait_for(|ended| *ended).await);
+    }
+
+    /// Returns the connection when the start has ended, unless it was answered or closed.
+    async fn hold(&self, stream: TcpStream) -> Option<TcpStream> {
+        let stream = tokio::net::TcpStream::from_std(stream).ok()?;
+        let is_metrics = self.port.serves == PortContent::Metrics;
+        let is_answered = |first: &[u8]| {
+            if is_metrics {
+                self.port.plain && is_liveness_probe(first)
+            } else {
+                self.port.has_calls() && diagnosis_mark::is_in(first)
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.end() => return stream.into_std().ok(),
+            first = wait_for_first_bytes(&stream, is_answered) => first.ok()?,
+        }
+        let answer =
+            async { if is_metrics { confirm_liveness(stream).await } else { self.tell_progress(stream).await } };
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(DIAGNOSIS_CONNECTION_TIME_MAX, answer) => None,
+            () = self.end() => None,
+        }
+    }
+
+    /// Answers each call with the code `OutOfRange`, which no running member gives to a diagnosis. The text names no key or
+    /// user, so it needs no login.
+    async fn tell_progress(&self, stream: tokio::net::TcpStream) -> Option<()> {
+        let is_tls = !self.port.plain || protocol::detect(&stream).await.ok()? == Protocol::Tls;
+        let stream = match &self.port.tls {
+            Some(tls) if is_tls => tls.accept(stream).await?.stream,
+            _ => Stream::Plain(stream),
+        };
+        let mut connection =
+            h2::server::Builder::new().max_concurrent_streams(1).handshake::<_, &[u8]>(stream).await.ok()?;
+        loop {
+            let (_, mut responder) = connection.accept().await?.ok()?;
+            let text = match self.tasks.report().last() {
+                Some(task) => format!("it is starting, and has been {}", progress::describe(task)),
+                None => "it is starting; its log says what it does".to_owned(),
+            };
+            let mut response = grpc::head_of(grpc::CONTENT_TYPE);
+            grpc::append_status(response.headers_mut(), &Status::new(Code::OutOfRange, text));
+            responder.send_response(response, true).ok()?;
+        }
+    }
+}
+
+fn is_liveness_probe(first: &[u8]) -> bool {
+    (first.starts_with(b"GET /livez ") || first.starts_with(b"GET /livez?")) && first.ends_with(b"\r\n\r\n")
+}
+
+async fn confirm_liveness(mut stream: tokio::net::TcpStream) -> Option<()> {
+    // Closing a connection with unread bytes would reset it.
+    let _request_bytes = stream.read(&mut [0; diagnosis_mark::FIRST_BYTES]).await.ok()?;
+    stream.write_all(ALIVE).await.ok()
+}

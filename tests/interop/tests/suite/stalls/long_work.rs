@@ -1,0 +1,92 @@
+//! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and no fixed time ends it.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use kvorum_testkit::ports::free_address;
+use kvorum_testkit::process::Member;
+use kvorum_testkit::slow_disk::ALL_FILES;
+use kvorum_testkit::{command, http};
+
+use super::recovery::{SHORT_LOG, write_through_purges};
+use super::*;
+
+/// A start syncs it after it has read the database.
+const BACKEND_FOLDER: &str = "/member/backend";
+
+/// Waits until `why` says these words.
+async fn wait_for_why(url: &str, words: &str) {
+    until(&format!("`why` says {words:?}"), async || {
+        let mut why = command::kvorumctl_with_default_timeouts();
+        why.args(["--endpoints", url, "why", "-w", "json"]);
+        let said = command::finish_in_background(why).await.output;
+        if said.contains(words) { Ok(()) } else { Err(said) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_database_arrives_compressed_and_is_stored_once() {
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, SHORT_LOG).await else { return };
+    cluster.members[OTHER_FOLLOWER].kill();
+    cluster.client(LEADER).put("large", "v".repeat(1_000_000)).await;
+    write_through_purges(cluster).await;
+    disks[OTHER_FOLLOWER].stall(NEW_DATABASES);
+    cluster.members[OTHER_FOLLOWER].launch().expect("the member starts");
+    eventually(|| disks[OTHER_FOLLOWER].has_stalled_sync()).await;
+    let receiver = &cluster.members[OTHER_FOLLOWER];
+    let files = std::fs::read_dir(receiver.folder().join("data/member/snap")).expect("the folder exists");
+    let names: Vec<_> = files.map(|file| file.expect("it is readable").file_name()).collect();
+    assert!(names.iter().all(|name| name.to_string_lossy().ends_with(".snap")), "{names:?}");
+    wait_for_why(cluster.members[LEADER].url(), "member-3 has been receiving the leader's database for").await;
+    disks[OTHER_FOLLOWER].resume();
+    wait_for_write(&cluster.client(OTHER_FOLLOWER)).await;
+    cluster.agree().await;
+    let series = format!("etcd_network_peer_received_bytes_total{{From=\"{:x}\"}}", cluster.members[LEADER].id);
+    let received = http::metric(receiver.url(), &series).expect("the metric exists");
+    assert!(received < 500_000.0, "{received} bytes");
+}
+
+#[tokio::test]
+async fn a_member_that_starts_is_alive_says_so_and_keeps_its_clients_waiting() {
+    let metrics = format!("http://{}", free_address());
+    let mut member = Member::prepare(&tools::server_under_test(), &[&format!("--listen-metrics-urls={metrics}")]);
+    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
+    member.set_disk(&disk);
+    member.restart().expect("the member starts");
+    member.stop();
+    disk.stall(BACKEND_FOLDER);
+    member.launch().expect("the member starts");
+    eventually(|| disk.has_stalled_sync()).await;
+    let mut early = TcpStream::connect(member.url().trim_start_matches("http://")).expect("the port is open");
+    early.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("it is sent");
+    wait_for_why(member.url(), "it is starting, and has been reading its database for").await;
+    assert_eq!(http::get(&metrics, "/livez"), (200, "ok\n".to_owned()));
+    disk.resume();
+    let mut answer = String::new();
+    early.read_to_string(&mut answer).expect("it is answered");
+    assert!(answer.contains("etcdserver"), "{answer}");
+}
+
+#[tokio::test]
+async fn the_others_name_a_member_that_starts() {
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(3, &[]).await else { return };
+    cluster.members[FOLLOWER].kill();
+    disks[FOLLOWER].stall(ALL_FILES);
+    cluster.members[FOLLOWER].launch().expect("the member starts");
+    wait_for_why(cluster.members[LEADER].url(), "member-2 does not answer (it is starting").await;
+}
+
+#[tokio::test]
+async fn a_defragmentation_may_outlast_the_timeout_of_short_commands() {
+    let Some(Stage { cluster, disks, .. }) = &Stage::start(1, &[]).await else { return };
+    disks[LEADER].stall(NEW_DATABASES);
+    let mut defragment = command::kvorumctl_with_default_timeouts();
+    defragment.args(["--endpoints", cluster.members[LEADER].url(), "--dial-timeout=1m", "defrag"]);
+    let resume = async {
+        eventually(|| disks[LEADER].has_stalled_sync()).await;
+        tokio::time::sleep(Duration::from_millis(5_500)).await;
+        disks[LEADER].resume();
+    };
+    tokio::join!(command::finish_in_background(defragment), resume).0.check(0, &["Finished defragmenting"]);
+}
