@@ -61,5 +61,5 @@ pub const PEER_CONNECTIONS_MAX: usize = 1024;
 /// Members that introduced themselves but are not in the member list yet; further ones are ignored.
 pub const PEER_REMOTES_MAX: usize = 64;
 
-/// The transport's threads for file access.
+/// The transport's threads that read databases for other members.
 pub const PEER_BLOCKING_THREADS_MAX: usize = 4;

@@ -79,6 +79,8 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 // A later compaction gets its own round, so that those who wait for this one are answered.
                 Ok(CompactionStep::Blocked) if core.machine().writer().finished_compaction() >= Some(target) => break,
                 Ok(CompactionStep::Blocked) => {
+                    // Waiting for readers is no lack of progress.
+                    task = None;
                     std::thread::sleep(READER_CHECK_INTERVAL);
                     core.machine().writer().note_wait(READER_CHECK_INTERVAL);
                     continue;

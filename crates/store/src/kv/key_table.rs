@@ -10,6 +10,7 @@
 //! key, and rarely more.
 
 mod count;
+mod spans;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -17,6 +18,7 @@ use std::ops::{Bound, ControlFlow};
 
 pub(crate) use self::count::Counted;
 use self::count::LiveKeys;
+use self::spans::Spans;
 use super::key_entry::{KeyEntry, head_of};
 use super::key_order::common_length;
 
@@ -48,6 +50,7 @@ struct Chunk {
 pub(crate) struct KeyTable {
     /// Always contains the chunk with the empty bound. No other chunk may be empty.
     chunks: BTreeMap<Box<[u8]>, Chunk>,
+    spans: Spans,
 }
 
 /// What [`KeyTable::retain_from`] does with an entry.
@@ -79,7 +82,8 @@ impl KeyTable {
         }
         let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
         chunk.summarize();
-        Self { chunks: BTreeMap::from_iter(chunks) }
+        let chunks = BTreeMap::from_iter(chunks);
+        Self { spans: Spans::of(&chunks), chunks }
     }
 
     #[inline]
@@ -106,16 +110,26 @@ impl KeyTable {
                 let was_live = entry.is_live();
                 let result = change(Some(entry)).1;
                 chunk.live.note(was_live, entry);
-                chunk.outdated_from = chunk.outdated_from.min(entry.latest().revision.main);
+                let main = entry.latest().revision.main;
+                chunk.outdated_from = chunk.outdated_from.min(main);
+                if entry.is_live() != was_live {
+                    self.spans.note(key, main, if was_live { -1 } else { 1 });
+                }
                 result
             }
             Err(position) => {
                 let (created, result) = change(None);
                 if let Some(entry) = created {
                     assert_eq!(entry.key(), key, "a new entry must have the key that was looked up");
-                    if let Some(upper) = chunk.insert(position, entry) {
-                        let bound = upper.entries[0].key().into();
-                        self.chunks.insert(bound, upper);
+                    let created = entry.is_live().then(|| entry.latest().revision.main);
+                    let upper = chunk.insert(position, entry);
+                    if let Some(main) = created {
+                        self.spans.note(key, main, 1);
+                    }
+                    if let Some(upper) = upper {
+                        let bound: Box<[u8]> = upper.entries[0].key().into();
+                        self.chunks.insert(bound.clone(), upper);
+                        self.spans.add_chunk(&self.chunks, &bound);
                     }
                 }
                 result
@@ -135,7 +149,7 @@ impl KeyTable {
         Entries { entries: entries.iter(), chunks, end }
     }
 
-    /// Like [`Self::range`], chunk by chunk, for changes that add and remove no entry. Returns what `change` ends with.
+    /// Like [`Self::range`], chunk by chunk, to delete keys at the newest revision, or to free their values. Returns what `change` ends with.
     pub(crate) fn change_slices<T>(
         &mut self,
         from: &[u8],
@@ -148,8 +162,12 @@ impl KeyTable {
             let begin = if **bound < *from { chunk.position_of(from) } else { 0 };
             let length = up_to(&chunk.entries[begin..], end).len();
             let flow = change(&mut chunk.entries[begin..begin + length]);
-            chunk.live = LiveKeys::of(&chunk.entries);
-            chunk.find_outdated();
+            let live = LiveKeys::of(&chunk.entries);
+            if live.count != chunk.live.count {
+                self.spans.note(bound, live.changed, live.count.cast_signed() - chunk.live.count.cast_signed());
+                chunk.live = live;
+                chunk.find_outdated();
+            }
             flow.break_value()
         })
     }
@@ -224,15 +242,19 @@ impl KeyTable {
         let Some(Chunk { entries, .. }) = self.chunks.get(bound) else { return };
         let mut later = self.chunks.range::<[u8], _>((Bound::Excluded(bound), Bound::Unbounded));
         let next = later.next().filter(|(_, next)| entries.len() + next.entries.len() <= CHUNK_KEYS / 2);
-        let merged = next.map(|(next, _)| next.clone()).and_then(|next| self.chunks.remove(&next));
-        let chunk = self.chunks.get_mut(bound).expect("looked up above");
-        if let Some(merged) = merged {
+        if let Some((next, merged)) =
+            next.map(|(next, _)| next.clone()).and_then(|next| self.chunks.remove_entry(&next))
+        {
+            let chunk = self.chunks.get_mut(bound).expect("looked up above");
             chunk.entries.extend(merged.entries);
             chunk.summarize();
+            self.spans.remove_chunk(&self.chunks, &next);
         }
+        let chunk = self.chunks.get_mut(bound).expect("looked up above");
         chunk.entries.shrink_to_fit();
         if chunk.entries.is_empty() && !bound.is_empty() {
             self.chunks.remove(bound);
+            self.spans.remove_chunk(&self.chunks, bound);
         }
     }
 

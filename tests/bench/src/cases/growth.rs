@@ -1,5 +1,5 @@
 //! What must not grow with the number of keys, and what may grow only as fast: `--keys` keys of 57 bytes, put in random order,
-//! with values of 512 bytes. Compare two sizes. With `ETCD_VALUE_BUDGET_BYTES=0`, the anonymous memory is nearly all index.
+//! with values of 512 bytes. Compare two sizes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -54,6 +54,13 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     rows.push(recovery::with_memory(restarted, &server)?);
     rows.push(recovery::restart_cold(&mut server, label("restart, empty page cache"))?);
     rows.push(recovery::join(trial, &server, label("a new member"))?.0);
+
+    // etcd ignores this. Anonymous memory is then nearly all index.
+    server.member.set_environment(vec![("ETCD_VALUE_BUDGET_BYTES".to_owned(), "0".into())]);
+    server.kill();
+    server.resume_within(recovery::RECOVERY_TIME_MAX)?;
+    beside::settle();
+    rows.push(recovery::with_memory(Row::new(label("no values in memory")), &server)?);
     Ok(rows)
 }
 

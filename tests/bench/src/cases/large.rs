@@ -1,7 +1,6 @@
 //! A store that is far larger than the memory for values: `--keys` keys with values of 3,900 bytes, put once each.
 //! Measures how fast it fills, the latency of puts and reads across all keys, the memory it uses, how soon it is ready
-//! after a restart, and how soon a new member has all data. For comparison, run it with few keys as well, and set
-//! `ETCD_VALUE_BUDGET_BYTES`.
+//! after a restart, and how soon a new member has all data. For comparison, run it with few keys as well.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
