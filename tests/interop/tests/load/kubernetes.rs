@@ -4,8 +4,10 @@
 //!
 //! `KVORUM_TEST_SERVER` selects the server: the same test passes on etcd 3.7.
 
+mod api_server;
 mod manifests;
 mod restore_keys;
+mod split;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -1,17 +1,11 @@
 //! A deleted namespace comes back from the archive, under a running `kube-apiserver`.
 
-use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
-
-use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::certificates::write;
 use kvorum_testkit::command;
-use kvorum_testkit::ports::free_port;
 use kvorum_testkit::process::Member;
-use kvorum_testkit::wait::{POLL_INTERVAL, until};
 use kvorum_testkit::{Folder, tools};
 
-use super::Process;
+use super::api_server::{Kubernetes, wait_for};
 
 const OBJECTS: &str = "---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {color: blue}}
@@ -24,54 +18,11 @@ const OBJECTS: &str = "---
 
 const KINDS: &str = "configmaps,secrets,deployments";
 
-/// An API server on the loopback interface, without controllers.
-struct Kubernetes {
-    _server: Process,
-    kubectl: PathBuf,
-    port: u16,
-    folder: Folder,
-}
-
-impl Kubernetes {
-    fn start(api_server: PathBuf, kubectl: PathBuf, member: &Member) -> Kubernetes {
-        let folder = Folder::new();
-        let port = free_port();
-        let authority = Authority::new("kubernetes");
-        let issued = authority.issue(CertificateSpec { names: &["127.0.0.1"], ..CertificateSpec::default() });
-        let (certificate, key) = write_pair(folder.path(), "server", &issued);
-        write(folder.path(), "ca.pem", authority.pem());
-        write(folder.path(), "tokens", "admin-token,admin,1,system:masters\n");
-        let log = fs::File::create(folder.file("log")).expect("a log file");
-        let mut command = Command::new(api_server);
-        command.current_dir(folder.path()).env_clear().stderr(log);
-        command.args([format!("--etcd-servers={}", member.url()), format!("--secure-port={port}")]);
-        command.args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none"]);
-        command.args([
-            "--token-auth-file=tokens",
-            "--service-account-issuer=test",
-            "--service-cluster-ip-range=10.0.0.0/24",
-        ]);
-        command.arg("--tls-cert-file").arg(&certificate).arg("--tls-private-key-file").arg(&key);
-        command.arg("--service-account-key-file").arg(&certificate).arg("--service-account-signing-key-file").arg(&key);
-        Kubernetes { _server: Process(command.spawn().expect("the API server starts")), kubectl, port, folder }
-    }
-
-    fn try_kubectl(&self, arguments: &str) -> Result<String, String> {
-        let mut command = Command::new(&self.kubectl);
-        command.current_dir(self.folder.path()).env_clear().env("HOME", self.folder.path());
-        command.args([&format!("--server=https://127.0.0.1:{}", self.port), "--certificate-authority=ca.pem"]);
-        tools::run(command.arg("--token=admin-token").args(arguments.split(' ')))
-    }
-
-    fn kubectl(&self, arguments: &str) -> String {
-        self.try_kubectl(arguments).unwrap_or_else(|error| panic!("{error}"))
-    }
-
-    /// The namespace `shop` and its objects, without their resource versions.
-    fn shop(&self) -> Vec<String> {
-        let text = self.kubectl("get namespace shop -o yaml") + &self.kubectl(&format!("get {KINDS} -n shop -o yaml"));
-        text.lines().filter(|line| !line.contains("resourceVersion:")).map(str::to_owned).collect()
-    }
+/// The namespace `shop` and its objects, without their resource versions.
+fn shop(kubernetes: &Kubernetes) -> Vec<String> {
+    let text =
+        kubernetes.kubectl("get namespace shop -o yaml") + &kubernetes.kubectl(&format!("get {KINDS} -n shop -o yaml"));
+    text.lines().filter(|line| !line.contains("resourceVersion:")).map(str::to_owned).collect()
 }
 
 #[tokio::test]
@@ -82,7 +33,7 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
     let folder = Folder::new();
     let archive = format!("--archive={}", folder.file("archive"));
     let member = Member::start(&tools::kvorum(), &[&archive]).expect("the member starts");
-    let kubernetes = Kubernetes::start(api_server, kubectl, &member);
+    let kubernetes = Kubernetes::start(api_server, kubectl, &member, &[]);
     wait_for("the API server is ready", || kubernetes.try_kubectl("get --raw /readyz")).await;
 
     write(kubernetes.folder.path(), "objects.yaml", OBJECTS);
@@ -90,7 +41,7 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
         kubernetes.kubectl(&format!("create namespace {namespace}"));
         kubernetes.kubectl(&format!("create -n {namespace} -f objects.yaml --validate=false"));
     }
-    let before = kubernetes.shop();
+    let before = shop(&kubernetes);
     assert!(before.iter().any(|line| line.trim() == "color: blue"), "{before:?}");
     let at = format!("--at={}", member.client().status().await.header.expect("a header").revision);
 
@@ -115,23 +66,13 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
     restore(&["--yes", "--exact", "/registry/namespaces/shop"]).expect("the namespace is restored");
     prefixes.for_each(|prefix| drop(restore(&["--yes", &prefix]).expect("the objects are restored")));
 
-    assert_eq!(kubernetes.shop(), before);
+    assert_eq!(shop(&kubernetes), before);
     assert_eq!(kubernetes.kubectl(&format!("get {KINDS} -n shop-test -o name")), "");
     // The API server's cache has them too, and they can be changed.
     let cached = "get --raw /apis/apps/v1/namespaces/shop/deployments?resourceVersion=0";
     assert_eq!(kubernetes.kubectl("scale -n shop deployment web --replicas=4"), "deployment.apps/web scaled\n");
     wait_for("the cache has the restored keys", || {
         kubernetes.try_kubectl(cached)?.find("\"replicas\":4").ok_or("the cache is behind".to_owned())
-    })
-    .await;
-}
-
-/// Repeats a command until it succeeds.
-async fn wait_for<T>(what: &str, command: impl Fn() -> Result<T, String>) {
-    until(what, async || {
-        // Each attempt starts a large program.
-        tokio::time::sleep(50 * POLL_INTERVAL).await;
-        command()
     })
     .await;
 }

@@ -1,0 +1,67 @@
+//! A real `kube-apiserver` with `kubectl`.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
+use kvorum_testkit::ports::free_port;
+use kvorum_testkit::process::Member;
+use kvorum_testkit::wait::{POLL_INTERVAL, until};
+use kvorum_testkit::{Folder, tools};
+
+use super::Process;
+
+/// An API server on the loopback interface, without controllers.
+pub struct Kubernetes {
+    _server: Process,
+    kubectl: PathBuf,
+    port: u16,
+    pub folder: Folder,
+}
+
+impl Kubernetes {
+    pub fn start(api_server: PathBuf, kubectl: PathBuf, member: &Member, flags: &[&str]) -> Kubernetes {
+        let folder = Folder::new();
+        let port = free_port();
+        let authority = Authority::new("kubernetes");
+        let issued = authority.issue(CertificateSpec { names: &["127.0.0.1"], ..CertificateSpec::default() });
+        let (certificate, key) = write_pair(folder.path(), "server", &issued);
+        write(folder.path(), "ca.pem", authority.pem());
+        write(folder.path(), "tokens", "admin-token,admin,1,system:masters\n");
+        let log = fs::File::create(folder.file("log")).expect("a log file");
+        let mut command = Command::new(api_server);
+        command.current_dir(folder.path()).env_clear().stderr(log).args(flags);
+        command.args([format!("--etcd-servers={}", member.url()), format!("--secure-port={port}")]);
+        command.args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none"]);
+        command.args([
+            "--token-auth-file=tokens",
+            "--service-account-issuer=test",
+            "--service-cluster-ip-range=10.0.0.0/24",
+        ]);
+        command.arg("--tls-cert-file").arg(&certificate).arg("--tls-private-key-file").arg(&key);
+        command.arg("--service-account-key-file").arg(&certificate).arg("--service-account-signing-key-file").arg(&key);
+        Kubernetes { _server: Process(command.spawn().expect("the API server starts")), kubectl, port, folder }
+    }
+
+    pub fn try_kubectl(&self, arguments: &str) -> Result<String, String> {
+        let mut command = Command::new(&self.kubectl);
+        command.current_dir(self.folder.path()).env_clear().env("HOME", self.folder.path());
+        command.args([&format!("--server=https://127.0.0.1:{}", self.port), "--certificate-authority=ca.pem"]);
+        tools::run(command.arg("--token=admin-token").args(arguments.split(' ')))
+    }
+
+    pub fn kubectl(&self, arguments: &str) -> String {
+        self.try_kubectl(arguments).unwrap_or_else(|error| panic!("{error}"))
+    }
+}
+
+/// Repeats a command until it succeeds.
+pub async fn wait_for<T>(what: &str, command: impl Fn() -> Result<T, String>) {
+    until(what, async || {
+        // Each attempt starts a large program.
+        tokio::time::sleep(50 * POLL_INTERVAL).await;
+        command()
+    })
+    .await;
+}
