@@ -1,6 +1,5 @@
 //! Exponential backoff with jitter, so that clients do not retry in step. It decides how long to wait, not whether to retry.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 /// The pauses between attempts.
@@ -36,9 +35,14 @@ fn jittered(pause: Duration) -> Duration {
 }
 
 /// A random number, good enough for jitter; the standard library seeds it differently each time.
+#[cfg(not(test))]
 pub fn random() -> u64 {
+    use std::hash::{BuildHasher, Hasher, RandomState};
     RandomState::new().build_hasher().finish()
 }
+
+#[cfg(test)]
+pub(crate) use crate::simulation::random;
 
 #[cfg(test)]
 mod tests {

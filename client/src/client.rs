@@ -7,6 +7,7 @@ use crate::auth::Auth;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::connection::Connection;
+use crate::debug::debug_fields;
 use crate::diagnostics::Diagnostics;
 use crate::error::Result;
 use crate::keys::IntoBytes;
@@ -28,6 +29,8 @@ pub struct Client {
     auth: Auth,
     maintenance: Maintenance,
 }
+
+debug_fields!(Client: connection);
 
 impl Client {
     /// Connects to a cluster with the default configuration, and waits until one endpoint answers. Takes one address, several

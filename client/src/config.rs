@@ -105,7 +105,8 @@ pub(crate) enum Credentials {
 
 /// A source of tokens that the client cannot request from the server, such as JSON web tokens that you sign.
 pub trait TokenSource: Send + Sync + 'static {
-    /// Returns a fresh token. Called when the client logs in, and whenever the server rejects the last token as stale.
+    /// Returns a fresh token. Called when the client logs in, whenever the server rejects the last token as stale, and
+    /// at most every 10 s while requests go unanswered.
     fn token(&self) -> BoxFuture<'_, Result<String, Error>>;
 }
 

@@ -1,6 +1,7 @@
 //! What the six API modules share: transport, login, retry rules and timeouts. Every call of the crate goes through
 //! [`Connection::call`], [`Connection::download`] or [`Connection::open_stream`]; nothing else retries a call.
 
+use std::fmt;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -34,6 +35,10 @@ const TOKEN_PAUSES_MAX: usize = 5;
 /// this much, so that a member that never answers does not use up all of it.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
 
+/// A request is overdue after a quarter of its timeout, within these bounds.
+const PATIENCE_MIN: Duration = Duration::from_millis(50);
+const PATIENCE_MAX: Duration = Duration::from_secs(1);
+
 /// Timeout of one automatic update of the endpoints (clientv3's `autoSync`).
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -57,11 +62,21 @@ const NO_USER: &str = "authentication is on, and this client has no user";
 ///
 /// "Not executed" means: it was not sent, the server said so in HTTP/2 (a refused stream), or the member had no leader and
 /// refused it.
+///
+/// After a restore from a snapshot, etcd neither accepts nor rejects an old token: it lets the call wait. So if a request
+/// has no answer for a second, the client logs in again in the background, at most every 10 s. That call may time out.
 #[derive(Clone)]
 pub struct Connection {
     inner: Arc<Inner>,
     timeout: Duration,
     endpoint: Option<Arc<str>>,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut connection = formatter.debug_struct("Connection");
+        connection.field("config", &self.inner.config).field("timeout", &self.timeout).finish_non_exhaustive()
+    }
 }
 
 /// The state shared by all clones of a connection. Background tasks hold only weak references to it.
@@ -281,7 +296,7 @@ impl Connection {
             let outcome = match attempts.token().await {
                 Ok(token) => {
                     let head = attempts.head(&token);
-                    let outcome = self.inner.transport.unary(head, message.clone()).await;
+                    let outcome = self.doubting(&token, self.inner.transport.unary(head, message.clone())).await;
                     outcome.map_err(|failure| (classify(failure), Some(token)))
                 }
                 Err(error) => Err((error, None)),
@@ -331,15 +346,47 @@ impl Connection {
                 Ok((mut stream, token)) => {
                     stream.send(request)?;
                     stream.send.close();
-                    match timeout_at(deadline, stream.receive()).await {
+                    // The first part of a range or snapshot may take long, on any member.
+                    let is_quick = method.path == method::LEASE_KEEP_ALIVE.path;
+                    let limit = attempts.head(&token).deadline.filter(|_| is_quick).unwrap_or(deadline);
+                    match timeout_at(limit, self.doubting(&token, stream.receive())).await {
                         Ok(Ok(first)) => return Ok((stream, first)),
                         Ok(Err(error)) => (error, Some(token)),
-                        Err(_) => (Error::deadline("context deadline exceeded", Sent::Maybe), Some(token)),
+                        Err(_) => {
+                            stream.receive.avoid_member();
+                            (Error::deadline("context deadline exceeded", Sent::Maybe), Some(token))
+                        }
                     }
                 }
                 Err(error) => (error, None),
             };
             attempts.wait_or_fail(error, token.as_ref()).await?;
+        }
+    }
+
+    /// How long a request may be without an answer before it is overdue.
+    pub(crate) fn patience(&self) -> Duration {
+        (self.timeout / 4).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    }
+
+    /// Waits for the answer to a request, and doubts its token if that is overdue.
+    async fn doubting<T>(&self, token: &Token, answer: impl Future<Output = T>) -> T {
+        let mut answer = std::pin::pin!(answer);
+        if self.inner.login.can_refresh() {
+            match tokio::time::timeout(self.patience(), &mut answer).await {
+                Ok(answer) => return answer,
+                Err(_) => self.doubt(token),
+            }
+        }
+        answer.await
+    }
+
+    /// Logs in again in the background. etcd waits until it has applied the log index in a token, which a restored
+    /// cluster may never reach.
+    pub(crate) fn doubt(&self, token: &Token) {
+        if self.inner.login.begin_doubt(token) {
+            let doubt = Doubt { connection: self.with_timeout(self.inner.config.request_timeout), login: None };
+            tokio::spawn(doubt.log_in());
         }
     }
 
@@ -370,9 +417,7 @@ impl Connection {
         };
         let token = self.inner.login.token(authenticate);
         match deadline {
-            Some(deadline) => timeout_at(deadline, token)
-                .await
-                .unwrap_or_else(|_| Err(Error::deadline("the login took too long", Sent::Never))),
+            Some(deadline) => timeout_at(deadline, token).await.unwrap_or_else(|_| Err(slow_login())),
             None => token.await,
         }
     }
@@ -409,6 +454,31 @@ impl Connection {
             sleep(pause).await;
         }
     }
+}
+
+/// A login for a doubted token. It is also ended if its runtime is dropped, which need not be the client's.
+struct Doubt {
+    connection: Connection,
+    login: Option<Result<Option<String>>>,
+}
+
+impl Doubt {
+    async fn log_in(mut self) {
+        let connection = &self.connection;
+        let deadline = deadline_after(connection.timeout);
+        let authenticate = |user, password| connection.authenticate(user, password, deadline);
+        self.login = timeout_at(deadline, connection.inner.login.request_token(authenticate)).await.ok();
+    }
+}
+
+impl Drop for Doubt {
+    fn drop(&mut self) {
+        self.connection.inner.login.end_doubt(self.login.take().unwrap_or_else(|| Err(slow_login())));
+    }
+}
+
+fn slow_login() -> Error {
+    Error::deadline("the login took too long", Sent::Never)
 }
 
 /// Updates the endpoints from the cluster at an interval, until the connection is dropped.

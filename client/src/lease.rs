@@ -14,26 +14,41 @@
 //! # Ok(()) }
 //! ```
 //!
-//! All keep-alives of a [`Lease`] share one gRPC stream, which is reopened after a failure. A keep-alive ends once,
+//! All keep-alives of a [`Lease`] share one gRPC stream, which is reopened after a failure. A renewal without an
+//! answer for a tenth of the TTL, or at least half a second, is also sent to another member. A keep-alive ends once,
 //! with a [`LeaseEnd`] that gives the reason.
+//!
+//! # Another history
+//!
+//! A restore from a snapshot brings back leases with keys that were deleted since, such as those of released locks. So
+//! a [`LeaseGuard`] or session ends with [`LeaseEnd::HistoryChanged`], and lets its lease expire, if
+//!
+//! - the cluster's id has changed, or the name of its history, if the keep-alive stream has one,
+//! - the cluster's revision is lower than at an earlier renewal, and the user may read the key `\0`,
+//! - a lock or election of the session finds a key that it has released, or its watch
+//!   [notices the restore](crate::watcher#another-history).
+//!
+//! To be sure with etcd, restore with a new `--initial-cluster-token`, which changes the id.
 
 mod guard;
+mod life;
 mod task;
 
 use std::future::IntoFuture;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_core::Stream;
 use kvorum_api::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::buffer::Buffer;
 use crate::connection::{Connection, deadline_after};
+use crate::debug::debug_fields;
 use crate::error::{Error, EtcdError, Result};
 use crate::method::{self, Repeat};
 use crate::response::{
@@ -44,7 +59,8 @@ use crate::transport::{BoxFuture, Sent};
 use crate::{runtime, streaming};
 
 pub use guard::{Hold, LeaseGuard};
-use task::{Command, Task};
+pub(crate) use life::Life;
+use task::{Answers, Command, Renewal, Task};
 
 /// How many answers may wait for the reader of a [`KeepAlive`]. Beyond it the oldest are dropped (clientv3 drops the
 /// newest).
@@ -56,6 +72,8 @@ pub struct Lease {
     connection: Connection,
     handle: Arc<Handle>,
 }
+
+debug_fields!(Lease: connection);
 
 /// Sends commands to the background task, which ends when its last user is dropped.
 struct Handle {
@@ -69,7 +87,7 @@ impl Lease {
     pub fn new(connection: &Connection) -> Self {
         // Each keep-alive sends two commands, so the number of keep-alives bounds this queue.
         let (commands, receiver) = mpsc::unbounded_channel();
-        streaming::start(connection.clone(), Task::new(), receiver);
+        streaming::start(connection.clone(), Task::default(), receiver);
         Self { connection: connection.clone(), handle: Arc::new(Handle { commands }) }
     }
 
@@ -139,13 +157,14 @@ impl Lease {
     /// Keeps a lease alive until the returned value is dropped. Several of them may keep the same lease alive.
     pub fn keep_alive(&self, id: impl Into<LeaseId>) -> KeepAlive {
         // The remaining time of the lease is unknown: the first answer must come within the timeout of a call.
-        self.keep_alive_for(id.into(), self.connection.timeout())
+        self.keep_alive_from(id.into(), deadline_after(self.connection.timeout()))
     }
 
-    fn keep_alive_for(&self, id: LeaseId, lasts: Duration) -> KeepAlive {
+    /// The first answer must arrive by `until`.
+    fn keep_alive_from(&self, id: LeaseId, until: Instant) -> KeepAlive {
         let buffer = Buffer::new();
         let number = task::next_number();
-        let command = Command::Keep { number, id: id.0, buffer: buffer.clone(), lasts };
+        let command = Command::Keep { number, id: id.0, buffer: buffer.clone(), until };
         if self.handle.commands.send(command).is_err() {
             buffer.finish(Err(LeaseEnd::Failed(runtime::ended())));
         }
@@ -154,7 +173,7 @@ impl Lease {
 }
 
 /// A request to grant a lease, created by [`Lease::grant`]. `.await` sends it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a lease is not granted until it is awaited"]
 pub struct Grant {
     lease: Lease,
@@ -186,7 +205,7 @@ impl IntoFuture for Grant {
 }
 
 /// A request for the remaining time of a lease, created by [`Lease::time_to_live`]. `.await` sends it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct TimeToLive {
     connection: Connection,
@@ -219,9 +238,11 @@ impl IntoFuture for TimeToLive {
 pub struct KeepAlive {
     id: LeaseId,
     number: u64,
-    buffer: Buffer<Result<LeaseKeepAliveResponse, LeaseEnd>>,
+    buffer: Answers,
     handle: Arc<Handle>,
 }
+
+debug_fields!(KeepAlive: id);
 
 impl KeepAlive {
     /// The lease.
@@ -234,13 +255,17 @@ impl KeepAlive {
     pub async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, LeaseEnd>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
+
+    async fn next_renewal(&mut self) -> Option<Result<Renewal, LeaseEnd>> {
+        std::future::poll_fn(|context| self.buffer.poll_take(context)).await.map(|taken| taken.item)
+    }
 }
 
 impl Stream for KeepAlive {
     type Item = Result<LeaseKeepAliveResponse, LeaseEnd>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Poll::Ready(ready!(self.buffer.poll_take(context)).map(|taken| taken.item))
+        Poll::Ready(ready!(self.buffer.poll_take(context)).map(|taken| taken.item.map(|renewal| renewal.response)))
     }
 }
 
@@ -266,6 +291,9 @@ pub enum LeaseEnd {
     /// The key of a lock or leadership was deleted, although its lease may still exist. Only their guards report this.
     #[error("the key of the lock or leadership was deleted")]
     KeyDeleted,
+    /// The cluster has [another history](self#another-history). Only guards and sessions report this.
+    #[error("the cluster has another history, as after a restore from a snapshot; start a new lease or session")]
+    HistoryChanged,
 }
 
 impl From<LeaseEnd> for Error {

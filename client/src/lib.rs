@@ -120,9 +120,12 @@ pub mod watcher;
 
 mod backoff;
 mod buffer;
+mod debug;
 mod login;
 mod method;
 mod runtime;
+#[cfg(test)]
+mod simulation;
 mod streaming;
 #[cfg(feature = "tls")]
 mod tls;

@@ -1,12 +1,17 @@
 //! The authentication token of calls: requested when first needed, once for all waiting calls, and again after the
-//! server rejected it as stale. Passwords and tokens are never logged and never part of an error.
+//! server rejected it as stale or left a request with it unanswered. Passwords and tokens are never logged and never part of an error.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::config::Credentials;
 use crate::error::Result;
+
+/// The pause between logins for a token that was not rejected, so that they add little to the load of a slow cluster.
+const DOUBT_PAUSE: Duration = Duration::from_secs(10);
 
 /// A token and the number of the login that it came from.
 #[derive(Clone, Default)]
@@ -27,6 +32,17 @@ pub struct Login {
 struct Current {
     token: Token,
     is_fresh: bool,
+    /// A login for a doubted token is running.
+    is_doubted: bool,
+    /// When the cluster last answered such a login.
+    doubted_at: Option<Instant>,
+}
+
+impl Current {
+    fn replace(&mut self, text: Option<String>) {
+        self.token = Token { text: text.map(Into::into), generation: self.token.generation + 1 };
+        self.is_fresh = true;
+    }
 }
 
 impl Login {
@@ -79,15 +95,43 @@ impl Login {
         if let Some(token) = self.fresh() {
             return Ok(token);
         }
-        let text = match &self.credentials {
-            Credentials::Password { user, password } => authenticate(user.clone(), password.clone()).await?,
-            Credentials::Source(source) => Some(source.token().await?),
-            Credentials::None | Credentials::Token(_) => None,
-        };
+        let text = self.request_token(authenticate).await?;
         let mut current = self.current.lock();
-        current.token = Token { text: text.map(Into::into), generation: current.token.generation + 1 };
-        current.is_fresh = true;
+        current.replace(text);
         Ok(current.token.clone())
+    }
+
+    /// Whether to replace a token whose request is overdue. If so, [`Self::end_doubt`] must follow.
+    pub fn begin_doubt(&self, token: &Token) -> bool {
+        let mut current = self.current.lock();
+        let is_in_use = current.is_fresh && current.token.generation == token.generation && token.text.is_some();
+        let is_due = !current.is_doubted && current.doubted_at.is_none_or(|last| last.elapsed() >= DOUBT_PAUSE);
+        let begins = self.can_refresh() && is_in_use && is_due;
+        current.is_doubted |= begins;
+        begins
+    }
+
+    /// If the login has failed, the token stays in use: it may still serve reads that need no quorum.
+    pub fn end_doubt(&self, login: Result<Option<String>>) {
+        let mut current = self.current.lock();
+        current.is_doubted = false;
+        if !login.as_ref().is_err_and(|error| error.is_transient()) {
+            current.doubted_at = Some(Instant::now());
+        }
+        if let Ok(text) = login {
+            current.replace(text);
+        }
+    }
+
+    pub async fn request_token<F>(&self, authenticate: impl FnOnce(String, String) -> F) -> Result<Option<String>>
+    where
+        F: Future<Output = Result<Option<String>>>,
+    {
+        match &self.credentials {
+            Credentials::Password { user, password } => authenticate(user.clone(), password.clone()).await,
+            Credentials::Source(source) => source.token().await.map(Some),
+            Credentials::None | Credentials::Token(_) => Ok(None),
+        }
     }
 
     fn fresh(&self) -> Option<Token> {

@@ -1,21 +1,31 @@
-//! A background task that owns one gRPC stream for many users (all watches of a watcher, all keep-alives of leases): it
-//! opens the stream when needed, reopens it after a failure, and handles the users' commands at any time. The [`Owner`]
+//! A background task that owns the gRPC streams of many users (all watches of a watcher, all keep-alives of leases): it
+//! opens a stream when needed, reopens it after a failure, and handles the users' commands at any time. The [`Owner`]
 //! decides which messages are sent. The task must never wait for a user.
+//!
+//! A stream whose answers are overdue, or whose token is stale, is *replaced*: a new one gets the open requests, and the
+//! old one is still read while it is of use. So a member that is only slow, or a token that expires, costs nothing.
 
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use kvorum_api::HistoryName;
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
+use crate::backoff::Backoff;
 use crate::connection::{Connection, Stream};
 use crate::error::{Code, Error, ErrorKind};
 use crate::login::Token;
 use crate::method::Method;
 use crate::runtime;
+use crate::transport::BoxFuture;
 
-/// The protocol spoken on a stream. No method may block.
+/// How many replaced streams a task keeps. Beyond it, the oldest of those that are needed least is closed.
+const REPLACED_STREAMS_MAX: usize = 64;
+
+/// The protocol spoken on the streams. No method may block.
 pub trait Owner {
     /// Commands from users to the task.
     type Command;
@@ -27,28 +37,41 @@ pub trait Owner {
     /// Whether no stream is needed now.
     fn is_idle(&self) -> bool;
 
+    /// Whether there is work for a new stream.
+    fn wants_stream(&self) -> bool {
+        !self.is_idle()
+    }
+
+    /// How long the newest stream may be silent; None while no answer is awaited.
+    fn patience(&self) -> Option<Duration>;
+
+    /// What a replaced stream is still needed for.
+    fn need(&self, stream: StreamId) -> Need;
+
     /// Handles a user's command.
     fn handle_command(&mut self, command: Self::Command);
 
-    /// Called when a new stream is open. Requests sent on the previous stream get no answer on this one.
-    fn on_open(&mut self);
+    /// Called when a new stream is open. It must get all requests that still lack an answer.
+    fn on_open(&mut self, stream: StreamId);
 
-    /// Called before the first answer on a stream.
-    fn on_history(&mut self, _name: Option<HistoryName>) {}
-
-    /// Called when the stream is closed.
-    fn on_close(&mut self);
+    /// Called when a stream is closed.
+    fn on_close(&mut self, stream: StreamId);
 
     /// Whether a request is waiting to be sent.
-    fn has_request(&self) -> bool;
+    fn has_request(&self, stream: StreamId) -> bool;
 
     /// The next request. Called only when it can be sent.
-    fn next_request(&mut self) -> Option<Self::Request>;
+    fn next_request(&mut self, stream: StreamId) -> Option<Self::Request>;
 
-    /// Handles an answer. After an error the stream is closed, and reopened unless the error is final.
-    fn handle_answer(&mut self, answer: Self::Answer, connection: &Connection) -> Result<(), Error>;
+    /// Handles an answer. If the error is a stale token, the stream is replaced; after any other it is closed.
+    fn handle_answer(&mut self, answer: Self::Answer, origin: Origin, connection: &Connection) -> Result<(), Error>;
 
-    /// Fails all users with this error, since no stream can be opened.
+    /// Fails the users that need a new stream, since none can be opened.
+    fn fail_waiting(&mut self, error: &Error) {
+        self.fail_all(error);
+    }
+
+    /// Fails all users.
     fn fail_all(&mut self, error: &Error);
 
     /// When to call [`Self::handle_timers`] next.
@@ -60,26 +83,248 @@ pub trait Owner {
     fn handle_timers(&mut self) {}
 }
 
-/// How a stream ended.
-enum End {
-    /// The stream is not needed at the moment.
-    Idle,
-    /// The last user was dropped.
-    Unused,
-    /// `was_answered`: the server answered at least once.
-    Failed { error: Error, was_answered: bool },
+/// Identifies a stream of one task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StreamId(u64);
+
+/// Where an answer comes from.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Origin {
+    pub stream: StreamId,
+    /// That of the stream, if its member names it.
+    pub history: Option<HistoryName>,
+}
+
+/// What is lost if a stream is closed, from the least to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    Nothing,
+    /// Answers that a newer stream was asked for too.
+    Answers,
+    /// Users that it serves.
+    Users,
 }
 
 type Commands<O> = mpsc::UnboundedReceiver<<O as Owner>::Command>;
 
-/// An owner and its command queue. Fails all users when the runtime is dropped, since they would otherwise wait
-/// forever.
-struct OwnerGuard<O: Owner> {
-    owner: O,
-    commands: Commands<O>,
+/// Starts the task, which runs until the last user is dropped.
+pub fn start<O>(connection: Connection, owner: O, commands: Commands<O>)
+where
+    O: Owner<Command: Send, Request: Send, Answer: Send> + Send + 'static,
+{
+    let backoff = connection.backoff();
+    let task = Task {
+        connection,
+        owner,
+        commands,
+        streams: Vec::new(),
+        current: None,
+        last_id: StreamId::default(),
+        opening: None,
+        pause: Duration::ZERO,
+        backoff,
+        silent_since: None,
+        turn: 0,
+    };
+    tokio::spawn(task.run());
 }
 
-impl<O: Owner> Drop for OwnerGuard<O> {
+struct Task<O: Owner> {
+    connection: Connection,
+    owner: O,
+    commands: Commands<O>,
+    /// The oldest first.
+    streams: Vec<OpenStream>,
+    /// The stream that is not replaced.
+    current: Option<StreamId>,
+    last_id: StreamId,
+    opening: Option<BoxFuture<'static, Result<(Stream, Token), Error>>>,
+    /// Before the next stream is opened.
+    pause: Duration,
+    backoff: Backoff,
+    /// Since when the owner waits for the current stream without any answer.
+    silent_since: Option<Instant>,
+    /// Which stream is read first, so that a busy one does not starve the others.
+    turn: usize,
+}
+
+struct OpenStream {
+    origin: Origin,
+    stream: Stream,
+    token: Token,
+    was_answered: bool,
+}
+
+enum Event<O: Owner> {
+    Command(Option<O::Command>),
+    Opened(Result<(Stream, Token), Error>),
+    /// From the stream with this index.
+    Answer(usize, Result<Option<O::Answer>, Error>),
+    Time,
+}
+
+impl<O: Owner> Task<O> {
+    async fn run(mut self) {
+        loop {
+            self.close_unneeded();
+            self.open_if_needed();
+            let wake_at = self.owner.next_timer().into_iter().chain(self.overdue_at()).min();
+            let mut timer = pin!(wake_at.map(sleep_until));
+            match std::future::poll_fn(|context| self.poll_event(timer.as_mut(), context)).await {
+                Event::Command(None) => return,
+                Event::Command(Some(command)) => self.owner.handle_command(command),
+                Event::Opened(Ok((stream, token))) => self.add(stream, token),
+                Event::Opened(Err(error)) => self.retry_or_fail(&error),
+                Event::Answer(index, answer) => self.handle_answer(index, answer),
+                Event::Time => {}
+            }
+            self.owner.handle_timers();
+            self.replace_if_overdue();
+        }
+    }
+
+    fn close_unneeded(&mut self) {
+        if self.owner.is_idle() {
+            self.opening = None;
+            self.pause = Duration::ZERO;
+            while !self.streams.is_empty() {
+                self.close(0);
+            }
+        }
+        loop {
+            let ids = self.streams.iter().map(|open| open.origin.stream).enumerate();
+            let replaced = ids.filter(|(_, id)| Some(*id) != self.current);
+            let is_full = replaced.clone().count() > REPLACED_STREAMS_MAX;
+            match replaced.map(|(index, id)| (self.owner.need(id), index)).min() {
+                Some((need, index)) if need == Need::Nothing || is_full => self.close(index),
+                _ => return,
+            }
+        }
+    }
+
+    fn close(&mut self, index: usize) {
+        let id = self.streams.remove(index).origin.stream;
+        self.current.take_if(|current| *current == id);
+        self.owner.on_close(id);
+    }
+
+    fn open_if_needed(&mut self) {
+        if self.current.is_none() && self.opening.is_none() && self.owner.wants_stream() {
+            let connection = self.connection.clone();
+            let method = O::METHOD;
+            let pause = std::mem::take(&mut self.pause);
+            self.opening = Some(Box::pin(async move {
+                if !pause.is_zero() {
+                    sleep(pause).await;
+                }
+                connection.open_stream(method, None).await
+            }));
+        }
+    }
+
+    fn add(&mut self, stream: Stream, token: Token) {
+        self.last_id.0 += 1;
+        let origin = Origin { stream: self.last_id, history: None };
+        self.streams.push(OpenStream { origin, stream, token, was_answered: false });
+        self.current = Some(self.last_id);
+        self.silent_since = None;
+        self.owner.on_open(self.last_id);
+    }
+
+    fn overdue_at(&self) -> Option<Instant> {
+        self.silent_since?.checked_add(self.owner.patience()?)
+    }
+
+    /// The member may hang, or wait for a leader that does. After a restore, etcd waits for the token instead.
+    fn replace_if_overdue(&mut self) {
+        if self.current.is_none() || self.owner.patience().is_none() {
+            self.silent_since = None;
+            return;
+        }
+        let now = Instant::now();
+        self.silent_since.get_or_insert(now);
+        if self.overdue_at().is_some_and(|overdue_at| overdue_at <= now)
+            && let Some(open) = self.streams.last()
+        {
+            tracing::debug!(path = O::METHOD.path, "the stream does not answer; opening another");
+            open.stream.receive.avoid_member();
+            self.connection.doubt(&open.token);
+            self.current = None;
+            self.silent_since = None;
+        }
+    }
+
+    fn handle_answer(&mut self, index: usize, answer: Result<Option<O::Answer>, Error>) {
+        let open = &mut self.streams[index];
+        let is_current = self.current == Some(open.origin.stream);
+        let is_open = matches!(answer, Ok(Some(_)));
+        if is_open && !std::mem::replace(&mut open.was_answered, true) {
+            open.origin.history = open.stream.receive.history().and_then(HistoryName::parse);
+            self.backoff.reset();
+        }
+        if is_current {
+            self.silent_since = None;
+        }
+        let ended = || Error::new(ErrorKind::Unavailable, Code::Unavailable, "the server ended the stream");
+        let answer = answer.and_then(|answer| answer.ok_or_else(ended));
+        let Err(error) = answer.and_then(|answer| self.owner.handle_answer(answer, open.origin, &self.connection))
+        else {
+            return;
+        };
+        // The token belongs to the stream, so a new login needs a new stream.
+        let is_stale = self.connection.login_may_help(&error);
+        if is_stale {
+            self.connection.invalidate(&open.token);
+        } else if !is_final(&self.connection, &error) {
+            open.stream.receive.avoid_member();
+        }
+        if !(is_stale && is_open) {
+            self.close(index);
+        }
+        if is_current {
+            self.current = None;
+            self.retry_or_fail(&error);
+        }
+    }
+
+    fn retry_or_fail(&mut self, error: &Error) {
+        if is_final(&self.connection, error) {
+            self.owner.fail_waiting(error);
+        } else {
+            tracing::debug!(path = O::METHOD.path, %error, "the stream failed; reopening it");
+            self.pause = self.backoff.pause();
+        }
+    }
+
+    fn poll_event(&mut self, timer: Pin<&mut Option<Sleep>>, context: &mut Context<'_>) -> Poll<Event<O>> {
+        for (index, open) in self.streams.iter_mut().enumerate() {
+            if let Err(error) = send_requests(&mut self.owner, open, context) {
+                // What the server sent before it ended the stream says more, for example that the token is invalid.
+                let Poll::Ready(answer) = open.stream.poll_receive(context) else {
+                    return Poll::Ready(Event::Answer(index, Err(error)));
+                };
+                return Poll::Ready(Event::Answer(index, answer));
+            }
+        }
+        if let Poll::Ready(command) = self.commands.poll_recv(context) {
+            return Poll::Ready(Event::Command(command));
+        }
+        if let Some(Poll::Ready(opened)) = self.opening.as_mut().map(|opening| opening.as_mut().poll(context)) {
+            self.opening = None;
+            return Poll::Ready(Event::Opened(opened));
+        }
+        for _ in 0..self.streams.len() {
+            self.turn = (self.turn + 1) % self.streams.len();
+            if let Poll::Ready(answer) = self.streams[self.turn].stream.poll_receive(context) {
+                return Poll::Ready(Event::Answer(self.turn, answer));
+            }
+        }
+        timer.as_pin_mut().map_or(Poll::Pending, |timer| timer.poll(context).map(|()| Event::Time))
+    }
+}
+
+/// Fails all users when the runtime is dropped, since they would otherwise wait forever.
+impl<O: Owner> Drop for Task<O> {
     fn drop(&mut self) {
         while let Ok(command) = self.commands.try_recv() {
             self.owner.handle_command(command);
@@ -88,151 +333,14 @@ impl<O: Owner> Drop for OwnerGuard<O> {
     }
 }
 
-/// Starts the task, which runs until the last user is dropped.
-pub fn start<O>(connection: Connection, owner: O, commands: Commands<O>)
-where
-    O: Owner<Command: Send, Request: Send, Answer: Send> + Send + 'static,
-{
-    tokio::spawn(run(connection, OwnerGuard { owner, commands }));
-}
-
-async fn run<O: Owner>(connection: Connection, mut guard: OwnerGuard<O>) {
-    let OwnerGuard { owner, commands } = &mut guard;
-    let mut backoff = connection.backoff();
-    loop {
-        while owner.is_idle() {
-            let Some(command) = commands.recv().await else { return };
-            owner.handle_command(command);
-        }
-        let opening = connection.open_stream(O::METHOD, None);
-        let end = match while_waiting(owner, commands, opening).await {
-            Ok(Ok((stream, token))) => {
-                owner.on_open();
-                let end = serve(&connection, owner, stream, &token, commands).await;
-                owner.on_close();
-                end
-            }
-            Ok(Err(error)) => End::Failed { error, was_answered: false },
-            Err(end) => end,
-        };
-        match end {
-            End::Unused => return,
-            End::Idle => {}
-            End::Failed { error, .. } if is_final(&connection, &error) => owner.fail_all(&error),
-            End::Failed { error, was_answered } => {
-                tracing::debug!(path = O::METHOD.path, %error, "the stream failed; reopening it");
-                if was_answered {
-                    backoff.reset();
-                }
-                let pause = tokio::time::sleep(backoff.pause());
-                if let Err(End::Unused) = while_waiting(owner, commands, pause).await {
-                    return;
-                }
-            }
+/// Sends as many requests as the stream accepts.
+fn send_requests<O: Owner>(owner: &mut O, open: &mut OpenStream, context: &mut Context<'_>) -> Result<(), Error> {
+    while owner.has_request(open.origin.stream) && open.stream.send.poll_ready(context)?.is_ready() {
+        if let Some(request) = owner.next_request(open.origin.stream) {
+            open.stream.send(&request)?;
         }
     }
-}
-
-/// Waits for a future while handling commands and timers.
-async fn while_waiting<O: Owner, T>(
-    owner: &mut O,
-    commands: &mut Commands<O>,
-    future: impl Future<Output = T>,
-) -> Result<T, End> {
-    let mut future = std::pin::pin!(future);
-    loop {
-        let next_timer = owner.next_timer();
-        tokio::select! {
-            biased;
-            command = commands.recv() => match command {
-                Some(command) => owner.handle_command(command),
-                None => return Err(End::Unused),
-            },
-            done = &mut future => return Ok(done),
-            () = until(next_timer) => owner.handle_timers(),
-        }
-        if owner.is_idle() {
-            return Err(End::Idle);
-        }
-    }
-}
-
-enum Event<O: Owner> {
-    Command(Option<O::Command>),
-    Answer(Result<Option<O::Answer>, Error>),
-    Time,
-}
-
-async fn serve<O: Owner>(
-    connection: &Connection,
-    owner: &mut O,
-    mut stream: Stream,
-    token: &Token,
-    commands: &mut Commands<O>,
-) -> End {
-    let mut was_answered = false;
-    loop {
-        let mut timer = std::pin::pin!(until(owner.next_timer()));
-        let event = std::future::poll_fn(|context| match poll_next(owner, &mut stream, commands, context) {
-            Poll::Ready(event) => Poll::Ready(event),
-            Poll::Pending => timer.as_mut().poll(context).map(|()| Event::Time),
-        });
-        let outcome = match event.await {
-            Event::Command(None) => return End::Unused,
-            Event::Command(Some(command)) => {
-                owner.handle_command(command);
-                Ok(())
-            }
-            Event::Time => Ok(()),
-            Event::Answer(Ok(Some(answer))) => {
-                if !std::mem::replace(&mut was_answered, true) {
-                    owner.on_history(stream.receive.history().and_then(HistoryName::parse));
-                }
-                owner.handle_answer(answer, connection)
-            }
-            Event::Answer(Ok(None)) => {
-                Err(Error::new(ErrorKind::Unavailable, Code::Unavailable, "the server ended the stream"))
-            }
-            Event::Answer(Err(error)) => Err(error),
-        };
-        if let Err(error) = outcome {
-            // The token belongs to the stream, so a new login needs a new stream.
-            if connection.login_may_help(&error) {
-                connection.invalidate(token);
-            }
-            return End::Failed { error, was_answered };
-        }
-        owner.handle_timers();
-        if owner.is_idle() {
-            return End::Idle;
-        }
-    }
-}
-
-fn poll_next<O: Owner>(
-    owner: &mut O,
-    stream: &mut Stream,
-    commands: &mut Commands<O>,
-    context: &mut Context<'_>,
-) -> Poll<Event<O>> {
-    while owner.has_request() {
-        let sent = match stream.send.poll_ready(context) {
-            Poll::Pending => break,
-            Poll::Ready(Err(failure)) => Err(failure.into()),
-            Poll::Ready(Ok(())) => owner.next_request().map_or(Ok(()), |request| stream.send(&request)),
-        };
-        if let Err(error) = sent {
-            // What the server sent before it ended the stream says more, for example that the token is invalid.
-            let Poll::Ready(answer) = stream.poll_receive(context) else {
-                return Poll::Ready(Event::Answer(Err(error)));
-            };
-            return Poll::Ready(Event::Answer(answer));
-        }
-    }
-    if let Poll::Ready(command) = commands.poll_recv(context) {
-        return Poll::Ready(Event::Command(command));
-    }
-    stream.poll_receive(context).map(Event::Answer)
+    Ok(())
 }
 
 /// Whether a retry cannot help.
@@ -241,11 +349,4 @@ fn is_final(connection: &Connection, error: &Error) -> bool {
         || connection.login_may_help(error)
         || matches!(error.code(), Code::Unavailable | Code::Internal | Code::Unknown | Code::Canceled);
     !may_pass
-}
-
-async fn until(time: Option<Instant>) {
-    match time {
-        Some(time) => tokio::time::sleep_until(time).await,
-        None => std::future::pending().await,
-    }
 }

@@ -61,6 +61,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::debug::debug_fields;
 use crate::error::Error;
 
 pub use crate::error::{Failure, Sent};
@@ -91,6 +92,8 @@ pub struct CallHead {
     /// no harm.
     pub may_move: bool,
 }
+
+debug_fields!(CallHead: path, require_leader, deadline, may_move);
 
 /// Carries calls to any member of the cluster, or to a given one.
 pub trait Transport: Send + Sync + 'static {
@@ -145,4 +148,8 @@ pub trait ReceiveHalf: Send {
     fn history(&self) -> Option<&str> {
         None
     }
+
+    /// Called when the stream has failed or its answers are overdue: the next stream should go to another member.
+    /// Without it, a lease with a short TTL may be lost to a member that hangs.
+    fn avoid_member(&self) {}
 }

@@ -18,6 +18,10 @@
 //! revision once the consumer has caught up. If the history was compacted meanwhile, the watch ends with
 //! [`WatchError::Compacted`].
 //!
+//! New watches use a new stream if the old one has a stale token, or confirms no watch for a second. The others stay
+//! where they are. A watch without events resumes from the member's last progress notification (every 10 minutes by
+//! default), so only a compaction of later revisions ends it when its member fails.
+//!
 //! Dropping a [`Watch`] cancels it and nothing else.
 //!
 //! # Another history
@@ -39,6 +43,7 @@
 //! `--bump-revision` and `--mark-compacted` ends every watch.
 
 pub(crate) mod history;
+pub(crate) mod progress;
 mod task;
 
 use std::future::IntoFuture;
@@ -54,6 +59,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::buffer::Buffer;
 use crate::connection::{Connection, deadline_after};
+use crate::debug::debug_fields;
 use crate::error::{Error, Result};
 use crate::keys::{self, IntoBytes};
 use crate::namespace;
@@ -79,6 +85,8 @@ pub struct Watcher {
     commands: Arc<Handle>,
 }
 
+debug_fields!(Watcher: connection, namespace);
+
 /// Sends commands to the background task, which ends when the last watcher and watch are dropped.
 struct Handle {
     commands: mpsc::UnboundedSender<Command>,
@@ -91,7 +99,7 @@ impl Watcher {
     pub fn new(connection: &Connection) -> Self {
         // Each watch sends only a few commands, so the number of watches bounds this queue.
         let (commands, receiver) = mpsc::unbounded_channel();
-        streaming::start(connection.clone(), Task::new(), receiver);
+        streaming::start(connection.clone(), Task::new(connection.patience()), receiver);
         Self { connection: connection.clone(), namespace: None, commands: Arc::new(Handle { commands }) }
     }
 
@@ -122,7 +130,8 @@ impl Watcher {
     }
 
     /// Requests a progress notification: once all watches of the stream have caught up, each of them gets a
-    /// [`WatchResponse`] without events. Needs etcd 3.4.
+    /// [`WatchResponse`] without events. Needs etcd 3.4. Before 3.4.31 and 3.5.13, that may overtake events, which are
+    /// still delivered.
     pub fn request_progress(&self) {
         // The task lives as long as this sender.
         drop(self.commands.commands.send(Command::Progress));
@@ -130,7 +139,7 @@ impl Watcher {
 }
 
 /// A request to create a watch. `.await` sends it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a watch is not created until it is awaited"]
 pub struct WatchRequest {
     watcher: Watcher,
@@ -225,6 +234,8 @@ pub struct Watch {
     namespace: Option<Bytes>,
     created: ResponseHeader,
 }
+
+debug_fields!(Watch: created, namespace);
 
 impl Watch {
     /// The next answer; None after an error.

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 
 use super::tree::{Builder, Size};
 use super::view::View;
@@ -106,41 +104,7 @@ impl Source {
         }
     }
 
-    /// Whether this member answers a progress request only after all earlier events. If no endpoint is that member, as
-    /// behind a proxy, those that answer stand for it.
-    pub async fn orders_progress(&self, member_id: u64) -> bool {
-        let status = |endpoint: String| async move { self.client.maintenance().at(&endpoint).status().await };
-        let mut answers: FuturesUnordered<_> = self.client.endpoints().into_iter().map(status).collect();
-        let mut others = None;
-        while let Some(answer) = answers.next().await {
-            let Ok(status) = answer else { continue };
-            let is_ordered = version_orders_progress(&status.version);
-            if status.header().member_id == member_id {
-                return is_ordered;
-            }
-            others = Some(others.unwrap_or(true) && is_ordered);
-        }
-        others == Some(true)
-    }
-
     fn first_key(&self) -> Bytes {
         if self.prefix.is_empty() { Bytes::from_static(&[0]) } else { self.prefix.clone() }
-    }
-}
-
-fn version_orders_progress(version: &str) -> bool {
-    let numbers: Vec<u64> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
-    let corrected: &[u64] = if numbers.starts_with(&[3, 4]) { &[3, 4, 31] } else { &[3, 5, 13] };
-    numbers.as_slice() >= corrected
-}
-
-#[cfg(test)]
-mod tests {
-    use super::version_orders_progress;
-
-    #[test]
-    fn progress_is_trusted_from_the_corrected_versions_on() {
-        assert!(["3.4.31", "3.5.13", "3.6.0-rc.1", "3.10.0", "4.0.0"].into_iter().all(version_orders_progress));
-        assert!(!["3.3.40", "3.4.30", "3.5.12", "3.5", ""].into_iter().any(version_orders_progress));
     }
 }

@@ -18,6 +18,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, EtcdError, Result, Sent};
 use crate::response::{Event, EventExt, ResponseHeader};
 use crate::runtime;
+use crate::watcher::progress::orders_progress;
 use crate::watcher::{Watch, Watcher, history};
 
 /// How long a watch may stay at one revision while the cluster is ahead. Then it is replaced.
@@ -154,7 +155,8 @@ impl Task {
         let progress = Progress::default();
         let member_id = watch.created().member_id;
         let learn_version = async {
-            progress.is_ordered.store(self.source.orders_progress(member_id).await, Ordering::Relaxed);
+            let is_ordered = orders_progress(self.source.client.connection(), member_id).await;
+            progress.is_ordered.store(is_ordered, Ordering::Relaxed);
             pending().await
         };
         let apply_all = async {

@@ -258,7 +258,7 @@ impl Default for Txn {
 }
 
 impl<B> Txn<B> {
-    pub(super) fn bound(self, kv: &Kv) -> Txn<Kv> {
+    pub(crate) fn bound(self, kv: &Kv) -> Txn<Kv> {
         Txn { request: self.request, owner: kv.clone() }
     }
 

@@ -3,17 +3,19 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::life::{Follower, Life};
 use super::{Grant, Lease, LeaseEnd};
+use crate::debug::debug_fields;
 use crate::error::Result;
-use crate::response::LeaseId;
-use crate::runtime;
+use crate::kv::Kv;
+use crate::response::{LeaseId, ResponseHeader};
 use crate::transport::BoxFuture;
 
 /// A request to keep a lease alive, created by [`Lease::hold`] or [`Lease::hold_existing`]. `.await` sends it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a lease is not granted until it is awaited"]
 pub struct Hold {
     grant: Grant,
@@ -55,19 +57,23 @@ impl IntoFuture for Hold {
             let seconds = |ttl: i64| Duration::from_secs(u64::try_from(ttl).unwrap_or(0));
             let mut id = LeaseId(self.grant.request.id);
             let mut ttl = Duration::ZERO;
+            let mut header = None;
             // The server's time may begin as soon as the request is sent.
             let mut sent = Instant::now();
             if !self.exists {
                 let granted = self.grant.await?;
                 id = LeaseId(granted.id);
                 ttl = seconds(granted.ttl);
+                header = granted.header;
             }
             // After a slow grant, as with an existing lease, too little of the time is certain.
             if sent.elapsed() >= ttl / 3 {
                 sent = Instant::now();
-                ttl = seconds(lease.keep_alive_once(id).await?.ttl);
+                let renewed = lease.keep_alive_once(id).await?;
+                ttl = seconds(renewed.ttl);
+                header = renewed.header;
             }
-            Ok(LeaseGuard::new(lease, id, ttl.saturating_sub(sent.elapsed()), self.revoke_on_drop))
+            Ok(LeaseGuard::new(lease, id, sent + ttl, header.unwrap_or_default(), self.revoke_on_drop))
         })
     }
 }
@@ -77,32 +83,31 @@ impl IntoFuture for Hold {
 pub struct LeaseGuard {
     lease: Lease,
     id: LeaseId,
-    end: watch::Receiver<Option<LeaseEnd>>,
+    life: Life,
     /// Ends the keep-alive when dropped.
-    stop: Option<tokio::sync::oneshot::Sender<()>>,
+    follower: JoinSet<()>,
     revoke_on_drop: bool,
     runtime: tokio::runtime::Handle,
 }
 
+debug_fields!(LeaseGuard: id, life);
+
 impl LeaseGuard {
-    fn new(lease: Lease, id: LeaseId, ttl: Duration, revoke_on_drop: bool) -> Self {
-        let mut keep_alive = lease.keep_alive_for(id, ttl);
-        let (sender, end) = watch::channel(None);
-        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        tokio::spawn(async move {
-            let reading = async {
-                while let Some(answer) = keep_alive.next().await {
-                    if let Err(end) = answer {
-                        sender.send_replace(Some(end));
-                    }
-                }
-            };
-            tokio::select! {
-                () = reading => {}
-                _ = stopped => {}
-            }
-        });
-        Self { lease, id, end, stop: Some(stop), revoke_on_drop, runtime: tokio::runtime::Handle::current() }
+    fn new(lease: Lease, id: LeaseId, until: Instant, granted: ResponseHeader, revoke_on_drop: bool) -> Self {
+        let life = Life::until(until);
+        let keep_alive = lease.keep_alive_from(id, until);
+        let mut follower = JoinSet::new();
+        follower.spawn(Follower::new(life.clone(), keep_alive, Kv::new(&lease.connection), granted).run());
+        Self { lease, id, life, follower, revoke_on_drop, runtime: tokio::runtime::Handle::current() }
+    }
+
+    pub(crate) fn life(&self) -> &Life {
+        &self.life
+    }
+
+    /// The runtime that renews the lease.
+    pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
+        &self.runtime
     }
 
     /// The lease.
@@ -113,18 +118,14 @@ impl LeaseGuard {
 
     /// Waits until the lease is lost, and returns the reason. Any number of tasks may wait, also after the loss.
     pub async fn lost(&self) -> LeaseEnd {
-        let mut end = self.end.clone();
-        match end.wait_for(Option::is_some).await {
-            Ok(end) => end.clone().unwrap_or(LeaseEnd::Expired),
-            Err(_) => LeaseEnd::Failed(runtime::ended()),
-        }
+        self.life.ended().await
     }
 
-    /// Whether the lease is lost.
+    /// Whether the lease is lost. True as soon as it may have expired, also if the runtime was blocked; it then stays
+    /// true.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        // The sender is dropped with the runtime, and nothing keeps the lease alive after that.
-        self.end.borrow().is_some() || self.end.has_changed().is_err()
+        self.life.has_ended()
     }
 
     /// Stops keeping the lease alive without revoking it, and returns its id.
@@ -139,7 +140,7 @@ impl LeaseGuard {
     /// The errors of [`Lease::revoke`]; the lease is no longer kept alive in any case.
     pub async fn revoke(mut self) -> Result<()> {
         self.revoke_on_drop = false;
-        self.stop = None;
+        self.follower.abort_all();
         self.lease.revoke(self.id).await.map(drop)
     }
 }

@@ -3,7 +3,7 @@
 //! the request, so that it never ends later than the server's. The task must never wait for a reader.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -16,14 +16,28 @@ use crate::connection::Connection;
 use crate::error::Error;
 use crate::method::{self, Method};
 use crate::response::LeaseKeepAliveResponse;
-use crate::streaming::Owner;
+use crate::streaming::{Need, Origin, Owner, StreamId};
 
-type Answers = Buffer<Result<LeaseKeepAliveResponse, LeaseEnd>>;
+/// An unanswered renewal is also sent to another member after this share of the TTL, and again after each further one.
+/// With a TTL of 5 s, that leaves two attempts after an election of 2 s.
+const PATIENCE_DIVISOR: u32 = 10;
+const PATIENCE_MIN: Duration = Duration::from_millis(500);
+
+pub type Answers = Buffer<Result<Renewal, LeaseEnd>>;
+
+/// A confirmed renewal.
+#[derive(Clone, Copy)]
+pub struct Renewal {
+    pub response: LeaseKeepAliveResponse,
+    /// The server keeps the lease at least until then.
+    pub until: Instant,
+    pub origin: Origin,
+}
 
 /// Commands from leases to the task.
 pub enum Command {
-    /// Keep a lease alive that certainly lasts for the given time.
-    Keep { number: u64, id: i64, buffer: Answers, lasts: Duration },
+    /// Keep a lease alive that counts as lost if no renewal is confirmed by `until`.
+    Keep { number: u64, id: i64, buffer: Answers, until: Instant },
     /// Stop the keep-alive with this number.
     Drop(u64),
 }
@@ -41,21 +55,30 @@ struct Entry {
     due: Instant,
     /// When the lease must be considered lost.
     end: Instant,
-    /// When the last request was queued.
-    sent: Instant,
-    /// A request is in flight on this stream.
-    is_in_flight: bool,
+    patience: Duration,
 }
 
-/// The owner of the stream of all keep-alives.
+/// The renewals on one stream.
+#[derive(Default)]
+struct Channel {
+    /// When each unanswered request was queued. A lease has at most one, so an answer is never taken for a later one's.
+    sent: HashMap<i64, Instant>,
+    outgoing: VecDeque<i64>,
+}
+
+/// The owner of the streams of all keep-alives.
+#[derive(Default)]
 pub struct Task {
-    entries: HashMap<i64, Entry>,
+    entries: BTreeMap<i64, Entry>,
     /// The lease that each keep-alive belongs to, by its number.
     numbers: HashMap<u64, i64>,
     /// When to check a lease again; outdated entries are skipped.
     times: BinaryHeap<Reverse<(Instant, i64)>>,
-    outgoing: VecDeque<i64>,
-    has_stream: bool,
+    /// The leases that wait for an answer, by their patience.
+    awaited: BTreeSet<(Duration, i64)>,
+    channels: BTreeMap<StreamId, Channel>,
+    /// The stream that was opened last; it may be closed.
+    newest: StreamId,
 }
 
 impl Owner for Task {
@@ -69,9 +92,17 @@ impl Owner for Task {
         self.entries.is_empty()
     }
 
+    fn patience(&self) -> Option<Duration> {
+        self.awaited.first().map(|(patience, _)| *patience)
+    }
+
+    fn need(&self, stream: StreamId) -> Need {
+        if self.awaited.is_empty() || self.channels[&stream].sent.is_empty() { Need::Nothing } else { Need::Answers }
+    }
+
     fn handle_command(&mut self, command: Command) {
         match command {
-            Command::Keep { number, id, buffer, lasts } => {
+            Command::Keep { number, id, buffer, until } => {
                 if self.entries.is_empty() {
                     self.times.clear();
                 }
@@ -80,9 +111,8 @@ impl Owner for Task {
                 let entry = self.entries.entry(id).or_insert_with(|| Entry {
                     readers: BTreeMap::new(),
                     due: now,
-                    end: now + lasts,
-                    sent: now,
-                    is_in_flight: false,
+                    end: until,
+                    patience: patience(until.saturating_duration_since(now)),
                 });
                 entry.readers.insert(number, buffer);
                 self.times.push(Reverse((entry.due.max(now), id)));
@@ -92,60 +122,58 @@ impl Owner for Task {
                 let Some(entry) = self.entries.get_mut(&id) else { return };
                 entry.readers.remove(&number);
                 if entry.readers.is_empty() {
-                    self.entries.remove(&id);
+                    self.remove(id);
                 }
             }
         }
     }
 
-    fn on_open(&mut self) {
-        self.has_stream = true;
-        let now = Instant::now();
-        let due = self.entries.iter().filter(|(_, entry)| entry.is_in_flight || entry.due <= now);
-        let due: Vec<i64> = due.map(|(&id, _)| id).collect();
-        due.into_iter().for_each(|id| self.queue_request(id));
+    /// Renews all leases, since the answers show whether the cluster was restored meanwhile.
+    fn on_open(&mut self, stream: StreamId) {
+        self.channels.insert(stream, Channel::default());
+        self.newest = stream;
+        let ids: Vec<i64> = self.entries.keys().copied().collect();
+        ids.into_iter().for_each(|id| self.renew(id));
     }
 
-    fn on_close(&mut self) {
-        self.has_stream = false;
-        self.outgoing.clear();
+    fn on_close(&mut self, stream: StreamId) {
+        self.channels.remove(&stream);
     }
 
-    fn has_request(&self) -> bool {
-        !self.outgoing.is_empty()
+    fn has_request(&self, stream: StreamId) -> bool {
+        !self.channels[&stream].outgoing.is_empty()
     }
 
-    fn next_request(&mut self) -> Option<LeaseKeepAliveRequest> {
-        self.outgoing.pop_front().map(|id| LeaseKeepAliveRequest { id })
+    fn next_request(&mut self, stream: StreamId) -> Option<LeaseKeepAliveRequest> {
+        self.channels.get_mut(&stream)?.outgoing.pop_front().map(|id| LeaseKeepAliveRequest { id })
     }
 
-    fn handle_answer(&mut self, message: LeaseKeepAliveResponse, _connection: &Connection) -> Result<(), Error> {
-        let Some(entry) = self.entries.get_mut(&message.id) else { return Ok(()) };
+    fn handle_answer(&mut self, message: LeaseKeepAliveResponse, origin: Origin, _: &Connection) -> Result<(), Error> {
         let id = message.id;
+        let sent = self.channels.get_mut(&origin.stream).and_then(|channel| channel.sent.remove(&id));
+        let Some((sent, entry)) = sent.zip(self.entries.get_mut(&id)) else { return Ok(()) };
         let Some(ttl) = u64::try_from(message.ttl).ok().filter(|&seconds| seconds > 0) else {
             self.finish(id, &LeaseEnd::NotFound);
             return Ok(());
         };
         let ttl = Duration::from_secs(ttl);
-        entry.is_in_flight = false;
-        entry.due = entry.sent + ttl / 3;
+        self.awaited.remove(&(entry.patience, id));
+        entry.patience = patience(ttl);
+        entry.due = sent + ttl / 3;
         // A slow answer does not shorten the wait for the next one, whose request is due at once.
-        let end = entry.sent + ttl;
-        entry.end = if entry.due <= Instant::now() { entry.end.max(end) } else { end };
+        let until = sent + ttl;
+        entry.end = if entry.due <= Instant::now() { entry.end.max(until) } else { until };
         for buffer in entry.readers.values() {
-            buffer.push_newest(Ok(message), BUFFERED_ANSWERS_MAX, |_| false);
+            buffer.push_newest(Ok(Renewal { response: message, until, origin }), BUFFERED_ANSWERS_MAX, |_| false);
         }
         self.times.push(Reverse((entry.due, id)));
         Ok(())
     }
 
     fn fail_all(&mut self, error: &Error) {
-        for (_, entry) in self.entries.drain() {
-            for buffer in entry.readers.values() {
-                buffer.finish(Err(LeaseEnd::Failed(error.clone())));
-            }
+        while let Some(&id) = self.entries.keys().next() {
+            self.finish(id, &LeaseEnd::Failed(error.clone()));
         }
-        self.numbers.clear();
     }
 
     fn next_timer(&self) -> Option<Instant> {
@@ -163,44 +191,42 @@ impl Owner for Task {
             let Some(entry) = self.entries.get(&id) else { continue };
             if entry.end <= now {
                 self.finish(id, &LeaseEnd::Expired);
-            } else if !entry.is_in_flight && entry.due <= now {
-                if self.has_stream {
-                    self.queue_request(id);
-                } else {
-                    let end = entry.end;
-                    self.times.push(Reverse((end, id)));
-                }
+            } else if entry.due <= now {
+                self.renew(id);
             }
         }
     }
 }
 
 impl Task {
-    pub fn new() -> Self {
-        Self {
-            entries: HashMap::new(),
-            numbers: HashMap::new(),
-            times: BinaryHeap::new(),
-            outgoing: VecDeque::new(),
-            has_stream: false,
+    fn renew(&mut self, id: i64) {
+        let Some(entry) = self.entries.get(&id) else { return };
+        if self.awaited.insert((entry.patience, id)) {
+            self.times.push(Reverse((entry.end, id)));
+        }
+        if let Some(channel) = self.channels.get_mut(&self.newest).filter(|channel| !channel.sent.contains_key(&id)) {
+            channel.sent.insert(id, Instant::now());
+            channel.outgoing.push_back(id);
         }
     }
 
-    fn queue_request(&mut self, id: i64) {
-        let Some(entry) = self.entries.get_mut(&id) else { return };
-        entry.is_in_flight = true;
-        entry.sent = Instant::now();
-        self.outgoing.push_back(id);
-        self.times.push(Reverse((entry.end, id)));
+    fn remove(&mut self, id: i64) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        self.awaited.remove(&(entry.patience, id));
+        Some(entry)
     }
 
     fn finish(&mut self, id: i64, end: &LeaseEnd) {
-        let Some(entry) = self.entries.remove(&id) else { return };
+        let Some(entry) = self.remove(id) else { return };
         for (number, buffer) in entry.readers {
             self.numbers.remove(&number);
             buffer.finish(Err(end.clone()));
         }
     }
+}
+
+fn patience(ttl: Duration) -> Duration {
+    (ttl / PATIENCE_DIVISOR).max(PATIENCE_MIN)
 }
 
 #[cfg(test)]
@@ -214,13 +240,14 @@ mod tests {
     async fn a_renewal_counts_from_its_request() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let connection = Connection::lazy(Config::new(silent.local_addr().unwrap().to_string())).unwrap();
-        let mut task = Task::new();
+        let mut task = Task::default();
         let ttl = Duration::from_secs(600);
-        task.handle_command(Command::Keep { number: 0, id: 1, buffer: Buffer::new(), lasts: ttl });
-        task.on_open();
+        task.handle_command(Command::Keep { number: 0, id: 1, buffer: Buffer::new(), until: Instant::now() + ttl });
+        task.on_open(StreamId::default());
         let sent = Instant::now();
         tokio::time::sleep(Duration::from_millis(1)).await;
-        task.handle_answer(LeaseKeepAliveResponse { header: None, id: 1, ttl: 600 }, &connection).unwrap();
+        task.handle_answer(LeaseKeepAliveResponse { header: None, id: 1, ttl: 600 }, Origin::default(), &connection)
+            .unwrap();
         assert!(task.entries[&1].end <= sent + ttl);
     }
 }

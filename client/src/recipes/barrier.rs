@@ -17,11 +17,13 @@
 //! # Ok(()) }
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::entry::Entry;
 use super::keeper::Request;
-use super::session::Session;
+use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, next_put, until_deleted};
 use crate::client::Client;
 use crate::error::{Code, Error, ErrorKind, Result};
@@ -30,7 +32,7 @@ use crate::response::Header as _;
 
 /// A barrier that is held while its key exists. The key has no lease: it outlasts the client that holds the barrier, and
 /// any client may release it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Barrier {
     client: Client,
     key: String,
@@ -74,8 +76,9 @@ impl Barrier {
 
 /// A barrier that participants enter together and leave together. Each has a key `NAME/waiters/NUMBER`, and the last to
 /// enter writes `NAME/ready`. Tasks may share a session, and the barrier may be entered again after leaving it.
+#[derive(Clone, Debug)]
 pub struct DoubleBarrier<'a> {
-    session: &'a Session,
+    session: SessionRef<'a>,
     waiters: String,
     ready: String,
     count: usize,
@@ -85,6 +88,16 @@ impl<'a> DoubleBarrier<'a> {
     /// A barrier for `count` participants, which must all use the same count.
     #[must_use]
     pub fn new(session: &'a Session, name: &str, count: usize) -> Self {
+        Self::of(SessionRef::Borrowed(session), name, count)
+    }
+
+    /// The same for a shared session. Its participants borrow nothing, so they can move into a task, and keep the session alive.
+    #[must_use]
+    pub fn new_owned(session: Arc<Session>, name: &str, count: usize) -> Self {
+        Self::of(SessionRef::Owned(session), name, count)
+    }
+
+    fn of(session: SessionRef<'a>, name: &str, count: usize) -> Self {
         Self { session, waiters: format!("{name}/waiters/"), ready: format!("{name}/ready"), count }
     }
 
@@ -102,9 +115,12 @@ impl<'a> DoubleBarrier<'a> {
         let waiters = &self.waiters;
         let request =
             Request { prefix: waiters.clone(), is_shared: false, value: Bytes::new(), rivals: waiters.clone() };
-        let entry = Entry::join(self.session, client, request).await?;
+        let entry = Entry::join(self.session.clone(), client, request).await?;
         let own = entry.created.revision;
-        let was_full = usize::try_from(entry.created.rivals).is_ok_and(|entered| entered > self.count);
+        // A repeated request finds its own key, and also counts those that came after it.
+        let is_count_exact = entry.created.existing.is_none();
+        let was_full =
+            is_count_exact && usize::try_from(entry.created.rivals).is_ok_and(|entered| entered > self.count);
         loop {
             let until_own = Get::new(waiters).prefix().keys_only().max_create_revision(own);
             let read = entry.read(vec![until_own, Get::new(&self.ready)]).await?;
@@ -113,8 +129,8 @@ impl<'a> DoubleBarrier<'a> {
             // An earlier round may have left this key behind, so only its revision counts.
             let opened = keys.next().and_then(|ready| Some(ready.first()?.mod_revision)).unwrap_or(0);
             let is_late = opened < own && until_own.iter().any(|waiter| waiter.create_revision < opened);
-            if was_full || is_late {
-                entry.claim.end().await?;
+            if was_full || is_late || until_own.len() > self.count {
+                entry.leave().await?;
                 let text = format!(
                     "the double barrier is in use by {} other participants; enter after they have left",
                     self.count
@@ -135,6 +151,7 @@ impl<'a> DoubleBarrier<'a> {
 
 /// A participant that has entered a [`DoubleBarrier`]. If this is dropped or its session ends, it leaves without waiting.
 /// If all do so, `NAME/ready` stays, which affects no later round.
+#[derive(Debug)]
 #[must_use = "a participant leaves when this is dropped"]
 pub struct Participant<'a> {
     entry: Entry<'a>,

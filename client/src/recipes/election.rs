@@ -14,21 +14,26 @@
 //! # Ok(()) }
 //! ```
 
+mod observation;
+
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::entry::Entry;
 use super::keeper::{Ending, Request};
-use super::session::Session;
+use super::session::{Session, SessionRef};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::keys::IntoBytes;
 use crate::kv::{Compare, Put, SortBy};
 use crate::lease::LeaseEnd;
-use crate::response::{EventExt, Header, KeyValue, ResponseHeader};
-use crate::watcher::{Watch, WatchError};
+use crate::response::KeyValue;
+
+pub use observation::{Leaders, Observation};
 
 /// An election, identified by its name.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Election {
     client: Client,
     prefix: String,
@@ -47,7 +52,19 @@ impl Election {
     /// # Errors
     /// [`crate::ErrorKind::LeaseLost`] if the session is lost meanwhile, and the errors of reads and watches.
     pub async fn campaign<'a>(&self, session: &'a Session, value: impl IntoBytes) -> Result<Leadership<'a>> {
-        let value = value.into_bytes();
+        self.run(SessionRef::Borrowed(session), value.into_bytes()).await
+    }
+
+    /// The same for a shared session. The leadership borrows nothing, so it can move into a task, and keeps the session
+    /// alive.
+    ///
+    /// # Errors
+    /// As [`Self::campaign`].
+    pub async fn campaign_owned(&self, session: Arc<Session>, value: impl IntoBytes) -> Result<Leadership<'static>> {
+        self.run(SessionRef::Owned(session), value.into_bytes()).await
+    }
+
+    async fn run<'a>(&self, session: SessionRef<'a>, value: Bytes) -> Result<Leadership<'a>> {
         let prefix = &self.prefix;
         let request = Request { prefix: prefix.clone(), is_shared: true, value: value.clone(), rivals: prefix.clone() };
         let mut leadership = Leadership { entry: Entry::join(session, &self.client, request).await? };
@@ -70,11 +87,32 @@ impl Election {
     /// Reports the current leader, each later one, and each value that a leader proclaims. Values that were replaced
     /// quickly may be skipped, the latest never is.
     pub fn observe(&self) -> Observation {
-        Observation { election: self.clone(), watched: None }
+        Observation::new(&self.client, &self.prefix)
+    }
+
+    /// As [`Self::observe`], but also reports when there is no leader.
+    ///
+    /// ```no_run
+    /// # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use kvorum_client::recipes::{election::Election, session::Session};
+    ///
+    /// let session = Session::new(&client, 10).await?;
+    /// let election = Election::new(&client, "elections/scheduler");
+    /// let mut leaders = election.leaders();
+    /// assert!(leaders.next().await?.is_none());
+    /// let leadership = election.campaign(&session, "10.0.0.1:80").await?;
+    /// assert_eq!(leaders.next().await?.unwrap().value, "10.0.0.1:80");
+    /// leadership.resign().await?;
+    /// assert!(leaders.next().await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    pub fn leaders(&self) -> Leaders {
+        Leaders::new(&self.client, &self.prefix)
     }
 }
 
 /// Leadership of an election. Dropping this resigns in the background.
+#[derive(Debug)]
 #[must_use = "a leader resigns when this is dropped"]
 pub struct Leadership<'a> {
     entry: Entry<'a>,
@@ -120,85 +158,11 @@ impl Leadership<'_> {
     /// # Errors
     /// The errors of a deletion, which is then retried in the background; the leadership ends with the session at the latest.
     pub async fn resign(self) -> Result<()> {
-        self.entry.claim.end().await
+        self.entry.leave().await
     }
 
     /// Keeps the leadership until the session ends, without this guard.
     pub fn detach(mut self) {
         self.entry.claim.ending = Ending::Detach(self.revision());
-    }
-}
-
-/// The sequence of leaders and their values, from [`Election::observe`].
-pub struct Observation {
-    election: Election,
-    watched: Option<(Watch, Bytes)>,
-}
-
-impl Observation {
-    /// The next leader or value, starting with the current leader if there is one. Dropping the future loses nothing.
-    ///
-    /// # Errors
-    /// The errors of reads and watches. It may be called again.
-    pub async fn next(&mut self) -> Result<KeyValue> {
-        self.next_with_header().await.map(|(_, kv)| kv)
-    }
-
-    /// The same, with the header of the answer that brought it.
-    ///
-    /// # Errors
-    /// As [`Self::next`].
-    pub async fn next_with_header(&mut self) -> Result<(ResponseHeader, KeyValue)> {
-        loop {
-            if let Some((watch, key)) = &mut self.watched {
-                match watch.next().await {
-                    Some(Ok(response)) => {
-                        let header = response.header;
-                        let own = response.events.into_iter().filter(|event| event.key() == &key[..]);
-                        let own: Vec<_> = own.collect();
-                        let is_over = own.iter().any(EventExt::is_delete);
-                        let last = own.into_iter().rfind(|event| !event.is_delete()).and_then(|event| event.kv);
-                        if is_over {
-                            self.watched = None;
-                        }
-                        match last {
-                            Some(kv) if !is_over => return Ok((header, kv)),
-                            _ => continue,
-                        }
-                    }
-                    Some(Err(error)) => {
-                        self.watched = None;
-                        if !matches!(error, WatchError::Compacted { .. }) {
-                            return Err(error.into());
-                        }
-                    }
-                    None => self.watched = None,
-                }
-            }
-            if let Some(found) = self.read_leader().await? {
-                return Ok(found);
-            }
-        }
-    }
-
-    /// Reads the current leader and watches its key. If there is none, waits for a candidate and returns None: the
-    /// leader must be read again.
-    async fn read_leader(&mut self) -> Result<Option<(ResponseHeader, KeyValue)>> {
-        let client = &self.election.client;
-        let prefix = &self.election.prefix;
-        let first = client.get(prefix).first_by(SortBy::CreateRevision).await?;
-        let header = first.header();
-        let revision = first.revision();
-        if let Some(kv) = first.kvs.into_iter().next() {
-            let watch = client.watch(&kv.key).from_revision(revision + 1).await?;
-            self.watched = Some((watch, kv.key.clone()));
-            return Ok(Some((header, kv)));
-        }
-        let mut watch = client.watch(prefix).prefix().from_revision(revision + 1).without_deletes().await?;
-        // Several candidates may have come at once, so the leader is read again.
-        match watch.next().await {
-            Some(Err(error)) if !matches!(error, WatchError::Compacted { .. }) => Err(error.into()),
-            _ => Ok(None),
-        }
     }
 }

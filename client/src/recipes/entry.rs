@@ -1,31 +1,42 @@
 //! A place in the queue behind locks and elections: keys with a common prefix, ordered by the revision of their
 //! creation. It is an entry's turn once all older rivals are deleted.
 
+use std::fmt;
+use std::sync::OnceLock;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
 use super::keeper::{Claim, Created, Ending, Request};
-use super::session::Session;
+use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, until_deleted};
 use crate::client::Client;
-use crate::error::{EtcdError, Result};
+use crate::error::Result;
 use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
-use crate::lease::LeaseEnd;
+use crate::lease::{LeaseEnd, Life};
+use crate::response::LeaseId;
 
 /// A session's key. Dropping this deletes it in the background.
 pub struct Entry<'a> {
-    pub session: &'a Session,
+    /// Started by the first call of [`Self::lost`], for all of them.
+    lookout: OnceLock<(JoinSet<()>, watch::Receiver<Option<LeaseEnd>>)>,
     pub client: Client,
     pub claim: Claim,
     pub created: Created,
+    pub(super) session: SessionRef<'a>,
 }
 
 impl<'a> Entry<'a> {
     /// Joins the queue (`concurrency/mutex.go`, `tryAcquire`).
-    pub async fn join(session: &'a Session, client: &Client, request: Request) -> Result<Self> {
-        let claimed = while_alive(session, session.keepers().claim(client, request)).await;
-        if claimed.as_ref().is_err_and(|error| error.is(EtcdError::LeaseNotFound)) {
-            session.mark_gone();
-        }
-        let (claim, created) = claimed?;
-        Ok(Self { session, client: client.clone(), claim, created })
+    pub(super) async fn join(session: SessionRef<'a>, client: &Client, request: Request) -> Result<Self> {
+        let (claim, created) = while_alive(&session, session.keepers().claim(client, request)).await?;
+        Ok(Self { lookout: OnceLock::new(), client: client.clone(), claim, created, session })
+    }
+
+    /// Leaves the queue, and waits for the first attempt to delete the key.
+    pub async fn leave(self) -> Result<()> {
+        drop(self.lookout);
+        self.claim.end().await
     }
 
     /// Waits until all older keys with this prefix are gone (`concurrency/key.go`), and takes the turn.
@@ -51,8 +62,8 @@ impl<'a> Entry<'a> {
 
     /// Reads at one revision, and fails if the entry's key is gone.
     pub async fn read(&self, gets: Vec<Get>) -> Result<TxnResponse> {
-        let read = while_alive(self.session, self.client.txn().when(self.exists()).then(gets).into_future()).await?;
-        if read.succeeded { Ok(read) } else { Err(self.why_deleted().await.into()) }
+        let read = while_alive(&self.session, self.client.txn().when(self.exists()).then(gets).into_future()).await?;
+        if read.succeeded { Ok(read) } else { Err(self.key().why_deleted().await.into()) }
     }
 
     /// Waits for a change after [`Self::read`] at `revision`, or for the deletion of the entry's key.
@@ -63,7 +74,7 @@ impl<'a> Entry<'a> {
                 deleted = next_deletion(&self.client, self.claim.key.as_bytes(), revision) => deleted,
             }
         };
-        while_alive(self.session, either).await
+        while_alive(&self.session, either).await
     }
 
     pub fn exists(&self) -> Compare {
@@ -72,24 +83,80 @@ impl<'a> Entry<'a> {
 
     /// Waits until the key is deleted or the session is lost.
     pub async fn lost(&self) -> LeaseEnd {
-        let deleted = async {
-            let mut backoff = self.client.connection().backoff();
-            // An error says nothing about the key. If the cluster stays out of reach, the session is lost.
-            while until_deleted(&self.client, self.claim.key.as_bytes(), self.created.revision).await.is_err() {
-                tokio::time::sleep(backoff.pause()).await;
-            }
-            self.why_deleted().await
-        };
+        let mut deleted = self.lookout.get_or_init(|| self.start_lookout()).1.clone();
         tokio::select! {
             biased;
             end = self.session.lost() => end,
-            end = deleted => end,
+            Ok(end) = deleted.wait_for(Option::is_some) => end.clone().unwrap_or(LeaseEnd::KeyDeleted),
+        }
+    }
+
+    fn start_lookout(&self) -> (JoinSet<()>, watch::Receiver<Option<LeaseEnd>>) {
+        let (report, deleted) = watch::channel(None);
+        let key = self.key();
+        let lookout = async move {
+            tokio::select! {
+                biased;
+                _ = key.life.ended() => {}
+                end = key.deleted() => drop(report.send(Some(end))),
+            }
+        };
+        let mut task = JoinSet::new();
+        task.spawn_on(lookout, self.session.guard().runtime());
+        (task, deleted)
+    }
+
+    fn key(&self) -> HeldKey {
+        HeldKey {
+            client: self.client.clone(),
+            name: self.claim.key.clone(),
+            created_revision: self.created.revision,
+            seen_revision: self.created.header.revision,
+            lease: self.session.lease(),
+            life: self.session.guard().life().clone(),
+        }
+    }
+}
+
+impl fmt::Debug for Entry<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut entry = formatter.debug_struct("Entry");
+        entry.field("key", &self.claim.key).field("revision", &self.created.revision).finish_non_exhaustive()
+    }
+}
+
+/// What a task needs to know of an entry to notice its deletion.
+struct HeldKey {
+    client: Client,
+    name: String,
+    created_revision: i64,
+    /// The key still existed at this revision.
+    seen_revision: i64,
+    lease: LeaseId,
+    life: Life,
+}
+
+impl HeldKey {
+    async fn deleted(&self) -> LeaseEnd {
+        let name = self.name.as_bytes();
+        let mut backoff = self.client.connection().backoff();
+        let mut waited = next_deletion(&self.client, name, self.seen_revision).await;
+        loop {
+            // An error says nothing about the key. If the cluster stays out of reach, the session is lost.
+            if let Err(error) = &waited {
+                self.life.end_if_proven_by(error);
+                tokio::time::sleep(backoff.pause()).await;
+            }
+            waited = until_deleted(&self.client, name, self.created_revision).await;
+            if waited.is_ok() {
+                return self.why_deleted().await;
+            }
         }
     }
 
     async fn why_deleted(&self) -> LeaseEnd {
-        if self.client.lease().time_to_live(self.session.lease()).await.is_ok_and(|lease| lease.ttl < 0) {
-            self.session.mark_gone();
+        if self.client.lease().time_to_live(self.lease).await.is_ok_and(|lease| lease.ttl < 0) {
+            self.life.end(LeaseEnd::NotFound);
             return LeaseEnd::NotFound;
         }
         LeaseEnd::KeyDeleted
@@ -101,6 +168,6 @@ async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>
     tokio::select! {
         biased;
         end = session.lost() => Err(end.into()),
-        outcome = work => outcome,
+        outcome = work => outcome.inspect_err(|error| session.guard().life().end_if_proven_by(error)),
     }
 }

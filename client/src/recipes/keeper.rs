@@ -2,7 +2,7 @@
 //! which sends these requests one at a time. So a cancelled caller leaves no key behind, and the deletion after one
 //! call never removes the key of the next.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,8 +15,9 @@ use super::waiting::next_put;
 use crate::backoff;
 use crate::client::Client;
 use crate::connection::deadline_after;
-use crate::error::{Error, Result};
-use crate::kv::{Compare, Delete, Get, Put, SortBy};
+use crate::error::{Code, Error, Result};
+use crate::kv::{Compare, Delete, Get, Put, SortBy, Txn, TxnResponse};
+use crate::lease::{LeaseEnd, Life};
 use crate::response::{Header as _, KeyValue, LeaseId, ResponseHeader};
 use crate::runtime;
 use crate::transport::Sent;
@@ -25,12 +26,43 @@ use crate::transport::Sent;
 /// retransmits for about this long.
 const LATE_REQUEST_WAIT: Duration = Duration::from_secs(15 * 60);
 
+/// A request in doubt is repeated for the time of this many calls: a member that hangs uses up the first.
+const CALLS_PER_REQUEST: u32 = 2;
+
+/// How many released keys a session remembers, to notice that one has returned.
+const RELEASED_KEYS_MAX: usize = 128;
+
 /// The keepers of one session.
 pub struct Keepers {
     lease: LeaseId,
     /// Distinguishes the keys of this session from all others, even from those of another session with its lease.
     number: u64,
     senders: Arc<Senders>,
+    released: Arc<Released>,
+}
+
+/// The keys that a session released last, with their namespace, and the revisions of their creation.
+struct Released {
+    keys: Mutex<VecDeque<(Bytes, i64)>>,
+    life: Life,
+}
+
+impl Released {
+    fn record(&self, key: &Bytes, revision: i64) {
+        let mut keys = self.keys.lock();
+        let earlier = keys.iter().position(|(known, _)| known == key).and_then(|place| keys.remove(place));
+        keys.truncate(RELEASED_KEYS_MAX - 1);
+        keys.push_front((key.clone(), earlier.map_or(revision, |(_, earlier)| earlier.max(revision))));
+    }
+
+    /// Ends the session if the key is no younger than a released one, which only a restore explains.
+    fn check(&self, key: &Bytes, revision: i64) -> Result<()> {
+        if self.keys.lock().iter().any(|(known, released)| known == key && revision <= *released) {
+            self.life.end(LeaseEnd::HistoryChanged);
+            return Err(LeaseEnd::HistoryChanged.into());
+        }
+        Ok(())
+    }
 }
 
 /// The queues of the keepers, by key including its namespace. Each claim sends two commands, which bounds a queue.
@@ -85,8 +117,9 @@ enum Command {
 }
 
 impl Keepers {
-    pub fn new(lease: LeaseId) -> Self {
-        Self { lease, number: backoff::random(), senders: Arc::default() }
+    pub fn new(lease: LeaseId, life: Life) -> Self {
+        let released = Arc::new(Released { keys: Mutex::default(), life });
+        Self { lease, number: backoff::random(), senders: Arc::default(), released }
     }
 
     /// Creates a key with the session's lease, or finds the one that the session already has.
@@ -122,14 +155,16 @@ impl Keepers {
             let keeper = Keeper {
                 client: client.clone(),
                 key: key.clone(),
+                full_key,
                 lease: self.lease,
+                released: Arc::clone(&self.released),
                 commands,
                 claims: 0,
                 revision: None,
                 detached: None,
                 in_doubt_until: None,
             };
-            tokio::spawn(keeper.run(Arc::downgrade(&self.senders), full_key));
+            tokio::spawn(keeper.run(Arc::downgrade(&self.senders)));
             sender
         });
         drop(sender.send(Command::Create { client: client.clone(), value, rivals, reply }));
@@ -158,10 +193,10 @@ impl Drop for Claim {
     }
 }
 
-/// Allows the time of two calls: the caller's own, and an earlier one for the same key.
+/// Allows the time of two requests: the caller's own, and an earlier one for the same key.
 async fn wait_for_keeper<T>(answer: oneshot::Receiver<Result<T>>, timeout: Duration) -> Result<T> {
     runtime::check()?;
-    match timeout_at(deadline_after(timeout.saturating_mul(2)), answer).await {
+    match timeout_at(deadline_after(timeout.saturating_mul(2 * CALLS_PER_REQUEST)), answer).await {
         Ok(answer) => answer.unwrap_or_else(|_| Err(runtime::ended())),
         Err(_) => Err(Error::deadline("the cluster does not answer an earlier request for the same key", Sent::Maybe)),
     }
@@ -170,7 +205,10 @@ async fn wait_for_keeper<T>(answer: oneshot::Receiver<Result<T>>, timeout: Durat
 struct Keeper {
     client: Client,
     key: String,
+    /// With its namespace.
+    full_key: Bytes,
     lease: LeaseId,
+    released: Arc<Released>,
     commands: mpsc::UnboundedReceiver<Command>,
     claims: usize,
     /// The revision of the key's creation, if it is known to exist.
@@ -182,7 +220,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn run(mut self, senders: Weak<Senders>, full_key: Bytes) {
+    async fn run(mut self, senders: Weak<Senders>) {
         loop {
             let is_unused = self.claims == 0 && self.revision.is_none();
             if is_unused
@@ -192,7 +230,7 @@ impl Keeper {
                 // Under the lock, no command can arrive.
                 let mut senders = senders.lock();
                 if self.commands.is_empty() {
-                    senders.remove(&full_key);
+                    senders.remove(&self.full_key);
                     return;
                 }
             }
@@ -225,12 +263,8 @@ impl Keeper {
                 }
                 self.client = client;
                 let created = self.create(value, rivals).await;
-                match &created {
-                    Ok(created) => self.revision = Some(created.revision),
-                    Err(error) if error.maybe_applied() => {
-                        self.in_doubt_until = Some(deadline_after(LATE_REQUEST_WAIT))
-                    }
-                    Err(_) => {}
+                if let Ok(created) = &created {
+                    self.revision = Some(created.revision);
                 }
                 drop(reply.send(created));
             }
@@ -249,17 +283,19 @@ impl Keeper {
         }
     }
 
-    async fn create(&self, value: Bytes, rivals: String) -> Result<Created> {
+    async fn create(&mut self, value: Bytes, rivals: String) -> Result<Created> {
         let oldest = Get::new(rivals).first_by(SortBy::CreateRevision).keys_only();
-        let outcome = (self.client.txn())
+        let txn = Txn::new()
             .when(Compare::create_revision(&self.key).equals(0))
             .then((Put::new(&self.key, value).with_lease(self.lease), oldest.clone()))
-            .otherwise((Get::new(&self.key), oldest))
-            .await?;
+            .otherwise((Get::new(&self.key), oldest));
+        let on_doubt = || self.in_doubt_until = Some(deadline_after(LATE_REQUEST_WAIT));
+        let outcome = send_repeatable(&self.client, &txn, on_doubt).await?;
         let mut reads = outcome.responses.into_iter().map(|response| response.into_get().unwrap_or_default());
         let existing = reads.next().and_then(|mut own| own.kvs.pop());
         let oldest = reads.next().unwrap_or_default();
         let revision = existing.as_ref().map_or(outcome.header.revision, |existing| existing.create_revision);
+        self.released.check(&self.full_key, revision)?;
         let is_first = oldest.kvs.first().is_none_or(|oldest| oldest.create_revision >= revision);
         Ok(Created { revision, header: outcome.header, is_first, rivals: oldest.count, existing })
     }
@@ -268,14 +304,14 @@ impl Keeper {
     /// and retries as long as the session exists.
     async fn delete(&mut self, revision: i64, mut reply: Option<oneshot::Sender<Result<()>>>) {
         let mut backoff = self.client.connection().backoff();
+        let txn = Txn::new().when(Compare::create_revision(&self.key).equals(revision)).then(Delete::new(&self.key));
         loop {
-            let is_same = Compare::create_revision(&self.key).equals(revision);
-            let outcome = self.client.txn().when(is_same).then(Delete::new(&self.key)).await.map(drop);
+            let outcome = send_repeatable(&self.client, &txn, || {}).await.map(drop);
             if let Some(reply) = reply.take() {
                 drop(reply.send(outcome.clone()));
             }
             match outcome {
-                Ok(()) => break,
+                Ok(()) => break self.released.record(&self.full_key, revision),
                 Err(error) if self.commands.is_closed() || !may_pass(&error) => {
                     tracing::debug!(%error, "cannot delete the key of a lock or election; it is deleted when its session ends");
                     self.in_doubt_until = None;
@@ -285,6 +321,27 @@ impl Keeper {
             }
         }
         self.revision.take_if(|known| *known == revision);
+    }
+}
+
+/// Sends a transaction that may be executed twice, and again after each attempt whose answer was lost.
+async fn send_repeatable(client: &Client, txn: &Txn, mut on_doubt: impl FnMut()) -> Result<TxnResponse> {
+    let connection = client.connection();
+    let deadline = deadline_after(connection.timeout().saturating_mul(CALLS_PER_REQUEST));
+    let mut backoff = connection.backoff();
+    loop {
+        let timeout = connection.timeout().min(deadline.saturating_duration_since(Instant::now()));
+        let error = match txn.clone().bound(&client.kv().with_connection(connection.with_timeout(timeout))).await {
+            Err(error) if error.maybe_applied() => error,
+            outcome => return outcome,
+        };
+        on_doubt();
+        let pause = backoff.pause();
+        // A member that stops may cancel its calls.
+        if !(error.is_transient() || error.code() == Code::Canceled) || Instant::now() + pause >= deadline {
+            return Err(error);
+        }
+        sleep(pause).await;
     }
 }
 

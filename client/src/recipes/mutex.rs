@@ -18,11 +18,13 @@
 //! # Ok(()) }
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::entry::Entry;
 use super::keeper::Request;
-use super::session::Session;
+use super::session::{Session, SessionRef};
 use crate::error::Result;
 use crate::kv::Compare;
 use crate::lease::LeaseEnd;
@@ -31,8 +33,11 @@ use crate::response::ResponseHeader;
 /// A lock, identified by its name. A session has only one place in the queue: locking a second time with the same
 /// session succeeds at once, and either guard unlocks. To exclude tasks that share a session, use
 /// [`super::rwlock::RwLock::write`].
+///
+/// As in Go, the lock `jobs` also waits for `jobs/nightly`, whose keys have its prefix: do not nest names.
+#[derive(Clone, Debug)]
 pub struct Mutex<'a> {
-    session: &'a Session,
+    session: SessionRef<'a>,
     prefix: String,
 }
 
@@ -40,17 +45,35 @@ impl<'a> Mutex<'a> {
     /// A lock whose keys begin with `name` and a slash.
     #[must_use]
     pub fn new(session: &'a Session, name: &str) -> Self {
-        Self { session, prefix: format!("{name}/") }
+        Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
+    }
+
+    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session alive.
+    ///
+    /// ```no_run
+    /// # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::sync::Arc;
+    /// use kvorum_client::recipes::{mutex::Mutex, session::Session};
+    ///
+    /// let session = Arc::new(Session::new(&client, 10).await?);
+    /// let lock = Mutex::new_owned(session, "locks/report").lock().await?;
+    /// tokio::spawn(async move { lock.unlock().await }).await??;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn new_owned(session: Arc<Session>, name: &str) -> Self {
+        Self { session: SessionRef::Owned(session), prefix: format!("{name}/") }
     }
 
     /// Waits for the lock without a time limit. An error or dropping the future leaves the queue: a background task
-    /// deletes the key, also if its creation got no answer, and retries as long as the session exists.
+    /// deletes the key, also if its creation got no answer, and retries as long as the session exists. If a member
+    /// fails, the request is repeated at another, for up to twice the timeout of a call.
     ///
     /// # Errors
     /// [`crate::ErrorKind::LeaseLost`] if the session is lost or its key is deleted meanwhile, and the errors of
     /// transactions and watches.
     pub async fn lock(&self) -> Result<MutexGuard<'a>> {
-        MutexGuard::acquire(self.session, self.request()).await
+        MutexGuard::acquire(self.session.clone(), self.request()).await
     }
 
     /// Takes the lock if nobody else holds it or waits for it; otherwise returns None (Go's `ErrLocked`).
@@ -58,9 +81,9 @@ impl<'a> Mutex<'a> {
     /// # Errors
     /// The errors of a transaction.
     pub async fn try_lock(&self) -> Result<Option<MutexGuard<'a>>> {
-        let mut entry = Entry::join(self.session, self.session.client(), self.request()).await?;
+        let mut entry = Entry::join(self.session.clone(), self.session.client(), self.request()).await?;
         if !entry.created.is_first {
-            return entry.claim.end().await.map(|()| None);
+            return entry.leave().await.map(|()| None);
         }
         entry.take_turn();
         Ok(Some(MutexGuard { entry }))
@@ -72,15 +95,16 @@ impl<'a> Mutex<'a> {
 }
 
 /// A held [`Mutex`] or [`super::rwlock::RwLock`]. Dropping this unlocks it in the background.
+#[derive(Debug)]
 #[must_use = "a lock is released when its guard is dropped"]
 pub struct MutexGuard<'a> {
     entry: Entry<'a>,
 }
 
 impl<'a> MutexGuard<'a> {
-    pub(super) async fn acquire(session: &'a Session, request: Request) -> Result<Self> {
+    pub(super) async fn acquire(session: SessionRef<'a>, request: Request) -> Result<Self> {
         let rivals = request.rivals.clone();
-        let mut entry = Entry::join(session, session.client(), request).await?;
+        let mut entry = Entry::join(session.clone(), session.client(), request).await?;
         entry.wait_for_turn(&rivals).await?;
         Ok(Self { entry })
     }
@@ -112,8 +136,8 @@ impl<'a> MutexGuard<'a> {
         self.entry.exists()
     }
 
-    /// Waits until the lock is lost: its lease has ended, its key was deleted, or no renewal was confirmed in time. Each
-    /// call reads and watches the key, so keep one future across the rounds of a loop.
+    /// Waits until the lock is lost: its lease has ended, its key was deleted, or no renewal was confirmed in time. The
+    /// first call starts one watch, which lasts as long as the guard; further calls send nothing.
     pub async fn lost(&self) -> LeaseEnd {
         self.entry.lost().await
     }
@@ -124,6 +148,6 @@ impl<'a> MutexGuard<'a> {
     /// The errors of a deletion, which is then retried in the background; the lock is released when the session ends,
     /// at the latest.
     pub async fn unlock(self) -> Result<()> {
-        self.entry.claim.end().await
+        self.entry.leave().await
     }
 }

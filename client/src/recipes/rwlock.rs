@@ -17,17 +17,20 @@
 //! # Ok(()) }
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::keeper::Request;
 use super::mutex::MutexGuard;
-use super::session::Session;
+use super::session::{Session, SessionRef};
 use crate::error::Result;
 
 /// A read-write lock, identified by its name.
 #[doc(alias = "RWMutex")]
+#[derive(Clone, Debug)]
 pub struct RwLock<'a> {
-    session: &'a Session,
+    session: SessionRef<'a>,
     prefix: String,
 }
 
@@ -35,7 +38,13 @@ impl<'a> RwLock<'a> {
     /// A lock whose keys begin with `name` and a slash.
     #[must_use]
     pub fn new(session: &'a Session, name: &str) -> Self {
-        Self { session, prefix: format!("{name}/") }
+        Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
+    }
+
+    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session alive.
+    #[must_use]
+    pub fn new_owned(session: Arc<Session>, name: &str) -> Self {
+        Self { session: SessionRef::Owned(session), prefix: format!("{name}/") }
     }
 
     /// Waits for all earlier writers, without a time limit. An error or dropping the future leaves the queue.
@@ -56,6 +65,7 @@ impl<'a> RwLock<'a> {
 
     async fn lock(&self, kind: &str, rivals: String) -> Result<MutexGuard<'a>> {
         let prefix = format!("{}{kind}/", self.prefix);
-        MutexGuard::acquire(self.session, Request { prefix, is_shared: false, value: Bytes::new(), rivals }).await
+        let request = Request { prefix, is_shared: false, value: Bytes::new(), rivals };
+        MutexGuard::acquire(self.session.clone(), request).await
     }
 }

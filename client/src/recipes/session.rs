@@ -1,5 +1,6 @@
 //! A session: a lease that is kept alive, for locks, elections and service registration (Go's `concurrency.Session`). When the
-//! lease is lost, its locks, leaderships and keys are lost with it; [`Session::lost`] reports that.
+//! lease is lost, its locks, leaderships and keys are lost with it; [`Session::lost`] reports that. A session also
+//! ends when the cluster is [restored from a snapshot](crate::lease#another-history).
 //! [`super::recovery`] has a session that replaces itself then.
 //!
 //! ```no_run
@@ -13,10 +14,12 @@
 //! # Ok(()) }
 //! ```
 
-use tokio::sync::watch;
+use std::ops::Deref;
+use std::sync::Arc;
 
 use super::keeper::Keepers;
 use crate::client::Client;
+use crate::debug::debug_fields;
 use crate::error::Result;
 use crate::lease::{Hold, LeaseEnd, LeaseGuard};
 use crate::response::LeaseId;
@@ -30,8 +33,26 @@ pub struct Session {
     client: Client,
     guard: LeaseGuard,
     keepers: Keepers,
-    /// Whether a recipe has found that the lease is gone, which the next renewal would find later.
-    is_gone: watch::Sender<bool>,
+}
+
+debug_fields!(Session: guard);
+
+/// The session of a recipe or guard.
+#[derive(Clone, Debug)]
+pub(super) enum SessionRef<'a> {
+    Borrowed(&'a Session),
+    Owned(Arc<Session>),
+}
+
+impl Deref for SessionRef<'_> {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        match self {
+            Self::Borrowed(session) => session,
+            Self::Owned(session) => session,
+        }
+    }
 }
 
 impl Session {
@@ -55,20 +76,15 @@ impl Session {
 
     async fn start(client: &Client, hold: Hold) -> Result<Self> {
         let guard = hold.revoke_on_drop().await?;
-        Ok(Self {
-            client: client.clone(),
-            keepers: Keepers::new(guard.id()),
-            guard,
-            is_gone: watch::Sender::new(false),
-        })
+        Ok(Self { client: client.clone(), keepers: Keepers::new(guard.id(), guard.life().clone()), guard })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {
         &self.keepers
     }
 
-    pub(super) fn mark_gone(&self) {
-        self.is_gone.send_replace(true);
+    pub(super) fn guard(&self) -> &LeaseGuard {
+        &self.guard
     }
 
     /// The client that the session was started with.
@@ -85,18 +101,13 @@ impl Session {
 
     /// Waits until the session is lost, and returns the reason.
     pub async fn lost(&self) -> LeaseEnd {
-        let mut is_gone = self.is_gone.subscribe();
-        tokio::select! {
-            biased;
-            end = self.guard.lost() => end,
-            _ = is_gone.wait_for(|&is_gone| is_gone) => LeaseEnd::NotFound,
-        }
+        self.guard.lost().await
     }
 
-    /// Whether the session is lost.
+    /// Whether the session is lost, like [`LeaseGuard::is_lost`].
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.guard.is_lost() || *self.is_gone.borrow()
+        self.guard.is_lost()
     }
 
     /// Ends the session and waits for the answer.

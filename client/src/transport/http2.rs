@@ -35,6 +35,12 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// A stream accepts a message once it may send this many bytes; the rest of a longer message waits inside h2.
 const SEND_CAPACITY_BYTES: usize = 1024;
 
+/// A member counts as silent if nothing is received for this time while a ping is in flight.
+pub const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// How long a member that has failed a call, for example without a leader, is used only as a last resort.
+const AVOID_DURATION: Duration = Duration::from_secs(1);
+
 /// A connection, open or closed.
 pub struct HttpConnection {
     endpoint: Arc<Endpoint>,
@@ -55,8 +61,7 @@ struct ConnectionState {
     task: AtomicWaker,
     /// When the ping in flight was sent.
     pinged: Mutex<Option<Instant>>,
-    /// When a ping was found to be unanswered for too long.
-    silent_since: Mutex<Option<Instant>>,
+    avoided_until: Mutex<Option<Instant>>,
     /// Why the connection ended, such as the TLS alert of a server that rejects our certificate.
     reason: OnceLock<ConnectionFailure>,
 }
@@ -70,6 +75,10 @@ impl ConnectionState {
     fn retire(&self) {
         self.retired.store(true, Ordering::Release);
         self.retirement.notify_waiters();
+    }
+
+    fn avoid(&self) {
+        *self.avoided_until.lock() = Some(Instant::now() + AVOID_DURATION);
     }
 
     fn signal(&self, signal: u8) {
@@ -109,7 +118,7 @@ impl HttpConnection {
             signals: AtomicU8::new(0),
             task: AtomicWaker::new(),
             pinged: Mutex::default(),
-            silent_since: Mutex::default(),
+            avoided_until: Mutex::default(),
             reason: OnceLock::new(),
         });
         let connection = HttpConnection {
@@ -171,18 +180,19 @@ impl HttpConnection {
         *self.shared.pinged.lock()
     }
 
-    /// Records that the server did not answer a ping in time. The next received byte resets this.
-    pub fn mark_silent(&self) {
-        *self.shared.silent_since.lock() = Some(Instant::now());
+    /// Whether a ping is in flight, and nothing was received for [`PROBE_TIMEOUT`] since it was sent.
+    pub fn is_silent(&self, now: Instant) -> bool {
+        self.pinged().is_some_and(|pinged| pinged.max(self.last_received()) + PROBE_TIMEOUT <= now)
     }
 
-    /// Whether the last ping was not answered in time, and nothing was received since.
-    pub fn is_silent(&self) -> bool {
-        let mut silent_since = self.shared.silent_since.lock();
-        if silent_since.is_some_and(|since| self.shared.activity.last_received() > since) {
-            *silent_since = None;
-        }
-        silent_since.is_some()
+    /// Lets calls prefer other members for a while.
+    pub fn avoid(&self) {
+        self.shared.avoid();
+    }
+
+    /// None if the member is not avoided.
+    pub fn avoided_until(&self, now: Instant) -> Option<Instant> {
+        self.shared.avoided_until.lock().filter(|until| *until > now)
     }
 
     /// Sends one message and waits for the answer.
@@ -226,7 +236,7 @@ impl HttpConnection {
             ended: false,
             endpoint: Arc::clone(self.endpoint.name()),
             deadline: head.deadline,
-            _call: call,
+            call,
         };
         Ok((send, receive))
     }
@@ -320,7 +330,7 @@ struct Receiver {
     ended: bool,
     endpoint: Arc<str>,
     deadline: Option<Instant>,
-    _call: Arc<CallCount>,
+    call: Arc<CallCount>,
 }
 
 impl Receiver {
@@ -370,6 +380,12 @@ impl Receiver {
 impl ReceiveHalf for Receiver {
     fn history(&self) -> Option<&str> {
         self.history.as_ref()?.to_str().ok()
+    }
+
+    fn avoid_member(&self) {
+        self.call.0.avoid();
+        // If the member hangs, the ping keeps calls away from it, and soon moves its other streams.
+        self.call.0.signal(PROBE);
     }
 
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {

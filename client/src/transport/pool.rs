@@ -16,10 +16,11 @@ use tokio::time::{Instant, timeout};
 
 use super::clusters::{Choice, Membership, choose, cluster_of};
 use super::endpoint::Endpoint;
-use super::http2::HttpConnection;
+use super::http2::{HttpConnection, PROBE_TIMEOUT};
 use super::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent, Transport};
 use crate::backoff::{Backoff, random};
 use crate::config::{Config, Credentials};
+use crate::debug::debug_fields;
 use crate::error::{Code, Error, EtcdError};
 use crate::{method, runtime};
 
@@ -27,14 +28,8 @@ use crate::{method, runtime};
 /// gRPC's default (`minConnectTimeout`).
 const CONNECT_ATTEMPT_MAX: Duration = Duration::from_secs(20);
 
-/// How long a member that has no leader, or is a learner, is used only as a last resort.
-const AVOID_DURATION: Duration = Duration::from_secs(1);
-
 /// A waiting call pings its member after this time without a received byte.
 const PROBE_AFTER: Duration = Duration::from_millis(400);
-
-/// If a ping is not answered within this time, calls switch to other members.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Timeout for asking a member for its cluster id. A member that does not answer is used anyway.
 const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,6 +46,8 @@ const NO_ANSWER: &str = "no answer: the member is starting (it waits for a leade
 /// The transport over HTTP/2.
 #[derive(Clone)]
 pub struct Http2(Arc<Pool>);
+
+debug_fields!(Http2);
 
 struct Pool {
     config: Config,
@@ -89,7 +86,6 @@ struct SlotState {
     membership: Membership,
     is_excluded: bool,
     lost_at: Option<Instant>,
-    avoid_until: Option<Instant>,
     trouble: Option<ConnectionFailure>,
 }
 
@@ -188,22 +184,26 @@ impl Http2 {
 }
 
 impl Pool {
-    /// The next healthy endpoint; an avoided or silent one only if there is no other. None if nothing is connected.
+    /// The next healthy endpoint; otherwise the one that was avoided first, and a silent one last. None if nothing is
+    /// connected.
     fn pick(&self) -> Option<(Arc<Slot>, Arc<HttpConnection>)> {
         let slots = self.slots.read();
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         let now = Instant::now();
-        let mut avoided = None;
+        let mut best = None;
         for offset in 0..slots.len() {
             let slot = &slots[first.wrapping_add(offset) % slots.len()];
             let state = slot.state.lock();
             let Some(connection) = state.usable.as_ref().filter(|connection| connection.is_usable()) else { continue };
-            if state.avoid_until.is_none_or(|until| until <= now) && !connection.is_silent() {
-                return Some((Arc::clone(slot), Arc::clone(connection)));
+            let trouble = (connection.is_silent(now), connection.avoided_until(now));
+            if best.as_ref().is_none_or(|(least, _)| trouble < *least) {
+                best = Some((trouble, (Arc::clone(slot), Arc::clone(connection))));
             }
-            avoided.get_or_insert_with(|| (Arc::clone(slot), Arc::clone(connection)));
+            if trouble == (false, None) {
+                break;
+            }
         }
-        avoided
+        best.map(|(_, picked)| picked)
     }
 
     /// Waits for a usable connection. Fails if there can never be one: the endpoints belong to different clusters, or
@@ -335,10 +335,8 @@ impl Pool {
             };
             Err(Failure { code, text: text.to_owned(), sent: Sent::Maybe, endpoint })
         });
-        if let (Err(failure), Some(slot)) = (&outcome, &slot)
-            && may_another_member_help(failure)
-        {
-            slot.state.lock().avoid_until = Some(Instant::now() + AVOID_DURATION);
+        if outcome.as_ref().is_err_and(may_another_member_help) {
+            connection.avoid();
         }
         outcome.map(|answer| (answer, slot.filter(|_| is_chosen)))
     }
@@ -363,8 +361,8 @@ impl Pool {
             }
             let next = match connection.pinged() {
                 Some(pinged) if pinged + PROBE_TIMEOUT <= now => {
-                    connection.mark_silent();
-                    if may_move && self.pick().is_some_and(|(_, other)| !other.is_silent()) {
+                    let has_better = || self.pick().is_some_and(|(_, other)| !other.is_silent(now));
+                    if may_move && connection.is_silent(now) && has_better() {
                         return AbandonReason::PeerSilent;
                     }
                     now + PROBE_AFTER
@@ -417,6 +415,7 @@ fn may_another_member_help(failure: &Failure) -> bool {
     [EtcdError::NoLeader, EtcdError::NotSupportedForLearner, EtcdError::Stopped, EtcdError::TimeoutDueToConnectionLost]
         .iter()
         .any(|error| error.text() == failure.text)
+        || failure.code == Code::DeadlineExceeded
 }
 
 /// The references held by the task that keeps an endpoint connected: weak ones, so that dropping the pool ends the

@@ -125,7 +125,8 @@ pub fn continues(seen: ResponseHeader, current: ResponseHeader) -> Result<()> {
     Ok(())
 }
 
-fn same_cluster(seen: ResponseHeader, current: ResponseHeader) -> Result<()> {
+/// Fails if the headers name different clusters.
+pub fn same_cluster(seen: ResponseHeader, current: ResponseHeader) -> Result<()> {
     let seen = seen.cluster_id;
     let current = current.cluster_id;
     if seen != 0 && current != 0 && seen != current {

@@ -1,10 +1,10 @@
-//! The watch protocol in the background task of a [`super::Watcher`]: it creates watches, re-creates them after the
+//! The watch protocol in the background task of a [`super::Watcher`]: it creates watches, re-creates them after their
 //! stream failed, and decides what each consumer sees. The task must never wait for a consumer.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use kvorum_api::HistoryName;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse as Message,
@@ -12,13 +12,14 @@ use kvorum_api::etcdserverpb::{
 use tokio::sync::oneshot;
 
 use super::history::History;
+use super::progress::{Beginning, Progress};
 use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
 use crate::error::{Code, Error, ErrorKind, EtcdError};
 use crate::method::{self, Method};
 use crate::response::{Event, EventExt, ResponseHeader};
-use crate::streaming::Owner;
+use crate::streaming::{Need, Origin, Owner, StreamId};
 
 /// The watch id in answers about all watches, or about a refused one.
 const NO_ID: i64 = -1;
@@ -56,35 +57,94 @@ struct Entry {
     /// The events of an answer that has not arrived completely.
     fragments: Vec<Event>,
     state: WatchState,
+    /// The stream that confirmed it last.
+    stream: Option<StreamId>,
     history: History,
     /// Whether the watch continues after its stream was closed.
     resumes: bool,
-    /// The stream was closed, and the watch has not been created again since.
-    is_interrupted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WatchState {
-    /// To be created on the next stream.
+    /// Requested on every new stream, until one of them confirms it.
     Waiting,
-    Creating,
     Live(i64),
     /// Cancelled on the server until the consumer has read its buffer.
     Parked,
 }
 
-/// The owner of the stream of all watches.
-pub struct Task {
-    entries: BTreeMap<u64, Entry>,
-    ids: HashMap<i64, u64>,
-    /// Watches requested on this stream, with the requested id, in the order of the requests, which is also that of the
-    /// answers. None for watches that were cancelled meanwhile.
-    creating: VecDeque<(i64, Option<u64>)>,
+impl Entry {
+    fn deliver_progress(&self, header: ResponseHeader) {
+        let response = WatchResponse { header, events: Vec::new() };
+        self.buffer.push_newest(Ok(response), usize::MAX, |last| matches!(last, Ok(last) if last.is_progress()));
+    }
+}
+
+/// What was requested on one stream.
+#[derive(Default)]
+struct Channel {
+    /// The live watches, by their id.
+    served: BTreeMap<i64, Served>,
+    /// In the order of the requests, which is also that of the answers.
+    creating: VecDeque<Creation>,
     last_id: i64,
     outgoing: VecDeque<RequestUnion>,
-    has_stream: bool,
-    /// That of the stream, if its member names it.
-    history_name: Option<HistoryName>,
+    progress: Progress,
+}
+
+struct Creation {
+    id: i64,
+    number: u64,
+    start_revision: i64,
+    earlier_progress_requests: u64,
+}
+
+struct Served {
+    number: u64,
+    beginning: Beginning,
+    /// The revision of the last answer to a progress request that covered the watch.
+    reported_revision: i64,
+    /// How many of the stream's progress requests it is not owed an answer for.
+    answered_requests: u64,
+}
+
+impl Channel {
+    /// Since etcd 3.4 the client may choose the id, so that no request has to wait for an answer.
+    fn create(&mut self, number: u64, entry: &Entry) {
+        self.last_id += 1;
+        let id = self.last_id;
+        let start_revision = entry.next_revision;
+        let earlier_progress_requests = self.progress.requests();
+        self.creating.push_back(Creation { id, number, start_revision, earlier_progress_requests });
+        // Without notifications, an idle watch would resume from a revision that is long compacted.
+        let request =
+            WatchCreateRequest { watch_id: id, start_revision, progress_notify: true, ..entry.request.clone() };
+        self.outgoing.push_back(RequestUnion::CreateRequest(request));
+    }
+
+    fn cancel(&mut self, watch_id: i64) {
+        self.served.remove(&watch_id);
+        self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+    }
+
+    fn request_progress(&mut self) {
+        // One answer serves all pending requests.
+        if !matches!(self.outgoing.back(), Some(RequestUnion::ProgressRequest(_))) {
+            self.progress.record_request();
+            self.outgoing.push_back(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        }
+    }
+}
+
+/// The owner of the streams of all watches.
+pub struct Task {
+    entries: BTreeMap<u64, Entry>,
+    /// The entries in the state [`WatchState::Waiting`].
+    waiting: BTreeSet<u64>,
+    channels: BTreeMap<StreamId, Channel>,
+    /// The stream that was opened last; it may be closed.
+    newest: StreamId,
+    patience: Duration,
 }
 
 impl Owner for Task {
@@ -98,6 +158,22 @@ impl Owner for Task {
         self.entries.values().all(|entry| entry.state == WatchState::Parked && entry.resumes)
     }
 
+    fn wants_stream(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    fn patience(&self) -> Option<Duration> {
+        self.wants_stream().then_some(self.patience)
+    }
+
+    fn need(&self, stream: StreamId) -> Need {
+        match &self.channels[&stream] {
+            channel if !channel.served.is_empty() => Need::Users,
+            channel if !channel.creating.is_empty() && self.wants_stream() => Need::Answers,
+            _ => Need::Nothing,
+        }
+    }
+
     fn handle_command(&mut self, command: Command) {
         match command {
             Command::Create { number, request, resumes, buffer, created } => {
@@ -109,9 +185,9 @@ impl Owner for Task {
                     next_revision,
                     fragments: Vec::new(),
                     state: WatchState::Waiting,
+                    stream: None,
                     history: History::default(),
                     resumes,
-                    is_interrupted: false,
                 };
                 self.entries.insert(number, entry);
                 self.create(number);
@@ -121,176 +197,174 @@ impl Owner for Task {
                 self.entries.remove(&number);
             }
             Command::Resume(number) => {
-                if let Some(entry) = self.entries.get_mut(&number).filter(|entry| entry.state == WatchState::Parked) {
-                    entry.state = WatchState::Waiting;
+                if self.entries.get(&number).is_some_and(|entry| entry.state == WatchState::Parked) {
                     self.create(number);
                 }
             }
-            Command::Progress => {
-                // One answer serves all pending requests.
-                if self.has_stream && !matches!(self.outgoing.back(), Some(RequestUnion::ProgressRequest(_))) {
-                    self.outgoing.push_back(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-                }
-            }
+            Command::Progress => self.channels.values_mut().for_each(Channel::request_progress),
         }
     }
 
-    fn on_open(&mut self) {
-        self.has_stream = true;
-        let waiting: Vec<u64> = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.state == WatchState::Waiting)
-            .map(|(&number, _)| number)
-            .collect();
-        waiting.into_iter().for_each(|number| self.create(number));
+    fn on_open(&mut self, stream: StreamId) {
+        let mut channel = Channel::default();
+        self.waiting.iter().for_each(|&number| channel.create(number, &self.entries[&number]));
+        self.channels.insert(stream, channel);
+        self.newest = stream;
     }
 
-    fn on_history(&mut self, name: Option<HistoryName>) {
-        self.history_name = name;
-    }
-
-    fn on_close(&mut self) {
-        self.has_stream = false;
-        self.ids.clear();
-        self.creating.clear();
-        self.outgoing.clear();
-        self.last_id = 0;
-        self.entries.retain(|_, entry| {
-            if entry.state != WatchState::Parked {
-                entry.state = WatchState::Waiting;
+    fn on_close(&mut self, stream: StreamId) {
+        let Some(channel) = self.channels.remove(&stream) else { return };
+        let ending = self.entries.iter().filter(|(_, entry)| entry.stream == Some(stream) && !entry.resumes);
+        for number in ending.map(|(&number, _)| number).collect::<Vec<_>>() {
+            let text = "the connection of the watch was interrupted";
+            self.end(number, WatchError::Failed(Error::new(ErrorKind::Unavailable, Code::Unavailable, text)));
+        }
+        for served in channel.served.values() {
+            if let Some(entry) = self.entries.get_mut(&served.number).filter(|_| channel.progress.is_ordered()) {
+                entry.next_revision = entry.next_revision.max(served.reported_revision + 1);
             }
-            entry.is_interrupted = entry.created.is_none();
-            let ends = entry.is_interrupted && !entry.resumes;
-            if ends {
-                let error = Error::new(
-                    ErrorKind::Unavailable,
-                    Code::Unavailable,
-                    "the connection of the watch was interrupted",
-                );
-                entry.buffer.finish(Err(WatchError::Failed(error)));
-            }
-            !ends
-        });
+            self.create(served.number);
+        }
     }
 
-    fn has_request(&self) -> bool {
-        !self.outgoing.is_empty()
+    fn has_request(&self, stream: StreamId) -> bool {
+        !self.channels[&stream].outgoing.is_empty()
     }
 
-    fn next_request(&mut self) -> Option<WatchRequest> {
-        self.outgoing.pop_front().map(|union| WatchRequest { request_union: Some(union) })
+    fn next_request(&mut self, stream: StreamId) -> Option<WatchRequest> {
+        let union = self.channels.get_mut(&stream)?.outgoing.pop_front()?;
+        Some(WatchRequest { request_union: Some(union) })
     }
 
-    fn handle_answer(&mut self, message: Message, connection: &Connection) -> Result<(), Error> {
+    fn handle_answer(&mut self, message: Message, origin: Origin, connection: &Connection) -> Result<(), Error> {
         if message.created {
-            return self.handle_created(message, connection);
+            return self.handle_created(message, origin, connection);
         }
+        if message.watch_id == NO_ID && !message.canceled {
+            self.handle_progress(message.header.unwrap_or_default(), origin.stream, connection);
+            return Ok(());
+        }
+        let Some(channel) = self.channels.get_mut(&origin.stream) else { return Ok(()) };
+        // Answers for an unknown id belong to a watch whose cancellation is in flight.
+        let Some(served) = channel.served.get_mut(&message.watch_id) else { return Ok(()) };
+        let number = served.number;
         if message.canceled {
-            let Some(number) = self.ids.remove(&message.watch_id) else { return Ok(()) };
+            channel.served.remove(&message.watch_id);
             if message.compact_revision > 0 {
                 // Until the client cancels such a watch, etcd waits for it to catch up before answering a progress
                 // request.
-                let watch_id = message.watch_id;
-                self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+                channel.cancel(message.watch_id);
             }
-            return self.handle_cancelled(number, &message, connection);
+            return self.handle_cancelled(number, &message, connection).inspect_err(|_| self.create(number));
         }
-        if message.watch_id == NO_ID {
-            let numbers: Vec<u64> = self.ids.values().copied().collect();
-            numbers.into_iter().for_each(|number| self.deliver_progress(number, &message));
-        } else if let Some(&number) = self.ids.get(&message.watch_id) {
-            if message.events.is_empty() && !message.fragment && self.entries[&number].fragments.is_empty() {
-                self.deliver_progress(number, &message);
-            } else {
-                self.deliver_events(number, message);
-            }
+        if message.events.is_empty() && !message.fragment && self.entries[&number].fragments.is_empty() {
+            // Kvorum's gRPC proxy may answer a progress request for each watch separately.
+            let is_requested = served.answered_requests < channel.progress.requests();
+            served.answered_requests += u64::from(is_requested);
+            self.handle_notification(number, message.header.unwrap_or_default(), is_requested);
+        } else {
+            self.deliver_events(number, message);
         }
-        // Answers for an unknown id belong to a watch whose cancellation is in flight.
         Ok(())
     }
 
+    fn fail_waiting(&mut self, error: &Error) {
+        for number in std::mem::take(&mut self.waiting) {
+            self.end(number, WatchError::Failed(error.clone()));
+        }
+    }
+
     fn fail_all(&mut self, error: &Error) {
-        for (_, entry) in std::mem::take(&mut self.entries) {
-            finish(entry, WatchError::Failed(error.clone()));
+        while let Some(&number) = self.entries.keys().next() {
+            self.end(number, WatchError::Failed(error.clone()));
         }
     }
 }
 
 impl Task {
-    pub fn new() -> Self {
+    /// `patience` is how long a stream may be silent while a watch waits for its confirmation.
+    pub fn new(patience: Duration) -> Self {
         Self {
             entries: BTreeMap::new(),
-            ids: HashMap::new(),
-            creating: VecDeque::new(),
-            last_id: 0,
-            outgoing: VecDeque::new(),
-            has_stream: false,
-            history_name: None,
+            waiting: BTreeSet::new(),
+            channels: BTreeMap::new(),
+            newest: StreamId::default(),
+            patience,
         }
     }
 
-    /// Requests a watch from the server, if there is a stream. Since etcd 3.4 the client may choose the id, so that no
-    /// request has to wait for an answer.
+    /// Requests a watch from the server, now or on the next stream.
     fn create(&mut self, number: u64) {
-        let Some(entry) = self.entries.get_mut(&number).filter(|_| self.has_stream) else { return };
-        self.last_id += 1;
-        entry.state = WatchState::Creating;
+        let Some(entry) = self.entries.get_mut(&number) else { return };
+        entry.state = WatchState::Waiting;
         entry.fragments.clear();
-        let mut request = entry.request.clone();
-        request.watch_id = self.last_id;
-        request.start_revision = entry.next_revision;
-        self.creating.push_back((self.last_id, Some(number)));
-        self.outgoing.push_back(RequestUnion::CreateRequest(request));
+        self.waiting.insert(number);
+        if let Some(channel) = self.channels.get_mut(&self.newest) {
+            channel.create(number, entry);
+        }
     }
 
-    /// Cancels a watch on the server.
+    /// Cancels a watch on the server: now, or when it is confirmed.
     fn stop(&mut self, number: u64) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
-        match entry.state {
-            WatchState::Live(watch_id) => {
-                self.ids.remove(&watch_id);
-                self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
-            }
-            WatchState::Creating => {
-                for (_, cancelled) in self.creating.iter_mut().filter(|(_, waiting)| *waiting == Some(number)) {
-                    *cancelled = None;
-                }
-            }
-            WatchState::Waiting | WatchState::Parked => {}
+        if let WatchState::Live(watch_id) = entry.state
+            && let Some(channel) = entry.stream.and_then(|stream| self.channels.get_mut(&stream))
+            && channel.served.contains_key(&watch_id)
+        {
+            channel.cancel(watch_id);
         }
+        self.waiting.remove(&number);
         entry.state = WatchState::Parked;
         entry.fragments.clear();
     }
 
-    fn handle_created(&mut self, message: Message, connection: &Connection) -> Result<(), Error> {
+    fn end(&mut self, number: u64, error: WatchError) {
+        self.stop(number);
+        let Some(entry) = self.entries.remove(&number) else { return };
+        match entry.created {
+            Some(created) => {
+                drop(created.send(Err(error)));
+                entry.buffer.close();
+            }
+            None => entry.buffer.finish(Err(error)),
+        }
+    }
+
+    fn handle_created(&mut self, message: Message, origin: Origin, connection: &Connection) -> Result<(), Error> {
+        let Some(channel) = self.channels.get_mut(&origin.stream) else { return Ok(()) };
         // A refusal has no id, and some servers choose the ids themselves: the order decides then.
-        let place = self.creating.iter().position(|(id, _)| *id == message.watch_id).unwrap_or(0);
-        let Some((_, number)) = self.creating.remove(place) else {
+        let place = channel.creating.iter().position(|creation| creation.id == message.watch_id).unwrap_or(0);
+        let Some(creation) = channel.creating.remove(place) else {
             return Err(Error::protocol("the server created a watch that was not requested"));
         };
-        let Some(number) = number else {
+        let number = creation.number;
+        // The watch may have been dropped, or confirmed on another stream.
+        let wanted = self.entries.get_mut(&number);
+        let wanted =
+            wanted.filter(|entry| entry.state == WatchState::Waiting && entry.next_revision == creation.start_revision);
+        let Some(entry) = wanted else {
             if !message.canceled {
-                let watch_id = message.watch_id;
-                self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+                channel.cancel(message.watch_id);
             }
             return Ok(());
         };
         if message.canceled {
             return self.handle_cancelled(number, &message, connection);
         }
-        let Some(entry) = self.entries.get_mut(&number) else { return Ok(()) };
-        entry.state = WatchState::Live(message.watch_id);
-        self.ids.insert(message.watch_id, number);
         let header = message.header.unwrap_or_default();
+        let beginning = Beginning { earlier_requests: creation.earlier_progress_requests, revision: header.revision };
+        let answered_requests = beginning.earlier_requests;
+        channel.served.insert(message.watch_id, Served { number, beginning, reported_revision: 0, answered_requests });
+        self.waiting.remove(&number);
+        entry.state = WatchState::Live(message.watch_id);
+        let has_moved = entry.stream.replace(origin.stream).is_some_and(|last| last != origin.stream);
         if let Err(error) = entry.history.record_header(header) {
-            self.leave_history(number, error);
+            self.end(number, WatchError::HistoryChanged(error));
             return Ok(());
         }
-        let is_interrupted = std::mem::take(&mut entry.is_interrupted);
-        if let Err(error) = entry.history.record_name(self.history_name) {
+        if let Err(error) = entry.history.record_name(origin.history) {
             entry.history.end(error, &entry.request.key, entry.next_revision, connection, &entry.buffer);
-        } else if is_interrupted {
+        } else if has_moved {
             entry.history.check(header, &entry.request.key, connection, &entry.buffer);
         }
         if entry.next_revision == 0 {
@@ -304,12 +378,12 @@ impl Task {
         Ok(())
     }
 
+    /// Ends the watch, unless the stream's token is stale.
     fn handle_cancelled(&mut self, number: u64, message: &Message, connection: &Connection) -> Result<(), Error> {
         let error = Error::from_text(&message.cancel_reason);
         if connection.login_may_help(&error) {
             return Err(error);
         }
-        let Some(entry) = self.entries.remove(&number) else { return Ok(()) };
         let error = if message.compact_revision > 0 || error.is(EtcdError::Compacted) {
             WatchError::Compacted { revision: message.compact_revision, header: message.header.unwrap_or_default() }
         } else if error.kind() == ErrorKind::HistoryChanged {
@@ -320,37 +394,64 @@ impl Task {
                 if message.cancel_reason.is_empty() { Error::from_text(text) } else { connection.explain(error) };
             WatchError::Cancelled(error)
         };
-        finish(entry, error);
+        self.end(number, error);
         Ok(())
     }
 
-    /// Ends a watch that got an answer from another cluster.
-    fn leave_history(&mut self, number: u64, error: Error) {
-        self.stop(number);
-        if let Some(entry) = self.entries.remove(&number) {
-            finish(entry, WatchError::HistoryChanged(error));
+    /// The answer to a progress request. Events that it has overtaken may still arrive, so it changes no `next_revision`.
+    fn handle_progress(&mut self, header: ResponseHeader, stream: StreamId, connection: &Connection) {
+        let Some(channel) = self.channels.get_mut(&stream) else { return };
+        let beginnings = channel.served.values().map(|served| served.beginning);
+        let preceding = channel.progress.record_answer(header.revision, beginnings);
+        let mut covered = Vec::new();
+        let mut is_owed = false;
+        for served in channel.served.values_mut() {
+            let entry = &self.entries[&served.number];
+            if served.beginning.earlier_requests > preceding && entry.next_revision <= header.revision {
+                // This may have been the answer to a later request, which did cover the watch.
+                is_owed |= channel.progress.requests() > served.beginning.earlier_requests;
+            } else if entry.fragments.is_empty() {
+                served.reported_revision = header.revision;
+                served.answered_requests += 1;
+                covered.push(served.number);
+            }
+        }
+        if is_owed {
+            channel.request_progress();
+        }
+        if covered.iter().any(|number| self.entries[number].resumes) {
+            channel.progress.look_up_version(connection, header.member_id);
+        }
+        for number in covered {
+            if let Some(entry) = self.record_progress(number, header) {
+                entry.deliver_progress(header);
+            }
         }
     }
 
-    fn deliver_progress(&mut self, number: u64, message: &Message) {
-        let Some(entry) = self.entries.get_mut(&number) else { return };
-        let header = message.header.unwrap_or_default();
-        if header.revision <= 0 || !entry.fragments.is_empty() {
-            return;
-        }
-        if let Err(error) = entry.history.record_header(header) {
-            return self.leave_history(number, error);
-        }
+    /// The progress of one watch, which all servers send after its events.
+    fn handle_notification(&mut self, number: u64, header: ResponseHeader, is_requested: bool) {
+        let Some(entry) = self.record_progress(number, header) else { return };
         entry.next_revision = entry.next_revision.max(header.revision + 1);
-        let response = WatchResponse { header, events: Vec::new() };
-        entry.buffer.push_newest(Ok(response), usize::MAX, |last| matches!(last, Ok(last) if last.is_progress()));
+        if is_requested || entry.request.progress_notify {
+            entry.deliver_progress(header);
+        }
+    }
+
+    /// None if the header has no revision, or ends the watch.
+    fn record_progress(&mut self, number: u64, header: ResponseHeader) -> Option<&mut Entry> {
+        let entry = self.entries.get_mut(&number).filter(|_| header.revision > 0)?;
+        if let Err(error) = entry.history.record_header(header) {
+            self.end(number, WatchError::HistoryChanged(error));
+        }
+        self.entries.get_mut(&number)
     }
 
     fn deliver_events(&mut self, number: u64, message: Message) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         let header = message.header.unwrap_or_default();
         if let Err(error) = entry.history.record_header(header) {
-            return self.leave_history(number, error);
+            return self.end(number, WatchError::HistoryChanged(error));
         }
         entry.fragments.extend(message.events);
         if message.fragment {
@@ -380,14 +481,4 @@ fn weight(events: &[Event]) -> usize {
     let pairs = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
     let bytes: usize = pairs.map(|kv| kv.key.len() + kv.value.len()).sum();
     events.len().max(bytes / (BUFFERED_BYTES_MAX / BUFFERED_EVENTS_MAX))
-}
-
-fn finish(entry: Entry, error: WatchError) {
-    match entry.created {
-        Some(created) => {
-            drop(created.send(Err(error)));
-            entry.buffer.close();
-        }
-        None => entry.buffer.finish(Err(error)),
-    }
 }

@@ -274,8 +274,9 @@ fn recipe_calls(client: &Client) -> Calls<'_> {
         "queue::pop with a priority" => async { PriorityQueue::new(client, "priorities").pop().await },
         "stm::prefetch" => transact(client, Isolation::default(), |stm| async move { stm.prefetch(["a"]).await }),
         "election::leader" => async { Election::new(client, "led").leader().await },
-        "election::next" => async { Election::new(client, "led").observe().next().await },
-        "election::next_with_header" => async { Election::new(client, "led").observe().next_with_header().await },
+        "observation::next of leaders" => async { Election::new(client, "led").leaders().next().await },
+        "observation::next" => async { Election::new(client, "led").observe().next().await },
+        "observation::next_with_header" => async { Election::new(client, "led").observe().next_with_header().await },
         "stm::transact" => transact(client, Isolation::default(), |stm| async move { stm.put("a", "1"); Ok(()) }),
         "stm::get" => transact(client, Isolation::default(), |stm| async move { stm.get("a").await }),
         "stm::mod_revision" => transact(client, Isolation::default(), |stm| async move { stm.mod_revision("a").await }),
@@ -320,15 +321,16 @@ const UNLIMITED: [&str; 9] = [
 ];
 
 /// Functions that only call a future in the tables, or one that they are given.
-const SHORTCUTS: [&str; 2] = ["client::connect", "framing::admit_answers"];
+const SHORTCUTS: [&str; 3] = ["client::connect", "election::campaign_owned", "framing::admit_answers"];
 
 /// Futures that need no answer once the client is connected.
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 11] = [
+const INTERNAL: [&str; 12] = [
     "cache/source.rs",
     "cache/task.rs",
+    "lease/life.rs",
     "login.rs",
     "recipes/entry.rs",
     "recipes/keeper.rs",

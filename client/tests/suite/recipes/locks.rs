@@ -8,6 +8,7 @@ use kvorum_client::recipes::mutex::Mutex;
 use kvorum_client::recipes::rwlock::RwLock;
 use kvorum_client::recipes::session::Session;
 use kvorum_client::{Client, ErrorKind, Header, LeaseEnd, Result};
+use kvorum_testkit::wait;
 
 use super::tampering::{Fault, STEPS_MIN, Tamperer, assert_waits, compact, drop_after, lasting, until_keys};
 use crate::world::{Mode, World, retry_transient, tests_on};
@@ -174,6 +175,8 @@ async fn no_key_stays_after_a_lost_or_late_call(world: World) {
                 let name = format!("{recipe:?}{fault:?}{calls_before}");
                 tamperer.plan(calls_before, fault);
                 let outcome = behind_a_holder(&world.client, &name, recipe.pass(&session, &name)).await;
+                // A double barrier does not repeat the writes that open and close it.
+                assert!(outcome.is_ok() || matches!(recipe, Recipe::DoubleBarrier), "{name}: {outcome:?}");
                 if !tamperer.has_struck() {
                     assert!(outcome.is_ok() && calls_before > 1, "{name}: {outcome:?}");
                     break;
@@ -215,12 +218,15 @@ async fn calls_that_share_a_key_keep_each_others_place(world: World) {
     client.delete("lock/0").await.unwrap();
     second.await.unwrap().unlock().await.unwrap();
 
-    // A detached leader outlasts a failed campaign. The same name in another namespace is another election.
+    // A detached leader outlasts a cancelled campaign. The same name in another namespace is another election.
     let here = Election::new(client, "election");
     let there = Election::new(&client.in_namespace("there/"), "election");
     here.campaign(&session, "me").await.unwrap().detach();
     tamperer.plan(0, Fault::LoseAnswer);
-    assert!(here.campaign(&session, "me").await.is_err());
+    let mut cancelled = Box::pin(here.campaign(&session, "me"));
+    assert!(drop_after(1, &mut cancelled).await.is_none());
+    wait::eventually(|| !tamperer.has_plan()).await;
+    drop(cancelled);
     let other = there.campaign(&session, "me").await.unwrap();
     let again = here.campaign(&session, "me").await.unwrap();
     assert!(again.revision() < other.revision());

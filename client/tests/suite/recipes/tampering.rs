@@ -47,6 +47,10 @@ impl Tamperer {
         self.plan.lock().fault = Some((calls_before, fault));
     }
 
+    pub fn has_plan(&self) -> bool {
+        self.plan.lock().fault.is_some()
+    }
+
     /// Ends the plan, and returns whether its fault has happened.
     pub fn has_struck(&self) -> bool {
         self.plan.lock().fault.take().is_none()

@@ -1,0 +1,161 @@
+//! Whether a held lease can still be relied on. Once it counts as lost, it must never count as alive again.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{Fuse, FusedFuture as _};
+use kvorum_api::HistoryName;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::task::Renewal;
+use super::{KeepAlive, LeaseEnd};
+use crate::error::{Error, ErrorKind, EtcdError};
+use crate::kv::Kv;
+use crate::response::{Header as _, ResponseHeader};
+use crate::runtime;
+use crate::streaming::StreamId;
+use crate::watcher::history::{continues, same_cluster};
+
+/// Pause between the reads that check the history, while the cluster answers none of them.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Shared by a guard, the task that follows its renewals, and the recipes, which may learn of an end first.
+#[derive(Clone, Debug)]
+pub struct Life(watch::Sender<LifeState>);
+
+#[derive(Debug)]
+struct LifeState {
+    /// The server keeps the lease at least until then.
+    until: Instant,
+    end: Option<LeaseEnd>,
+}
+
+impl LifeState {
+    fn end(&self) -> Option<LeaseEnd> {
+        self.end.clone().or_else(|| (self.until <= Instant::now()).then_some(LeaseEnd::Expired))
+    }
+}
+
+impl Life {
+    pub fn until(until: Instant) -> Self {
+        Self(watch::Sender::new(LifeState { until, end: None }))
+    }
+
+    /// Reads the clock, since the tasks may not have run.
+    pub fn has_ended(&self) -> bool {
+        self.0.borrow().end().is_some()
+    }
+
+    pub async fn ended(&self) -> LeaseEnd {
+        let mut states = self.0.subscribe();
+        loop {
+            if let Some(end) = states.borrow_and_update().end() {
+                return end;
+            }
+            states.changed().await.expect("`self` is a sender");
+        }
+    }
+
+    /// Stops the renewals. The first reason stays.
+    pub fn end(&self, reason: LeaseEnd) {
+        self.0.send_modify(|state| state.end = state.end().or(Some(reason)));
+    }
+
+    /// Ends it if this error of a call or watch proves that the lease is gone, or belongs to another history.
+    pub fn end_if_proven_by(&self, error: &Error) {
+        match error.kind() {
+            ErrorKind::Etcd(EtcdError::LeaseNotFound) => self.end(LeaseEnd::NotFound),
+            ErrorKind::HistoryChanged => self.end(LeaseEnd::HistoryChanged),
+            _ => {}
+        }
+    }
+
+    fn extend(&self, until: Instant) {
+        self.0.send_if_modified(|state| {
+            if state.end().is_none() {
+                state.until = state.until.max(until);
+            }
+            false
+        });
+    }
+}
+
+/// Follows the renewals of a lease until its life ends.
+pub struct Follower {
+    life: Life,
+    keep_alive: KeepAlive,
+    kv: Kv,
+    /// The lease's cluster, and the highest revision that a member has reported.
+    seen: ResponseHeader,
+    name: Option<HistoryName>,
+    stream: Option<StreamId>,
+}
+
+impl Follower {
+    pub fn new(life: Life, keep_alive: KeepAlive, kv: Kv, granted: ResponseHeader) -> Self {
+        Self { life, keep_alive, kv, seen: granted, name: None, stream: None }
+    }
+
+    pub async fn run(mut self) {
+        let mut check = std::pin::pin!(Fuse::terminated());
+        loop {
+            let until = self.life.0.borrow().until;
+            let renewal = tokio::select! {
+                biased;
+                _ = self.life.ended() => return,
+                () = sleep_until(until) => Err(LeaseEnd::Expired),
+                true = &mut check => Err(LeaseEnd::HistoryChanged),
+                Some(renewal) = self.keep_alive.next_renewal() => renewal,
+            };
+            let seen = self.seen;
+            match renewal.and_then(|renewal| self.record(&renewal)) {
+                Err(end) => return self.life.end(end),
+                Ok(Position::Behind) if check.is_terminated() => check.set(went_back(self.kv.clone(), seen).fuse()),
+                Ok(_) => {}
+            }
+        }
+    }
+
+    fn record(&mut self, renewal: &Renewal) -> Result<Position, LeaseEnd> {
+        let header = renewal.response.header.unwrap_or_default();
+        self.name = self.name.or(renewal.origin.history);
+        let is_renamed = renewal.origin.history.is_some_and(|name| self.name != Some(name));
+        if is_renamed || same_cluster(self.seen, header).is_err() {
+            return Err(LeaseEnd::HistoryChanged);
+        }
+        self.life.extend(renewal.until);
+        let has_moved = self.stream.replace(renewal.origin.stream).is_some_and(|last| last != renewal.origin.stream);
+        if header.revision >= self.seen.revision {
+            self.seen = header;
+        } else if has_moved {
+            return Ok(Position::Behind);
+        }
+        Ok(Position::Current)
+    }
+}
+
+/// Nothing renews the lease after the runtime is dropped.
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.life.end(LeaseEnd::Failed(runtime::ended()));
+    }
+}
+
+/// How the member of a new stream compares with those before it.
+enum Position {
+    Current,
+    /// It lags, or the cluster was restored.
+    Behind,
+}
+
+/// Whether a linearizable read proves that the revision went back. It proves nothing if the user may not make it.
+async fn went_back(kv: Kv, seen: ResponseHeader) -> bool {
+    loop {
+        match kv.get([0]).count_only().await {
+            Ok(current) => return continues(seen, current.header()).is_err(),
+            Err(error) if error.is_transient() => sleep(CHECK_PAUSE).await,
+            Err(_) => return false,
+        }
+    }
+}

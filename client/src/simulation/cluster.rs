@@ -1,0 +1,315 @@
+//! Three scripted members over one store: their faults, tokens and unary calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum_api::etcdserverpb::{
+    AuthenticateResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeResponse, StatusResponse, TxnResponse,
+};
+use kvorum_api::{EtcdError, HistoryName};
+use parking_lot::{Mutex, MutexGuard};
+use prost::Message;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::store::Store;
+use super::{below, pause_below, streams};
+use crate::transport::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent};
+use crate::{Client, Code, Config, Connection, Error, ResponseHeader, Transport, method};
+
+pub(super) const MEMBERS: usize = 3;
+
+/// etcd's longest, with its default election timeout.
+const ELECTION_TIME: Duration = Duration::from_secs(2);
+
+/// After this time, pings have closed the connections to a frozen member.
+const PING_TIME: Duration = Duration::from_secs(15);
+
+#[derive(Clone)]
+pub(super) struct Cluster {
+    state: Arc<Mutex<ClusterState>>,
+    changes: watch::Sender<()>,
+}
+
+#[derive(Default)]
+pub(super) struct ClusterState {
+    pub(super) store: Store,
+    pub(super) id: u64,
+    /// Only Kvorum has one.
+    pub(super) history_name: Option<HistoryName>,
+    /// Like etcd before 3.4.31 and 3.5.13, whose answers to progress requests overtake events.
+    pub(super) is_old_etcd: bool,
+    pub(super) renewal_time: Duration,
+    /// How often each method was called.
+    pub(super) calls: BTreeMap<&'static str, usize>,
+    members: [Member; MEMBERS],
+    /// Requests that arrive before this time go to a leader that has failed, and get no answer.
+    election_end: Option<Instant>,
+    log_index: u64,
+    tokens: BTreeSet<String>,
+    last_id: i64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Member {
+    is_frozen: bool,
+    is_unreachable: bool,
+    avoided_until: Option<Instant>,
+    /// Counts the times that its connections broke.
+    breaks: u64,
+}
+
+/// A connection to a member.
+#[derive(Clone, Copy)]
+pub(super) struct Link {
+    member: usize,
+    breaks: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    FrozenFollower,
+    FrozenLeader,
+    KilledFollower,
+    KilledLeader,
+}
+
+impl Fault {
+    pub(super) fn any() -> Self {
+        [Self::FrozenFollower, Self::FrozenLeader, Self::KilledFollower, Self::KilledLeader][below(4)]
+    }
+}
+
+impl Cluster {
+    pub(super) fn start() -> Self {
+        let mut state = ClusterState { id: 1, log_index: 1_000_000, ..ClusterState::default() };
+        state.store.revision = 1;
+        let cluster = Self { state: Arc::new(Mutex::new(state)), changes: watch::Sender::new(()) };
+        tokio::spawn(cluster.clone().expire_leases());
+        cluster
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client::over(&Connection::over(self.clone(), Config::default().user("root", "secret")))
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, ClusterState> {
+        self.state.lock()
+    }
+
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut ClusterState) -> T) -> T {
+        let outcome = change(&mut self.state());
+        self.changes.send_replace(());
+        outcome
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Writes as another client would, and returns the revision.
+    pub(super) fn put(&self, key: &'static str) -> i64 {
+        self.change(|state| state.store.put(PutRequest { key: key.into(), ..PutRequest::default() })).unwrap();
+        self.state().store.revision
+    }
+
+    pub(super) fn compact(&self) {
+        self.put("unrelated");
+        let revision = self.put("unrelated");
+        self.state().store.compacted = revision;
+    }
+
+    pub(super) fn expire_tokens(&self) {
+        self.state().tokens.clear();
+    }
+
+    pub(super) fn break_connections(&self) {
+        self.change(|state| state.members.iter_mut().for_each(|member| member.breaks += 1));
+    }
+
+    /// The restored log is shorter than the index in any earlier token.
+    pub(super) fn restore(&self, snapshot: Store) {
+        let mut state = self.state();
+        state.store = snapshot;
+        state.store.renew_all();
+        state.log_index = 1;
+        state.tokens.clear();
+        drop(state);
+        self.break_connections();
+    }
+
+    /// Lets one member fail, and returns when it is back.
+    pub(super) async fn suffer(&self, fault: Fault) {
+        let member = below(MEMBERS);
+        if matches!(fault, Fault::FrozenLeader | Fault::KilledLeader) {
+            self.state().election_end = Some(Instant::now() + ELECTION_TIME);
+        }
+        if matches!(fault, Fault::FrozenFollower | Fault::FrozenLeader) {
+            self.state().members[member].is_frozen = true;
+            sleep(PING_TIME).await;
+        }
+        let breaks = self.state().members[member].breaks + 1;
+        self.change(|state| state.members[member] = Member { is_unreachable: true, breaks, ..Member::default() });
+        sleep(ELECTION_TIME * 3).await;
+        self.state().members[member].is_unreachable = false;
+    }
+
+    async fn expire_leases(self) {
+        loop {
+            sleep(Duration::from_millis(500)).await;
+            let expired = self.state().store.expired_lease();
+            if let Some(id) = expired {
+                self.change(|state| state.store.revoke(id));
+            }
+        }
+    }
+
+    /// Any member that accepts connections, also a frozen one. Like the pool, it prefers those that are not avoided.
+    fn connect(&self) -> Link {
+        let members = self.state().members;
+        let first = below(MEMBERS);
+        let reachable = (first..first + MEMBERS).map(|turn| turn % MEMBERS).filter(|&it| !members[it].is_unreachable);
+        let avoided_until = |&member: &usize| members[member].avoided_until.filter(|until| *until > Instant::now());
+        let member = reachable.min_by_key(avoided_until).unwrap();
+        Link { member, breaks: members[member].breaks }
+    }
+
+    pub(super) fn avoid(&self, link: Link) {
+        self.state().members[link.member].avoided_until = Some(Instant::now() + Duration::from_secs(1));
+    }
+
+    /// Runs the work of a call until its connection breaks.
+    pub(super) async fn over<T>(
+        &self,
+        link: Link,
+        work: impl Future<Output = Result<T, EtcdError>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            () = self.until(|state| state.members[link.member].breaks != link.breaks) => {
+                Err(Failure::new(Code::Unavailable, "the connection was lost", Sent::Maybe))
+            }
+            outcome = work => outcome.map_err(|error| Failure::new(error.code(), error.text(), Sent::Maybe)),
+        }
+    }
+
+    /// Lets a little time pass, and all of the time for which the member is frozen.
+    pub(super) async fn delay(&self, link: Link) {
+        pause_below(4).await;
+        self.until(|state| !state.members[link.member].is_frozen).await;
+    }
+
+    /// Never returns during an election.
+    pub(super) async fn reach_leader(&self) {
+        if self.state().election_end.is_some_and(|end| Instant::now() < end) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// etcd waits until it has applied the index in a token (`auth/simple_token.go`).
+    pub(super) async fn verify(&self, token: Option<&str>) -> Result<(), EtcdError> {
+        let token = token.ok_or(EtcdError::UserEmpty)?;
+        let index: u64 = token.split_once('.').unwrap().1.parse().unwrap();
+        self.until(|state| state.log_index >= index).await;
+        if self.state().tokens.contains(token) { Ok(()) } else { Err(EtcdError::InvalidAuthToken) }
+    }
+
+    async fn until(&self, condition: impl Fn(&ClusterState) -> bool) {
+        self.changes().wait_for(|()| condition(&self.state())).await.unwrap();
+    }
+
+    async fn answer(&self, link: Link, head: &CallHead, message: Bytes) -> Result<Bytes, EtcdError> {
+        self.delay(link).await;
+        if head.path != method::AUTHENTICATE.path {
+            self.verify(head.token.as_deref()).await?;
+        }
+        self.reach_leader().await;
+        let answer = self.change(|state| state.execute(head.path, message));
+        self.delay(link).await;
+        answer.map(Bytes::from)
+    }
+}
+
+impl ClusterState {
+    pub(super) fn header(&self) -> ResponseHeader {
+        ResponseHeader { cluster_id: self.id, revision: self.store.revision, ..ResponseHeader::default() }
+    }
+
+    fn execute(&mut self, path: &'static str, message: Bytes) -> Result<Vec<u8>, EtcdError> {
+        *self.calls.entry(path).or_default() += 1;
+        self.last_id += 1;
+        let header = Some(self.header());
+        Ok(match path.rsplit_once('/').unwrap().1 {
+            "Authenticate" => {
+                let token = format!("{}.{}", self.last_id, self.log_index);
+                self.tokens.insert(token.clone());
+                AuthenticateResponse { header, token }.encode_to_vec()
+            }
+            "Range" => RangeResponse { header, ..self.store.range(&decode(message))? }.encode_to_vec(),
+            "Put" => {
+                let response = self.store.put(decode(message))?;
+                PutResponse { header: Some(self.header()), ..response }.encode_to_vec()
+            }
+            "Txn" => {
+                let response = self.store.txn(decode(message))?;
+                TxnResponse { header: Some(self.header()), ..response }.encode_to_vec()
+            }
+            "LeaseGrant" => {
+                let LeaseGrantRequest { ttl, .. } = decode(message);
+                self.store.grant(self.last_id, ttl);
+                LeaseGrantResponse { header, id: self.last_id, ttl, error: String::new() }.encode_to_vec()
+            }
+            "LeaseRevoke" => {
+                self.store.revoke(decode::<LeaseRevokeRequest>(message).id);
+                Vec::new()
+            }
+            "LeaseTimeToLive" => {
+                let ttl = self.store.ttl_seconds(decode::<LeaseTimeToLiveRequest>(message).id);
+                LeaseTimeToLiveResponse { header, ttl, ..LeaseTimeToLiveResponse::default() }.encode_to_vec()
+            }
+            "Status" => {
+                let version = if self.is_old_etcd { "3.4.23" } else { "3.7.1" }.to_owned();
+                StatusResponse { header, version, ..StatusResponse::default() }.encode_to_vec()
+            }
+            other => panic!("the script has no {other}"),
+        })
+    }
+}
+
+pub(super) fn decode<M: Message + Default>(message: Bytes) -> M {
+    M::decode(message).unwrap()
+}
+
+impl Transport for Cluster {
+    fn unary(&self, head: CallHead, message: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        let cluster = self.clone();
+        let link = self.connect();
+        Box::pin(async move {
+            let call = cluster.over(link, cluster.answer(link, &head, message));
+            let timed_out = Failure::new(Code::DeadlineExceeded, "context deadline exceeded", Sent::Maybe);
+            timeout_at(head.deadline.unwrap(), call)
+                .await
+                .inspect_err(|_| cluster.avoid(link))
+                .unwrap_or(Err(timed_out))
+        })
+    }
+
+    fn stream(&self, head: CallHead) -> BoxFuture<'static, Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure>> {
+        Box::pin(std::future::ready(Ok(streams::open(self, self.connect(), head))))
+    }
+
+    fn ready(&self) -> BoxFuture<'static, Result<(), Failure>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        (0..MEMBERS).map(|member| format!("member-{member}")).collect()
+    }
+
+    fn set_endpoints(&self, _endpoints: &[String]) -> Result<(), Error> {
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! Sessions and locks outlast one bad member, and end with their history or their time.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use kvorum_api::HistoryName;
+use tokio::time::{sleep, timeout};
+
+use super::cluster::{Cluster, Fault};
+use super::store::Store;
+use super::{below, for_each_seed, pause_below};
+use crate::recipes::election::Election;
+use crate::recipes::mutex::Mutex;
+use crate::recipes::session::Session;
+use crate::{ErrorKind, LeaseEnd, method};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn a_short_session_outlasts_any_one_bad_member() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 5).await.unwrap();
+        let lock = Mutex::new(&session, "lock").lock().await.unwrap();
+        for _ in 0..6 {
+            pause_below(3_000).await;
+            let fault = Fault::any();
+            tokio::select! {
+                biased;
+                end = lock.lost() => panic!("{fault:?}: {end}"),
+                () = cluster.suffer(fault) => {}
+            }
+        }
+    });
+}
+
+/// A renewal that is sent again must not replace the first, whose answer is nearer.
+#[test]
+fn a_short_session_outlasts_slow_renewals() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().renewal_time = 2 * SECOND;
+        let session = Session::new(&cluster.client(), 5).await.unwrap();
+        timeout(60 * SECOND, session.lost()).await.unwrap_err();
+    });
+}
+
+#[test]
+fn locks_and_campaigns_ride_out_a_killed_member() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let is_over = Cell::new(false);
+        let token = Cell::new(0);
+        let hold = async |revision: i64| {
+            assert!(token.replace(revision) < revision, "the token went back");
+            pause_below(20).await;
+            assert_eq!(token.get(), revision, "two hold the lock");
+        };
+        let contend = async |campaigns: bool| {
+            let session = Session::new(&cluster.client(), 5).await.unwrap();
+            while !is_over.get() {
+                if campaigns {
+                    let leadership = Election::new(session.client(), "lock").campaign(&session, "").await.unwrap();
+                    hold(leadership.revision()).await;
+                    leadership.resign().await.unwrap();
+                } else {
+                    let lock = Mutex::new(&session, "lock").lock().await.unwrap();
+                    hold(lock.revision()).await;
+                    lock.unlock().await.unwrap();
+                }
+            }
+        };
+        let fault = async {
+            pause_below(300).await;
+            let end = async {
+                pause_below(300).await;
+                is_over.set(true);
+            };
+            tokio::join!(biased; cluster.suffer([Fault::KilledFollower, Fault::KilledLeader][below(2)]), end);
+        };
+        tokio::join!(biased; contend(false), contend(true), fault);
+    });
+}
+
+/// Returns a snapshot in which the session holds a lock, and a later token of that lock.
+async fn save_while_locked(cluster: &Cluster, session: &Session) -> (Store, i64) {
+    let lock = Mutex::new(session, "lock").lock().await.unwrap();
+    let snapshot = cluster.state().store.clone();
+    lock.unlock().await.unwrap();
+    let lock = Mutex::new(session, "lock").lock().await.unwrap();
+    let token = lock.revision();
+    lock.unlock().await.unwrap();
+    (snapshot, token)
+}
+
+fn bumped(snapshot: Store) -> Store {
+    let mut bumped = snapshot;
+    bumped.revision += 1_000;
+    bumped.compacted = bumped.revision;
+    bumped
+}
+
+async fn assert_released(cluster: &Cluster, session: &Session) -> i64 {
+    let end = timeout(15 * SECOND, session.lost()).await.expect("the session ends");
+    assert!(end.to_string().contains("another history"), "{end}");
+    let next = Session::new(session.client(), 20).await.unwrap();
+    let lock = timeout(21 * SECOND, Mutex::new(&next, "lock").lock()).await.expect("the lock is free").unwrap();
+    sleep(21 * SECOND).await;
+    assert_eq!(cluster.state().store.ttl_seconds(session.lease().0), -1, "the lease is still renewed");
+    lock.revision()
+}
+
+#[test]
+fn a_session_ends_with_its_history() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let sign = below(3);
+        cluster.state().history_name = (sign == 0).then_some(HistoryName(1));
+        let session = Session::new(&cluster.client(), 20).await.unwrap();
+        let (snapshot, token) = save_while_locked(&cluster, &session).await;
+        sleep(7 * SECOND).await;
+        match sign {
+            0 => cluster.state().history_name = Some(HistoryName(2)),
+            1 => cluster.state().id = 2,
+            _ => {
+                cluster.restore(snapshot);
+                assert_released(&cluster, &session).await;
+                return;
+            }
+        }
+        cluster.restore(bumped(snapshot));
+        assert!(assert_released(&cluster, &session).await > token);
+    });
+}
+
+/// etcd with the same id and a higher revision: only the key gives the restore away.
+#[test]
+fn a_released_key_that_returns_is_not_adopted() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 20).await.unwrap();
+        let (snapshot, token) = save_while_locked(&cluster, &session).await;
+        cluster.restore(bumped(snapshot));
+        let refused = Mutex::new(&session, "lock").lock().await.map(|lock| lock.revision());
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::LeaseLost);
+        assert!(assert_released(&cluster, &session).await > token);
+    });
+}
+
+#[test]
+fn waiting_for_a_loss_in_a_loop_sends_no_reads() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 600).await.unwrap();
+        let lock = Mutex::new(&session, "lock").lock().await.unwrap();
+        for _ in 0..50 {
+            timeout(Duration::from_millis(below(10) as u64), lock.lost()).await.unwrap_err();
+        }
+        assert_eq!(cluster.state().calls.get(method::RANGE.path), None);
+        cluster.change(|state| state.store.revoke(session.lease().0));
+        // No single call lasts for a round trip.
+        while lock.lost().now_or_never().is_none() {
+            pause_below(10).await;
+        }
+        assert!(matches!(lock.lost().await, LeaseEnd::NotFound));
+    });
+}
+
+#[test]
+fn a_session_is_lost_in_time_although_no_task_ran() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 5).await.unwrap();
+        pause_below(5_000).await;
+        // Moves the clock, but does not yield.
+        tokio::time::advance(5 * SECOND).now_or_never();
+        assert!(session.is_lost());
+        sleep(SECOND).await;
+        assert!(session.is_lost());
+    });
+}

@@ -1,0 +1,196 @@
+//! Watches deliver every event once, and neither they nor calls depend on an old token.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::time::{sleep, timeout};
+
+use super::cluster::{Cluster, Fault};
+use super::streams::PROGRESS_INTERVAL;
+use super::{below, for_each_seed, pause_below};
+use crate::{Client, EventExt, Watch, WatchError};
+
+const KEYS: [&str; 3] = ["a", "b", "c"];
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A watch, and the revision from which it still owes events.
+struct Observed {
+    watch: Watch,
+    key: &'static str,
+    next_revision: i64,
+}
+
+impl Observed {
+    async fn open(cluster: &Cluster, client: &Client) -> Self {
+        let key = KEYS[below(KEYS.len())];
+        let start = below(2) * (1 + below(cluster.state().store.revision as usize));
+        let watch = client.watch(key).from_revision(start as i64).await.unwrap();
+        let next_revision = if start == 0 { watch.created().revision + 1 } else { start as i64 };
+        Self { watch, key, next_revision }
+    }
+
+    fn owed(&self, cluster: &Cluster) -> Option<i64> {
+        let state = cluster.state();
+        let of_key = state.store.events.iter().filter(|event| event.key() == self.key.as_bytes());
+        of_key.map(EventExt::revision).find(|revision| *revision >= self.next_revision)
+    }
+
+    fn check_received(&mut self, cluster: &Cluster) {
+        while let Some(response) = self.watch.next().now_or_never() {
+            let response = response.unwrap().unwrap();
+            if response.is_progress() && !cluster.state().is_old_etcd {
+                let claimed = response.header.revision;
+                assert!(self.owed(cluster).is_none_or(|owed| owed > claimed), "progress {claimed} overtook an event");
+            }
+            for event in response.events {
+                assert_eq!(Some(event.revision()), self.owed(cluster), "an event was lost or repeated");
+                self.next_revision = event.revision() + 1;
+            }
+        }
+    }
+}
+
+async fn use_watches(cluster: &Cluster, disturb: impl Fn()) {
+    let client = cluster.client();
+    let mut watches = Vec::new();
+    for _ in 0..150 {
+        match below(12) {
+            0..4 => _ = cluster.put(KEYS[below(KEYS.len())]),
+            4..7 => client.watcher().request_progress(),
+            7..9 => watches.push(Observed::open(cluster, &client).await),
+            9 if !watches.is_empty() => drop(watches.swap_remove(below(watches.len()))),
+            10 => disturb(),
+            _ => pause_below(100).await,
+        }
+        watches.iter_mut().for_each(|observed| observed.check_received(cluster));
+    }
+    sleep(30 * SECOND).await;
+    for observed in &mut watches {
+        observed.check_received(cluster);
+        assert_eq!(observed.owed(cluster), None, "an event never arrived");
+    }
+}
+
+#[test]
+fn progress_requests_cost_no_event() {
+    for_each_seed(async || use_watches(&Cluster::start(), || {}).await);
+}
+
+#[test]
+fn progress_that_overtakes_events_costs_no_event() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().is_old_etcd = true;
+        use_watches(&cluster, || cluster.break_connections()).await;
+    });
+}
+
+#[test]
+fn watches_outlast_a_bad_member_and_expired_tokens() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let fault = async {
+            pause_below(500).await;
+            cluster.suffer([Fault::FrozenFollower, Fault::KilledFollower][below(2)]).await;
+        };
+        tokio::join!(biased; use_watches(&cluster, || cluster.expire_tokens()), fault);
+    });
+}
+
+/// Members ignore progress requests while a watch catches up, so the client cannot count on one answer for each.
+#[test]
+fn a_watch_of_the_past_gets_progress_after_ignored_requests() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        let _first = client.watch("a").from_revision(1).await.unwrap();
+        (0..3).for_each(|_| client.watcher().request_progress());
+        let mut second = client.watch("b").from_revision(1).await.unwrap();
+        sleep(SECOND).await;
+        client.watcher().request_progress();
+        assert!(timeout(SECOND, second.next()).await.unwrap().unwrap().unwrap().is_progress());
+    });
+}
+
+async fn assert_delivers(cluster: &Cluster, watch: &mut Watch, key: &'static str) {
+    let revision = cluster.put(key);
+    loop {
+        if let Some(event) = watch.next().await.unwrap().unwrap().events.first() {
+            return assert_eq!(event.revision(), revision);
+        }
+    }
+}
+
+#[test]
+fn an_expired_token_ends_no_idle_watch() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        let mut watches = Vec::new();
+        for key in KEYS {
+            watches.push((key, client.watch(key).await.unwrap()));
+            cluster.compact();
+            cluster.expire_tokens();
+        }
+        for (key, watch) in &mut watches {
+            assert_delivers(&cluster, watch, key).await;
+        }
+    });
+}
+
+#[test]
+fn an_idle_watch_resumes_after_older_revisions_were_compacted() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        let mut watch = client.watch("a").await.unwrap();
+        cluster.compact();
+        sleep(PROGRESS_INTERVAL + SECOND).await;
+        assert!(watch.next().now_or_never().is_none(), "the consumer has not asked for progress");
+        cluster.break_connections();
+        assert_delivers(&cluster, &mut watch, "a").await;
+
+        cluster.compact();
+        client.watcher().request_progress();
+        sleep(SECOND).await;
+        cluster.break_connections();
+        assert_delivers(&cluster, &mut watch, "a").await;
+    });
+}
+
+fn restore_bumped(cluster: &Cluster) {
+    let mut snapshot = cluster.state().store.clone();
+    snapshot.revision += 1_000;
+    snapshot.compacted = snapshot.revision;
+    cluster.restore(snapshot);
+}
+
+#[test]
+fn calls_log_in_again_after_a_restore() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let [reader, writer, impatient] = [(); 3].map(|()| cluster.client());
+        for client in [&reader, &writer, &impatient] {
+            client.get("a").await.unwrap();
+        }
+        restore_bumped(&cluster);
+        reader.get("a").await.unwrap();
+        assert!(writer.put("a", "").await.unwrap_err().maybe_applied());
+        writer.put("a", "").await.unwrap();
+        timeout(2 * SECOND, impatient.get("a")).await.unwrap_err();
+        timeout(2 * SECOND, impatient.get("a")).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn watches_log_in_again_after_a_restore() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        let mut watch = client.watch("a").await.unwrap();
+        restore_bumped(&cluster);
+        let ended = timeout(5 * SECOND, watch.next()).await.unwrap();
+        assert!(matches!(ended, Some(Err(WatchError::Compacted { .. }))), "{ended:?}");
+        assert_delivers(&cluster, &mut client.watch("a").await.unwrap(), "a").await;
+    });
+}

@@ -1,0 +1,101 @@
+//! What the answer to a progress request proves. It names no watch and no request, and members ignore some requests.
+//! etcd may send it after it has confirmed a younger watch, and older versions before the events that it covers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::task::JoinSet;
+
+use crate::connection::Connection;
+use crate::maintenance::Maintenance;
+use crate::response::Header as _;
+
+/// The progress requests of one stream.
+#[derive(Default)]
+pub struct Progress {
+    requests: u64,
+    /// At least this many of the first requests were answered or ignored.
+    settled: u64,
+    is_ordered: Arc<AtomicBool>,
+    version_lookup: JoinSet<()>,
+}
+
+/// Where a watch began among the requests of its stream.
+#[derive(Clone, Copy)]
+pub struct Beginning {
+    pub earlier_requests: u64,
+    /// That of the store, when the watch was confirmed.
+    pub revision: i64,
+}
+
+impl Progress {
+    pub fn requests(&self) -> u64 {
+        self.requests
+    }
+
+    pub fn record_request(&mut self) {
+        self.requests += 1;
+    }
+
+    /// Returns how many requests are known to precede the one that was answered. The answer covers the watches with no
+    /// more `earlier_requests` than that.
+    pub fn record_answer(&mut self, revision: i64, watches: impl Iterator<Item = Beginning>) -> u64 {
+        // A member that was at a lower revision when it created a watch has read the request after that.
+        let older = watches.filter(|watch| watch.revision < revision);
+        let preceding = older.map(|watch| watch.earlier_requests).fold(self.settled, u64::max);
+        self.settled = self.requests.min(preceding + 1);
+        preceding
+    }
+
+    /// Finds out in the background, once, what [`Self::is_ordered`] returns.
+    pub fn look_up_version(&mut self, connection: &Connection, member_id: u64) {
+        if self.version_lookup.is_empty() {
+            let connection = connection.clone();
+            let is_ordered = Arc::clone(&self.is_ordered);
+            self.version_lookup.spawn(async move {
+                is_ordered.store(orders_progress(&connection, member_id).await, Ordering::Relaxed);
+            });
+        }
+    }
+
+    /// Whether the stream's member is known to answer only after all earlier events.
+    pub fn is_ordered(&self) -> bool {
+        self.is_ordered.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether this member answers a progress request only after all earlier events. If no endpoint is that member, as
+/// behind a proxy, those that answer stand for it.
+pub(crate) async fn orders_progress(connection: &Connection, member_id: u64) -> bool {
+    let status = |endpoint: String| async move { Maintenance::new(connection).at(&endpoint).status().await };
+    let mut answers: FuturesUnordered<_> = connection.endpoints().into_iter().map(status).collect();
+    let mut others = None;
+    while let Some(answer) = answers.next().await {
+        let Ok(status) = answer else { continue };
+        let is_ordered = version_orders_progress(&status.version);
+        if status.header().member_id == member_id {
+            return is_ordered;
+        }
+        others = Some(others.unwrap_or(true) && is_ordered);
+    }
+    others == Some(true)
+}
+
+fn version_orders_progress(version: &str) -> bool {
+    let numbers: Vec<u64> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    let corrected: &[u64] = if numbers.starts_with(&[3, 4]) { &[3, 4, 31] } else { &[3, 5, 13] };
+    numbers.as_slice() >= corrected
+}
+
+#[cfg(test)]
+mod tests {
+    use super::version_orders_progress;
+
+    #[test]
+    fn progress_is_trusted_from_the_corrected_versions_on() {
+        assert!(["3.4.31", "3.5.13", "3.6.0-rc.1", "3.10.0", "4.0.0"].into_iter().all(version_orders_progress));
+        assert!(!["3.3.40", "3.4.30", "3.5.12", "3.5", ""].into_iter().any(version_orders_progress));
+    }
+}
