@@ -79,6 +79,7 @@ impl<T: AsRef<str>, const N: usize> IntoAddresses for &[T; N] {
 }
 
 /// The `M` of iterators. Without it, their implementation would conflict with all others.
+#[derive(Debug)]
 pub enum Iterated {}
 
 // Not `IntoIterator`: `Vec<String>` would have two implementations, and the compiler could not infer `M`.

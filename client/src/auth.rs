@@ -41,7 +41,7 @@ use crate::response::{
 };
 
 /// The authentication API of a cluster.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Auth {
     connection: Connection,
 }

@@ -58,6 +58,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::task::AbortHandle;
 
 use crate::client::Client;
+use crate::debug::debug_fields;
 use crate::error::{Error, Result, Sent};
 use crate::keys::IntoBytes;
 use crate::runtime;
@@ -80,6 +81,8 @@ pub const CHECK_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 /// A copy of all keys with a prefix. Cheap to clone. Its watch ends when all clones and subscriptions are dropped.
 #[derive(Clone)]
 pub struct Cache(Arc<Handle>);
+
+debug_fields!(Cache);
 
 struct Handle {
     shared: Arc<CacheChannel>,
@@ -171,6 +174,8 @@ pub struct CacheRequest {
     check_interval: Duration,
 }
 
+debug_fields!(CacheRequest: check_interval);
+
 impl CacheRequest {
     /// Limits the memory of the keys; [`View::memory_bytes`] says how much they take. A cache that needs more ends with
     /// [`crate::ErrorKind::TooLarge`]. It never evicts keys, since they would look deleted.
@@ -215,6 +220,8 @@ pub struct Freshness {
 /// A [`Stream`] of [`Update`]s that ends only after the error with which its cache has ended.
 #[must_use = "a stream does nothing unless polled"]
 pub struct Subscription(BoxStream<'static, Result<Update>>);
+
+debug_fields!(Subscription);
 
 impl Subscription {
     /// The next update; None after an error. Dropping the future loses no update.

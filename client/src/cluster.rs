@@ -24,7 +24,7 @@ use crate::response::{
 use crate::transport::BoxFuture;
 
 /// The membership API of a cluster.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Cluster {
     connection: Connection,
 }
@@ -103,7 +103,7 @@ impl Cluster {
 }
 
 /// A request for the list of members, created by [`Cluster::members`]. `.await` sends it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "the members are not listed until this is awaited"]
 pub struct MemberList {
     connection: Connection,

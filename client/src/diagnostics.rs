@@ -27,7 +27,7 @@ use crate::error::Result;
 use crate::method;
 
 /// The diagnostics of a cluster. The member that is asked also asks the others.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Diagnostics {
     connection: Connection,
 }

@@ -55,7 +55,7 @@ pub use txn::{Compare, CompareWith, IntoOps, Op, OpResponse, Txn, TxnResponse};
 pub use write::{Compact, Delete, Put};
 
 /// The key-value API of a cluster.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Kv {
     pub(crate) connection: Connection,
     namespace: Option<Bytes>,

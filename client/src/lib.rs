@@ -91,7 +91,7 @@
 //! passwords or tokens. With the crate `tracing-opentelemetry`, it becomes a client span named for the method.
 
 #![forbid(unsafe_code)]
-#![deny(missing_docs)]
+#![deny(missing_docs, missing_debug_implementations)]
 
 // In reading order.
 mod addresses;

@@ -12,6 +12,8 @@
 
 mod save;
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,9 +26,10 @@ use kvorum_api::etcdserverpb::{
     MemberListResponse, MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
 use sha2::{Digest, Sha256};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 
 use crate::connection::{Connection, Stream, deadline_after};
+use crate::debug::debug_fields;
 use crate::error::{Code, Error, EtcdError, Failure, Result, Sent};
 use crate::method;
 use crate::response::{
@@ -46,7 +49,7 @@ const PAGE_BYTES: u64 = 512;
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maintenance API of a cluster.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Maintenance {
     connection: Connection,
 }
@@ -260,6 +263,7 @@ impl Maintenance {
             version: String::new(),
             remaining_bytes: None,
             checksum: Checksum::default(),
+            timer: None,
             is_done: false,
         })
     }
@@ -274,8 +278,12 @@ pub struct Snapshot {
     version: String,
     remaining_bytes: Option<u64>,
     checksum: Checksum,
+    /// Runs while a piece is awaited.
+    timer: Option<Pin<Box<Sleep>>>,
     is_done: bool,
 }
+
+debug_fields!(Snapshot: version, remaining_bytes);
 
 impl Snapshot {
     /// The next bytes; None at the end, once the checksum (the last 32 bytes) is verified. Each piece must arrive
@@ -284,26 +292,18 @@ impl Snapshot {
     /// # Errors
     /// Fails if the stream breaks or the checksum is wrong: discard the data in this case.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        if self.is_done {
-            return Ok(None);
-        }
+        self.timer = None;
+        futures_util::TryStreamExt::try_next(self).await
+    }
+
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>>> {
         loop {
             let response = match self.first.take() {
                 Some(first) => Some(first),
-                None => match tokio::time::timeout(self.connection.timeout(), self.stream.receive()).await {
-                    Ok(received) => received.inspect_err(|_| self.is_done = true)?,
-                    Err(_) => {
-                        self.is_done = true;
-                        return Err(Error::deadline(
-                            "the next part of the snapshot did not arrive in time",
-                            Sent::Maybe,
-                        ));
-                    }
-                },
+                None => ready!(self.poll_response(context))?,
             };
             let Some(SnapshotResponse { remaining_bytes, blob, version, .. }) = response else {
-                self.is_done = true;
-                return self.checksum.verify().map(|()| None);
+                return Poll::Ready(self.checksum.verify().map(|()| None));
             };
             if !version.is_empty() {
                 self.version = version;
@@ -311,9 +311,18 @@ impl Snapshot {
             self.remaining_bytes = Some(remaining_bytes);
             if !blob.is_empty() {
                 self.checksum.add(&blob);
-                return Ok(Some(blob));
+                return Poll::Ready(Ok(Some(blob)));
             }
         }
+    }
+
+    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<SnapshotResponse>>> {
+        if let Poll::Ready(received) = self.stream.poll_receive(context) {
+            self.timer = None;
+            return Poll::Ready(received);
+        }
+        ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(self.connection.timeout()))).as_mut().poll(context));
+        Poll::Ready(Err(Error::deadline("the next part of the snapshot did not arrive in time", Sent::Maybe)))
     }
 
     /// How many bytes of the database are left, according to the server; None before the first piece.
@@ -326,6 +335,20 @@ impl Snapshot {
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version
+    }
+}
+
+/// The pieces of [`Snapshot::next`]. It ends after an error.
+impl futures_core::Stream for Snapshot {
+    type Item = Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.is_done {
+            return Poll::Ready(None);
+        }
+        let piece = ready!(self.poll_piece(context)).transpose();
+        self.is_done = !matches!(piece, Some(Ok(_)));
+        Poll::Ready(piece)
     }
 }
 

@@ -17,10 +17,11 @@ use crate::method;
 const STRAGGLERS_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The reports so far, one for each member, with the way to the member.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Survey(Vec<(MemberReport, Diagnostics)>);
 
 /// An endpoint without a report.
+#[derive(Debug)]
 pub struct Unanswered {
     /// As it was given.
     pub endpoint: String,

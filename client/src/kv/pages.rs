@@ -9,6 +9,7 @@ use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::{RangeRequest, RangeStreamResponse};
 
 use super::Kv;
+use crate::debug::debug_fields;
 use crate::error::{Error, ErrorKind, Result};
 use crate::keys;
 use crate::method;
@@ -35,6 +36,8 @@ const FALLBACK_PAGE_KEYS: i64 = 1_000;
 /// ```
 #[must_use = "a stream does nothing unless polled"]
 pub struct Pages(BoxStream<'static, Result<GetResponse>>);
+
+debug_fields!(Pages);
 
 impl Pages {
     pub(super) fn new(kv: Kv, request: RangeRequest, keys_per_page: i64) -> Self {
@@ -67,6 +70,8 @@ impl Stream for Pages {
 /// sorted ones in a single page. [`Kv::ordered`] reads in pages too.
 #[must_use = "a stream does nothing unless polled"]
 pub struct Chunks(BoxStream<'static, Result<GetResponse>>);
+
+debug_fields!(Chunks);
 
 impl Chunks {
     pub(super) fn new(kv: Kv, request: RangeRequest) -> Self {

@@ -90,7 +90,7 @@ impl Kv {
 ///
 /// If the answer is lost, it fails with [`Error::maybe_applied`]. Sending it again would not tell the outcome: the
 /// condition fails after its own write just as after that of another client.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Swap {
     kv: Kv,

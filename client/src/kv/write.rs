@@ -158,7 +158,7 @@ fn repeated(method: method::Method, at_least_once: bool) -> method::Method {
 }
 
 /// A compaction, created by [`Kv::compact`]. `.await` sends it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a compaction does nothing until it is awaited"]
 pub struct Compact {
     kv: Kv,

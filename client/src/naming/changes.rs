@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Endpoint, decode_all, prefix};
 use crate::client::Client;
+use crate::debug::debug_fields;
 use crate::error::Result;
 use crate::recipes::listing::{Update, Updates, list_then_watch};
 use crate::response::EventExt;
@@ -62,6 +63,8 @@ pub enum Change {
 /// A [`Stream`] of [`Change`]s that ends only after an error. Changes of one revision are in the same item.
 #[must_use = "a stream does nothing unless polled"]
 pub struct Changes(BoxStream<'static, Result<Vec<Change>>>);
+
+debug_fields!(Changes);
 
 impl Changes {
     /// The next changes; None after an error. Dropping the future loses none.

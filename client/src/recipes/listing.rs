@@ -36,6 +36,7 @@ use futures_core::Stream;
 use futures_util::stream::{self, BoxStream, StreamExt};
 
 use crate::client::Client;
+use crate::debug::debug_fields;
 use crate::error::{EtcdError, Result};
 use crate::keys::IntoBytes;
 use crate::response::{Event, Header, KeyValue};
@@ -77,6 +78,8 @@ pub enum Update {
 /// A [`Stream`] of [`Update`]s that ends only after an error. Dropping it cancels its watch.
 #[must_use = "a stream does nothing unless polled"]
 pub struct Updates(BoxStream<'static, Result<Update>>);
+
+debug_fields!(Updates);
 
 impl Updates {
     /// The next update; None after an error.

@@ -32,7 +32,7 @@ use crate::watcher::{Watch, WatchError};
 const PAGE_KEYS: i64 = 1_000;
 
 /// All keys that begin with a prefix, as of a revision, and their later changes.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Mirror {
     client: Client,
     prefix: Bytes,

@@ -45,7 +45,7 @@ use crate::runtime;
 use crate::transport::Sent;
 
 /// A first-in, first-out queue. Its keys are `NAME/NANOSECONDS`; the order is that of their revisions, not of clocks.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Queue(Entries);
 
 impl Queue {
@@ -77,7 +77,7 @@ impl Queue {
 
 /// A queue that delivers the lowest priority number first, and equal priorities in order of arrival. Its keys are
 /// `NAME/PRIORITY/SEQUENCE`. Producers also write `__NAME/PRIORITY`, which stays, and need permission for it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct PriorityQueue(Entries);
 
 impl PriorityQueue {
@@ -138,7 +138,7 @@ impl fmt::Debug for PopError {
 }
 
 /// The keys of either kind of queue.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 struct Entries {
     client: Client,
     prefix: String,

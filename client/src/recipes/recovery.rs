@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 use super::session::Session;
 use crate::client::Client;
+use crate::debug::debug_fields;
 use crate::error::{EtcdError, Result};
 use crate::lease::LeaseEnd;
 use crate::response::LeaseId;
@@ -40,6 +41,8 @@ pub struct RecoveringSession {
     /// Aborts the task when dropped.
     task: JoinSet<()>,
 }
+
+debug_fields!(RecoveringSession);
 
 /// The loss of a session.
 #[derive(Clone, Debug)]

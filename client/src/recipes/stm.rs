@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::connection::deadline_after;
+use crate::debug::debug_fields;
 use crate::error::{Error, Result};
 use crate::keys::IntoBytes;
 use crate::kv::{Compare, Delete, Get, Op, OpResponse, Put, TxnResponse};
@@ -87,6 +88,8 @@ pub struct Stm {
     isolation: Isolation,
     state: Arc<Mutex<AttemptState>>,
 }
+
+debug_fields!(Stm: isolation);
 
 #[derive(Default)]
 struct AttemptState {

@@ -7,6 +7,7 @@ use std::io;
 use super::endpoint::{Address, Endpoint};
 use super::io::Duplex;
 use crate::config::Config;
+use crate::debug::debug_fields;
 use http_proxy::HttpProxy;
 
 /// A connection on which nothing was sent yet, for the HTTP pages of a member.
@@ -20,6 +21,8 @@ pub struct Socket {
     /// The value of the header `Host`.
     pub authority: String,
 }
+
+debug_fields!(Socket: is_secure, host, authority);
 
 /// Connects to an endpoint by the same route as calls with [`Config::proxy_from_environment`], but never begins TLS.
 /// `is_secure` applies to an endpoint without a scheme.
