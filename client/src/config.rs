@@ -28,7 +28,7 @@ use futures_util::future::BoxFuture;
 use crate::addresses::IntoAddresses;
 use crate::error::Error;
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::tls::{BuiltTls, Tls};
 
 /// Default size limit of a request, as in clientv3 (`defaultMaxCallSendMsgSize`).
@@ -84,7 +84,7 @@ pub struct Config {
     pub(crate) proxy_from_environment: bool,
     pub(crate) is_for_diagnosis: bool,
     pub(crate) credentials: Credentials,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) tls: Option<BuiltTls>,
 }
 
@@ -132,7 +132,7 @@ impl Config {
             proxy_from_environment: false,
             is_for_diagnosis: false,
             credentials: Credentials::None,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: None,
         }
     }
@@ -259,18 +259,18 @@ impl Config {
     ///
     /// # Errors
     /// Fails if a certificate or key cannot be read or used.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn tls(mut self, tls: Tls) -> Result<Self, Error> {
         self.tls = Some(tls.build()?);
         Ok(self)
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) fn has_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     #[allow(clippy::unused_self)]
     pub(crate) fn has_tls(&self) -> bool {
         false

@@ -127,7 +127,7 @@ mod runtime;
 #[cfg(test)]
 mod simulation;
 mod streaming;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod tls;
 
 pub use addresses::IntoAddresses;
@@ -143,7 +143,7 @@ pub use kv::{Compare, Delete, Get, Kv, Op, OpResponse, Put, SortBy, Txn, TxnResp
 pub use lease::{KeepAlive, Lease, LeaseEnd, LeaseGuard};
 pub use maintenance::{Maintenance, Snapshot};
 pub use response::{Event, EventExt, EventType, Header, KeyValue, KeyValueExt, LeaseId, MemberId, ResponseHeader};
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub use tls::Tls;
 pub use transport::Transport;
 pub use watcher::{Watch, WatchError, WatchResponse, Watcher};

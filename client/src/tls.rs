@@ -1,23 +1,22 @@
 //! TLS with rustls. Server certificates are verified against a given CA or the system's, unless the configuration
 //! explicitly disables this.
 
+#[cfg(feature = "tls")]
+mod aws_lc;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kvorum_net::certificate::Purpose;
-use kvorum_net::identity::{IdentityError, certified_key};
-use kvorum_net::trust::{self, AcceptAnyCertificate, ServerVerifier, Trusted};
+use kvorum_net::provider;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::crypto::aws_lc_rs;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{self, CertificateError, ClientConfig, InvalidMessage};
+use tokio_rustls::rustls::{self, ClientConfig, InvalidMessage};
 
 use crate::error::Error;
 
@@ -38,6 +37,7 @@ pub struct Tls {
     identity: Option<(Source, Source)>,
     server_name: Option<String>,
     insecure_skip_verify: bool,
+    provider: Option<Arc<CryptoProvider>>,
     rustls: Option<Arc<ClientConfig>>,
 }
 
@@ -125,6 +125,18 @@ impl Tls {
         self
     }
 
+    /// Uses this cryptography provider, such as `rustls::crypto::ring::default_provider()`, instead of AWS-LC. With the
+    /// feature `tls-no-provider` in place of `tls`, AWS-LC is not built, and the default is the process's provider.
+    ///
+    /// rustls then verifies certificates, and refuses some that etcd accepts: those of version 1, those of authorities
+    /// as a server's own, and with `ring` those on the curve P-521, which `--auto-tls` makes.
+    /// [`Self::insecure_skip_verify`] is an error.
+    #[must_use]
+    pub fn provider(mut self, provider: impl Into<Arc<CryptoProvider>>) -> Self {
+        self.provider = Some(provider.into());
+        self
+    }
+
     /// Uses your own rustls configuration, with any cryptography provider. All other options except
     /// [`Self::server_name`] are then ignored.
     #[must_use]
@@ -166,37 +178,27 @@ impl Tls {
     }
 
     fn client_config(&self) -> Result<ClientConfig, Error> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| tls_error("protocol versions", &error))?;
-        let verifier: Arc<dyn ServerCertVerifier> = if self.insecure_skip_verify {
-            Arc::new(AcceptAnyCertificate)
-        } else {
-            Arc::new(ServerVerifier(self.trusted()?))
-        };
-        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-        let Some((certificate, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
-        let identity = certified_key(&certificate.read("the client certificate")?, &key.read("the client key")?);
-        let identity = identity.map_err(|error| match error {
-            IdentityError::Certificate(_) => certificate.tls_error("the client certificate", &error),
-            IdentityError::Key(_) => key.tls_error("the client key", &error),
-            IdentityError::Mismatch { .. } => certificate.tls_error("the client certificate and its key", &error),
-        })?;
-        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
-    }
-
-    fn trusted(&self) -> Result<Trusted, Error> {
-        match &self.authorities {
-            Some(source) => {
-                Trusted::from_pem(&source.read("the CA")?).map_err(|error| source.tls_error("the CA", &error))
-            }
-            None => match Trusted::system() {
-                none if none.is_empty() => {
-                    Err(tls_error("no certificate authority", &"neither given nor found in the system"))
-                }
-                trusted => Ok(trusted),
-            },
+        #[cfg(feature = "tls")]
+        if self.provider.is_none() {
+            return self.aws_lc_config();
         }
+        let Some(provider) = self.provider.as_ref().or(CryptoProvider::get_default()) else {
+            let remedy = "pass one to `Tls::provider`, or enable the feature `tls` of kvorum-client";
+            return Err(tls_error("no cryptography provider", &remedy));
+        };
+        if self.insecure_skip_verify {
+            return Err(tls_error("`insecure_skip_verify` needs the default provider", &"use `Tls::rustls` instead"));
+        }
+        let authorities = self.authorities.as_ref().map(|source| source.read("the CA")).transpose()?;
+        let identity = match &self.identity {
+            Some((certificate, key)) => {
+                Some((certificate.read("the client certificate")?, key.read("the client key")?))
+            }
+            None => None,
+        };
+        let identity = identity.as_ref().map(|(certificate, key)| (&**certificate, &**key));
+        provider::client_config(Arc::clone(provider), authorities.as_deref(), identity)
+            .map_err(|error| Error::configuration(format!("TLS: {error}")))
     }
 }
 
@@ -238,25 +240,14 @@ where
 
 /// Says what to change if rustls's text does not. Includes Go's error text, which people search for.
 fn explain(error: io::Error) -> io::Error {
-    let reason = match error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
-        Some(rustls::Error::InvalidCertificate(refusal)) => {
-            let Some(text) = trust::explain(refusal, Purpose::Server, "--cacert or `Tls::ca_file`") else {
-                return error;
-            };
-            let summary = match refusal {
-                CertificateError::UnknownIssuer => "UnknownIssuer; ",
-                CertificateError::NotValidForNameContext { .. } => "certificate not valid for name; ",
-                CertificateError::ExpiredContext { .. } => "certificate expired; ",
-                _ => "",
-            };
-            format!("invalid peer certificate: {summary}{text}")
-        }
+    match error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
+        #[cfg(feature = "tls")]
+        Some(rustls::Error::InvalidCertificate(refusal)) => aws_lc::explain(refusal).map_or(error, io::Error::other),
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             let text =
                 "tls: first record does not look like a TLS handshake: the server speaks plain http, use http://";
-            return io::Error::new(io::ErrorKind::Unsupported, text);
+            io::Error::new(io::ErrorKind::Unsupported, text)
         }
-        _ => return error,
-    };
-    io::Error::other(reason)
+        _ => error,
+    }
 }

@@ -65,7 +65,7 @@ use crate::debug::debug_fields;
 use crate::error::Error;
 
 pub use crate::error::{Failure, Sent};
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub use crate::tls::Tls;
 #[doc(hidden)]
 pub use connect::{Socket, open_socket};

@@ -16,8 +16,8 @@ use crate::cargo::{cargo, metadata, output, succeed, workspace_root};
 
 const ROOTS: &[&str] = &["kvorum-client", "kvorum-server"];
 
-/// The archive's libraries for buckets and encryption, which users of [`ROOTS`] need not build.
-const OPTIONAL: [&str; 2] = ["age", "object_store"];
+/// AWS-LC, and the archive's libraries for buckets and encryption, which not all users of [`ROOTS`] need to build.
+const OPTIONAL: [&str; 3] = ["aws-lc-sys", "age", "object_store"];
 
 /// Pages that name the oldest supported Rust.
 const NAMING_RUST: &[&str] = &["VERSIONS.md", "client/src/lib.rs"];
@@ -36,7 +36,7 @@ pub fn check() -> Result<(), String> {
     Ok(())
 }
 
-/// Fails if the client, or the server without its default features, needs a library of [`OPTIONAL`].
+/// Fails if the client, or the server without its default features, needs a library of [`OPTIONAL`] that it should not.
 pub fn check_optional() -> Result<(), String> {
     let optional_in = |package: &str, features: &[&str]| -> Result<Vec<&str>, String> {
         let mut tree = cargo(&["tree", "--locked", "--edges=normal,build", "--prefix=none", "--package", package]);
@@ -46,8 +46,9 @@ pub fn check_optional() -> Result<(), String> {
         Ok(OPTIONAL.into_iter().filter(is_needed).collect())
     };
     for (package, features, expected) in [
-        ("kvorum-client", &["--all-features"][..], &[][..]),
-        ("kvorum-server", &["--no-default-features"], &[]),
+        ("kvorum-client", &["--features=tls-no-provider"][..], &[][..]),
+        ("kvorum-client", &["--all-features"], &["aws-lc-sys"]),
+        ("kvorum-server", &["--no-default-features"], &["aws-lc-sys"]),
         ("kvorum-server", &[], &OPTIONAL),
     ] {
         let found = optional_in(package, features)?;

@@ -106,7 +106,7 @@ fn with_tls(config: Config, variables: &Variables) -> Result<Config> {
     if !(authorities.is_some() || identity.is_some() || skips_verification || is_required || has_secure_endpoint) {
         return Ok(config);
     }
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     {
         let mut tls = crate::tls::Tls::new();
         if let Some(authorities) = authorities {
@@ -117,7 +117,7 @@ fn with_tls(config: Config, variables: &Variables) -> Result<Config> {
         }
         config.tls(if skips_verification { tls.insecure_skip_verify() } else { tls })
     }
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     Err(Error::configuration("the ETCDCTL_ variables ask for TLS: enable the feature `tls` of kvorum-client"))
 }
 

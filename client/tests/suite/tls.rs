@@ -89,6 +89,23 @@ async fn certificates_are_checked_with_etcd() {
     check_certificates(&Secured::start(Some(etcd))).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_provider_of_the_program_checks_certificates() {
+    let server = Secured::start(None);
+    let tls = |authority: &str| {
+        let provider = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider();
+        server.with_identity().ca_file(server.path(authority)).provider(provider)
+    };
+    let config = |tls: Tls| server.config("localhost").request_timeout(LONG).tls(tls);
+    Client::connect_with(config(tls("ca.crt")).unwrap()).await.unwrap().put("a", "1").await.unwrap();
+    let untrusting = Http2::start(&config(tls("stranger-ca.crt")).unwrap()).unwrap();
+    let failure = until("the handshake fails", async || untrusting.failure().ok_or("no failure")).await;
+    assert!(failure.text.contains("UnknownIssuer"), "{failure}");
+    for unusable in [tls("client.key"), tls("ca.crt").identity_pem("", ""), tls("ca.crt").insecure_skip_verify()] {
+        assert_eq!(config(unusable).unwrap_err().kind(), ErrorKind::Configuration);
+    }
+}
+
 /// Each set of variables lets both etcdctl and the library in, or neither.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcdctl"]

@@ -9,7 +9,8 @@
 //! the ports themselves (`listener`), which protocol a client speaks (`protocol`), where h2 differs from Go's server
 //! (`authority`, `bursts`, `pings`, `pinger`), a client's socket with all of that (`client_socket`), TLS for them and for
 //! connections to other members (`tls`), which requests come from web pages (`origins`), and what all answers have in common
-//! (`grpc`, `headers`, `pages`). With the feature `dns`: SRV and PTR records (`dns`).
+//! (`grpc`, `headers`, `pages`). With the feature `dns`: SRV and PTR records (`dns`). With the feature `provider`: a
+//! client's TLS without AWS-LC (`provider`).
 //!
 //! This crate connects only to addresses that its callers name and to the system's name servers. It opens no files except
 //! those that the TLS options name, and the system's for authorities and names, such as `/etc/hosts`. It knows no service
@@ -58,6 +59,8 @@ pub mod pinger;
 pub mod pings;
 #[cfg(feature = "member")]
 pub mod protocol;
+#[cfg(feature = "provider")]
+pub mod provider;
 #[cfg(feature = "tls")]
 mod signatures;
 #[cfg(feature = "tls")]
