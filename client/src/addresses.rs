@@ -1,5 +1,6 @@
 //! Arguments for endpoints and peer URLs: one string, or a collection or iterator of strings.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, BinaryHeap, HashSet, LinkedList, VecDeque};
 use std::sync::mpsc::Receiver;
 
@@ -19,7 +20,8 @@ use std::sync::mpsc::Receiver;
 /// # let _ = (one, three, same, again);
 /// ```
 ///
-/// The compiler infers `M`. Leave it out to implement the trait.
+/// The compiler infers `M`. Leave it out to implement the trait. If your type is also an iterator of strings, name it:
+/// `Config::new::<Hosts>(hosts)`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is neither an address nor a list of addresses",
     label = "expected a string such as \"localhost:2379\", or an iterator, array, slice or `Vec` of strings",
@@ -108,8 +110,30 @@ macro_rules! collections {
 
 collections!(
     <T> BTreeSet<T>, <T> BinaryHeap<T>, <T> Box<[T]>, <T, S> HashSet<T, S>, <T> LinkedList<T>, <T> Option<T>,
-    <T> Receiver<T>, <T, E> Result<T, E>, <T> VecDeque<T>
+    <T> Receiver<T>, <T> VecDeque<T>
 );
+
+/// As from `std::env::var`: like its string, and no address after an error.
+impl<T, E> IntoAddresses for Result<T, E>
+where
+    Self: IntoIterator<Item: Into<String>>,
+{
+    fn into_addresses(self) -> Vec<String> {
+        self.into_iter().flat_map(|addresses| addresses.into().into_addresses()).collect()
+    }
+}
+
+collections!(@one <T, E> &Result<T, E>);
+
+/// An address for messages. A password may contain any character, so all before the last `@` is hidden.
+pub fn without_password(address: &str) -> Cow<'_, str> {
+    let is_socket = address.starts_with("unix:") || address.starts_with("unixs:");
+    let Some((before, host)) = address.rsplit_once('@').filter(|_| !is_socket) else { return address.into() };
+    match before.split_once("://") {
+        Some((scheme, _)) if !scheme.contains(':') => format!("{scheme}://***@{host}").into(),
+        _ => format!("***@{host}").into(),
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -137,6 +161,7 @@ mod tests {
             ("a:1,b:2".split(',').into_addresses(), &list),
             (std::collections::BTreeSet::from(["b:2", "a:1"]).into_addresses(), &list),
             ((&Some(a.clone())).into_addresses(), &list[..1]),
+            (Ok::<_, ()>("a:1,b:2").into_addresses(), &list),
             ("".into_addresses(), &[]),
             // In a list, each string is one address, which may contain a comma.
             (["unix:/a,b"].into_addresses(), &["unix:/a,b".to_owned()]),

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::addresses::IntoAddresses;
+use crate::addresses::{IntoAddresses, without_password};
 use crate::error::Error;
 
 #[cfg(feature = "tls-no-provider")]
@@ -112,7 +112,7 @@ pub trait TokenSource: Send + Sync + 'static {
 
 impl Config {
     /// A configuration with default options. Endpoints have the form `host:port`, `http://host:port`,
-    /// `https://host:port` or `unix:path`.
+    /// `https://host:port` or `unix:path`. A user and password in a URL are ignored, as in clientv3: use [`Self::user`].
     #[must_use]
     pub fn new<M>(endpoints: impl IntoAddresses<M>) -> Self {
         Self {
@@ -286,9 +286,10 @@ impl Default for Config {
 
 impl fmt::Debug for Config {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let endpoints: Vec<_> = self.endpoints.iter().map(|endpoint| without_password(endpoint)).collect();
         formatter
             .debug_struct("Config")
-            .field("endpoints", &self.endpoints)
+            .field("endpoints", &endpoints)
             .field("dial_timeout", &self.dial_timeout)
             .field("request_timeout", &self.request_timeout)
             .field("keepalive_time", &self.keepalive_time)

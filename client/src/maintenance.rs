@@ -28,6 +28,7 @@ use kvorum_api::etcdserverpb::{
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::addresses::without_password;
 use crate::connection::{Connection, Stream, deadline_after};
 use crate::debug::debug_fields;
 use crate::error::{Code, Error, EtcdError, Failure, Result, Sent};
@@ -212,8 +213,8 @@ impl Maintenance {
         Err(match leader {
             0 => Failure::new(Code::Unavailable, EtcdError::NoLeader.text(), Sent::Never).into(),
             _ => {
-                let text =
-                    format!("the leader, member {leader:x}, does not answer at any of: {}", endpoints.join(", "));
+                let names: Vec<_> = endpoints.iter().map(|endpoint| without_password(endpoint)).collect();
+                let text = format!("the leader, member {leader:x}, does not answer at any of: {}", names.join(", "));
                 Failure::new(Code::Unavailable, text, Sent::Never).into()
             }
         })

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use kvorum_net::lookup;
 
+use crate::addresses::without_password;
 use crate::error::Error;
 
 /// The port of an endpoint without one.
 const DEFAULT_PORT: u16 = 2379;
 
 /// A parsed endpoint.
-#[derive(Debug, PartialEq, Eq)]
 pub struct Endpoint {
+    text: String,
     name: Arc<str>,
     address: Address,
     /// The header `:authority`.
@@ -35,8 +36,8 @@ const NO_TLS: &str = "requires TLS: enable the feature `tls` of kvorum-client, a
 impl Endpoint {
     /// Parses an endpoint; one without a scheme is secure when TLS is configured (clientv3's `endpoint.go`).
     pub fn parse(text: &str, has_tls: bool) -> Result<Self, Error> {
-        let invalid = |why: &str| Error::configuration(format!("endpoint {text:?}: {why}"));
-        let name: Arc<str> = text.into();
+        let name: Arc<str> = without_password(text).into();
+        let invalid = |why: &str| Error::configuration(format!("endpoint {name:?}: {why}"));
         for (scheme, secure) in [("unix", false), ("unixs", true)] {
             if let Some(path) = text.strip_prefix(scheme).and_then(|rest| rest.strip_prefix(':')) {
                 let path = path.strip_prefix("//").unwrap_or(path).to_owned();
@@ -44,7 +45,7 @@ impl Endpoint {
                     return Err(invalid(NO_TLS));
                 }
                 let authority = Authority::from_static("localhost");
-                return Ok(Self { name, address: Address::Unix(path), authority, secure });
+                return Ok(Self { text: text.to_owned(), name, address: Address::Unix(path), authority, secure });
             }
         }
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
@@ -70,10 +71,15 @@ impl Endpoint {
             name => format!("{name}:{port}"),
         };
         let authority = authority.parse().ok().filter(|_| !host.contains('@')).ok_or_else(malformed)?;
-        Ok(Self { name, address: Address::Tcp(host.to_owned(), port), authority, secure })
+        Ok(Self { text: text.to_owned(), name, address: Address::Tcp(host.to_owned(), port), authority, secure })
     }
 
-    /// The endpoint as written by the user.
+    /// The endpoint as written by the user. It may contain a password.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The endpoint for errors and log lines.
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
@@ -130,6 +136,24 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[tokio::test]
+    async fn no_error_has_the_password_of_a_url() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let host = silent.local_addr().unwrap();
+        for prefix in
+            ["http://root:secret", "http://root:se@secret", "http://root:secret/", "ftp://:secret", "root:secret"]
+        {
+            let url = format!("{prefix}@{host}");
+            let timeout = std::time::Duration::from_millis(10);
+            let config = crate::Config::new(&url).dial_timeout(timeout).request_timeout(timeout);
+            let connecting = crate::Client::connect_with(config.clone()).await.unwrap_err();
+            let other = crate::Client::lazy(crate::Config::new(host.to_string()).dial_timeout(timeout)).unwrap();
+            let calling = other.with_timeout(timeout * 5).maintenance().at(&url).status().await.unwrap_err();
+            let text = format!("{config:?} {connecting:?} {calling:?}");
+            assert!(!text.contains("secret") && connecting.text().contains(&host.to_string()), "{text}");
+        }
+    }
 
     #[test]
     fn accepts_the_endpoints_that_clientv3_accepts() {

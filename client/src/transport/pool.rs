@@ -18,6 +18,7 @@ use super::clusters::{Choice, Membership, choose, cluster_of};
 use super::endpoint::Endpoint;
 use super::http2::{HttpConnection, PROBE_TIMEOUT};
 use super::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent, Transport};
+use crate::addresses::without_password;
 use crate::backoff::{Backoff, random};
 use crate::config::{Config, Credentials};
 use crate::debug::debug_fields;
@@ -276,19 +277,20 @@ impl Pool {
     /// The connection for a call: one from the pool, or a new one if the call names an endpoint that the pool does not
     /// have.
     async fn connection_for(&self, head: &CallHead) -> Result<(Option<Arc<Slot>>, Arc<HttpConnection>), Failure> {
-        let Some(name) = &head.endpoint else {
+        let Some(text) = &head.endpoint else {
             let (slot, connection) = self.wait_for_pick().await?;
             return Ok((Some(slot), connection));
         };
-        let known = self.slots.read().iter().find(|slot| slot.endpoint.name() == name).cloned();
+        let name = without_password(text);
+        let known = self.slots.read().iter().find(|slot| **slot.endpoint.name() == *name).cloned();
         if let Some(slot) = &known
             && let Some(connection) = slot.state.lock().connection.clone().filter(|connection| connection.is_usable())
         {
             return Ok((known.clone(), connection));
         }
         let failed =
-            |code: Code, text: String| Failure { code, text, sent: Sent::Never, endpoint: Some(Arc::clone(name)) };
-        let endpoint = Endpoint::parse(name, self.config.has_tls())
+            |code: Code, text: String| Failure { code, text, sent: Sent::Never, endpoint: Some(Arc::from(&*name)) };
+        let endpoint = Endpoint::parse(text, self.config.has_tls())
             .map_err(|error| failed(Code::InvalidArgument, error.text().to_owned()))?;
         match open(&Arc::new(endpoint), &self.config).await {
             Ok(connection) => Ok((None, Arc::new(connection))),
@@ -551,7 +553,7 @@ impl Transport for Http2 {
     }
 
     fn endpoints(&self) -> Vec<String> {
-        self.0.slots.read().iter().map(|slot| slot.endpoint.name().to_string()).collect()
+        self.0.slots.read().iter().map(|slot| slot.endpoint.text().to_owned()).collect()
     }
 
     fn endpoint_count(&self) -> usize {
