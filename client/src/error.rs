@@ -81,6 +81,10 @@ pub enum ErrorKind {
     Status,
     /// A double barrier already has all its participants.
     BarrierFull,
+    /// A file could not be written: see [`crate::maintenance::SaveError`].
+    File,
+    /// A value does not have the expected type.
+    Decode,
 }
 
 /// Whether a failed request may have been executed.
@@ -95,7 +99,8 @@ pub enum Sent {
 }
 
 /// A call that ended with a status other than OK.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{text}")]
 pub struct Failure {
     /// The gRPC status code.
     pub code: Code,

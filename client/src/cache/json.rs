@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::error::Category;
 
+use crate::error::{Code, Error, ErrorKind};
 use crate::response::KeyValue;
 
 /// Decodes values: those of a cache, of its events, and of any other answer.
@@ -69,6 +70,12 @@ impl DecodeError {
     #[must_use]
     pub fn details(&self) -> &serde_json::Error {
         &self.cause
+    }
+}
+
+impl From<DecodeError> for Error {
+    fn from(error: DecodeError) -> Self {
+        Self::new(ErrorKind::Decode, Code::DataLoss, error.to_string())
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Maintenance;
 use crate::backoff::random;
-use crate::error::Error;
+use crate::error::{Code, Error, ErrorKind};
 use crate::runtime;
 
 impl Maintenance {
@@ -58,6 +58,15 @@ pub enum SaveError {
 impl From<Error> for SaveError {
     fn from(error: Error) -> Self {
         Self::Download(error)
+    }
+}
+
+impl From<SaveError> for Error {
+    fn from(error: SaveError) -> Self {
+        match error {
+            SaveError::Download(error) => error,
+            SaveError::File { .. } => Self::new(ErrorKind::File, Code::Unknown, error.to_string()),
+        }
     }
 }
 

@@ -217,9 +217,10 @@ impl HttpConnection {
     async fn begin(&self, head: &CallHead, only: Option<Bytes>) -> Result<(Sender, Receiver), Failure> {
         let request = request(head, &self.endpoint)?;
         let mut sender = self.sender.clone();
-        let closing = |error: h2::Error| {
+        let closing = |_: h2::Error| {
             self.shared.retire();
-            self.failure(Code::Unavailable, format!("the connection is closing: {error}"), Sent::Never)
+            let text = format!("the connection to {} was lost before the request was sent", self.endpoint.name());
+            self.failure(Code::Unavailable, text, Sent::Never)
         };
         poll_fn(|context| sender.poll_ready(context)).await.map_err(closing)?;
         let (response, stream) = sender.send_request(request, false).map_err(closing)?;
@@ -408,6 +409,7 @@ impl ReceiveHalf for Receiver {
 
 /// Derives from a stream's error whether its request may have been executed.
 fn stream_failure(error: &h2::Error, endpoint: &Arc<str>) -> Failure {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     let reason = error.reason();
     let (code, sent) = match reason {
         // RFC 9113, 8.7: a refused stream, and one above the last of a GOAWAY, were not processed. h2 gives a GOAWAY
@@ -419,7 +421,16 @@ fn stream_failure(error: &h2::Error, endpoint: &Arc<str>) -> Failure {
         _ if error.is_reset() && error.is_remote() => (Code::Internal, Sent::Maybe),
         _ => (Code::Unavailable, Sent::Maybe),
     };
-    Failure { code, text: error.to_string(), sent, endpoint: Some(Arc::clone(endpoint)) }
+    let text = match error.get_io().map(std::io::Error::kind) {
+        // The system's words for these, such as "broken pipe", add nothing.
+        Some(BrokenPipe | ConnectionReset | UnexpectedEof) => {
+            format!("the connection to {endpoint} was lost during the call")
+        }
+        Some(_) => format!("the connection to {endpoint} failed during the call: {error}"),
+        None if sent == Sent::Never => format!("{endpoint} did not accept the call: {error}"),
+        None => format!("the call to {endpoint} was interrupted: {error}"),
+    };
+    Failure { code, text, sent, endpoint: Some(Arc::clone(endpoint)) }
 }
 
 fn connection_failure(error: &h2::Error) -> ConnectionFailure {
@@ -607,6 +618,18 @@ mod tests {
         assert_eq!(call(Some(now)).await.code, Code::DeadlineExceeded);
         assert_eq!(call(Some(now + Duration::from_secs(3600))).await.code, Code::Canceled);
         assert_eq!(call(None).await.code, Code::Canceled);
+    }
+
+    #[tokio::test]
+    async fn a_lost_connection_is_named_in_the_error() {
+        let connection = connect_to_resetting_server().await;
+        let path = "/etcdserverpb.Watch/Watch";
+        let head =
+            CallHead { path, token: None, require_leader: false, deadline: None, endpoint: None, may_move: false };
+        let (_send, mut receive) = connection.stream(&head).await.unwrap();
+        connection.abandon();
+        let failure = poll_fn(|context| receive.poll_receive(context)).await.unwrap_err();
+        assert_eq!(failure.text, format!("the connection to {} was lost during the call", connection.endpoint.name()));
     }
 
     /// A server may answer before it has read the request, as grpc-go does for an unknown method.
