@@ -1,9 +1,10 @@
 //! Sessions and locks outlast one bad member, and end with their history or their time.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use kvorum_api::HistoryName;
 use tokio::time::{sleep, timeout};
 
@@ -164,6 +165,31 @@ fn waiting_for_a_loss_in_a_loop_sends_no_reads() {
             pause_below(10).await;
         }
         assert!(matches!(lock.lost().await, LeaseEnd::NotFound));
+    });
+}
+
+#[test]
+fn the_streams_of_an_election_follow_an_owned_leadership() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        let election = Election::new(&client, "election");
+        let mut leaders = election.leaders().map(|leader| leader.unwrap().map(|leader| leader.value));
+        let mut values = election.observe().map(|leader| leader.unwrap().value);
+        assert_eq!(leaders.next().await, Some(None));
+        let session = Arc::new(Session::new(&client, 5).await.unwrap());
+        let leadership = election.campaign_owned(session, "one").await.unwrap();
+        assert_eq!(leaders.next().await, Some(Some("one".into())));
+        sleep(10 * SECOND).await;
+        leadership.proclaim("two").await.unwrap();
+        assert_eq!(leaders.next().await, Some(Some("two".into())));
+        assert_eq!(values.next().await, Some("two".into()));
+        tokio::spawn(leadership.resign()).await.unwrap().unwrap();
+        assert_eq!(leaders.next().await, Some(None));
+        cluster.compact();
+        cluster.break_connections();
+        timeout(SECOND, leaders.next()).await.unwrap_err();
+        timeout(SECOND, values.next()).await.unwrap_err();
     });
 }
 

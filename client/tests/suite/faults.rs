@@ -17,6 +17,7 @@ tests_on!(crate::world::CURRENT_SERVERS =>
     a_silent_endpoint_is_avoided,
     a_silent_endpoint_does_not_delay_the_version_check,
     a_write_to_a_silent_endpoint_times_out,
+    a_new_watch_does_not_wait_for_a_silent_stream,
     a_watch_switches_from_a_silent_endpoint_to_another,
     dropped_calls_do_not_affect_others,
     restarts,
@@ -190,6 +191,25 @@ async fn a_watch_switches_from_a_silent_endpoint_to_another(world: World) {
     // No calls are made: only the keepalive pings can detect the silence.
     let response = watch.next().await.unwrap().unwrap();
     assert_eq!(response.events[0].revision(), revision);
+}
+
+/// No ping closes the silent connection, so the first watch continues on it afterwards.
+async fn a_new_watch_does_not_wait_for_a_silent_stream(world: World) {
+    let other = Proxy::start(address(&world.direct_url())).await;
+    other.set(Mode::Cut);
+    let config = Config::new([world.proxy.url(), other.url()]).dial_timeout(LONG).request_timeout(LONG);
+    let client = Client::connect_with(config.keepalive(LONG, LONG)).await.unwrap();
+    let mut first = client.watch("a").without_resuming().await.unwrap();
+    world.proxy.set(Mode::Swallow);
+    other.set(Mode::Pass);
+    let mut second = client.watch("a").await.unwrap();
+    // A write to the silent endpoint would get no answer.
+    for _ in 0..4 {
+        let revision = client.put("a", "1").await.unwrap().revision();
+        assert_eq!(second.next().await.unwrap().unwrap().events[0].revision(), revision);
+    }
+    world.proxy.set(Mode::Pass);
+    assert_eq!(first.next().await.unwrap().unwrap().events[0].value(), "1");
 }
 
 async fn dropped_calls_do_not_affect_others(world: World) {

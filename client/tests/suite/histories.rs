@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_client::recipes::listing::{Update, list_then_watch};
+use kvorum_client::recipes::session::Session;
 use kvorum_client::transport::{BoxFuture, CallHead, Failure, Http2, ReceiveHalf, SendHalf};
 use kvorum_client::{
-    Client, Connection, Delete, Error, ErrorKind, EtcdError, EventExt, Header, Put, Transport, Watch, WatchError,
+    Client, Connection, Delete, Error, ErrorKind, EtcdError, EventExt, Header, LeaseEnd, Put, Transport, Watch,
+    WatchError,
 };
 use kvorum_testkit::network::{Flow, Network};
 use kvorum_testkit::process::{Cluster, Program};
@@ -19,6 +21,7 @@ use crate::world::{Kind, LONG, Proxy, address, retry_transient};
 
 tests_with_restores!(
     a_filtered_event_is_no_other_history,
+    a_session_ends_with_its_cluster,
     restores_are_reported,
     restores_behind_a_grpc_proxy_are_reported
 );
@@ -45,6 +48,14 @@ async fn a_filtered_event_is_no_other_history(mut server: Restorable) {
     server.reconnect();
     server.put("zz", "after the restart").await;
     assert_eq!(server.direct.delete("zz").await.unwrap().revision(), next_revision(&mut watch).await);
+}
+
+async fn a_session_ends_with_its_cluster(mut server: Restorable) {
+    let session = Session::new(&server.client, 600).await.unwrap();
+    server.save().await;
+    server.restore(&[OTHER_ID]).await;
+    server.reconnect();
+    assert!(matches!(session.lost().await, LeaseEnd::HistoryChanged));
 }
 
 async fn restores_are_reported(mut server: Restorable) {

@@ -254,8 +254,14 @@ async fn a_late_key_of_a_lock_is_deleted_for_a_quarter_of_an_hour() {
     let second = Duration::from_secs(1);
     for (name, seconds, keys) in [("early", 15 * 60 - 1, 0), ("late", 15 * 60 + 1, 1)] {
         tamperer.plan(0, tampering::Fault::DelayRequest);
-        assert!(Mutex::new(&session, name).lock().await.is_err());
         let began = Instant::now();
+        let is_unlocked = std::cell::Cell::new(false);
+        // The repeated request takes the lock.
+        let pass = async {
+            Mutex::new(&session, name).lock().await.unwrap().unlock().await.unwrap();
+            is_unlocked.set(true);
+        };
+        tokio::join!(biased; pass, clock.run_until(&client, second / 1000, || is_unlocked.get()));
         let is_over = keys > 0;
         clock.run_until(&client, second, || began.elapsed() >= seconds * second).await;
         let has_looked_again = || record.times(Seen::Read).last().is_some_and(|at| *at >= began + 15 * 60 * second);

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kvorum_client::recipes::barrier::{Barrier, DoubleBarrier};
 use kvorum_client::{Client, ErrorKind, Header};
+use kvorum_testkit::wait;
 
 use super::tampering::{Fault, Tamperer, assert_waits, compact, lasting, until_keys};
 use crate::world::{Mode, World, tests_on};
@@ -48,11 +49,13 @@ async fn a_double_barrier_admits_its_count(world: World) {
     let barrier = DoubleBarrier::new(&session, "double", 2);
     let refusal = async |count| DoubleBarrier::new(&other, "double", count).enter().await.err().unwrap().kind();
     assert_eq!(refusal(0).await, ErrorKind::Configuration);
-    // The key of a failed call is no second participant.
+    // A request that is repeated after a lost answer adds no second participant.
     tamperer.plan(0, Fault::LoseAnswer);
     let retried = DoubleBarrier::new(&session, "retried", 2);
-    assert!(retried.enter().await.is_err());
-    assert_waits(&client, &mut pin!(retried.enter()), async {}).await;
+    let mut retrying = pin!(retried.enter());
+    assert_waits(&client, &mut retrying, wait::eventually(|| !tamperer.has_plan())).await;
+    let joining = DoubleBarrier::new(&other, "retried", 2);
+    let _entered = tokio::try_join!(retrying, joining.enter()).unwrap();
     let mut first = pin!(barrier.enter());
     assert_waits(&client, &mut first, until_keys(direct, "double/waiters/", 1)).await;
     let second = DoubleBarrier::new(&other, "double", 2).enter().await.unwrap();
