@@ -4,11 +4,21 @@
 //! use std::time::Duration;
 //! use kvorum_client::{Client, Config};
 //!
-//! # async fn connect() -> kvorum_client::Result<Client> {
-//! let config = Config::new("localhost:2379").dial_timeout(Duration::from_secs(3));
-//! let client = Client::connect_with(config).await?; // or Client::connect("localhost:2379")
-//! # Ok(client) }
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> kvorum_client::Result<()> {
+//!     let config = Config::new(["localhost:2379", "localhost:22379"]).dial_timeout(Duration::from_secs(3));
+//!     let client = Client::connect_with(config).await?;
+//!     for member in client.cluster().members().await?.members {
+//!         println!("{:x} {} {:?}", member.id, member.name, member.client_urls);
+//!     }
+//!     // The six modules share this connection.
+//!     let _ = (client.cluster(), client.kv(), client.lease(), client.watcher(), client.auth(), client.maintenance());
+//!     Ok(())
+//! }
 //! ```
+//!
+//! They are [`Cluster`] for members, [`Kv`] for keys, [`Lease`], [`Watcher`], [`Auth`] for users and roles, and
+//! [`Maintenance`].
 //!
 //! Put and get:
 //!
@@ -34,6 +44,17 @@
 //!         println!("{} = {:?}", String::from_utf8_lossy(event.key()), event.value());
 //!     }
 //! }
+//! # Ok(()) }
+//! ```
+//!
+//! A request is a builder until it is awaited. For `spawn` or `join_all`, `into_future` makes it a future that borrows
+//! nothing; before edition 2024, import [`std::future::IntoFuture`]:
+//!
+//! ```no_run
+//! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! tokio::spawn(client.put("a", "1").into_future()).await??;
+//! let found = futures_util::future::try_join_all(["a", "b"].map(|key| client.get(key).into_future())).await?;
+//! assert_eq!((found[0].count, found[1].count), (1, 0));
 //! # Ok(()) }
 //! ```
 //!
@@ -69,18 +90,21 @@
 //! - **Timeouts.** Every call ends within [`Config::request_timeout`], whatever the network does; the error says what
 //!   the call was waiting for. Streams (watches, keep-alives) run until they are dropped; opening one counts as a call.
 //!   Waiting for a lock, an election, a barrier or an entry of a queue has no time limit. Helpers that make several calls,
-//!   such as [`Kv::batch`], apply the timeout to each.
+//!   such as [`Kv::batch`] and `unlock`, apply the timeout to each.
 //! - **Cancellation.** Any future may be dropped at any time. This cancels its own call and no other.
 //! - **Retries.** Reads are retried. Writes are retried only if they were certainly not executed: see the table at
 //!   [`Connection`]. An [`Error`] says whether the request may have been executed.
+//! - **Failover.** If one member hangs or dies while a majority is healthy, sessions of 5 s or more keep their locks, and
+//!   watches [resume](watcher). This needs several endpoints, and elections within 2 s, as with etcd's default timeouts.
 //! - **Memory.** Buffers stay bounded even if a consumer is slow or a server is silent; the limits are named constants.
-//! - **Secrets** are never logged and never part of an error.
+//! - **Secrets** are never logged and never part of an error or of `Debug`, nor is a password in an endpoint's URL.
 //!
 //! # Features
 //!
 //! | feature | default | adds |
 //! |---|---|---|
-//! | `tls` | off | `https://` endpoints, using rustls; `Tls::rustls` accepts any cryptography provider |
+//! | `tls` | off | `https://` endpoints, using rustls with AWS-LC |
+//! | `tls-no-provider` | off | the same without building AWS-LC: pass your own to `Tls::provider` or `Tls::rustls` |
 //! | `serde` | off | service discovery in the module `naming`, and typed values in caches |
 //! | `opentelemetry` | off | calls continue the trace of the active OpenTelemetry context, see the module `trace_context` |
 //!
@@ -90,6 +114,7 @@
 //! Every call has a `tracing` span `call` at level debug, with its gRPC path. Spans never contain keys, values,
 //! passwords or tokens. With the crate `tracing-opentelemetry`, it becomes a client span named for the method.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![deny(missing_docs, missing_debug_implementations)]
 
@@ -131,6 +156,8 @@ mod streaming;
 mod tls;
 
 pub use addresses::IntoAddresses;
+#[doc(hidden)]
+pub use addresses::without_password;
 pub use auth::{Auth, Permission};
 pub use client::Client;
 pub use cluster::Cluster;
