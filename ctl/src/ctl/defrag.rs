@@ -37,6 +37,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
                 }
                 Err(error) => {
                     let text = error_text(&error);
+                    let endpoint = kvorum_client::without_password(&endpoint);
                     eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({text})");
                     errors.push(error);
                 }

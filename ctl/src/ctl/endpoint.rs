@@ -183,6 +183,7 @@ impl Answer for Healths {
             if error.is_empty() {
                 text.line(format!("{endpoint} is healthy: successfully committed proposal: took = {took}"));
             } else {
+                let endpoint = kvorum_client::without_password(&endpoint);
                 eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
             }
         }
@@ -241,6 +242,7 @@ async fn query_each<T>(
         match query(client).await {
             Ok(answer) => answers.push((endpoint, answer)),
             Err(error) => {
+                let endpoint = kvorum_client::without_password(&endpoint);
                 eprintln!("Failed to get the {what} of endpoint {endpoint} ({})", error_text(&error));
                 errors.push(error);
             }

@@ -50,7 +50,8 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
     };
     let settings = Settings::read(parsed)?;
     let [endpoint] = &settings.endpoints[..] else {
-        let endpoints = settings.endpoints.join(" ");
+        let endpoints: Vec<_> = settings.endpoints.iter().map(|url| kvorum_client::without_password(url)).collect();
+        let endpoints = endpoints.join(" ");
         return Err(failed(format!("snapshot must be requested to one selected node, not multiple [{endpoints}]")));
     };
     session::block_on(async {

@@ -101,6 +101,22 @@ fn hashes_agree_and_unreachable_endpoints_are_named() {
     assert!(reason.contains(&unused_address.to_string()) && reason.contains("refused"), "{outcome:?}");
 }
 
+#[test]
+fn errors_hide_the_password_of_an_endpoint() {
+    let address = free_address();
+    for line in ["get a", "defrag", "endpoint status", "endpoint health"] {
+        let line =
+            format!("--endpoints=http://root:secret@{address} --dial-timeout=100ms --command-timeout=100ms {line}");
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_kvorumctl"));
+        command.args(line.split(' '));
+        let outcome = finish(command, "");
+        assert!(
+            outcome.errors.contains(&format!("***@{address}")) && !outcome.errors.contains("secret"),
+            "{outcome:?}"
+        );
+    }
+}
+
 /// The first line is etcdctl's text, which scripts match; the next line says what to do.
 #[test]
 fn errors_say_what_to_do() {
