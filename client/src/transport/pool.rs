@@ -596,3 +596,45 @@ impl Transport for Http2 {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    /// The address of a server that resets every stream.
+    async fn start_server() -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+            while let Some(Ok((_request, mut respond))) = connection.accept().await {
+                respond.send_reset(h2::Reason::CANCEL);
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn streams_without_answers_reach_every_member_whatever_other_calls_do() {
+        let endpoints = [start_server().await, start_server().await, start_server().await];
+        let Http2(pool) = Http2::start(&Config::new(endpoints)).unwrap();
+        let is_connected = |_: &u64| pool.slots.read().iter().all(|slot| slot.state.lock().usable.is_some());
+        pool.arrivals.subscribe().wait_for(is_connected).await.unwrap();
+        tokio::time::pause();
+        let path = method::LEASE_KEEP_ALIVE.path;
+        let head =
+            CallHead { path, token: None, require_leader: false, deadline: None, endpoint: None, may_move: false };
+        let mut order = Vec::new();
+        for _ in 0..6 {
+            // As if other calls had taken their turns.
+            pool.next.store(0, Ordering::Relaxed);
+            let (slot, connection) = pool.pick().unwrap();
+            order.extend(pool.slots.read().iter().position(|other| Arc::ptr_eq(other, &slot)));
+            connection.stream(&head).await.unwrap().1.avoid_member();
+            tokio::time::advance(Duration::from_millis(10)).await;
+        }
+        assert_eq!(order, [0, 1, 2, 0, 1, 2]);
+    }
+}

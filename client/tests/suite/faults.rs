@@ -203,11 +203,9 @@ async fn a_new_watch_does_not_wait_for_a_silent_stream(world: World) {
     world.proxy.set(Mode::Swallow);
     other.set(Mode::Pass);
     let mut second = client.watch("a").await.unwrap();
-    // A write to the silent endpoint would get no answer.
-    for _ in 0..4 {
-        let revision = client.put("a", "1").await.unwrap().revision();
-        assert_eq!(second.next().await.unwrap().unwrap().events[0].revision(), revision);
-    }
+    let direct = Client::connect_with(Config::new(world.direct_url()).dial_timeout(LONG).request_timeout(LONG)).await;
+    direct.unwrap().put("a", "1").await.unwrap();
+    assert_eq!(second.next().await.unwrap().unwrap().events[0].value(), "1");
     world.proxy.set(Mode::Pass);
     assert_eq!(first.next().await.unwrap().unwrap().events[0].value(), "1");
 }

@@ -183,7 +183,7 @@ impl Answer for Healths {
             if error.is_empty() {
                 text.line(format!("{endpoint} is healthy: successfully committed proposal: took = {took}"));
             } else {
-                let endpoint = kvorum_client::without_password(&endpoint);
+                let endpoint = kvorum_client::without_password(endpoint);
                 eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
             }
         }
