@@ -23,7 +23,7 @@ async fn credentials_are_checked_when_connecting(world: World) {
     let error = match (world.kind, outcome) {
         // etcd 3.4 does not report this before the first call that needs a user.
         (Kind::Installed, Ok(client)) => client.get("a").await.unwrap_err(),
-        (_, outcome) => outcome.err().expect("the server requires a user"),
+        (_, outcome) => outcome.expect_err("the server requires a user"),
     };
     assert!(error.is(EtcdError::UserEmpty), "{error:?}");
     assert_eq!(error.text(), EtcdError::UserEmpty.text());
