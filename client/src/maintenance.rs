@@ -142,7 +142,7 @@ impl Maintenance {
     }
 
     /// A checksum of the keys up to a revision, 0 for the latest. Equal on all members that are compacted to the same
-    /// revision.
+    /// revision. The member reads all its data, so a large store needs a long timeout.
     ///
     /// # Errors
     /// [`crate::EtcdError::Compacted`], [`crate::EtcdError::FutureRev`], and the errors common to all calls.
@@ -251,7 +251,8 @@ impl Maintenance {
     }
 
     /// Downloads a snapshot of a member's database, as the bytes of a file for `etcdutl snapshot restore`.
-    /// [`Self::save_snapshot`] writes that file.
+    /// [`Self::save_snapshot`] writes that file. The timeout applies to each piece; a member with many gigabytes needs a long
+    /// one for the first ([`crate::Client::with_timeout`]).
     ///
     /// # Errors
     /// The errors common to all calls.

@@ -129,6 +129,21 @@ fn a_restore_of_kvorum_ends_a_watch_without_events() {
     });
 }
 
+/// The lease comes back, in a cluster with the same id and a higher revision.
+#[test]
+fn a_restore_of_kvorum_ends_a_session() {
+    wait::run(async {
+        let mut server = Restorable::start(Kind::Kvorum).await.unwrap();
+        let session = Session::new(&server.client, 600).await.unwrap();
+        // Renewals are answered in order, so the session has then had its first.
+        server.client.lease().keep_alive(session.lease()).next().await.unwrap().unwrap();
+        server.save().await;
+        server.restore(&["--bump-revision=1000", "--mark-compacted"]).await;
+        server.reconnect();
+        assert!(matches!(wait::in_time("the session ends", session.lost()).await, LeaseEnd::HistoryChanged));
+    });
+}
+
 async fn restores_behind_a_grpc_proxy_are_reported(mut server: Restorable) {
     let (_proxy, client) = server.grpc_proxy().await;
     server.save().await;

@@ -34,7 +34,7 @@ pub struct KeepAlive {
 impl KeepAlive {
     /// Answers renewals until the client closes the stream.
     pub async fn serve(&self, call: &Call, mut messages: MessageReader, respond: Responder) {
-        let Some(mut responder) = respond.stream() else { return };
+        let Some(mut responder) = respond.stream_of(self.context.core.history_name()) else { return };
         let mut interrupted = pin!(interruption(&self.context.core, call));
         let mut stream = Stream { service: self, call, identity: None, groups: Vec::new(), open: Order::default() };
         let (answers, mut answered) = self.renewer.open_stream();
