@@ -9,7 +9,8 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::future::join_all;
 use kvorum_client::{Client, Header as _};
 
-use super::global::{Settings, UNLIMITED};
+use super::endpoint::{client_at, long_call};
+use super::global::Settings;
 use super::output::print_bytes;
 use super::session::error_text;
 use super::{page, session};
@@ -114,7 +115,7 @@ async fn measure(
         compact(&clients[0], revision).await?;
     }
     if parsed.is_set(&AUTO_DEFRAG) {
-        defragment(settings, &clients[0]).await?;
+        defragment(settings).await?;
     }
     Ok(judged(&run.into_results(), took, load.writes))
 }
@@ -192,7 +193,7 @@ fn data_scale(parsed: &Parsed) -> Result<(), Failure> {
             compact(&clients[0], revision).await?;
         }
         if parsed.is_set(&AUTO_DEFRAG) {
-            defragment(&settings, &clients[0]).await?;
+            defragment(&settings).await?;
         }
         let (text, is_passed) = error_lines(&run.into_results().errors);
         if !is_passed {
@@ -243,11 +244,12 @@ async fn compact(client: &Client, revision: i64) -> Result<(), Failure> {
     print_bytes(format!("Compacted with revision {revision}\n").as_bytes())
 }
 
-async fn defragment(settings: &Settings, client: &Client) -> Result<(), Failure> {
+async fn defragment(settings: &Settings) -> Result<(), Failure> {
     for endpoint in &settings.endpoints {
         let shown = golang::quote(endpoint.as_bytes());
         print_bytes(format!("Defragmenting {shown}\n").as_bytes())?;
-        client.with_timeout(UNLIMITED).maintenance().at(endpoint).defragment().await?;
+        let member = client_at(settings, endpoint).await?;
+        long_call(settings, &member, async |member| member.maintenance().defragment().await).await?;
         print_bytes(format!("Defragmented {shown}\n").as_bytes())?;
     }
     Ok(())

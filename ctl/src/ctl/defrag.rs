@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::endpoint::{ALL_OF_CLUSTER, client_at, endpoints};
+use super::endpoint::{ALL_OF_CLUSTER, client_at, endpoints, long_call};
 use super::global::Settings;
 use super::output::print_bytes;
 use super::session;
@@ -28,7 +28,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         for endpoint in endpoints(&settings, parsed).await? {
             let client = client_at(&settings, &endpoint).await?;
             let began = Instant::now();
-            let outcome = client.with_timeout(settings.long_command_timeout()).maintenance().defragment().await;
+            let outcome = long_call(&settings, &client, async |client| client.maintenance().defragment().await).await;
             let took = duration_text(began.elapsed());
             match outcome {
                 Ok(_) => {

@@ -55,10 +55,10 @@ const DISCOVERY_SRV: Flag =
 const DISCOVERY_SRV_NAME: Flag =
     Flag::text("discovery-srv-name", "suffix of the SRV service name, where a domain has several clusters");
 
-/// The flags that `kvorumctl --help` shows.
-/// A timeout that is practically none. Keepalives still end a call to a dead member.
+/// A timeout that is practically none.
 pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// The flags that `kvorumctl --help` shows.
 pub const COMMON_FLAGS: &[Flag] = &[ENDPOINTS, WRITE_OUT, USER, CACERT, COMMAND_TIMEOUT];
 
 pub const FLAGS: &[Flag] = &[

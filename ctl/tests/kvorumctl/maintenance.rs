@@ -272,3 +272,15 @@ fn snapshot_save_keeps_a_file_with_its_temporary_name() {
     server.output(&format!("snapshot save {}", server.folder().join("backup.db").display()));
     assert_eq!(std::fs::read(other).expect("the file must still exist"), b"mine");
 }
+
+#[test]
+fn long_calls_give_up_on_a_member_that_is_down() {
+    let endpoint = kvorum_testkit::ports::free_address().to_string();
+    std::thread::scope(|scope| {
+        for line in ["defrag", "endpoint hashkv"] {
+            let mut command = kvorum_testkit::command::kvorumctl_with_default_timeouts();
+            command.args(["--endpoints", &endpoint]).args(line.split(' '));
+            scope.spawn(|| kvorum_testkit::command::finish(command, "").check(1, &["context deadline exceeded"]));
+        }
+    });
+}
