@@ -133,7 +133,7 @@ pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
 /// The leader's periodic checks.
 pub struct Checks<V> {
     view: V,
-    /// The revision of the last compaction at which all members were found equal.
+    /// The revision of the last compaction at which all members that can ever answer were found equal.
     latest_checked: Mutex<i64>,
     pause: Duration,
 }
@@ -143,6 +143,8 @@ pub struct Checks<V> {
 enum Compared {
     /// All members hold the same.
     Equal,
+    /// The same, except for members that have no hash of it and never will, as after a restart.
+    EqualOrGone,
     /// All members that could be compared hold the same.
     Partly,
     /// These members differ from the majority; only 0 if there is no majority.
@@ -281,6 +283,11 @@ impl<V: View> Checks<V> {
                     }
                     break;
                 }
+                // In a large store, the next hash may be days away.
+                Some(Compared::EqualOrGone) => {
+                    let mut latest_checked = self.latest_checked.lock();
+                    *latest_checked = hash.revision.max(*latest_checked);
+                }
                 Some(Compared::Partly) | None => {}
             }
         }
@@ -336,7 +343,12 @@ fn compare<V: View>(view: &V, own: &FinishedHash, answers: &[Answer]) -> Compare
         holders.entry(peer.hash).or_default().insert(*member_id);
     }
     if holders.len() == 1 {
-        return if checked == answers.len() { Compared::Equal } else { Compared::Partly };
+        let gone = answers.iter().filter(|answer| matches!(answer.result, Err(HashUnanswered::Compacted))).count();
+        return match answers.len() - checked {
+            0 => Compared::Equal,
+            missing if missing == gone => Compared::EqualOrGone,
+            _ => Compared::Partly,
+        };
     }
     let members = answers.len() + 1;
     let quorum = members / 2 + 1;

@@ -321,9 +321,11 @@ impl Compactions {
 }
 
 /// A hash reads all keys, so a large store makes one for about as many revisions as it has keys: when a compaction passes a
-/// multiple of the next power of two. All members choose the same compactions, and so can compare their hashes.
+/// multiple of the next power of two. A store that gains keys faster than revisions makes one whenever its revision has doubled.
+/// All members choose the same compactions, and so can compare their hashes.
 fn is_hash_due(previous: i64, target: i64, keys: u64) -> bool {
-    let period = |revision: i64| revision.max(0).unsigned_abs() / keys.next_power_of_two();
+    let length = keys.min(target.unsigned_abs() / 2 + 1).next_power_of_two();
+    let period = |revision: i64| revision.max(0).unsigned_abs() / length;
     keys <= ALWAYS_HASHED_KEYS_MAX || period(previous) != period(target)
 }
 
@@ -342,13 +344,18 @@ mod tests {
 
     #[test]
     fn a_large_store_hashes_about_one_record_for_each_revision() {
-        for (keys, step, hashes) in
-            [(0, 1_000, 10_000), (100_000, 7, 10_000), (100_001, 1_000, 76), (3_000_000, 1_000, 2)]
-        {
-            let due = (0..10_000).filter(|number| is_hash_due(number * step - 1, (number + 1) * step - 1, keys));
+        const FIRST: i64 = 1 << 30;
+        for (keys, hashes) in [(0, 10_000), (100_000, 10_000), (100_001, 76), (3_000_000, 2)] {
+            let due = (0..10_000).filter(|step| is_hash_due(FIRST + step * 1_000, FIRST + (step + 1) * 1_000, keys));
             assert_eq!(due.count(), hashes, "{keys} keys");
         }
-        assert!(is_hash_due(-1, 1 << 22, 3_000_000) && is_hash_due(5, 1 << 40, 3_000_000));
+    }
+
+    #[test]
+    fn a_store_with_more_keys_than_revisions_is_hashed_too() {
+        let due = (10_000..70_000).filter(|target| is_hash_due(target - 1, *target, 100 * target.unsigned_abs()));
+        assert_eq!(due.collect::<Vec<i64>>(), [16_384, 32_768, 65_536]);
+        assert!(is_hash_due(-1, 2, 3_000_000));
     }
 
     #[test]

@@ -82,17 +82,20 @@ fn a_compaction_waits_for_a_range_in_progress() {
 
 #[test]
 fn a_large_store_keeps_the_hashes_of_only_some_compactions() {
-    for (keys, is_skipping, hashes) in [(100_000, true, 1), (100_001, true, 0), (100_001, false, 1)] {
+    for (keys, is_skipping, hashes) in [(100_000, true, 2), (100_001, true, 1), (100_001, false, 2)] {
         let mut store = Harness::new(config(0), Commits::Manual);
         let success = (0..keys).map(|number| put_op(format!("{number:06}"), String::new())).collect();
         let txn = Some(TxnRequest { success, ..Default::default() });
         store.apply(InternalRaftRequest { txn, ..Default::default() }).expect("applied");
-        let compaction = Some(CompactionRequest { revision: 2, physical: false });
-        store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
-        if is_skipping {
-            store.writer.skip_hash_unless_due();
+        store.apply(put("000000".to_owned(), "again")).expect("applied");
+        for revision in [2, 3] {
+            let compaction = Some(CompactionRequest { revision, physical: false });
+            store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+            if is_skipping {
+                store.writer.skip_hash_unless_due();
+            }
+            store.compact_fully(10_000);
         }
-        store.compact_fully(10_000);
         assert_eq!(store.reader.finished_hashes().len(), hashes, "{keys} keys");
     }
 }

@@ -198,3 +198,14 @@ fn compactions_are_compared_from_the_newest_until_all_agree() {
     wait(Checks::new(&fake).check_compactions());
     assert_eq!(*fake.asked.borrow(), [(2, 20)]);
 }
+
+#[test]
+fn a_hash_that_a_member_can_never_give_is_asked_for_once() {
+    for (said, questions) in [(Err(HashUnanswered::Compacted), 2), (silent(), 6)] {
+        let finished = vec![FinishedHash { revision: 10, compact_revision: 3, hash: 7 }];
+        let fake = Fake { finished, ..fake(&[], &[&[peer(7, 3, 10)], &[said]]) };
+        let checks = Checks::new(&fake);
+        (0..3).for_each(|_| wait(checks.check_compactions()));
+        assert_eq!(fake.asked.borrow().len(), questions);
+    }
+}

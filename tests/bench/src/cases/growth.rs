@@ -35,11 +35,12 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     beside::settle();
     let mut rows = vec![recovery::with_memory(Row::new(label("filled")), &server)?];
 
+    // The first compaction of a store hashes it.
+    compact(trial, &server)?;
     let put = move |number| requests::put_body(key(number * 7_919 % keys), requests::value(VALUE_BYTES, number));
     trial.fill(&server, requests::each(PUT, COMPACTED_REVISIONS, put))?;
-    let revision = beside::revision(trial, &server)?;
     let began = Instant::now();
-    trial.call(&server, COMPACT, wire::frame(&CompactionRequest { revision, physical: true }))?;
+    compact(trial, &server)?;
     rows.push(Row::new(label("compacting 1,000 revisions")).with(Figure::UntilFinished, began.elapsed().as_secs_f64()));
 
     rows.push(pages(trial, &server, label("first page of 500, with its count"), Pages::First, |_| None)?);
@@ -62,6 +63,11 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     beside::settle();
     rows.push(recovery::with_memory(Row::new(label("no values in memory")), &server)?);
     Ok(rows)
+}
+
+fn compact(trial: &Trial, server: &Server) -> Result<(), String> {
+    let revision = beside::revision(trial, server)?;
+    trial.call(server, COMPACT, wire::frame(&CompactionRequest { revision, physical: true })).map(drop)
 }
 
 fn key(number: u64) -> Bytes {
