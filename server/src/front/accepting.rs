@@ -196,9 +196,7 @@ pub async fn wait_for_first_bytes(
     are_awaited: impl Fn(&[u8]) -> bool,
 ) -> io::Result<()> {
     loop {
-        if stream.ready(Interest::READABLE).await?.is_read_closed() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
+        let is_closed = stream.ready(Interest::READABLE).await?.is_read_closed();
         let peeked = stream.try_io(Interest::READABLE, || {
             let mut first = [0; diagnosis_mark::FIRST_BYTES];
             let (count, _) = rustix::net::recv(stream, &mut first, RecvFlags::PEEK)?;
@@ -207,6 +205,9 @@ pub async fn wait_for_first_bytes(
         });
         if !peeked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             return peeked;
+        }
+        if is_closed {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
 }

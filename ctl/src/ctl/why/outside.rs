@@ -84,7 +84,9 @@ fn no_report(alike: &[&SilentEndpoint]) -> Finding {
 
 fn remedy(silent: &SilentEndpoint) -> &'static str {
     match silent.kind() {
-        FailureKind::Starting => "Wait: a restart would begin the start again.",
+        FailureKind::Starting => {
+            "Wait: a restart would begin the start again. If this lasts, read its log: a new member needs the others, or its discovery service."
+        }
         _ if silent.is_connected => {
             "A server answers there, but makes no diagnosis. If it is a proxy, its members may be down: ask them directly. If it \
              is no member, correct --endpoints; clients use port 2379 by default."
@@ -109,8 +111,8 @@ fn remedy(silent: &SilentEndpoint) -> &'static str {
             "The machine is down, the address is wrong, or a firewall drops the packets to the client port."
         }
         FailureKind::TimedOut | FailureKind::Silent => {
-            "The process is paused or hangs (`ps` shows T or D), or is looking for its cluster. etcd, and older versions of Kvorum, \
-             are also silent while they open their data, without a leader since their start, and at their limit of connections. \
+            "The process is paused or hangs (`ps` shows T or D). etcd, and older versions of Kvorum, \
+             are also silent while they open their data or look for their cluster, without a leader since their start, and at their limit of connections. \
              Its log tells which."
         }
         _ => {

@@ -1,7 +1,7 @@
 //! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and no fixed time ends it.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::Member;
@@ -62,6 +62,9 @@ async fn a_member_that_starts_is_alive_says_so_and_keeps_its_clients_waiting() {
     early.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("it is sent");
     wait_for_why(member.url(), "it is starting, and has been reading its database for").await;
     assert_eq!(http::get(&metrics, "/livez"), (200, "ok\n".to_owned()));
+    let mut probe = TcpStream::connect(metrics.trim_start_matches("http://")).expect("the port is open");
+    probe.write_all(b"GET /livez HTTP/1.0\r\n\r\n").and_then(|()| probe.shutdown(Shutdown::Write)).expect("it is sent");
+    assert!(std::io::read_to_string(probe).expect("it is answered").ends_with("ok\n"));
     disk.resume();
     let mut answer = String::new();
     early.read_to_string(&mut answer).expect("it is answered");
