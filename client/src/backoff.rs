@@ -42,7 +42,15 @@ pub fn random() -> u64 {
 }
 
 #[cfg(test)]
-pub(crate) use crate::simulation::random;
+thread_local! {
+    /// Tests seed it.
+    pub static RANDOM: std::cell::RefCell<kvorum_base::random::Random> = kvorum_base::random::Random::new(0).into();
+}
+
+#[cfg(test)]
+pub fn random() -> u64 {
+    RANDOM.with_borrow_mut(kvorum_base::random::Random::number)
+}
 
 #[cfg(test)]
 mod tests {

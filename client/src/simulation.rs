@@ -11,25 +11,18 @@ mod store;
 mod streams;
 mod watches;
 
-use std::cell::RefCell;
 use std::ops::Range;
 use std::time::Duration;
 
 use kvorum_base::random::Random;
 
+// The client's jitter follows the seed too.
+use crate::backoff::{RANDOM, random};
+
 const USUAL_SEEDS: Range<u64> = 0..25;
 
 /// Simulated time after which a scenario counts as stuck.
 const SCENARIO_TIME_MAX: Duration = Duration::from_secs(3600);
-
-thread_local! {
-    static RANDOM: RefCell<Random> = RefCell::new(Random::new(0));
-}
-
-/// The next number of this thread's seed. The client's jitter uses it too.
-pub(crate) fn random() -> u64 {
-    RANDOM.with_borrow_mut(Random::number)
-}
 
 fn below(bound: usize) -> usize {
     (random() % bound as u64) as usize
