@@ -321,7 +321,7 @@ pub(super) fn import_with_progress(
     };
     file.visit(&mut |step| {
         import.import_step(step)?;
-        if import.transaction.is_none() {
+        if matches!(step, Walk::Entry { .. }) && import.transaction.is_none() {
             progress(ImportStep::Copied { bytes: import.record_bytes });
         }
         Ok(())
