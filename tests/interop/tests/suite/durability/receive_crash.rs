@@ -3,14 +3,16 @@
 //! acknowledged write and the same data as the other members.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::disk::{Calls, Fault, ForgetfulDisk, Forgetting, Strike};
 use kvorum_interop::machine::Programs;
 use kvorum_interop::random::Random;
-use kvorum_testkit::client;
+use kvorum_interop::releases::Release;
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::wait::until;
+use kvorum_testkit::{client, tools};
 
 /// Flags with which snapshots are frequent and only the log after them is kept.
 const FLAGS: [&str; 5] = [
@@ -33,12 +35,20 @@ use Strike::{KillAfter, KillBefore};
 
 /// The current step, the calls to count, the files they must concern (`<old>` is the environment that was live before),
 /// and the call at which the process is killed.
-const STEPS: &[(&str, Calls, &str, u64, Strike)] = &[
+type Step = (&'static str, Calls, &'static str, u64, Strike);
+
+/// A database that arrives as etcd's file is saved before it is imported.
+const FILE_STEPS: &[Step] = &[
     ("receiving: the file exists", Any, "/snap/tmp", 1, KillAfter),
     ("receiving: a piece is written", Any, "/snap/tmp", 2, KillAfter),
     ("received: not synced", Sync, "/snap/tmp", 1, KillBefore),
     ("received: synced, without its name", Sync, "/snap/tmp", 1, KillAfter),
     ("received: it has its name", Sync, "member/snap$", 1, KillAfter),
+    ("import of the file: pages are written", Write, ".tmp/data.mdb", 3, KillAfter),
+    ("switch beside the file: renamed, not synced", Write, ".tmp$", 2, KillAfter),
+];
+
+const STEPS: &[Step] = &[
     ("import: begun", Any, ".tmp/data.mdb", 1, KillAfter),
     ("import: pages are written", Write, ".tmp/data.mdb", 3, KillAfter),
     ("import: synced", Sync, ".tmp/data.mdb", 1, KillAfter),
@@ -97,11 +107,24 @@ async fn keys(cluster: &Cluster, through: usize) -> BTreeMap<String, Vec<u8>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
     let Some(programs) = Programs::find() else { return };
+    let log = kill_at_each_step(&programs, &programs.server, STEPS).await;
+    assert!(log.contains("Recovering from snapshot backend"), "no start wrote the record that the log lacked");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_follower_is_killed_while_it_saves_a_database_file() {
+    let Some(programs) = Programs::find() else { return };
+    let Some(sender_of_files) = tools::or_skip(Release::of_commit("49e52aa5").programs()) else { return };
+    kill_at_each_step(&programs, &sender_of_files.server, FILE_STEPS).await;
+}
+
+/// Returns the victim's log.
+async fn kill_at_each_step(programs: &Programs, leader: &Path, steps: &[Step]) -> String {
     let kvorum = Program::new("kvorum", &programs.server);
-    let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &kvorum], &FLAGS).await;
+    let mut cluster = Cluster::bootstrap(&[&Program::new("leader", leader), &kvorum, &kvorum], &FLAGS).await;
     let disk = ForgetfulDisk::new(&programs.library, cluster.members[VICTIM].folder()).expect("a folder");
     let mut expected = BTreeMap::new();
-    for (round, (name, calls, path, number, strike_at)) in STEPS.iter().enumerate() {
+    for (round, (name, calls, path, number, strike_at)) in steps.iter().enumerate() {
         cluster.move_leader(0).await;
         cluster.members[VICTIM].kill();
         remove_incomplete_snap_files(&cluster);
@@ -126,6 +149,5 @@ async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
         }
         println!("{name}: passed");
     }
-    let log = cluster.members[VICTIM].log();
-    assert!(log.contains("Recovering from snapshot backend"), "no start wrote the record that the log lacked");
+    cluster.members[VICTIM].log()
 }

@@ -1,6 +1,6 @@
 //! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and no fixed time ends it.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 
 use kvorum_testkit::ports::free_address;
@@ -23,6 +23,17 @@ async fn wait_for_why(url: &str, words: &str) {
         if said.contains(words) { Ok(()) } else { Err(said) }
     })
     .await;
+}
+
+fn ask_for_version(url: &str) -> TcpStream {
+    let mut client = TcpStream::connect(url.trim_start_matches("http://")).expect("the port is open");
+    client.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("it is sent");
+    client
+}
+
+fn assert_answered(client: TcpStream) {
+    let answer = std::io::read_to_string(client).expect("it is answered");
+    assert!(answer.contains("etcdserver"), "{answer}");
 }
 
 #[tokio::test]
@@ -58,17 +69,27 @@ async fn a_member_that_starts_is_alive_says_so_and_keeps_its_clients_waiting() {
     disk.stall(BACKEND_FOLDER);
     member.launch().expect("the member starts");
     eventually(|| disk.has_stalled_sync()).await;
-    let mut early = TcpStream::connect(member.url().trim_start_matches("http://")).expect("the port is open");
-    early.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("it is sent");
+    let early = ask_for_version(member.url());
     wait_for_why(member.url(), "it is starting, and has been reading its database for").await;
     assert_eq!(http::get(&metrics, "/livez"), (200, "ok\n".to_owned()));
     let mut probe = TcpStream::connect(metrics.trim_start_matches("http://")).expect("the port is open");
     probe.write_all(b"GET /livez HTTP/1.0\r\n\r\n").and_then(|()| probe.shutdown(Shutdown::Write)).expect("it is sent");
     assert!(std::io::read_to_string(probe).expect("it is answered").ends_with("ok\n"));
     disk.resume();
-    let mut answer = String::new();
-    early.read_to_string(&mut answer).expect("it is answered");
-    assert!(answer.contains("etcdserver"), "{answer}");
+    assert_answered(early);
+}
+
+#[tokio::test]
+async fn more_clients_than_a_start_accepts_are_all_answered_afterwards() {
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(1, &[]).await else { return };
+    let member = &mut cluster.members[LEADER];
+    member.kill();
+    disks[LEADER].stall(BACKEND_FOLDER);
+    member.launch().expect("the member starts");
+    wait_for_why(member.url(), "it is starting").await;
+    let clients: Vec<TcpStream> = (0..300).map(|_| ask_for_version(member.url())).collect();
+    disks[LEADER].resume();
+    clients.into_iter().for_each(assert_answered);
 }
 
 #[tokio::test]
