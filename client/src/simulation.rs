@@ -8,7 +8,6 @@
 mod cluster;
 mod sessions;
 mod store;
-mod streams;
 mod watches;
 
 use std::ops::Range;

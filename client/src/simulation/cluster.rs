@@ -1,5 +1,7 @@
 //! Three scripted members over one store: their faults, tokens and unary calls.
 
+pub mod streams;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::store::Store;
-use super::{below, pause_below, streams};
+use super::{below, pause_below};
 use crate::transport::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent};
 use crate::{Client, Code, Config, Connection, Error, ResponseHeader, Transport, method};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::time::{sleep, timeout};
 
+use super::cluster::streams::PROGRESS_INTERVAL;
 use super::cluster::{Cluster, Fault};
-use super::streams::PROGRESS_INTERVAL;
 use super::{below, for_each_seed, pause_below};
 use crate::{Client, EventExt, Watch, WatchError};
 

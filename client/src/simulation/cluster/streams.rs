@@ -17,14 +17,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{Duration, Instant, interval_at, sleep};
 
-use super::below;
-use super::cluster::{Cluster, ClusterState, Link, decode};
-use super::store::covers;
+use super::{Cluster, ClusterState, Link, decode};
+use crate::simulation::below;
+use crate::simulation::store::covers;
 use crate::transport::{CallHead, Failure, ReceiveHalf, SendHalf};
 use crate::{Event, EventExt, method};
 
 /// etcd's default.
-pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 const NO_ID: i64 = -1;
 
