@@ -425,13 +425,14 @@ impl HubState {
         self.refresh_counters();
     }
 
-    /// Starts receiving events, if the hub was idle.
-    pub(super) fn activate(&mut self) {
+    /// Starts receiving events, if the hub was idle. Returns the revision after which a new watcher begins.
+    pub(super) fn activate(&mut self) -> i64 {
         if !self.active {
             self.active = true;
             self.queue.activate();
             self.delivered = self.shared.revision();
         }
+        self.delivered
     }
 
     fn deactivate_if_idle(&mut self) {
@@ -454,9 +455,10 @@ impl HubState {
         }
     }
 
-    /// Adds a watcher. The caller must first call [`Self::activate`] and [`Self::current_revision`] and append the
+    /// Adds a watcher. The caller must first call [`Self::current_revision`], then [`Self::activate`], and append the
     /// created response.
     pub(super) fn add_watcher(&mut self, new: NewWatcher) -> u32 {
+        debug_assert!(self.active, "an idle hub receives no events");
         let NewWatcher { stream, watch_id, start_revision, wants_fragments, wants_progress, user, mut watch, waits } =
             new;
         let next = self.delivered + 1;

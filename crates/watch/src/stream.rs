@@ -180,6 +180,9 @@ impl OpenStream<'_> {
     }
 
     fn create(&self, state: &mut HubState, request: WatchCreateRequest) {
+        // First, because delivering takes note of changed permissions. Later it would skip the new watcher in that
+        // check, and make a hub that has no watcher yet idle again.
+        let revision = state.current_revision();
         let limits = &state.config.limits;
         let key_bytes = request.key.len() + request.range_end.len();
         let is_full = state.watchers.len() >= limits.thread_watchers
@@ -191,7 +194,6 @@ impl OpenStream<'_> {
         };
         match checked {
             Err(refusal) => {
-                let revision = state.current_revision();
                 let response = WatchResponse {
                     watch_id: NO_WATCH_ID,
                     created: true,
@@ -202,8 +204,7 @@ impl OpenStream<'_> {
                 state.send_control(self.index, revision, response);
             }
             Ok((watch_id, user, watch)) => {
-                state.activate();
-                let revision = state.current_revision();
+                let revision = state.activate();
                 let response = WatchResponse { watch_id, created: true, ..WatchResponse::default() };
                 state.send_control(self.index, revision, response);
                 let waits_until = self.waits_until(state, &request);

@@ -365,3 +365,16 @@ fn a_watch_whose_keys_may_no_longer_be_read_is_canceled_before_the_next_event() 
         client.silent().await;
     });
 }
+
+#[test]
+fn the_first_watch_of_a_thread_gets_its_events_after_a_change_of_permissions() {
+    run(|| async {
+        let world = World::new(config());
+        let mut client = world.client();
+        client.silent().await;
+        world.permit_below_unannounced("b");
+        client.watched(create("a")).await;
+        let revision = world.put("a", "1");
+        assert_eq!(mod_revisions(&client.next().await.events), [revision]);
+    });
+}

@@ -194,9 +194,14 @@ impl World {
 
     /// Restricts `reader` to keys below this one.
     pub(super) fn permit_below(&self, key: &str) {
+        self.permit_below_unannounced(key);
+        self.publisher.permissions_changed();
+    }
+
+    /// The first half of [`Self::permit_below`]: what the hub's thread can see before it is woken.
+    pub(super) fn permit_below_unannounced(&self, key: &str) {
         *self.permits.below.borrow_mut() = key.to_owned();
         self.permits.generation.set(self.permits.generation.get() + 1);
-        self.publisher.permissions_changed();
     }
 
     /// Applies and publishes one transaction. Returns its revision.
