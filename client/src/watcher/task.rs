@@ -85,9 +85,13 @@ impl Entry {
 struct Channel {
     /// The live watches, by their id.
     served: BTreeMap<i64, Served>,
-    /// In the order of the requests, which is also that of the answers.
+    /// In the order of the requests.
     creating: VecDeque<Creation>,
     last_id: i64,
+    /// That of the last creation that was sent.
+    sent_id: i64,
+    /// Whether the server has confirmed a watch with the id that the client chose.
+    keeps_ids: bool,
     outgoing: VecDeque<RequestUnion>,
     progress: Progress,
 }
@@ -109,7 +113,7 @@ struct Served {
 }
 
 impl Channel {
-    /// Since etcd 3.4 the client may choose the id, so that no request has to wait for an answer.
+    /// Since etcd 3.4 the client may choose the id. Ours begin at 1, so those of etcd's gRPC proxy are always lower.
     fn create(&mut self, number: u64, entry: &Entry) {
         self.last_id += 1;
         let id = self.last_id;
@@ -120,6 +124,28 @@ impl Channel {
         let request =
             WatchCreateRequest { watch_id: id, start_revision, progress_notify: true, ..entry.request.clone() };
         self.outgoing.push_back(RequestUnion::CreateRequest(request));
+    }
+
+    /// etcd's gRPC proxy chooses the ids itself and confirms in any order, so it may have only one creation to answer.
+    fn has_request(&self) -> bool {
+        let is_unanswered = self.creating.front().is_some_and(|creation| creation.id <= self.sent_id);
+        let must_wait = |request: &_| matches!(request, RequestUnion::CreateRequest(_)) && is_unanswered;
+        self.outgoing.front().is_some_and(|request| self.keeps_ids || !must_wait(request))
+    }
+
+    fn next_request(&mut self) -> Option<RequestUnion> {
+        let request = self.outgoing.pop_front()?;
+        if let RequestUnion::CreateRequest(create) = &request {
+            self.sent_id = create.watch_id;
+        }
+        Some(request)
+    }
+
+    /// The creation that an answer with this id is about. A refusal has no id, and comes in the order of the requests.
+    fn take_creation(&mut self, watch_id: i64) -> Option<Creation> {
+        let place = self.creating.iter().position(|creation| creation.id == watch_id);
+        self.keeps_ids |= place.is_some();
+        self.creating.remove(place.unwrap_or(0))
     }
 
     fn cancel(&mut self, watch_id: i64) {
@@ -228,11 +254,11 @@ impl Owner for Task {
     }
 
     fn has_request(&self, stream: StreamId) -> bool {
-        !self.channels[&stream].outgoing.is_empty()
+        self.channels[&stream].has_request()
     }
 
     fn next_request(&mut self, stream: StreamId) -> Option<WatchRequest> {
-        let union = self.channels.get_mut(&stream)?.outgoing.pop_front()?;
+        let union = self.channels.get_mut(&stream)?.next_request()?;
         Some(WatchRequest { request_union: Some(union) })
     }
 
@@ -332,9 +358,7 @@ impl Task {
 
     fn handle_created(&mut self, message: Message, origin: Origin, connection: &Connection) -> Result<(), Error> {
         let Some(channel) = self.channels.get_mut(&origin.stream) else { return Ok(()) };
-        // A refusal has no id, and some servers choose the ids themselves: the order decides then.
-        let place = channel.creating.iter().position(|creation| creation.id == message.watch_id).unwrap_or(0);
-        let Some(creation) = channel.creating.remove(place) else {
+        let Some(creation) = channel.take_creation(message.watch_id) else {
             return Err(Error::protocol("the server created a watch that was not requested"));
         };
         let number = creation.number;
