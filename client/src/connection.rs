@@ -390,6 +390,14 @@ impl Connection {
         }
     }
 
+    /// If there is no token, logs in beside the running login, whose member may hang. That one reports the errors.
+    pub(crate) async fn hurry_login(self) {
+        if self.inner.login.has_password() {
+            let authenticate = |user, password| self.authenticate(user, password, deadline_after(self.timeout));
+            drop(self.inner.login.token_out_of_turn(authenticate).await);
+        }
+    }
+
     /// Marks a token as stale after the server rejected it.
     pub(crate) fn invalidate(&self, token: &Token) {
         self.inner.login.invalidate(token);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::config::Credentials;
@@ -26,6 +27,8 @@ pub struct Login {
     current: Mutex<Current>,
     /// Locked during a login, while other calls wait for its token.
     login_lock: tokio::sync::Mutex<()>,
+    /// Notified of each new token, which may come from a login that does not hold the lock.
+    replaced: Notify,
 }
 
 #[derive(Default)]
@@ -36,13 +39,6 @@ struct Current {
     is_doubted: bool,
     /// When the cluster last answered such a login.
     doubted_at: Option<Instant>,
-}
-
-impl Current {
-    fn replace(&mut self, text: Option<String>) {
-        self.token = Token { text: text.map(Into::into), generation: self.token.generation + 1 };
-        self.is_fresh = true;
-    }
 }
 
 impl Login {
@@ -56,7 +52,12 @@ impl Login {
             }
             Credentials::Password { .. } | Credentials::Source(_) => {}
         }
-        Self { credentials, current: Mutex::new(current), login_lock: tokio::sync::Mutex::default() }
+        Self {
+            credentials,
+            current: Mutex::new(current),
+            login_lock: tokio::sync::Mutex::default(),
+            replaced: Notify::new(),
+        }
     }
 
     /// Whether neither a user nor a token is configured.
@@ -91,14 +92,27 @@ impl Login {
         if let Some(token) = self.fresh() {
             return Ok(token);
         }
-        let _lock = self.login_lock.lock().await;
+        let in_turn = async {
+            let _lock = self.login_lock.lock().await;
+            self.token_out_of_turn(authenticate).await
+        };
+        tokio::select! {
+            biased;
+            token = self.wait_for_fresh() => Ok(token),
+            token = in_turn => token,
+        }
+    }
+
+    /// As [`Self::token`], but without waiting for a login that is running. The first answer serves all.
+    pub async fn token_out_of_turn<F>(&self, authenticate: impl FnOnce(String, String) -> F) -> Result<Token>
+    where
+        F: Future<Output = Result<Option<String>>>,
+    {
         if let Some(token) = self.fresh() {
             return Ok(token);
         }
         let text = self.request_token(authenticate).await?;
-        let mut current = self.current.lock();
-        current.replace(text);
-        Ok(current.token.clone())
+        Ok(self.replace(&mut self.current.lock(), text))
     }
 
     /// Whether to replace a token whose request is overdue. If so, [`Self::end_doubt`] must follow.
@@ -119,7 +133,7 @@ impl Login {
             current.doubted_at = Some(Instant::now());
         }
         if let Ok(text) = login {
-            current.replace(text);
+            self.replace(&mut current, text);
         }
     }
 
@@ -131,6 +145,23 @@ impl Login {
             Credentials::Password { user, password } => authenticate(user.clone(), password.clone()).await,
             Credentials::Source(source) => source.token().await.map(Some),
             Credentials::None | Credentials::Token(_) => Ok(None),
+        }
+    }
+
+    fn replace(&self, current: &mut Current, text: Option<String>) -> Token {
+        current.token = Token { text: text.map(Into::into), generation: current.token.generation + 1 };
+        current.is_fresh = true;
+        self.replaced.notify_waiters();
+        current.token.clone()
+    }
+
+    async fn wait_for_fresh(&self) -> Token {
+        loop {
+            let replaced = self.replaced.notified();
+            if let Some(token) = self.fresh() {
+                return token;
+            }
+            replaced.await;
         }
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvorum_api::HistoryName;
 use prost::Message;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use crate::backoff::Backoff;
@@ -33,6 +34,9 @@ pub trait Owner {
     type Answer: Message + Default;
 
     const METHOD: Method;
+
+    /// Whether users are lost if a login takes long. It is then repeated whenever [`Self::patience`] has passed.
+    const HURRIES_LOGINS: bool = false;
 
     /// Whether no stream is needed now.
     fn is_idle(&self) -> bool;
@@ -121,6 +125,7 @@ where
         current: None,
         last_id: StreamId::default(),
         opening: None,
+        logins: JoinSet::new(),
         pause: Duration::ZERO,
         backoff,
         silent_since: None,
@@ -139,10 +144,12 @@ struct Task<O: Owner> {
     current: Option<StreamId>,
     last_id: StreamId,
     opening: Option<BoxFuture<'static, Result<(Stream, Token), Error>>>,
+    /// Those that were added because the opening is overdue.
+    logins: JoinSet<()>,
     /// Before the next stream is opened.
     pause: Duration,
     backoff: Backoff,
-    /// Since when the owner waits for the current stream without any answer.
+    /// Since when the owner waits for the current stream, or for its opening, without any answer.
     silent_since: Option<Instant>,
     /// Which stream is read first, so that a busy one does not starve the others.
     turn: usize,
@@ -168,6 +175,7 @@ impl<O: Owner> Task<O> {
         loop {
             self.close_unneeded();
             self.open_if_needed();
+            self.handle_silence();
             let wake_at = self.owner.next_timer().into_iter().chain(self.overdue_at()).min();
             let mut timer = pin!(wake_at.map(sleep_until));
             match std::future::poll_fn(|context| self.poll_event(timer.as_mut(), context)).await {
@@ -179,7 +187,6 @@ impl<O: Owner> Task<O> {
                 Event::Time => {}
             }
             self.owner.handle_timers();
-            self.replace_if_overdue();
         }
     }
 
@@ -236,21 +243,28 @@ impl<O: Owner> Task<O> {
     }
 
     /// The member may hang, or wait for a leader that does. After a restore, etcd waits for the token instead.
-    fn replace_if_overdue(&mut self) {
-        if self.current.is_none() || self.owner.patience().is_none() {
+    fn handle_silence(&mut self) {
+        if self.opening.is_none() {
+            self.logins.abort_all();
+        }
+        while self.logins.try_join_next().is_some() {}
+        if self.owner.patience().is_none() {
             self.silent_since = None;
             return;
         }
         let now = Instant::now();
         self.silent_since.get_or_insert(now);
-        if self.overdue_at().is_some_and(|overdue_at| overdue_at <= now)
-            && let Some(open) = self.streams.last()
-        {
+        if self.overdue_at().is_none_or(|overdue_at| now < overdue_at) {
+            return;
+        }
+        self.silent_since = Some(now);
+        if let Some(open) = self.current.take().and(self.streams.last()) {
             tracing::debug!(path = O::METHOD.path, "the stream does not answer; opening another");
             open.stream.receive.avoid_member();
             self.connection.doubt(&open.token);
-            self.current = None;
-            self.silent_since = None;
+            self.open_if_needed();
+        } else if O::HURRIES_LOGINS {
+            self.logins.spawn(self.connection.clone().hurry_login());
         }
     }
 

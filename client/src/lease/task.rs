@@ -87,6 +87,7 @@ impl Owner for Task {
     type Answer = LeaseKeepAliveResponse;
 
     const METHOD: Method = method::LEASE_KEEP_ALIVE;
+    const HURRIES_LOGINS: bool = true;
 
     fn is_idle(&self) -> bool {
         self.entries.is_empty()

@@ -319,11 +319,12 @@ impl Pool {
         let began = Instant::now();
         let may_move = head.may_move;
         let is_chosen = head.endpoint.is_none();
+        let is_login = head.path == method::AUTHENTICATE.path;
         let mut call = std::pin::pin!(call(Arc::clone(&connection), head));
         let ended = tokio::select! {
             biased;
             outcome = &mut call => Ok(outcome),
-            end = self.wait_to_abandon(&connection, began, deadline, may_move) => Err(end),
+            end = self.wait_to_abandon(&connection, began, deadline, may_move, is_login) => Err(end),
         };
         let outcome = ended.unwrap_or_else(|end| {
             let endpoint = slot.as_ref().map(|slot| Arc::clone(slot.endpoint.name()));
@@ -344,16 +345,22 @@ impl Pool {
     }
 
     /// Waits until a call should be abandoned: at its deadline, or, if it may move to another member, when its own
-    /// member does not answer a ping. A member that is merely slow does answer pings.
+    /// member does not answer a ping. A member that is merely slow does answer pings. If it is slow with a login, it is
+    /// avoided, so that a further login goes to another.
     async fn wait_to_abandon(
         &self,
         connection: &HttpConnection,
         began: Instant,
         deadline: Option<Instant>,
         may_move: bool,
+        is_login: bool,
     ) -> AbandonReason {
         let by = |time: Instant| deadline.map_or(time, |deadline| deadline.min(time));
         let mut timer = std::pin::pin!(tokio::time::sleep_until(by(began + PROBE_AFTER)));
+        if is_login {
+            timer.as_mut().await;
+            connection.avoid();
+        }
         loop {
             timer.as_mut().await;
             let now = Instant::now();
