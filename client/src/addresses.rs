@@ -130,7 +130,9 @@ pub fn without_password(address: &str) -> Cow<'_, str> {
     let is_socket = address.starts_with("unix:") || address.starts_with("unixs:");
     let Some((before, host)) = address.rsplit_once('@').filter(|_| !is_socket) else { return address.into() };
     match before.split_once("://") {
-        Some((scheme, _)) if !scheme.contains(':') => format!("{scheme}://***@{host}").into(),
+        Some((scheme, _)) if ["http", "https"].contains(&&*scheme.to_ascii_lowercase()) => {
+            format!("{scheme}://***@{host}").into()
+        }
         _ => format!("***@{host}").into(),
     }
 }

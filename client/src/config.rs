@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::addresses::{IntoAddresses, without_password};
+use crate::addresses::IntoAddresses;
 use crate::error::Error;
 
 #[cfg(feature = "tls-no-provider")]
@@ -286,10 +286,9 @@ impl Default for Config {
 
 impl fmt::Debug for Config {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let endpoints: Vec<_> = self.endpoints.iter().map(|endpoint| without_password(endpoint)).collect();
         formatter
             .debug_struct("Config")
-            .field("endpoints", &endpoints)
+            .field("endpoints", &crate::transport::endpoint_names(&self.endpoints))
             .field("dial_timeout", &self.dial_timeout)
             .field("request_timeout", &self.request_timeout)
             .field("keepalive_time", &self.keepalive_time)

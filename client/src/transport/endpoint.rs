@@ -1,6 +1,7 @@
 //! Parses endpoints: `host:port`, `http://host:port`, `https://host:port` or `unix:path`, as in clientv3. Nothing here
 //! connects.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
@@ -33,10 +34,36 @@ pub enum Address {
 
 const NO_TLS: &str = "requires TLS: enable the feature `tls` of kvorum-client, and pass `Tls::new()` to `Config::tls`";
 
+const COMMA: &str = "if a password in a URL has a comma, write it as %2C";
+
+/// A list of endpoints for messages.
+pub fn names(texts: &[String]) -> Vec<Cow<'_, str>> {
+    let (hidden, shown) = texts.split_at(password_pieces(texts));
+    hidden.iter().map(|_| "***".into()).chain(shown.iter().map(|text| without_password(text))).collect()
+}
+
+/// How many of the first endpoints may be pieces of a password. A list that was split at a password's comma is invalid,
+/// and has the rest of that URL in a later piece.
+fn password_pieces(texts: &[String]) -> usize {
+    let last_with_user = texts.iter().rposition(|text| text.contains('@')).unwrap_or(0);
+    let is_valid = texts.iter().take(last_with_user + 1).all(|text| Endpoint::parse(text, true).is_ok());
+    if is_valid { 0 } else { last_with_user }
+}
+
 impl Endpoint {
+    /// Parses a list of endpoints.
+    pub fn parse_all(texts: &[String], has_tls: bool) -> Result<Vec<Self>, Error> {
+        let parse = |(text, name): (&String, Cow<'_, str>)| Self::parse_named(text, name.into(), has_tls);
+        let parsed: Result<_, _> = texts.iter().zip(names(texts)).map(parse).collect();
+        parsed.map_err(|error| if password_pieces(texts) > 0 { error.with_hint(COMMA) } else { error })
+    }
+
     /// Parses an endpoint; one without a scheme is secure when TLS is configured (clientv3's `endpoint.go`).
     pub fn parse(text: &str, has_tls: bool) -> Result<Self, Error> {
-        let name: Arc<str> = without_password(text).into();
+        Self::parse_named(text, without_password(text).into(), has_tls)
+    }
+
+    fn parse_named(text: &str, name: Arc<str>, has_tls: bool) -> Result<Self, Error> {
         let invalid = |why: &str| Error::configuration(format!("endpoint {name:?}: {why}"));
         for (scheme, secure) in [("unix", false), ("unixs", true)] {
             if let Some(path) = text.strip_prefix(scheme).and_then(|rest| rest.strip_prefix(':')) {
@@ -152,6 +179,21 @@ mod tests {
             let calling = other.with_timeout(timeout * 5).maintenance().at(&url).status().await.unwrap_err();
             let text = format!("{config:?} {connecting:?} {calling:?}");
             assert!(!text.contains("secret") && connecting.text().contains(&host.to_string()), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn no_error_has_a_piece_of_a_password_with_commas() {
+        for password in ["xyz,xyz", "98765,xyz", "xyz@xyz xyz,xyz", ",xyz,xyz,", "xyz,xyz://xyz", "xyz,http://xyz"] {
+            for user in ["http://root", "https://root", "root", "http://127.0.0.1:1,http://root"] {
+                let list = format!("{user}:{password}@127.0.0.1:1,127.0.0.1:2");
+                for config in [crate::Config::new(&list), crate::Config::new(list.split(','))] {
+                    let error = crate::Client::lazy(config.clone()).unwrap_err();
+                    let text = format!("{config:?} {error:?}");
+                    assert!(!text.contains("xyz") && !text.contains("98765"), "{text}");
+                    assert!(error.to_string().contains("%2C"), "{text}");
+                }
+            }
         }
     }
 

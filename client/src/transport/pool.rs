@@ -573,8 +573,7 @@ impl Transport for Http2 {
             return Err(Error::configuration("there is no endpoint"));
         }
         let mut parsed: Vec<Endpoint> = Vec::new();
-        for text in endpoints {
-            let endpoint = Endpoint::parse(text, pool.config.has_tls())?;
+        for endpoint in Endpoint::parse_all(endpoints, pool.config.has_tls())? {
             if !parsed.iter().any(|other| other.name() == endpoint.name()) {
                 parsed.push(endpoint);
             }
