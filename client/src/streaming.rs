@@ -23,7 +23,7 @@ use crate::method::Method;
 use crate::runtime;
 use crate::transport::BoxFuture;
 
-/// How many replaced streams a task keeps. Beyond it, the oldest of those that are needed least is closed.
+/// How many replaced streams a task keeps for each [`Need`]. Older ones are closed, or drained if they have users.
 const REPLACED_STREAMS_MAX: usize = 64;
 
 /// The protocol spoken on the streams. No method may block.
@@ -51,6 +51,9 @@ pub trait Owner {
 
     /// What a replaced stream is still needed for.
     fn need(&self, stream: StreamId) -> Need;
+
+    /// Asks to move each user of a replaced stream to a newer one, as soon as that costs it nothing.
+    fn drain(&mut self, _stream: StreamId) {}
 
     /// Handles a user's command.
     fn handle_command(&mut self, command: Self::Command);
@@ -99,8 +102,7 @@ pub struct Origin {
     pub history: Option<HistoryName>,
 }
 
-/// What is lost if a stream is closed, from the least to the most.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// What is lost if a stream is closed.
 pub enum Need {
     Nothing,
     /// Answers that a newer stream was asked for too.
@@ -198,13 +200,16 @@ impl<O: Owner> Task<O> {
                 self.close(0);
             }
         }
-        loop {
-            let ids = self.streams.iter().map(|open| open.origin.stream).enumerate();
-            let replaced = ids.filter(|(_, id)| Some(*id) != self.current);
-            let is_full = replaced.clone().count() > REPLACED_STREAMS_MAX;
-            match replaced.map(|(index, id)| (self.owner.need(id), index)).min() {
-                Some((need, index)) if need == Need::Nothing || is_full => self.close(index),
-                _ => return,
+        let mut with_answers = 0;
+        let mut with_users = 0;
+        for index in (0..self.streams.len()).rev() {
+            let id = self.streams[index].origin.stream;
+            match self.owner.need(id) {
+                _ if self.current == Some(id) => {}
+                Need::Answers if with_answers < REPLACED_STREAMS_MAX => with_answers += 1,
+                Need::Users if with_users < REPLACED_STREAMS_MAX => with_users += 1,
+                Need::Users => self.owner.drain(id),
+                Need::Answers | Need::Nothing => self.close(index),
             }
         }
     }

@@ -94,6 +94,7 @@ struct Channel {
     keeps_ids: bool,
     outgoing: VecDeque<RequestUnion>,
     progress: Progress,
+    is_draining: bool,
 }
 
 struct Creation {
@@ -200,6 +201,11 @@ impl Owner for Task {
         }
     }
 
+    /// An idle watch may be far behind a compaction, so each moves only after its next event or notification.
+    fn drain(&mut self, stream: StreamId) {
+        self.channels.entry(stream).and_modify(|channel| channel.is_draining = true);
+    }
+
     fn handle_command(&mut self, command: Command) {
         match command {
             Command::Create { number, request, resumes, buffer, created } => {
@@ -283,6 +289,7 @@ impl Owner for Task {
             }
             return self.handle_cancelled(number, &message, connection).inspect_err(|_| self.create(number));
         }
+        let moves = channel.is_draining && !message.fragment;
         if message.events.is_empty() && !message.fragment && self.entries[&number].fragments.is_empty() {
             // Kvorum's gRPC proxy may answer a progress request for each watch separately.
             let is_requested = served.answered_requests < channel.progress.requests();
@@ -290,6 +297,10 @@ impl Owner for Task {
             self.handle_notification(number, message.header.unwrap_or_default(), is_requested);
         } else {
             self.deliver_events(number, message);
+        }
+        if moves && self.entries.get(&number).is_some_and(|entry| entry.resumes && entry.state != WatchState::Parked) {
+            self.stop(number);
+            self.create(number);
         }
         Ok(())
     }
