@@ -26,6 +26,13 @@ impl Backoff {
     pub fn reset(&mut self) {
         self.next = self.base;
     }
+
+    /// The same after a connection or stream has ended. If they end soon after they are accepted, the pauses keep growing.
+    pub fn reset_if_lasted(&mut self, lasted: Duration) {
+        if lasted > self.max {
+            self.reset();
+        }
+    }
 }
 
 /// Adds a random jitter of ±10 %.

@@ -161,6 +161,7 @@ struct OpenStream {
     origin: Origin,
     stream: Stream,
     token: Token,
+    opened_at: Instant,
     was_answered: bool,
 }
 
@@ -182,7 +183,7 @@ impl<O: Owner> Task<O> {
             let mut timer = pin!(wake_at.map(sleep_until));
             match std::future::poll_fn(|context| self.poll_event(timer.as_mut(), context)).await {
                 Event::Command(None) => return,
-                Event::Command(Some(command)) => self.owner.handle_command(command),
+                Event::Command(Some(command)) => self.handle_command(command),
                 Event::Opened(Ok((stream, token))) => self.add(stream, token),
                 Event::Opened(Err(error)) => self.retry_or_fail(&error),
                 Event::Answer(index, answer) => self.handle_answer(index, answer),
@@ -190,6 +191,14 @@ impl<O: Owner> Task<O> {
             }
             self.owner.handle_timers();
         }
+    }
+
+    /// An answer alone does not shorten the pauses: a refusal may follow it on every new stream.
+    fn handle_command(&mut self, command: O::Command) {
+        if self.current.is_some() && self.owner.patience().is_none() {
+            self.backoff.reset();
+        }
+        self.owner.handle_command(command);
     }
 
     fn close_unneeded(&mut self) {
@@ -237,7 +246,7 @@ impl<O: Owner> Task<O> {
     fn add(&mut self, stream: Stream, token: Token) {
         self.last_id.0 += 1;
         let origin = Origin { stream: self.last_id, history: None };
-        self.streams.push(OpenStream { origin, stream, token, was_answered: false });
+        self.streams.push(OpenStream { origin, stream, token, opened_at: Instant::now(), was_answered: false });
         self.current = Some(self.last_id);
         self.silent_since = None;
         self.owner.on_open(self.last_id);
@@ -279,7 +288,6 @@ impl<O: Owner> Task<O> {
         let is_open = matches!(answer, Ok(Some(_)));
         if is_open && !std::mem::replace(&mut open.was_answered, true) {
             open.origin.history = open.stream.receive.history().and_then(HistoryName::parse);
-            self.backoff.reset();
         }
         if is_current {
             self.silent_since = None;
@@ -296,6 +304,9 @@ impl<O: Owner> Task<O> {
             self.connection.invalidate(&open.token);
         } else if !is_final(&self.connection, &error) {
             open.stream.receive.avoid_member();
+        }
+        if is_current {
+            self.backoff.reset_if_lasted(open.opened_at.elapsed());
         }
         if !(is_stale && is_open) {
             self.close(index);

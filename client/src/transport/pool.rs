@@ -478,10 +478,7 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
                 }
                 connection.retired().await;
                 tracing::debug!(endpoint = %endpoint.name(), "connection lost");
-                // If a server accepts connections and closes them at once, the pauses keep growing.
-                if began.elapsed() > config.backoff_max {
-                    backoff.reset();
-                }
+                backoff.reset_if_lasted(began.elapsed());
                 ConnectionFailure::new(FailureKind::Broken, "the connection was lost")
             }
             Err(error) => {

@@ -169,8 +169,8 @@ pub struct Task {
     /// The entries in the state [`WatchState::Waiting`].
     waiting: BTreeSet<u64>,
     channels: BTreeMap<StreamId, Channel>,
-    /// The stream that was opened last; it may be closed.
-    newest: StreamId,
+    /// The stream that gets new watches; it may be closed.
+    newest: Option<StreamId>,
     patience: Duration,
 }
 
@@ -241,7 +241,7 @@ impl Owner for Task {
         let mut channel = Channel::default();
         self.waiting.iter().for_each(|&number| channel.create(number, &self.entries[&number]));
         self.channels.insert(stream, channel);
-        self.newest = stream;
+        self.newest = Some(stream);
     }
 
     fn on_close(&mut self, stream: StreamId) {
@@ -287,7 +287,11 @@ impl Owner for Task {
                 // request.
                 channel.cancel(message.watch_id);
             }
-            return self.handle_cancelled(number, &message, connection).inspect_err(|_| self.create(number));
+            return self.handle_cancelled(number, &message, connection).inspect_err(|_| {
+                // Its stream would refuse it again at once.
+                self.newest.take_if(|newest| *newest == origin.stream);
+                self.create(number);
+            });
         }
         let moves = channel.is_draining && !message.fragment;
         if message.events.is_empty() && !message.fragment && self.entries[&number].fragments.is_empty() {
@@ -321,13 +325,7 @@ impl Owner for Task {
 impl Task {
     /// `patience` is how long a stream may be silent while a watch waits for its confirmation.
     pub fn new(patience: Duration) -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            waiting: BTreeSet::new(),
-            channels: BTreeMap::new(),
-            newest: StreamId::default(),
-            patience,
-        }
+        Self { entries: BTreeMap::new(), waiting: BTreeSet::new(), channels: BTreeMap::new(), newest: None, patience }
     }
 
     /// Requests a watch from the server, now or on the next stream.
@@ -336,7 +334,7 @@ impl Task {
         entry.state = WatchState::Waiting;
         entry.fragments.clear();
         self.waiting.insert(number);
-        if let Some(channel) = self.channels.get_mut(&self.newest) {
+        if let Some(channel) = self.newest.and_then(|newest| self.channels.get_mut(&newest)) {
             channel.create(number, entry);
         }
     }
