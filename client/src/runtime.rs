@@ -1,7 +1,10 @@
 //! Checks for the tokio runtime that a client needs, and the error texts for a missing one. Without these checks tokio
-//! would panic, or a call would wait for tasks that no longer exist.
+//! would panic, or a call would wait for tasks that no longer exist. Also a timer that does not depend on that runtime.
 
-use tokio::runtime::Handle;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Handle};
 
 use crate::error::{Error, Result};
 
@@ -24,4 +27,31 @@ pub fn check() -> Result<()> {
 /// The error of calls and streams whose background task ended with its runtime.
 pub fn ended() -> Error {
     Error::configuration(ENDED)
+}
+
+/// Sleeps in real time on any executor, whichever runtime is blocked. The first call starts one thread for the process.
+/// If the system refuses that, this never completes.
+pub async fn sleep_independently(duration: Duration) {
+    static TIMERS: LazyLock<Option<Handle>> = LazyLock::new(|| {
+        start_timers().inspect_err(|error| tracing::warn!(%error, "cannot start the thread that times leases")).ok()
+    });
+    let sleep = TIMERS.as_ref().map(|timers| {
+        let _entered = timers.enter();
+        tokio::time::sleep(duration)
+    });
+    match sleep {
+        Some(sleep) => sleep.await,
+        None => std::future::pending().await,
+    }
+}
+
+fn start_timers() -> std::io::Result<Handle> {
+    let (started, handle) = std::sync::mpsc::channel();
+    // Built on its thread, since a runtime must not be dropped within another.
+    std::thread::Builder::new().name("kvorum-timers".to_owned()).spawn(move || {
+        let runtime = Builder::new_current_thread().enable_time().build()?;
+        drop(started.send(runtime.handle().clone()));
+        runtime.block_on(std::future::pending::<std::io::Result<()>>())
+    })?;
+    handle.recv().map_err(std::io::Error::other)
 }

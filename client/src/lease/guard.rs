@@ -116,9 +116,10 @@ impl LeaseGuard {
         self.id
     }
 
-    /// Waits until the lease is lost, and returns the reason. Any number of tasks may wait, also after the loss.
+    /// Waits until the lease is lost, and returns the reason. Any number of tasks may wait, also after the loss. It
+    /// completes in time on any executor, also while the client's runtime is blocked: one thread of the process times it.
     pub async fn lost(&self) -> LeaseEnd {
-        self.life.ended().await
+        self.life.ended_on_any_runtime().await
     }
 
     /// Whether the lease is lost. True as soon as it may have expired, also if the runtime was blocked; it then stays

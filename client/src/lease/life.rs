@@ -47,6 +47,18 @@ impl Life {
         self.0.borrow().end().is_some()
     }
 
+    /// As [`Self::ended`], and in time also if the runtime of the [`Follower`] is blocked.
+    pub async fn ended_on_any_runtime(&self) -> LeaseEnd {
+        loop {
+            let remaining = self.0.borrow().until.saturating_duration_since(Instant::now());
+            tokio::select! {
+                biased;
+                end = self.ended() => return end,
+                () = runtime::sleep_independently(remaining) => {}
+            }
+        }
+    }
+
     pub async fn ended(&self) -> LeaseEnd {
         let mut states = self.0.subscribe();
         loop {

@@ -37,12 +37,17 @@ pub const BUFFERED_LOSSES_MAX: usize = 64;
 pub struct RecoveringSession {
     /// The latest session, or why the next cannot be started.
     latest: watch::Receiver<Result<Arc<Session>>>,
-    losses: Mutex<broadcast::Receiver<Loss>>,
+    losses: Mutex<Losses>,
     /// Aborts the task when dropped.
     task: JoinSet<()>,
 }
 
 debug_fields!(RecoveringSession);
+
+struct Losses {
+    from_task: broadcast::Receiver<Loss>,
+    reported: Option<Loss>,
+}
 
 /// The loss of a session.
 #[derive(Clone, Debug)]
@@ -64,10 +69,10 @@ impl RecoveringSession {
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Self> {
         let first = Arc::new(Session::new(client, ttl_seconds).await?);
         let (sessions, latest) = watch::channel(Ok(Arc::clone(&first)));
-        let (report, losses) = broadcast::channel(BUFFERED_LOSSES_MAX);
+        let (report, from_task) = broadcast::channel(BUFFERED_LOSSES_MAX);
         let mut task = JoinSet::new();
         task.spawn(replace_lost(first, ttl_seconds, sessions, report));
-        Ok(Self { latest, losses: Mutex::new(losses), task })
+        Ok(Self { latest, losses: Mutex::new(Losses { from_task, reported: None }), task })
     }
 
     /// The session that is not known to be lost. Waits without a time limit while the cluster is out of reach.
@@ -87,13 +92,28 @@ impl RecoveringSession {
     /// If the runtime in which the session was started has ended.
     pub async fn next_loss(&self) -> Result<Loss> {
         let mut losses = self.losses.lock().await;
-        loop {
-            match losses.recv().await {
-                Ok(loss) => return Ok(loss),
-                Err(RecvError::Lagged(_)) => {}
-                Err(RecvError::Closed) => return Err(runtime::ended()),
+        let number = losses.reported.as_ref().map_or(1, |last| last.number + 1);
+        let reported_lease = losses.reported.as_ref().map(|last| last.lease);
+        let mut latest = self.latest.clone();
+        // The task's runtime may be blocked. The task reports a loss before it publishes the next session.
+        let mut noticed = std::pin::pin!(async {
+            let is_next =
+                |latest: &Result<Arc<Session>>| latest.as_ref().is_ok_and(|it| Some(it.lease()) != reported_lease);
+            let session = latest.wait_for(is_next).await.ok()?.clone().ok()?;
+            Some(Loss { number, lease: session.lease(), end: session.lost().await })
+        });
+        let loss = loop {
+            tokio::select! {
+                biased;
+                received = losses.from_task.recv() => match received {
+                    Ok(loss) if loss.number >= number => break loss,
+                    Ok(_) | Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => return Err(runtime::ended()),
+                },
+                loss = &mut noticed => break loss.ok_or_else(runtime::ended)?,
             }
-        }
+        };
+        Ok(losses.reported.insert(loss).clone())
     }
 
     /// Starts no further session, revokes the current one even if callers have it, and waits for the answer.
