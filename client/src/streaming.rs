@@ -24,7 +24,7 @@ use crate::runtime;
 use crate::transport::BoxFuture;
 
 /// How many replaced streams a task keeps for each [`Need`]. Older ones are closed, or drained if they have users.
-const REPLACED_STREAMS_MAX: usize = 64;
+pub const REPLACED_STREAMS_MAX: usize = 64;
 
 /// The protocol spoken on the streams. No method may block.
 pub trait Owner {

@@ -15,7 +15,7 @@ use kvorum_api::{EtcdError, HistoryName};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::store::Store;
 use super::{below, pause_below};
@@ -29,6 +29,9 @@ const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 /// After this time, pings have closed the connections to a frozen member.
 const PING_TIME: Duration = Duration::from_secs(15);
+
+/// After this time, the pool avoids a member that has not answered a login.
+const SLOW_LOGIN_TIME: Duration = Duration::from_millis(400);
 
 #[derive(Clone)]
 pub(super) struct Cluster {
@@ -44,7 +47,12 @@ pub(super) struct ClusterState {
     pub(super) history_name: Option<HistoryName>,
     /// Like etcd before 3.4.31 and 3.5.13, whose answers to progress requests overtake events.
     pub(super) is_old_etcd: bool,
+    /// Like etcd's `grpc-proxy`, which chooses the ids of watches, confirms them in any order, and reports no progress.
+    pub(super) is_etcd_proxy: bool,
+    /// How watches of [`streams::REFUSED_KEY`] are told that their token is invalid.
+    pub(super) refusal: streams::Refusal,
     pub(super) renewal_time: Duration,
+    pub(super) login_time: Duration,
     /// How often each method was called.
     pub(super) calls: BTreeMap<&'static str, usize>,
     members: [Member; MEMBERS],
@@ -52,6 +60,8 @@ pub(super) struct ClusterState {
     election_end: Option<Instant>,
     log_index: u64,
     tokens: BTreeSet<String>,
+    /// Each open stream has a clone.
+    stream_counter: Arc<()>,
     last_id: i64,
 }
 
@@ -225,7 +235,10 @@ impl Cluster {
 
     async fn answer(&self, link: Link, head: &CallHead, message: Bytes) -> Result<Bytes, EtcdError> {
         self.delay(link).await;
-        if head.path != method::AUTHENTICATE.path {
+        if head.path == method::AUTHENTICATE.path {
+            let login_time = self.state().login_time;
+            sleep(login_time).await;
+        } else {
             self.verify(head.token.as_deref()).await?;
         }
         self.reach_leader().await;
@@ -236,6 +249,10 @@ impl Cluster {
 }
 
 impl ClusterState {
+    pub(super) fn open_streams(&self) -> usize {
+        Arc::strong_count(&self.stream_counter) - 1
+    }
+
     pub(super) fn header(&self) -> ResponseHeader {
         ResponseHeader { cluster_id: self.id, revision: self.store.revision, ..ResponseHeader::default() }
     }
@@ -290,7 +307,13 @@ impl Transport for Cluster {
         let cluster = self.clone();
         let link = self.connect();
         Box::pin(async move {
-            let call = cluster.over(link, cluster.answer(link, &head, message));
+            let mut call = std::pin::pin!(cluster.over(link, cluster.answer(link, &head, message)));
+            if head.path == method::AUTHENTICATE.path {
+                match timeout(SLOW_LOGIN_TIME, &mut call).await {
+                    Ok(answer) => return answer,
+                    Err(_) => cluster.avoid(link),
+                }
+            }
             let timed_out = Failure::new(Code::DeadlineExceeded, "context deadline exceeded", Sent::Maybe);
             timeout_at(head.deadline.unwrap(), call)
                 .await

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use kvorum_api::HistoryName;
+use tokio::runtime::Builder;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, Fault};
@@ -13,6 +14,7 @@ use super::store::Store;
 use super::{below, for_each_seed, pause_below};
 use crate::recipes::election::Election;
 use crate::recipes::mutex::Mutex;
+use crate::recipes::recovery::RecoveringSession;
 use crate::recipes::session::Session;
 use crate::{ErrorKind, LeaseEnd, method};
 
@@ -33,6 +35,43 @@ fn a_short_session_outlasts_any_one_bad_member() {
                 () = cluster.suffer(fault) => {}
             }
         }
+    });
+}
+
+/// The login may be that of another call, which would wait much longer than the session can.
+#[test]
+fn a_short_session_outlasts_a_bad_member_while_it_logs_in_again() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        let session = Session::new(&client, 5).await.unwrap();
+        for _ in 0..12 {
+            pause_below(3_000).await;
+            let fault = Fault::any();
+            cluster.expire_tokens();
+            if below(2) == 0 {
+                tokio::spawn(client.with_timeout(60 * SECOND).get("a").into_future());
+            }
+            pause_below([20, 2_000][below(2)]).await;
+            tokio::select! {
+                biased;
+                end = session.lost() => panic!("{fault:?}: {end}"),
+                () = cluster.suffer(fault) => {}
+            }
+        }
+    });
+}
+
+/// A further login must not replace the first, and logins must not pile up on a slow cluster.
+#[test]
+fn a_short_session_outlasts_a_slow_login() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 5).await.unwrap();
+        cluster.state().login_time = 2 * SECOND;
+        cluster.expire_tokens();
+        timeout(60 * SECOND, session.lost()).await.unwrap_err();
+        assert_eq!(cluster.state().calls[method::AUTHENTICATE.path], 2, "the others are cancelled");
     });
 }
 
@@ -204,5 +243,32 @@ fn a_session_is_lost_in_time_although_no_task_ran() {
         assert!(session.is_lost());
         sleep(SECOND).await;
         assert!(session.is_lost());
+    });
+}
+
+/// In real time. The runtime of the waiting task has not even timers.
+#[test]
+fn a_loss_reaches_another_runtime_while_that_of_the_client_is_blocked() {
+    let own = Builder::new_current_thread().enable_time().build().unwrap();
+    let (recovering, lock) = own.block_on(async {
+        let client = Cluster::start().client();
+        let recovering = RecoveringSession::new(&client, 2).await.unwrap();
+        let session = Arc::new(Session::new(&client, 2).await.unwrap());
+        (Arc::new(recovering), Mutex::new_owned(session, "lock").lock().await.unwrap())
+    });
+    let (report, reports) = std::sync::mpsc::channel();
+    let waiting = Arc::clone(&recovering);
+    std::thread::spawn(move || {
+        let both = async { tokio::join!(lock.lost(), waiting.next_loss()) };
+        report.send(Builder::new_current_thread().build().unwrap().block_on(both))
+    });
+    let (end, first) = reports.recv_timeout(30 * SECOND).expect("the loss is noticed");
+    let first = first.unwrap();
+    assert!(matches!((end, first.end), (LeaseEnd::Expired, LeaseEnd::Expired)));
+    own.block_on(async {
+        let next = recovering.current().await.unwrap();
+        next.client().lease().revoke(next.lease()).await.unwrap();
+        let second = recovering.next_loss().await.unwrap();
+        assert_eq!((first.number, second.number, second.lease), (1, 2, next.lease()), "each is reported once");
     });
 }

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::streams::PROGRESS_INTERVAL;
+use super::cluster::streams::{PROGRESS_INTERVAL, REFUSED_KEY, Refusal};
 use super::cluster::{Cluster, Fault};
 use super::{below, for_each_seed, pause_below};
-use crate::{Client, EventExt, Watch, WatchError};
+use crate::streaming::REPLACED_STREAMS_MAX;
+use crate::{Client, EventExt, Watch, WatchError, method};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const SECOND: Duration = Duration::from_secs(1);
@@ -57,7 +59,8 @@ async fn use_watches(cluster: &Cluster, disturb: impl Fn()) {
         match below(12) {
             0..4 => _ = cluster.put(KEYS[below(KEYS.len())]),
             4..7 => client.watcher().request_progress(),
-            7..9 => watches.push(Observed::open(cluster, &client).await),
+            7 => watches.push(Observed::open(cluster, &client).await),
+            8 => watches.extend(join_all(KEYS.map(|_| Observed::open(cluster, &client))).await),
             9 if !watches.is_empty() => drop(watches.swap_remove(below(watches.len()))),
             10 => disturb(),
             _ => pause_below(100).await,
@@ -97,6 +100,16 @@ fn watches_outlast_a_bad_member_and_expired_tokens() {
     });
 }
 
+#[test]
+fn watches_behind_etcds_proxy_get_their_own_events() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().is_etcd_proxy = true;
+        use_watches(&cluster, || if below(2) == 0 { cluster.break_connections() } else { cluster.expire_tokens() })
+            .await;
+    });
+}
+
 /// Members ignore progress requests while a watch catches up, so the client cannot count on one answer for each.
 #[test]
 fn a_watch_of_the_past_gets_progress_after_ignored_requests() {
@@ -127,14 +140,39 @@ fn an_expired_token_ends_no_idle_watch() {
         let cluster = Cluster::start();
         let client = cluster.client();
         let mut watches = Vec::new();
-        for key in KEYS {
+        for key in KEYS.into_iter().cycle().take(REPLACED_STREAMS_MAX + 6) {
             watches.push((key, client.watch(key).await.unwrap()));
             cluster.compact();
             cluster.expire_tokens();
         }
+        sleep(PROGRESS_INTERVAL + SECOND).await;
+        assert_eq!(cluster.state().open_streams(), REPLACED_STREAMS_MAX + 1);
+        cluster.compact();
+        let revisions = KEYS.map(|key| (key, cluster.put(key)));
         for (key, watch) in &mut watches {
-            assert_delivers(&cluster, watch, key).await;
+            let event = watch.next().await.unwrap().unwrap().events.remove(0);
+            assert!(revisions.contains(&(key, event.revision())));
         }
+    });
+}
+
+#[test]
+fn streams_that_are_refused_again_and_again_pause_longer() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let refusal = [Refusal::AtCreation, Refusal::AfterCreation][below(2)];
+        cluster.state().refusal = refusal;
+        let client = cluster.client().with_timeout(60 * SECOND);
+        let refused = async { client.watch(REFUSED_KEY).await.unwrap().next().await };
+        timeout(30 * SECOND, refused).await.unwrap_err();
+        for method in [method::AUTHENTICATE, method::WATCH] {
+            let calls = cluster.state().calls[method.path];
+            assert!((25..45).contains(&calls), "{refusal:?}: {calls} calls of {}", method.path);
+        }
+        // A token that merely expires costs a short pause again.
+        let _first = client.watch("a").await.unwrap();
+        cluster.expire_tokens();
+        let _second = timeout(SECOND / 5, client.watch("b")).await.unwrap().unwrap();
     });
 }
 

@@ -606,17 +606,37 @@ mod tests {
 
     use super::*;
 
-    /// The address of a server that resets every stream.
+    /// The address of a server that resets every stream, but lets logins wait.
     async fn start_server() -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
             let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
-            while let Some(Ok((_request, mut respond))) = connection.accept().await {
-                respond.send_reset(h2::Reason::CANCEL);
+            let mut logins = Vec::new();
+            while let Some(Ok((request, mut respond))) = connection.accept().await {
+                if request.uri().path() == method::AUTHENTICATE.path {
+                    logins.push((request, respond));
+                } else {
+                    respond.send_reset(h2::Reason::CANCEL);
+                }
             }
         });
         address
+    }
+
+    #[tokio::test]
+    async fn a_member_that_answers_pings_but_no_login_is_avoided() {
+        let transport = Http2::start(&Config::new(start_server().await)).unwrap();
+        let (_, connection) = transport.0.wait_for_pick().await.unwrap();
+        let path = method::AUTHENTICATE.path;
+        let head =
+            CallHead { path, token: None, require_leader: false, deadline: None, endpoint: None, may_move: true };
+        let began = Instant::now();
+        let mut login = transport.unary(head, Bytes::new());
+        while connection.avoided_until(began).is_none() {
+            assert!(began.elapsed() < Duration::from_secs(20), "the member is not avoided");
+            timeout(Duration::from_millis(10), &mut login).await.unwrap_err();
+        }
     }
 
     #[tokio::test]

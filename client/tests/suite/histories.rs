@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use kvorum_client::recipes::listing::{Update, list_then_watch};
 use kvorum_client::recipes::session::Session;
 use kvorum_client::transport::{BoxFuture, CallHead, Failure, Http2, ReceiveHalf, SendHalf};
@@ -23,7 +24,8 @@ tests_with_restores!(
     a_filtered_event_is_no_other_history,
     a_session_ends_with_its_cluster,
     restores_are_reported,
-    restores_behind_a_grpc_proxy_are_reported
+    restores_behind_a_grpc_proxy_are_reported,
+    watches_behind_a_grpc_proxy_get_their_own_events
 );
 
 async fn next_revision(watch: &mut Watch) -> i64 {
@@ -142,6 +144,22 @@ fn a_restore_of_kvorum_ends_a_session() {
         server.reconnect();
         assert!(matches!(wait::in_time("the session ends", session.lost()).await, LeaseEnd::HistoryChanged));
     });
+}
+
+/// etcd's proxy chooses the ids, and confirms watches in any order.
+async fn watches_behind_a_grpc_proxy_get_their_own_events(server: Restorable) {
+    let (_proxy, client) = server.grpc_proxy().await;
+    let keys: Vec<String> = (0..50).map(|number| number.to_string()).collect();
+    let watch = |key| client.watch(key).from_revision(2).into_future();
+    // It confirms at once what it can share with one of these.
+    let _shared = try_join_all(keys.iter().step_by(2).map(watch)).await.unwrap();
+    let watches = try_join_all(keys.iter().map(watch)).await.unwrap();
+    for key in &keys {
+        server.put(key, "").await;
+    }
+    for (key, mut watch) in keys.iter().zip(watches) {
+        assert_eq!(watch.next().await.unwrap().unwrap().events[0].key(), key.as_bytes());
+    }
 }
 
 async fn restores_behind_a_grpc_proxy_are_reported(mut server: Restorable) {

@@ -26,7 +26,17 @@ use crate::{Event, EventExt, method};
 /// etcd's default.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
+/// No token is valid for a watch of this key.
+pub const REFUSED_KEY: &str = "refused";
+
 const NO_ID: i64 = -1;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Refusal {
+    #[default]
+    AtCreation,
+    AfterCreation,
+}
 
 pub(super) fn open(cluster: &Cluster, link: Link, head: CallHead) -> (Box<dyn SendHalf>, Box<dyn ReceiveHalf>) {
     let (sender, requests) = unbounded_channel();
@@ -34,7 +44,9 @@ pub(super) fn open(cluster: &Cluster, link: Link, head: CallHead) -> (Box<dyn Se
     let mut task = JoinSet::new();
     task.spawn(Served { cluster: cluster.clone(), link, token: head.token, answers }.run(head.path, requests));
     let history = cluster.state().history_name.map(|name| name.to_string());
-    (Box::new(Requests(sender)), Box::new(Answers { cluster: cluster.clone(), link, receiver, history, _task: task }))
+    let counted = Arc::clone(&cluster.state().stream_counter);
+    let answers = Answers { cluster: cluster.clone(), link, receiver, history, _task: task, _counted: counted };
+    (Box::new(Requests(sender)), Box::new(answers))
 }
 
 struct Requests(UnboundedSender<Bytes>);
@@ -58,6 +70,7 @@ struct Answers {
     receiver: UnboundedReceiver<Result<Bytes, Failure>>,
     history: Option<String>,
     _task: JoinSet<()>,
+    _counted: Arc<()>,
 }
 
 impl ReceiveHalf for Answers {
@@ -132,6 +145,7 @@ impl Served {
             match decode::<WatchRequest>(request).request_union.unwrap() {
                 RequestUnion::CreateRequest(create) => {
                     let permitted = self.cluster.verify(self.token.as_deref()).await;
+                    *self.cluster.state().calls.entry(method::WATCH.path).or_default() += 1;
                     self.cluster.change(|state| watches.lock().create(state, create, permitted));
                 }
                 RequestUnion::CancelRequest(cancel) => {
@@ -169,6 +183,7 @@ struct Watches {
     announced: BTreeSet<i64>,
     /// Data of watches whose creation is not sent yet.
     held: Vec<WatchResponse>,
+    next_proxy_id: i64,
 }
 
 struct Watcher {
@@ -179,14 +194,22 @@ struct Watcher {
 
 impl Watches {
     fn create(&mut self, state: &ClusterState, request: WatchCreateRequest, permitted: Result<(), EtcdError>) {
-        let created = WatchResponse { created: true, ..answer(state, request.watch_id) };
-        if let Err(error) = permitted {
-            let cancel_reason = error.text().to_owned();
-            return self.control.push_back(WatchResponse { watch_id: NO_ID, canceled: true, cancel_reason, ..created });
+        let id = if state.is_etcd_proxy { self.next_proxy_id } else { request.watch_id };
+        let created = WatchResponse { created: true, ..answer(state, id) };
+        if permitted.is_err() || request.key == REFUSED_KEY {
+            let cancel_reason = permitted.err().unwrap_or(EtcdError::InvalidAuthToken).text().to_owned();
+            let refused = WatchResponse { canceled: true, cancel_reason, ..answer(state, id) };
+            return match state.refusal {
+                Refusal::AtCreation => {
+                    self.control.push_back(WatchResponse { watch_id: NO_ID, created: true, ..refused })
+                }
+                Refusal::AfterCreation => self.control.extend([created, refused]),
+            };
         }
+        self.next_proxy_id += 1;
         let next_revision = if request.start_revision == 0 { state.store.revision + 1 } else { request.start_revision };
         let is_synced = next_revision > state.store.revision;
-        self.watchers.insert(request.watch_id, Watcher { request, next_revision, is_synced });
+        self.watchers.insert(id, Watcher { request, next_revision, is_synced });
         self.control.push_back(created);
     }
 
@@ -197,6 +220,9 @@ impl Watches {
     }
 
     fn report_progress(&mut self, state: &ClusterState) {
+        if state.is_etcd_proxy {
+            return;
+        }
         self.collect(state, false);
         if state.is_old_etcd {
             self.control.push_back(answer(state, NO_ID));
@@ -237,7 +263,7 @@ impl Watches {
             return self.watchers.values().any(|watcher| !watcher.is_synced).then(Vec::new);
         }
         if self.data.is_empty() || (!self.control.is_empty() && below(2) == 0) {
-            let control = self.control.pop_front()?;
+            let control = self.control.remove(if state.is_etcd_proxy { below(self.control.len()) } else { 0 })?;
             let id = control.watch_id;
             self.announced.insert(id);
             return Some([control].into_iter().chain(self.held.extract_if(.., |held| held.watch_id == id)).collect());
