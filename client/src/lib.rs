@@ -47,8 +47,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A request is a builder until it is awaited. For `spawn` or `join_all`, `into_future` makes it a future that borrows
-//! nothing; before edition 2024, import [`std::future::IntoFuture`]:
+//! A request is a builder until it is awaited. [`concurrent`] has `spawn` and `join_all` for requests. For those of other
+//! crates, `into_future` makes it a future that borrows nothing; before edition 2024, import [`std::future::IntoFuture`]:
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -124,6 +124,7 @@ pub mod auth;
 pub mod cache;
 mod client;
 pub mod cluster;
+pub mod concurrent;
 pub mod config;
 mod connection;
 pub mod diagnostics;
