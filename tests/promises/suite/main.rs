@@ -14,6 +14,7 @@
 
 #[macro_use]
 mod forms;
+mod edges;
 mod lists;
 mod release_49e52aa5;
 mod release_966bc37;
