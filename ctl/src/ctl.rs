@@ -6,6 +6,7 @@
 mod alarm;
 mod archive;
 mod auth;
+mod certs_dir;
 mod check;
 mod child;
 mod compaction;

@@ -1,6 +1,7 @@
 //! The commands of `kvorumutl`.
 
 mod archive;
+mod certs;
 mod directory;
 mod hashkv;
 mod new_member;
@@ -34,7 +35,7 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 pub static PROGRAM: Program = Program {
     root: Command {
         name: "kvorumutl",
-        about: "Restore and check backups, and work on the data directory of a member that is stopped.",
+        about: "Restore and check backups, make certificates, and work on the data directory of a member that is stopped.",
         examples: &[
             ("Check a backup that `kvorumctl snapshot save` wrote", "kvorumutl snapshot status backup.db -w table"),
             ("Make a new data directory from it", "kvorumutl snapshot restore backup.db --data-dir new-data"),
@@ -92,6 +93,7 @@ pub static PROGRAM: Program = Program {
                 ..Command::EMPTY
             },
             archive::COMMAND,
+            certs::COMMAND,
             Command {
                 name: "defrag",
                 about: "Shrink the database file of a stopped member",
@@ -144,7 +146,7 @@ pub static PROGRAM: Program = Program {
     groups: &[],
     common_flags: &[],
     footer: "",
-    own_commands: &["archive"],
+    own_commands: &["archive", "certs"],
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -253,6 +253,13 @@ impl Values {
         self.given.insert(name);
     }
 
+    /// Gives a flag a value that follows from another flag. It does not count as given by that.
+    pub fn replace_default(&mut self, name: &str, text: &str) {
+        let flag = flags::find(name).expect("every flag that the program sets is in the table");
+        let value = parse_value(flag, text, self.value(name)).expect("the program sets only valid values");
+        self.values.insert(flag.name, value);
+    }
+
     /// Sets a flag by its name, or by its name in an older etcd. There must be such a flag.
     pub fn set_by_name(&mut self, name: &str, text: &str) -> Result<(), ValueError> {
         if let Some(flag) = flags::find(name) {

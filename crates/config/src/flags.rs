@@ -233,6 +233,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag("unsafe-no-fsync", K::Bool, "false", Real, G::Unsafe, "Do not wait until data is on disk. Loses acknowledged writes when the machine crashes."),
 
     flag("console", K::Bool, "true", Real, G::Own, "Serve the web console at /console on the client URLs. It needs --enable-grpc-gateway."),
+    flag("certs-dir", K::Text, "", Real, G::Own, "Folder from 'kvorumutl certs', with ca.crt, member-${name}.crt and member-${name}.key. Gives both ports mutual TLS; their URLs must be https."),
     flag("value-budget-bytes", K::Unsigned, "2147483648", Real, G::Own, "Memory for current values, in bytes. Other values are read from the database. Unless given, it is at most a quarter of what the memory limit of the process has above 256 MiB."),
     flag("wal-segment-bytes", K::Unsigned, "64000000", Real, G::Own, "Size of one file of the write-ahead log, in bytes."),
     flag("archive", K::Text, "", Real, G::Own, "Back up every change, about once a second, to this folder or bucket: a path, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Give all members the same one; a folder must be shared between them. If empty, there is no archive."),

@@ -3,11 +3,13 @@
 //!
 //! `types` has the settings, `parsing` makes them, and `validation` checks them.
 //!
-//! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the machine's address and
-//! memory if a default depends on them, and what the machine permits if a setting of an older etcd does.
+//! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the names in
+//! `--certs-dir`, the machine's address and memory if a default depends on them, and what the machine permits if a
+//! setting of an older etcd does.
 
 mod archive;
 mod arguments;
+mod certs_dir;
 mod default_host;
 mod describe;
 mod discovery;

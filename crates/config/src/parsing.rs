@@ -16,8 +16,8 @@ use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig,
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
-    Mistake, Notice, ProposalLimits, Rejection, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive, default_host,
-    duration, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
+    Mistake, Notice, ProposalLimits, Rejection, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive, certs_dir,
+    default_host, duration, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
 };
 
 /// Largest configuration file. Anything larger is another file, such as a snapshot.
@@ -114,6 +114,7 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
     let mut log = LogConfig::default();
     let checked = logging::config(&values).and_then(|configured| {
         log = configured;
+        certs_dir::apply(&mut values)?;
         Config::from_values(&values, extras, log.clone())
     });
     match checked {

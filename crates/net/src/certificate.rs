@@ -16,6 +16,7 @@ use crate::keys::{Key, KeyError};
 use names::{attribute_text, is_domain, mailbox, matches_host, uri_host};
 
 const COMMON_NAME: &str = "2.5.4.3";
+const ORGANIZATIONAL_UNIT: &str = "2.5.4.11";
 const ANY_EXTENDED_KEY_USAGE: &str = "2.5.29.37.0";
 
 const REISSUE: &str = "have the certificate issued again without this fault";
@@ -59,6 +60,7 @@ pub struct CertificateFields {
     pub serial: Vec<u8>,
     /// The subject's last common name, as in Go; empty if there is none.
     pub common_name: String,
+    pub issuer_common_name: String,
     pub dns_names: Vec<String>,
     pub ip_addresses: Vec<IpAddr>,
     /// Start and end of the validity in seconds since 1970, both inclusive.
@@ -124,6 +126,8 @@ pub(crate) struct Certificate {
     /// In DER, like `issuer`.
     pub subject: Vec<u8>,
     pub issuer: Vec<u8>,
+    /// What errors call it: its common name, or else its organizational unit, as with `kvorumutl certs`. May be empty.
+    label: String,
     /// A key of an unknown algorithm is an error only where it is used.
     pub key: Result<Key, KeyError>,
     pub alternative_names: Vec<GeneralName>,
@@ -139,8 +143,11 @@ impl Certificate {
         let (subject, issuer) = x509.subject().zip(x509.issuer()).ok_or_else(undecodable)?;
         let (serial, is_serial_negative) = x509.serial();
         let valid = x509.validity().ok_or_else(undecodable)?;
-        common_name(&issuer)?;
-        let fields = CertificateFields { serial, common_name: common_name(&subject)?, valid, ..Default::default() };
+        let issuer_common_name = last_attribute(&issuer, COMMON_NAME)?;
+        let common_name = last_attribute(&subject, COMMON_NAME)?;
+        let label =
+            if common_name.is_empty() { last_attribute(&subject, ORGANIZATIONAL_UNIT)? } else { common_name.clone() };
+        let fields = CertificateFields { serial, common_name, issuer_common_name, valid, ..Default::default() };
         let mut certificate = Self {
             der: der.to_vec(),
             key: x509.key().map_err(KeyError::from),
@@ -148,6 +155,7 @@ impl Certificate {
             fields,
             subject: subject.der,
             issuer: issuer.der,
+            label,
             alternative_names: Vec::new(),
             constraints: None,
             unhandled_extension: None,
@@ -163,8 +171,8 @@ impl Certificate {
 
     /// Names the certificate in an error text.
     pub fn describe(&self) -> String {
-        if !self.fields.common_name.is_empty() {
-            return format!("certificate {}", shown(&self.fields.common_name));
+        if !self.label.is_empty() {
+            return format!("certificate {}", shown(&self.label));
         }
         let serial: String = self.fields.serial.iter().map(|byte| format!("{byte:02X}")).collect();
         format!("certificate with serial number {}", shown(&serial))
@@ -271,9 +279,9 @@ fn check_identifier(id: &str) -> Result<(), Fault> {
     }
 }
 
-/// Checks all attributes of a name, and returns the last common name.
-fn common_name(name: &Name) -> Result<String, Malformed> {
-    let mut common_name = String::new();
+/// Checks all attributes of a name, and returns the last one with this identifier.
+fn last_attribute(name: &Name, id: &str) -> Result<String, Malformed> {
+    let mut last = String::new();
     for attribute in &name.attributes {
         check_identifier(&attribute.id)
             .map_err(|fault| Malformed(format!("x509: {fault} in a subject or issuer: {REISSUE}")))?;
@@ -284,11 +292,11 @@ fn common_name(name: &Name) -> Result<String, Malformed> {
                 shown(&String::from_utf8_lossy(&attribute.value))
             ))
         })?;
-        if attribute.id == COMMON_NAME {
-            common_name = text;
+        if attribute.id == id {
+            last = text;
         }
     }
-    Ok(common_name)
+    Ok(last)
 }
 
 fn is_valid_constraint(base: &GeneralName) -> bool {

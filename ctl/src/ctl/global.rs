@@ -4,10 +4,13 @@
 //! set a flag both on the command line and as `ETCDCTL_<FLAG>`, and unknown variables with these prefixes cause a warning.
 
 use std::collections::HashSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kvorum_client::{Config, Tls};
+use kvorum_net::certs_dir::CertsDir;
 
+use super::certs_dir;
 use super::discovery::Discovery;
 use super::output::{Format, Printer, Style};
 use super::terminal;
@@ -46,6 +49,9 @@ const CERT: Flag = Flag::text("cert", "client certificate file (PEM)");
 const KEY: Flag = Flag::text("key", "private key file for --cert (PEM)");
 const CACERT: Flag =
     Flag::text("cacert", "file of the authorities that sign server certificates (PEM); without it, the system's");
+const CERTS_DIR: Flag = Flag::text("certs-dir", "folder from `kvorumutl certs`, instead of --cacert, --cert and --key");
+const CERTS_USER: Flag =
+    Flag::text("certs-user", "whose certificate in --certs-dir to show; without it, root's or the only one");
 const AUTH_JWT_TOKEN: Flag = Flag::text("auth-jwt-token", "token to send instead of logging in with --user");
 const USER: Flag = Flag::text("user", "user to log in as, name[:password]; asks for a missing password");
 const PASSWORD: Flag = Flag::text("password", "password of --user");
@@ -59,7 +65,7 @@ const DISCOVERY_SRV_NAME: Flag =
 pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The flags that `kvorumctl --help` shows.
-pub const COMMON_FLAGS: &[Flag] = &[ENDPOINTS, WRITE_OUT, USER, CACERT, COMMAND_TIMEOUT];
+pub const COMMON_FLAGS: &[Flag] = &[ENDPOINTS, WRITE_OUT, USER, CERTS_DIR, CACERT, COMMAND_TIMEOUT];
 
 pub const FLAGS: &[Flag] = &[
     ENDPOINTS,
@@ -78,6 +84,8 @@ pub const FLAGS: &[Flag] = &[
     CERT,
     KEY,
     CACERT,
+    CERTS_DIR,
+    CERTS_USER,
     AUTH_JWT_TOKEN,
     USER,
     PASSWORD,
@@ -157,7 +165,7 @@ impl Settings {
     /// # Errors
     /// When a flag is invalid, the lookup for `--discovery-srv` fails, or no password can be read.
     pub fn from_flags(parsed: Parsed) -> Result<Self, Failure> {
-        for flag in [&CERT, &KEY, &CACERT] {
+        for flag in [&CERT, &KEY, &CACERT, &CERTS_DIR] {
             if parsed.is_given(flag) && parsed.value(flag).is_empty() {
                 return Err(Failure::usage(format!("empty string is passed to --{} option", flag.name)));
             }
@@ -171,8 +179,10 @@ impl Settings {
         let given = parsed.value(&ENDPOINTS).split(',').map(|endpoint| endpoint.trim().to_owned());
         let given = given.filter(|endpoint| !endpoint.is_empty());
         let style = Style { is_hex: parsed.is_set(&HEX), value_only: false };
+        let endpoints = if discovered.is_empty() { given.collect() } else { discovered };
+        let [certificate, key, authorities] = tls_paths(&parsed, &endpoints)?;
         Ok(Self {
-            endpoints: if discovered.is_empty() { given.collect() } else { discovered },
+            endpoints,
             command_timeout: parsed.duration(&COMMAND_TIMEOUT),
             dial_timeout: match parsed.duration(&DIAL_TIMEOUT) {
                 Duration::ZERO => Duration::MAX,
@@ -185,9 +195,9 @@ impl Settings {
                 "Password: ",
             )?,
             tls: TlsFiles {
-                certificate: parsed.value(&CERT).to_owned(),
-                key: parsed.value(&KEY).to_owned(),
-                authorities: parsed.value(&CACERT).to_owned(),
+                certificate,
+                key,
+                authorities,
                 always: !parsed.is_set(&INSECURE_TRANSPORT),
                 // With --insecure-discovery=false, server certificates must be valid for the domain.
                 server_name: if discovery.is_insecure_allowed { String::new() } else { discovery.domain.to_owned() },
@@ -279,9 +289,9 @@ impl Settings {
     pub fn connection_variables(&self, command_line: &Parsed) -> Vec<(String, String)> {
         let value = |flag: &Flag| self.parsed.value(flag).to_owned();
         let path = |flag: &Flag| std::path::absolute(value(flag)).unwrap_or_default().display().to_string();
-        let files = [&CACERT, &CERT, &KEY].map(|flag| (flag, path(flag)));
+        let files = [&CACERT, &CERT, &KEY, &CERTS_DIR].map(|flag| (flag, path(flag)));
         let others = [&ENDPOINTS, &DISCOVERY_SRV, &DISCOVERY_SRV_NAME, &INSECURE_DISCOVERY];
-        let others = others.into_iter().chain([&INSECURE_TRANSPORT, &INSECURE_SKIP_TLS_VERIFY]);
+        let others = others.into_iter().chain([&INSECURE_TRANSPORT, &INSECURE_SKIP_TLS_VERIFY, &CERTS_USER]);
         let all = others.map(|flag| (flag, value(flag))).chain(files);
         all.filter(|(flag, _)| command_line.is_given(flag)).map(|(flag, value)| (variable_name(flag), value)).collect()
     }
@@ -329,6 +339,32 @@ impl TlsFiles {
         }
         Ok(tls)
     }
+}
+
+/// The files of certificate, key and authorities. `--cert`, `--key` and `--cacert` override those in `--certs-dir`.
+fn tls_paths(parsed: &Parsed, endpoints: &[String]) -> Result<[String; 3], Failure> {
+    let [certificate, key, authorities] = [&CERT, &KEY, &CACERT].map(|flag| parsed.value(flag).to_owned());
+    let user = parsed.value(&CERTS_USER);
+    let has_own_certificate = !certificate.is_empty() || !key.is_empty();
+    if !user.is_empty() && (has_own_certificate || !parsed.is_given(&CERTS_DIR)) {
+        return Err(Failure::usage("--certs-user chooses a certificate in --certs-dir: give that flag, and no --cert"));
+    }
+    if !parsed.is_given(&CERTS_DIR) {
+        return Ok([certificate, key, authorities]);
+    }
+    if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.to_ascii_lowercase().starts_with("http://")) {
+        return Err(Failure::usage(format!(
+            "the endpoint {endpoint} would bypass the TLS of --certs-dir: write https://"
+        )));
+    }
+    let folder = CertsDir::new(parsed.value(&CERTS_DIR));
+    let text = |path: PathBuf| path.display().to_string();
+    let authorities = if authorities.is_empty() { text(folder.authorities()) } else { authorities };
+    if has_own_certificate {
+        return Ok([certificate, key, authorities]);
+    }
+    let holder = certs_dir::choose(&folder, user)?;
+    Ok([text(folder.certificate(&holder)), text(folder.key(&holder)), authorities])
 }
 
 /// Credentials from `--user`, `--password` and `--auth-jwt-token`. Asks for a missing password.

@@ -3,6 +3,7 @@
 mod accounts;
 mod archive;
 mod bad_files;
+mod certs;
 mod crashes;
 mod data_format;
 mod etcdutl;

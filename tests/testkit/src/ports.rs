@@ -54,12 +54,20 @@ pub fn free_url() -> String {
 
 /// `url`, changed to https if these flags include a certificate for clients.
 pub(crate) fn client_url<'a>(url: &str, mut flags: impl Iterator<Item = &'a str>) -> String {
-    secured(url, flags.any(|flag| flag.starts_with("--cert-file") || flag == "--auto-tls"))
+    secured(
+        url,
+        flags.any(|flag| flag.starts_with("--cert-file") || flag == "--auto-tls" || flag.starts_with("--certs-dir")),
+    )
 }
 
 /// `url`, changed to https if these flags include a certificate for peers.
 pub(crate) fn peer_url<'a>(url: &str, mut flags: impl Iterator<Item = &'a str>) -> String {
-    secured(url, flags.any(|flag| flag.starts_with("--peer-cert-file") || flag == "--peer-auto-tls"))
+    secured(
+        url,
+        flags.any(|flag| {
+            flag.starts_with("--peer-cert-file") || flag == "--peer-auto-tls" || flag.starts_with("--certs-dir")
+        }),
+    )
 }
 
 fn secured(url: &str, is_secure: bool) -> String {

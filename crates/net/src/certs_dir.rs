@@ -1,0 +1,88 @@
+//! The names of the files in the folder of `--certs-dir`, which `kvorumutl certs` writes and members and tools read.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Only certificates of members are valid for this name, and the peer port asks for it. One authority signs for both
+/// ports, so a user could otherwise act as a member.
+pub const MEMBER_MARK: &str = "member.kvorum.invalid";
+
+/// Whom a certificate is for. `Display` is the name of its files without the extension.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Holder {
+    Member(String),
+    User(String),
+}
+
+impl Holder {
+    pub fn name(&self) -> &str {
+        let (Self::Member(name) | Self::User(name)) = self;
+        name
+    }
+
+    fn of_certificate_file(file_name: &str) -> Option<Self> {
+        match file_name.strip_suffix(".crt")?.split_once('-')? {
+            ("member", name) => Some(Self::Member(name.to_owned())),
+            ("user", name) => Some(Self::User(name.to_owned())),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Member(name) => write!(formatter, "member-{name}"),
+            Self::User(name) => write!(formatter, "user-{name}"),
+        }
+    }
+}
+
+/// A folder of certificates. It may hold only the files that one machine needs.
+#[derive(Clone, Debug)]
+pub struct CertsDir(PathBuf);
+
+impl CertsDir {
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self(path.into())
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// The trusted authorities: two while one replaces the other.
+    pub fn authorities(&self) -> PathBuf {
+        self.0.join("ca.crt")
+    }
+
+    pub fn certificate(&self, holder: &Holder) -> PathBuf {
+        self.0.join(format!("{holder}.crt"))
+    }
+
+    pub fn key(&self, holder: &Holder) -> PathBuf {
+        self.0.join(format!("{holder}.key"))
+    }
+
+    /// Those who have a certificate here, sorted.
+    ///
+    /// # Errors
+    /// If the folder cannot be read.
+    pub fn holders(&self) -> io::Result<Vec<Holder>> {
+        let mut holders = Vec::new();
+        for entry in std::fs::read_dir(&self.0)? {
+            holders.extend(entry?.file_name().to_str().and_then(Holder::of_certificate_file));
+        }
+        holders.sort();
+        Ok(holders)
+    }
+}
+
+/// Lists certificate files for an error text.
+pub fn files_text(holders: &[Holder]) -> String {
+    match holders {
+        [] => "none".to_owned(),
+        _ => holders.iter().map(|holder| format!("{holder}.crt")).collect::<Vec<_>>().join(", "),
+    }
+}

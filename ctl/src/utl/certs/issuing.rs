@@ -1,0 +1,171 @@
+//! What the certificates contain. Keys are ECDSA on P-256.
+//!
+//! A common name logs in as that user, so only certificates of users have one. Whoever can read a member's key gets no
+//! user's rights at the client port by it, and the JSON gateway, which refuses common names, accepts it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use kvorum_net::certificate::CertificateFields;
+use kvorum_net::certs_dir::{Holder, MEMBER_MARK};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SerialNumber,
+};
+use tokio_rustls::rustls::pki_types::DnsName;
+
+use crate::command::{EXIT_ERROR, Failure};
+use crate::utl::to_failure;
+
+pub const DAY: Duration = Duration::from_secs(24 * 3600);
+
+const AUTHORITY_VALIDITY: Duration = DAY.saturating_mul(3650);
+
+/// Certificates are valid this long before they were made, for machines whose clocks are behind.
+const BACKDATING: Duration = Duration::from_secs(3600);
+
+/// Tools and probes on a member's machine connect to these.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// What a certificate says about its holder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subject {
+    Member {
+        hosts: BTreeSet<String>,
+    },
+    User,
+    /// A client that logs in with a password or token.
+    Anonymous,
+}
+
+impl Subject {
+    /// `None` if a certificate cannot be valid for this host.
+    pub fn member(host: &str) -> Option<Self> {
+        let host = match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
+            Ok(address) => address.to_canonical().to_string(),
+            Err(_) => {
+                DnsName::try_from(host.strip_prefix("*.").unwrap_or(host)).ok()?;
+                host.trim_end_matches('.').to_ascii_lowercase()
+            }
+        };
+        Some(Self::Member { hosts: LOOPBACK.into_iter().map(str::to_owned).chain([host]).collect() })
+    }
+
+    pub fn of(holder: &Holder, fields: &CertificateFields) -> Self {
+        match holder {
+            Holder::Member(_) => {
+                let names = fields.dns_names.iter().filter(|name| *name != MEMBER_MARK).cloned();
+                Self::Member { hosts: names.chain(fields.ip_addresses.iter().map(IpAddr::to_string)).collect() }
+            }
+            Holder::User(_) if fields.common_name.is_empty() => Self::Anonymous,
+            Holder::User(_) => Self::User,
+        }
+    }
+
+    /// With the hosts of both; `None` if they are of different kinds.
+    pub fn merged_with(self, other: &Self) -> Option<Self> {
+        match (self, other) {
+            (Self::Member { hosts }, Self::Member { hosts: more }) => Some(Self::Member { hosts: &hosts | more }),
+            (one, other) => (one == *other).then_some(one),
+        }
+    }
+
+    pub fn hosts(&self) -> Vec<String> {
+        match self {
+            Self::Member { hosts } => hosts.iter().cloned().collect(),
+            Self::User | Self::Anonymous => Vec::new(),
+        }
+    }
+}
+
+/// An authority that can sign.
+pub struct Authority {
+    name: String,
+    issuer: Issuer<'static, KeyPair>,
+    end: SystemTime,
+}
+
+impl Authority {
+    /// `certificate` is one that [`authority_certificate`] made for this key.
+    pub fn new(key: KeyPair, certificate: &CertificateFields) -> Self {
+        Self {
+            name: authority_name(&key),
+            issuer: Issuer::new(authority_parameters(&key), key),
+            end: end_of(certificate),
+        }
+    }
+
+    pub fn has_issued(&self, certificate: &CertificateFields) -> bool {
+        certificate.issuer_common_name == self.name
+    }
+
+    /// Returns the certificate in PEM.
+    pub fn issue(
+        &self,
+        holder: &Holder,
+        subject: &Subject,
+        key: &KeyPair,
+        validity: Duration,
+    ) -> Result<String, Failure> {
+        let Ok(authority_validity) = self.end.duration_since(SystemTime::now()) else {
+            let remedy = "Replace it: see `kvorumutl certs authority --help`.";
+            return Err(Failure::new(EXIT_ERROR, "the authority has expired").with_detail(remedy));
+        };
+        let is_member = matches!(subject, Subject::Member { .. });
+        let names: Vec<String> = subject.hosts().into_iter().chain(is_member.then(|| MEMBER_MARK.to_owned())).collect();
+        let mut parameters = CertificateParams::new(names).map_err(|error| to_failure(&error))?;
+        let attribute = if *subject == Subject::User { DnType::CommonName } else { DnType::OrganizationalUnitName };
+        parameters.distinguished_name = distinguished_name(attribute, holder.name());
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.use_authority_key_identifier_extension = true;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        parameters.extended_key_usages.extend(is_member.then_some(ExtendedKeyUsagePurpose::ServerAuth));
+        let certificate = dated(parameters, validity.min(authority_validity))?.signed_by(key, &self.issuer);
+        Ok(certificate.map_err(|error| to_failure(&error))?.pem())
+    }
+}
+
+/// The self-signed certificate of an authority with this key, in PEM.
+pub fn authority_certificate(key: &KeyPair) -> Result<String, Failure> {
+    let certificate = dated(authority_parameters(key), AUTHORITY_VALIDITY)?.self_signed(key);
+    Ok(certificate.map_err(|error| to_failure(&error))?.pem())
+}
+
+/// The name follows from the key, so that two authorities never share one, and a key finds its certificate.
+pub fn authority_name(key: &KeyPair) -> String {
+    let hash = digest(&SHA256, key.public_key_raw());
+    let id: String = hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("kvorum-ca-{id}")
+}
+
+pub fn end_of(certificate: &CertificateFields) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(certificate.valid.1.max(0).unsigned_abs())
+}
+
+fn authority_parameters(key: &KeyPair) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name = distinguished_name(DnType::CommonName, &authority_name(key));
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    parameters
+}
+
+fn distinguished_name(attribute: DnType, value: &str) -> DistinguishedName {
+    let mut name = DistinguishedName::new();
+    name.push(attribute, value);
+    name
+}
+
+/// Adds the validity, and a serial number. rcgen would derive that from the key, and so repeat it in a renewal.
+fn dated(mut parameters: CertificateParams, validity: Duration) -> Result<CertificateParams, Failure> {
+    let mut serial = [0; 16];
+    aws_lc_rs::rand::fill(&mut serial).map_err(|_| to_failure("the system gives no random numbers"))?;
+    parameters.serial_number = Some(SerialNumber::from_slice(&serial));
+    let now = SystemTime::now();
+    parameters.not_before = (now - BACKDATING).into();
+    parameters.not_after = (now + validity).into();
+    Ok(parameters)
+}
