@@ -43,6 +43,17 @@ pub fn blocks(file: &[u8]) -> Vec<Block> {
     blocks
 }
 
+/// Whether the file ends inside a block or its BEGIN line. A cut exactly between two blocks cannot be told.
+#[cfg(feature = "member")]
+pub(crate) fn is_cut(file: &[u8]) -> bool {
+    const BEGIN: &str = "-----BEGIN ";
+    let text = String::from_utf8_lossy(file);
+    let Some((_, last_block)) = text.rsplit_once(BEGIN) else { return false };
+    let is_closed = last_block.lines().any(|line| line.starts_with("-----END ") && line.trim_end().ends_with("-----"));
+    let last_line = last_block.rsplit('\n').next().unwrap_or_default();
+    !is_closed || (!last_line.is_empty() && BEGIN.starts_with(last_line))
+}
+
 /// What a file that lacks the expected block seems to be instead, and what to do.
 pub(crate) fn diagnose(file: &[u8]) -> &'static str {
     const DER_SEQUENCE: u8 = 0x30;

@@ -8,8 +8,8 @@
 //!
 //! Every handshake uses the current contents of the files: certificate, key, authorities and revocation list. Sessions
 //! are never resumed, so every connection presents its certificate again. If a file cannot be read, or key and
-//! certificate do not match, connections are refused, never accepted unchecked. Nothing here logs a key or any content
-//! of its file.
+//! certificate do not match, the last good contents stay, with a warning. Nothing is accepted unchecked. Nothing here
+//! logs a key or any content of its file.
 
 mod error;
 mod files;

@@ -303,18 +303,18 @@ async fn ghsa_3wh4_j44w_pg92_crl_files() {
         // Kvorum also accepts PEM; etcd only DER.
         write(world.folder.path(), "revoked.crl", pem);
         check(&member, prefix, &flags, &callers(revoked, None)).await;
-        // An unreadable list refuses every client.
+        // While the list is unreadable, the last good one stays.
         let pem = "-----BEGIN X509 CRL-----\n!\n-----END X509 CRL-----\n";
         write(world.folder.path(), "revoked.crl", pem);
-        check(&member, prefix, &flags, &callers(Some("alert"), Some("alert"))).await;
+        check(&member, prefix, &flags, &callers(revoked, None)).await;
         std::fs::remove_file(world.file("revoked.crl")).expect("removed");
-        check(&member, prefix, &flags, &callers(Some("alert"), Some("alert"))).await;
+        check(&member, prefix, &flags, &callers(revoked, None)).await;
     }
 }
 
 /// Only the serial numbers in a revocation list count, as in etcd 3.7.1, which was tested with each of these files: it
-/// ignores dates, issuer, signature and any bytes after the list, and refuses every client while the file is not a
-/// revocation list at all. It reads the file at each handshake, so a valid one takes effect at once.
+/// ignores dates, issuer, signature and any bytes after the list. While the file is no revocation list at all,
+/// etcd refuses every client, and Kvorum keeps the last good list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn crl_files_that_are_old_foreign_or_broken() {
     let world = World::new();
@@ -351,7 +351,7 @@ async fn crl_files_that_are_old_foreign_or_broken() {
         }
         for (what, content) in &no_lists {
             write(world.folder.path(), "list.crl", content);
-            check(&member, prefix, &format!("{flags}: {what}"), &callers(Some("alert"), Some("alert"))).await;
+            check(&member, prefix, &format!("{flags}: {what}"), &only_bad).await;
             write(world.folder.path(), "list.crl", &list);
             check(&member, prefix, &format!("{flags}: after {what}"), &only_bad).await;
         }
@@ -563,7 +563,7 @@ async fn certificates_are_reloaded_by_a_running_member() {
         assert_eq!(shown, CertificateDer::from_pem_slice(issued.certificate.as_bytes()).expect("PEM"));
     }
     std::fs::remove_file(world.file("member.key")).expect("removed");
-    Caller::default().ask(address(&member.client_url()), "/version").await.expect_err("the key file is missing");
+    Caller::default().ask(address(&member.client_url()), "/version").await.expect("the last good key stays");
     world.write_certificate(&world.issue("fourth", &["127.0.0.1"]));
     Caller::default().ask(address(&member.client_url()), "/version").await.expect("the key file exists again");
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use kvorum_base::repeats::RepeatLimit;
 use parking_lot::Mutex;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
@@ -65,6 +66,8 @@ impl FileVersion {
 #[derive(Default)]
 pub struct FileReader {
     versions: Vec<FileVersion>,
+    /// A start skips an unfinished PEM block, as Go does. Later, it means that the file is still being written.
+    refuses_cut_files: bool,
 }
 
 impl FileReader {
@@ -79,6 +82,9 @@ impl FileReader {
         let (metadata, content) = read().map_err(|error| FileError::new(path, error))?;
         if content.len() as u64 > FILE_BYTES_MAX {
             return Err(FileError::new(path, format!("is longer than {FILE_BYTES_MAX} bytes")));
+        }
+        if self.refuses_cut_files && crate::pem::is_cut(&content) {
+            return Err(FileError::new(path, "ends in the middle of a PEM block"));
         }
         self.versions.push(FileVersion::of(path, &metadata));
         Ok(content)
@@ -107,6 +113,34 @@ impl<T> Cached<T> {
         let value = Arc::new(load(&mut reader)?);
         *current = Some((reader.versions, Arc::clone(&value)));
         Ok(value)
+    }
+}
+
+/// Like [`Cached`], for handshakes: while a file is missing or half written, the last good value stays.
+pub struct LastGood<T> {
+    cached: Cached<T>,
+    warnings: RepeatLimit,
+}
+
+impl<T> LastGood<T> {
+    pub const fn new() -> Self {
+        Self { cached: Cached::new(), warnings: RepeatLimit::per_minute(1) }
+    }
+
+    /// Fails only if `load` has never succeeded.
+    pub fn get<E: fmt::Display>(&self, load: impl FnOnce(&mut FileReader) -> Result<T, E>) -> Result<Arc<T>, E> {
+        let is_reload = self.cached.current.lock().is_some();
+        let loaded = self.cached.get(|reader| {
+            reader.refuses_cut_files = is_reload;
+            load(reader)
+        });
+        loaded.or_else(|error| {
+            let Some(last) = self.cached.current.lock().as_ref().map(|(_, last)| Arc::clone(last)) else { return Err(error) };
+            self.warnings.report(|repeated| {
+                tracing::warn!(%error, repeated, "cannot reload a TLS file; using the last good one until it is repaired");
+            });
+            Ok(last)
+        })
     }
 }
 

@@ -16,7 +16,7 @@ use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError, InvalidMessage, ServerConfig};
 
-use super::files::{Cached, FileReader, load_certified_key};
+use super::files::{FileReader, LastGood, load_certified_key};
 use super::lifetimes::Lifetimes;
 use super::names::check_address;
 use super::options::TlsOptions;
@@ -42,7 +42,7 @@ pub struct IncomingTls {
     checks: Checks,
     revocation_list: Option<Arc<RevocationList>>,
     refused: Arc<super::verify::LastRefused>,
-    config: Cached<ServerConfig>,
+    config: LastGood<ServerConfig>,
     rejection_log_limits: RepeatLimits,
     lifetimes: Arc<Lifetimes>,
 }
@@ -72,7 +72,7 @@ impl IncomingTls {
             checks,
             revocation_list,
             refused: Arc::default(),
-            config: Cached::new(),
+            config: LastGood::new(),
             rejection_log_limits: RepeatLimits::per_minute(1),
         };
         tls.current()?;

@@ -76,7 +76,7 @@ impl Lifetimes {
     /// Reads the files if they have changed, so this may wait for a disk. `now` is in Unix time.
     ///
     /// # Errors
-    /// If a file is unusable: then handshakes fail too.
+    /// If a file is unusable: then handshakes use its last good contents.
     pub fn list(&self, now: i64) -> Result<Vec<Lifetime>, SetupError> {
         let files = self.files.get(|reader| Files::load(reader, &self.options))?;
         let mut lifetimes = files.lifetimes.clone();

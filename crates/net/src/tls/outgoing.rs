@@ -14,22 +14,24 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error as TlsError, InvalidMessage, SignatureScheme};
 
-use super::files::{Cached, FileReader, load_certified_key};
+use super::files::{FileReader, LastGood, load_certified_key};
 use super::options::TlsOptions;
-use super::verify::{AllowedServerVerifier, load_trusted, name_not_allowed};
+use super::verify::{AllowedServerVerifier, RevocationList, load_trusted, name_not_allowed};
 use super::{HANDSHAKE_TIMEOUT, SetupError};
 
 /// TLS for connections to members with `https://` peer URLs. It exists even if no certificate is configured: then this
 /// member presents none, and trusts the system's authorities.
 pub struct OutgoingTls {
     options: TlsOptions,
-    config: Cached<ClientConfig>,
+    revocation_list: Option<Arc<RevocationList>>,
+    config: LastGood<ClientConfig>,
 }
 
 impl OutgoingTls {
     /// Reads the files once if any are configured, so that startup fails if they are unusable.
     pub fn new(options: TlsOptions) -> Result<Self, SetupError> {
-        let tls = Self { options, config: Cached::new() };
+        let revocation_list = options.crl_file.as_deref().map(|path| Arc::new(RevocationList::new(path)));
+        let tls = Self { options, revocation_list, config: LastGood::new() };
         if !tls.options.is_empty() || tls.options.trusted_ca_file.is_some() {
             tls.current()?;
         }
@@ -49,7 +51,12 @@ impl OutgoingTls {
             builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         } else {
             let trusted = load_trusted(reader, options.trusted_ca_file.as_deref())?;
-            let verifier = AllowedServerVerifier::new(trusted, options.allowed_names(), options.domain.as_deref())?;
+            let verifier = AllowedServerVerifier::new(
+                trusted,
+                options.allowed_names(),
+                options.domain.as_deref(),
+                self.revocation_list.clone(),
+            )?;
             builder.with_custom_certificate_verifier(Arc::new(verifier))
         };
         let mut config = if options.is_empty() {
@@ -96,6 +103,10 @@ fn explain_handshake_error(error: io::Error) -> io::Error {
             Some("the member speaks plain http, but its peer URL says https".to_owned())
         }
         Some(TlsError::InvalidCertificate(CertificateError::NotValidForName)) => Some(name_not_allowed("peer")),
+        Some(TlsError::InvalidCertificate(CertificateError::Revoked)) => Some(
+            "certificate revoked: --peer-crl-file lists a serial number of the member's chain; issue a new certificate"
+                .to_owned(),
+        ),
         Some(TlsError::InvalidCertificate(error)) => explain(error, Purpose::Server, "--peer-trusted-ca-file"),
         _ => None,
     };

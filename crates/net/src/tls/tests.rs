@@ -149,9 +149,9 @@ async fn both_sides_reload_changed_files() {
     let outgoing = outgoing(pki.options());
     pki.install("member", &pki.issue("renewed", &["127.0.0.1"]));
     assert_eq!(handshake(&incoming, &outgoing).await.as_deref(), Some("renewed"));
-    // If the new key does not match, connections are refused; the previous pair is not used again.
+    // If the new key does not match, the previous pair stays.
     write(pki.folder.path(), "member.key", &pki.issue("other", &[]).key);
-    assert_eq!(handshake(&incoming, &outgoing).await, None);
+    assert_eq!(handshake(&incoming, &outgoing).await.as_deref(), Some("renewed"));
     pki.install("member", &pki.issue("third", &["127.0.0.1"]));
     assert_eq!(handshake(&incoming, &outgoing).await.as_deref(), Some("third"));
     // Another authority, on both sides.
@@ -163,6 +163,43 @@ async fn both_sides_reload_changed_files() {
         &other.issue(CertificateSpec { common_name: "fourth", names: &["127.0.0.1"], ..CertificateSpec::default() }),
     );
     assert_eq!(handshake(&incoming, &outgoing).await.as_deref(), Some("fourth"));
+}
+
+#[tokio::test]
+async fn the_last_good_file_stays_on_both_sides() {
+    let pki = TestPki::new();
+    let first = Authority::new("first").pem().to_owned();
+    write(pki.folder.path(), "ca.crt", format!("{first}{}", pki.authority.pem()));
+    write(pki.folder.path(), "crl", pki.authority.revoke(&[1]).1);
+    let options = TlsOptions { crl_file: pki.file("crl"), ..pki.options() };
+    let incoming = IncomingTls::new(options.clone(), CHECKS).expect("usable TLS files");
+    let outgoing = outgoing(options);
+    for name in ["crl", "ca.crt", "member.crt", "member.key"] {
+        let path = pki.folder.path().join(name);
+        let whole = std::fs::read(&path).expect("a file");
+        std::fs::remove_file(&path).expect("removed");
+        assert!(handshake(&incoming, &outgoing).await.is_some(), "{name} is missing");
+        for length in [0, 100, whole.len() - 40, whole.len() - 3, (first.len() + 3).min(whole.len())] {
+            write(pki.folder.path(), name, &whole[..length]);
+            assert!(handshake(&incoming, &outgoing).await.is_some(), "{name} is cut at {length}");
+        }
+        write(pki.folder.path(), name, whole);
+    }
+}
+
+#[tokio::test]
+async fn a_revoked_member_is_not_dialed_even_while_the_list_is_missing() {
+    let pki = TestPki::new();
+    let issued = pki.issue("member", &["127.0.0.1"]);
+    pki.install("member", &issued);
+    let list = write(pki.folder.path(), "crl", pki.authority.revoke(&[1]).0);
+    let incoming = IncomingTls::new(pki.options(), CHECKS).expect("usable TLS files");
+    let outgoing = outgoing(TlsOptions { crl_file: Some(list.clone()), ..pki.options() });
+    assert!(handshake(&incoming, &outgoing).await.is_some());
+    write(pki.folder.path(), "crl", pki.authority.revoke(&[issued.serial]).0);
+    assert_eq!(handshake(&incoming, &outgoing).await, None);
+    std::fs::remove_file(list).expect("removed");
+    assert_eq!(handshake(&incoming, &outgoing).await, None);
 }
 
 /// `openssl req -x509` creates a self-signed CA certificate; many operators use one both as a member's certificate and

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::SetupError;
-use super::files::{Cached, FileError, FileReader};
+use super::files::{FileError, FileReader, LastGood};
 use super::names::AllowedNames;
 
 /// The text for a certificate without an allowed name, which begins with etcd's.
@@ -49,12 +49,15 @@ pub fn load_trusted(reader: &mut FileReader, file: Option<&Path>) -> Result<Trus
 /// The revocation list of `--client-crl-file` or `--peer-crl-file`, checked for every certificate that is presented.
 pub struct RevocationList {
     path: PathBuf,
-    serials: Cached<HashSet<Vec<u8>>>,
+    serials: LastGood<HashSet<Vec<u8>>>,
 }
 
 impl RevocationList {
     pub fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), serials: Cached::new() }
+        let list = Self { path: path.to_owned(), serials: LastGood::new() };
+        // Read now, in case the file is gone at the first handshake. That reports an error, too.
+        drop(list.serials());
+        list
     }
 
     /// The revoked serial numbers. The file may be DER, which etcd expects, or PEM.
@@ -83,7 +86,7 @@ impl RevocationList {
         })
     }
 
-    /// Rejects a chain that contains a revoked certificate, and every chain while the list cannot be read.
+    /// Rejects a chain that contains a revoked certificate, and every chain until the list has been read once.
     fn check<'a>(&self, chain: impl Iterator<Item = &'a CertificateDer<'a>>) -> Result<(), TlsError> {
         let serials = self.serials().map_err(refusal)?;
         for certificate in chain {
@@ -93,6 +96,12 @@ impl RevocationList {
             }
         }
         Ok(())
+    }
+}
+
+impl fmt::Debug for RevocationList {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.fmt(formatter)
     }
 }
 
@@ -160,12 +169,18 @@ pub struct AllowedServerVerifier {
     allowed: AllowedNames,
     /// A name that certificates may have instead of the member's host.
     domain: Option<ServerName<'static>>,
+    revocation_list: Option<Arc<RevocationList>>,
 }
 
 impl AllowedServerVerifier {
-    pub fn new(trusted: Trusted, allowed: AllowedNames, domain: Option<&str>) -> Result<Self, SetupError> {
+    pub fn new(
+        trusted: Trusted,
+        allowed: AllowedNames,
+        domain: Option<&str>,
+        revocation_list: Option<Arc<RevocationList>>,
+    ) -> Result<Self, SetupError> {
         let domain = domain.map(|name| ServerName::try_from(name.to_owned())).transpose();
-        Ok(Self { trusted, allowed, domain: domain? })
+        Ok(Self { trusted, allowed, domain: domain?, revocation_list })
     }
 }
 
@@ -184,6 +199,9 @@ impl ServerCertVerifier for AllowedServerVerifier {
         }
         if !self.allowed.allows(&fields) {
             return Err(CertificateError::NotValidForName.into());
+        }
+        if let Some(list) = &self.revocation_list {
+            list.check(std::iter::once(end_entity).chain(intermediates))?;
         }
         Ok(ServerCertVerified::assertion())
     }
