@@ -3,6 +3,7 @@
 //! A command checks its arguments, then calls [`session::run`], which gives it a client and a printer. Commands read global
 //! flags and their environment variables only through [`global::Settings`].
 
+mod advertised;
 mod alarm;
 mod archive;
 mod auth;

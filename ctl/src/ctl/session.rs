@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_client::{Client, Error, ErrorKind};
+use kvorum_client::{Client, Error, ErrorKind, EtcdError};
 
 use super::global::Settings;
 use super::hints;
@@ -39,6 +39,12 @@ pub fn run(parsed: &Parsed, work: impl AsyncFnOnce(Session) -> Result<(), Failur
 pub async fn log_in(client: &Client, dial_timeout: Duration) -> Result<(), Failure> {
     let connection = client.connection().with_timeout(dial_timeout);
     connection.log_in().await.map_err(|error| failure(EXIT_BAD_CONNECTION, &error))
+}
+
+/// Whether a member works, but does not accept the caller.
+pub fn is_refusal(error: &Error) -> bool {
+    use EtcdError::{AuthFailed, InvalidAuthToken, PermissionDenied, UserEmpty, UserNotFound};
+    [AuthFailed, InvalidAuthToken, PermissionDenied, UserEmpty, UserNotFound].into_iter().any(|known| error.is(known))
 }
 
 const DEADLINE: &str = "context deadline exceeded";

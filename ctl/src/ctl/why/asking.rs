@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join, join_all};
 use kvorum_api::kvorumpb::{ExamineRequest, MemberReport, SilentEndpoint};
 use kvorum_api::{Cause, Code, EtcdError};
-use kvorum_base::urls::{Scheme, Url};
+use kvorum_base::urls::Scheme;
 use kvorum_client::diagnostics::{
     DiagnoseResponse, ExamineResponse, Finding, MemberView, Severity, Survey, Unanswered,
 };
@@ -17,12 +17,13 @@ use kvorum_client::transport::Http2;
 use kvorum_client::{Client, Connection, Diagnostics, Error, ErrorKind, Transport as _};
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
 
-use super::outside::{self, Ports, is_local};
+use super::outside::{self, Ports};
 use super::separate::{self, Comparison};
 use super::unexamined;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
+use crate::ctl::advertised::{is_local, is_on_this_machine, is_same, is_worth_asking, url_of, wants_tls};
 use crate::ctl::global::{Credentials, Settings, with_host};
-use crate::ctl::session;
+use crate::ctl::session::{self, is_refusal};
 
 /// How long a port may take to accept a connection. A lost packet is sent again after a second.
 const PORT_TIME_MAX: Duration = Duration::from_secs(2);
@@ -329,39 +330,6 @@ fn definite_failure(transport: &Http2) -> Option<ConnectionFailure> {
 fn has_known_address(reports: &[MemberReport], url: &str) -> bool {
     let address = |text: &str| url_of(text).map(|url| url.host_port());
     reports.iter().any(|report| address(&report.endpoint) == address(url))
-}
-
-/// Whether an advertised URL is not among the endpoints, can be used from here, and may be given the credentials.
-fn is_worth_asking(settings: &Settings, text: &str) -> bool {
-    let Ok(url) = Url::parse(text) else { return false };
-    (url.scheme() == Scheme::Https || (url.scheme() == Scheme::Http && !wants_tls(settings)))
-        && (!is_local(&url) || is_on_this_machine(settings))
-        && !settings.endpoints.iter().any(|endpoint| is_same(endpoint, text))
-}
-
-fn wants_tls(settings: &Settings) -> bool {
-    let is_secure = |endpoint: &String| endpoint.to_ascii_lowercase().starts_with("https://");
-    settings.tls.is_for_all() || settings.endpoints.iter().any(is_secure)
-}
-
-fn is_on_this_machine(settings: &Settings) -> bool {
-    settings.endpoints.iter().any(|endpoint| url_of(endpoint).is_some_and(|url| is_local(&url)))
-}
-
-fn url_of(endpoint: &str) -> Option<Url> {
-    let scheme = if endpoint.contains("://") { "" } else { "http://" };
-    Url::parse(&format!("{scheme}{}", with_host(endpoint))).ok()
-}
-
-/// An endpoint may lack the scheme.
-fn is_same(endpoint: &str, url: &str) -> bool {
-    url == endpoint || url.split_once("://").is_some_and(|(_, address)| address == endpoint)
-}
-
-/// Whether a member works, but does not accept the caller.
-fn is_refusal(error: &Error) -> bool {
-    use EtcdError::{AuthFailed, InvalidAuthToken, PermissionDenied, UserEmpty, UserNotFound};
-    [AuthFailed, InvalidAuthToken, PermissionDenied, UserEmpty, UserNotFound].into_iter().any(|known| error.is(known))
 }
 
 fn failure(error: &Error) -> Failure {

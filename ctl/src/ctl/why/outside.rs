@@ -12,6 +12,8 @@ use kvorum_base::urls::Url;
 use kvorum_client::diagnostics::{ExamineResponse, Finding, MemberView, Severity};
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
 
+use crate::ctl::advertised::is_local;
+
 const DROPPED: &str = "the attempt to connect timed out";
 const LOCAL: &str = "a loopback address, which leads only from its own machine to it";
 
@@ -45,11 +47,6 @@ async fn connect(host: &str, port: u16) -> Result<(), ConnectionFailure> {
         };
     }
     Err(failure)
-}
-
-pub fn is_local(url: &Url) -> bool {
-    let is_local = |address: std::net::IpAddr| address.is_loopback() || address.is_unspecified();
-    url.host() == "localhost" || url.host().parse().is_ok_and(is_local)
 }
 
 pub fn finding(severity: Severity, cause: Cause, member_id: u64, summary: String, advice: String) -> Finding {
