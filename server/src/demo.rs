@@ -2,8 +2,8 @@
 //! separate process of this program with ordinary flags; members do not use this module.
 
 use std::fs::{self, File};
-use std::io::Write;
-use std::net::TcpStream;
+use std::io::{ErrorKind, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
@@ -107,6 +107,7 @@ fn ports(arguments: &[String]) -> Option<[u16; 3]> {
 }
 
 fn serve(ports: [u16; 3]) -> anyhow::Result<()> {
+    check_ports(ports)?;
     let program = std::env::current_exe()?;
     let folder = Path::new(FOLDER);
     fs::create_dir_all(folder).context(FOLDER)?;
@@ -120,6 +121,22 @@ fn serve(ports: [u16; 3]) -> anyhow::Result<()> {
     let ended = started.and_then(|()| runtime.block_on(watch(&mut members, &program)));
     stop(&mut members);
     ended
+}
+
+/// Before anything is started: another member at one of these ports would answer in the place of ours.
+fn check_ports(client_ports: [u16; 3]) -> anyhow::Result<()> {
+    // All stay open until the end, so that ports which overlap are found too.
+    let mut listeners = Vec::new();
+    for port in client_ports.into_iter().flat_map(|port| [port, port + 1]) {
+        match TcpListener::bind(("127.0.0.1", port)) {
+            Ok(listener) => listeners.push(listener),
+            Err(error) if error.kind() == ErrorKind::AddrInUse => bail!(
+                "port {port} is in use. Stop the member that you started earlier, or choose other ports.\n{USAGE}"
+            ),
+            Err(error) => bail!("cannot listen on port {port}: {error}\n{USAGE}"),
+        }
+    }
+    Ok(())
 }
 
 fn new_member(folder: &Path, name: &'static str, client_port: u16, cluster: &str) -> Member {

@@ -43,6 +43,20 @@ fn usage_errors_end_with_2_and_the_usage() {
 }
 
 #[test]
+fn the_demo_cluster_names_a_port_that_is_in_use() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let taken = listener.local_addr().expect("an address").port();
+    let folder = kvorum_testkit::Folder::new();
+    let mut demo = Command::new(tools::kvorum());
+    let others = [(); 2].map(|()| kvorum_testkit::ports::free_port().to_string());
+    demo.current_dir(&folder).args(["demo-cluster", &taken.to_string()]).args(others);
+    let (code, _, stderr) = texts(&demo.output().expect("the binary runs"));
+    assert_eq!(code, Some(1));
+    assert!(stderr.starts_with(&format!("port {taken} is in use. ")), "{stderr}");
+    assert!(!folder.join("demo-cluster.etcd").exists(), "no member was started");
+}
+
+#[test]
 fn refused_flags_end_with_1_and_a_log_line() {
     let (code, stdout, stderr) = texts(&kvorum(&["--auto-compaction-mode="], &[]));
     assert_eq!((code, stdout.as_str()), (Some(1), ""));
