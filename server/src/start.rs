@@ -309,6 +309,7 @@ fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreCon
         is_forced: config.cluster.force_new_cluster,
         advertised_peer_urls: config.listen.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
         listen_peer_urls: config.listen.listen_peer_urls.iter().map(ToString::to_string).collect(),
+        shown_settings: config.shown_settings(),
         feature_gates: config.feature_gates.listed().collect(),
         stop_grpc_service_on_defrag: config.feature_gates.stop_grpc_service_on_defrag,
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),

@@ -12,6 +12,7 @@ pub mod descriptors;
 mod error;
 pub mod fields;
 pub mod framing;
+mod hidden_keys;
 mod methods;
 pub mod nested;
 mod numbers;

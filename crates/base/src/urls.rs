@@ -257,6 +257,12 @@ pub fn split_host_port(text: &str) -> Option<(&str, &str)> {
     (!host.contains([':', '[', ']'])).then_some((host, port))
 }
 
+/// Any text, such as a sentence or a list, with `***` in the place of the user and password of each URL in it.
+pub fn without_credentials(text: &str) -> String {
+    let parts = text.split_inclusive(char::is_whitespace).flat_map(|word| word.split_inclusive("://"));
+    parts.map(|part| part.rsplit_once('@').map_or_else(|| part.to_owned(), |(_, rest)| format!("***@{rest}"))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::{AutoCompaction, Config, DEFAULT_QUOTA_BYTES, Notice, help};
 use kvorum_base::units;
+use kvorum_base::urls::without_credentials;
 use kvorum_telemetry::log::{Level, Value};
 
 /// The largest quota and request for which etcd does not warn.
@@ -49,6 +50,53 @@ impl Config {
     /// The fields of "starting an etcd server".
     pub fn log_fields(&self) -> Fields {
         [self.program_fields(), self.cluster_fields(), self.store_fields(), self.discovery_fields()].concat()
+    }
+
+    /// The settings for a support bundle, as `name=value` with values in JSON. They lack tokens, passwords and the
+    /// credentials in URLs.
+    pub fn shown_settings(&self) -> Vec<String> {
+        let fields = [self.log_fields(), self.further_fields()].concat().into_iter();
+        let shown = fields.filter(|(name, _)| !matches!(*name, "initial-cluster-token" | "discovery-token"));
+        let hide = |value| match value {
+            Value::Text(text) => Value::Text(without_credentials(&text)),
+            Value::List(texts) => Value::List(texts.iter().map(|text| without_credentials(text)).collect()),
+            other => other,
+        };
+        shown.map(|(name, value)| format!("{name}={}", hide(value).to_json())).collect()
+    }
+
+    /// Settings that etcd's line lacks.
+    fn further_fields(&self) -> Fields {
+        let Self { listen, requests, store, auth, .. } = self;
+        // The query of its URL may hold anything.
+        let archive = self.archive.as_ref().and_then(|archive| archive.location.split('?').next());
+        let retention = self.archive.as_ref().and_then(|archive| archive.retention);
+        vec![
+            ("listen-client-http-urls", Value::list(&listen.listen_client_http_urls)),
+            ("cert-file", optional_path(listen.client_tls.cert_file.as_ref())),
+            ("trusted-ca-file", optional_path(listen.client_tls.trusted_ca_file.as_ref())),
+            ("client-cert-auth", Value::Bool(listen.client_tls.client_cert_auth)),
+            ("auto-tls", Value::Bool(listen.client_auto_tls)),
+            ("peer-cert-file", optional_path(listen.peer_tls.cert_file.as_ref())),
+            ("peer-trusted-ca-file", optional_path(listen.peer_tls.trusted_ca_file.as_ref())),
+            ("peer-client-cert-auth", Value::Bool(listen.peer_tls.client_cert_auth)),
+            ("peer-auto-tls", Value::Bool(listen.peer_auto_tls)),
+            ("strict-reconfig-check", Value::Bool(self.cluster.strict_reconfig_check)),
+            ("auth-token-ttl", Value::Unsigned(auth.auth_token_ttl_seconds)),
+            ("bcrypt-cost", Value::Unsigned(auth.bcrypt_cost)),
+            ("max-txn-ops", Value::Unsigned(requests.max_txn_ops)),
+            ("grpc-keepalive-min-time", Value::Duration(requests.grpc_keepalive_min_time)),
+            ("grpc-keepalive-interval", Value::Duration(requests.grpc_keepalive_interval)),
+            ("grpc-keepalive-timeout", Value::Duration(requests.grpc_keepalive_timeout)),
+            ("watch-progress-notify-interval", Value::Duration(requests.watch_progress_notify_interval)),
+            ("backend-batch-interval", Value::Duration(store.backend_batch_interval)),
+            ("backend-batch-limit", Value::Unsigned(store.backend_batch_limit)),
+            ("compaction-batch-limit", Value::Unsigned(store.compaction_batch_limit)),
+            ("compaction-sleep-interval", Value::Duration(store.compaction_sleep_interval)),
+            ("audit-log", optional_path(self.audit.as_ref().map(|audit| &audit.path))),
+            ("archive", Value::text(archive.unwrap_or_default())),
+            ("archive-retention", Value::Duration(retention.unwrap_or_default())),
+        ]
     }
 
     /// The URLs, as in "now serving peer/client/metrics".

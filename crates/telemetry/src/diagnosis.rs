@@ -88,7 +88,10 @@ fn list_lengths(report: &MemberReport) -> [usize; 12] {
 }
 
 /// Diagnoses the cluster with this id. The order of the reports does not matter. The answer has no header.
-pub fn examine(id: u64, request: ExamineRequest) -> ExamineResponse {
+pub fn examine(id: u64, mut request: ExamineRequest) -> ExamineResponse {
+    if request.hides_keys {
+        request.reports.iter_mut().for_each(MemberReport::hide_keys);
+    }
     let cluster = Cluster::new(id, request.reports, request.silent_endpoints);
     let found = RULES.iter().flat_map(|rule| rule(&cluster)).collect();
     let shown = cluster.slow_requests.iter().filter(|request| request.microseconds >= SHOWN_MICROSECONDS_MIN);

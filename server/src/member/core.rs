@@ -114,6 +114,8 @@ pub struct CoreConfig {
     /// As configured; the member list may have others.
     pub advertised_peer_urls: Vec<String>,
     pub listen_peer_urls: Vec<String>,
+    /// For support bundles, without secrets.
+    pub shown_settings: Vec<String>,
     /// Name, stage and state of each feature gate.
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,
     /// Whether the gRPC health service reports NOT_SERVING during a defragmentation.

@@ -261,5 +261,5 @@ pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request:
         }
         _ => return diagnostics::answer(core, method, request).await,
     };
-    Some(ReportResponse { header: core.current_header(), reports }.encode_to_vec())
+    Some(ReportResponse { header: core.current_header(), reports, settings: Vec::new() }.encode_to_vec())
 }

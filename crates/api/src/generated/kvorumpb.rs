@@ -587,6 +587,9 @@ pub struct ExamineRequest {
     /// The caller tries the advertised client URLs itself, so the answer does not list them as not checked.
     #[prost(bool, tag = "4")]
     pub tries_client_urls: bool,
+    /// The answer names no key or prefix. A member whose ReportResponse has no settings does not know this field.
+    #[prost(bool, tag = "5")]
+    pub hides_keys: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SilentEndpoint {
@@ -676,6 +679,9 @@ pub struct ReportResponse {
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub reports: ::prost::alloc::vec::Vec<MemberReport>,
+    /// The settings of the member that answers, without secrets, such as `max-wals=5`. The values are JSON.
+    #[prost(string, repeated, tag = "3")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberReport {

@@ -65,7 +65,8 @@ impl Diagnostics<'_> {
 
     pub async fn report(&self) -> Result<Bytes, Status> {
         let reports = vec![reports::own(self.core).await];
-        Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports }))
+        let settings = self.core.config.shown_settings.clone();
+        Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports, settings }))
     }
 
     async fn examination(&self, mut request: ExamineRequest) -> Result<ExamineResponse, Status> {
