@@ -32,10 +32,12 @@ mod move_leader;
 mod options;
 mod output;
 mod page;
+mod probe;
 mod put;
 mod role;
 mod session;
 mod snapshot;
+mod support_bundle;
 mod terminal;
 mod top;
 mod txn;
@@ -90,12 +92,13 @@ pub static PROGRAM: Program = Program {
             top::COMMAND,
             console::COMMAND,
             archive::COMMAND,
+            support_bundle::COMMAND,
         ]),
         ..Command::EMPTY
     },
     // Sorted by how soon a new user needs them.
     groups: &[
-        ("When something is slow or wrong:", &["why", "top", "console"]),
+        ("When something is slow or wrong:", &["why", "top", "console", "support-bundle"]),
         ("Keys:", &["put", "get", "watch", "del", "txn", "lease"]),
         ("Cluster:", &["member", "endpoint", "move-leader", "alarm", "compaction", "defrag", "downgrade"]),
         ("Backups and copies:", &["snapshot", "archive", "make-mirror"]),
@@ -105,5 +108,5 @@ pub static PROGRAM: Program = Program {
     ],
     common_flags: global::COMMON_FLAGS,
     footer: "Use \"kvorumctl options\" for the flags that every command accepts, such as --endpoints and --user.",
-    own_commands: &["why", "top", "console", "archive"],
+    own_commands: &["why", "top", "console", "archive", "support-bundle", "replace", "wait-safe-to-stop", "wait-ready"],
 };

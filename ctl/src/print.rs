@@ -1,6 +1,7 @@
-//! Standard output, and tables formatted as etcd's tools print them.
+//! Standard output, small files, and tables formatted as etcd's tools print them.
 
 use std::io::Write as _;
+use std::path::Path;
 
 use crate::command::{EXIT_IO, Failure};
 
@@ -11,6 +12,19 @@ use crate::command::{EXIT_IO, Failure};
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut output = std::io::stdout().lock();
     output.write_all(bytes).and_then(|()| output.flush()).map_err(|_| Failure::silent(EXIT_IO))
+}
+
+/// Replaces a file in one step. Only its owner may read it.
+///
+/// # Errors
+/// Those of the file system; an existing file is then unchanged.
+pub fn write_private_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = tempfile::NamedTempFile::new_in(folder)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
 }
 
 /// A table for `-w table`: headers centred, in capitals and with spaces for underscores; cells right-aligned.

@@ -33,7 +33,8 @@ impl<F: Fn(MemberId) -> Option<u64>> Connections<F> {
     }
 }
 
-fn majority(voters: usize) -> usize {
+/// The quorum of so many voters.
+pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 

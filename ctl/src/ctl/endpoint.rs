@@ -172,7 +172,7 @@ fn cluster_of(header: Option<&ResponseHeader>) -> u64 {
 
 /// Fails if the endpoints belong to different clusters, because a client of all of them would read the data of one or the
 /// other. Cluster id 0 means unknown.
-fn check_clusters<'a>(answers: impl Iterator<Item = (&'a str, u64)>) -> Result<(), Failure> {
+pub fn check_clusters<'a>(answers: impl Iterator<Item = (&'a str, u64)>) -> Result<(), Failure> {
     let mut clusters: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for (endpoint, cluster_id) in answers.filter(|(_, cluster_id)| *cluster_id != 0) {
         clusters.entry(cluster_id).or_default().push(endpoint);

@@ -7,9 +7,6 @@ use kvorum_client::EtcdError;
 pub const NO_ANSWER: &str = "the member took the request and did not answer in time: a majority of the members may be down or \
                              unreachable. `endpoint status` with all --endpoints shows which ones answer";
 
-/// For an operand that is not the id of a member, such as its name.
-pub const MEMBER_ID: &str = "use the member's hexadecimal id: the first column of `member list`";
-
 /// None if etcd's text already says what to do.
 pub fn hint(error: EtcdError) -> Option<&'static str> {
     Some(match error {
@@ -32,12 +29,12 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
         }
         EtcdError::Unhealthy => {
             "a member can be added only while all are connected, and removed only if a connected majority remains: see `endpoint \
-             health --cluster`, and try again in a few seconds. Remove a member that is gone for good before adding its replacement"
+             health --cluster`, and try again in a few seconds. For a member that is gone for good, use `member replace`"
         }
         EtcdError::MemberNotEnoughStarted => {
             "a majority of the members would not be running: start those that `member list` shows as unstarted, or remove them"
         }
-        EtcdError::MemberNotFound => "`member list` shows the ids",
+        EtcdError::MemberNotFound => "`member list` shows the names and ids",
         EtcdError::LearnerNotReady => {
             "it is still copying data: wait until its raft index in `endpoint status --cluster` is near the leader's"
         }

@@ -1,10 +1,15 @@
 //! `member`: lists and changes the members of the cluster.
 
-use kvorum_client::MemberId;
+pub mod names;
+mod replace;
+mod restart;
+mod waiting;
+
 use kvorum_client::response::{
     Member, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
     ResponseHeader,
 };
+use kvorum_client::{Client, MemberId};
 use prost::Message as _;
 
 use super::get::is_serializable;
@@ -27,7 +32,8 @@ pub const COMMAND: Command = Command {
     examples: &[
         ("Show the members with their ids", "kvorumctl member list -w table"),
         ("Add one; prints the settings to start it with", "kvorumctl member add d --peer-urls=http://10.0.0.4:2380"),
-        ("Remove one, by its id", "kvorumctl member remove 8e9e05c52164694d"),
+        ("Remove one, by its name or id", "kvorumctl member remove d"),
+        ("Replace one that has lost its data", "kvorumctl member replace c"),
     ],
     action: Action::Group(&[
         Command {
@@ -56,14 +62,14 @@ pub const COMMAND: Command = Command {
         },
         Command {
             name: "promote",
-            operands: "<memberID>",
+            operands: "<name or ID>",
             about: "Give a learner a vote",
             action: Action::Perform(promote),
             ..Command::EMPTY
         },
         Command {
             name: "update",
-            operands: "<memberID> [options]",
+            operands: "<name or ID> [options]",
             about: "Change the peer URLs of a member",
             flags: &[PEER_URLS],
             action: Action::Perform(update),
@@ -71,11 +77,14 @@ pub const COMMAND: Command = Command {
         },
         Command {
             name: "remove",
-            operands: "<memberID>",
+            operands: "<name or ID>",
             about: "Remove a member from the cluster for good",
             action: Action::Perform(remove),
             ..Command::EMPTY
         },
+        replace::COMMAND,
+        restart::WAIT_SAFE_TO_STOP,
+        restart::WAIT_READY,
     ]),
     ..Command::EMPTY
 };
@@ -103,21 +112,23 @@ fn add(parsed: &Parsed) -> Result<(), Failure> {
         if session.printer.format != Format::Simple {
             return Ok(());
         }
-        print_bytes(start_settings(&name, parsed.value(&PEER_URLS), &answer).as_bytes())
+        let new_id = MemberId(answer.member.map_or(0, |member| member.id));
+        print_bytes(
+            format!("\n{}", start_settings(&name, parsed.value(&PEER_URLS), new_id, &answer.members)).as_bytes(),
+        )
     })
 }
 
 /// The environment variables with which to start the new member.
-fn start_settings(name: &str, urls: &str, answer: &MemberAddResponse) -> String {
-    let new_id = answer.member.as_ref().map(|member| member.id);
-    let named_urls = answer.members.iter().flat_map(|member| {
-        let name = if Some(member.id) == new_id { name } else { &member.name };
+fn start_settings(name: &str, urls: &str, new_id: MemberId, members: &[Member]) -> String {
+    let named_urls = members.iter().flat_map(|member| {
+        let name = if member.id == new_id.0 { name } else { &member.name };
         member.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
     let cluster = named_urls.collect::<Vec<_>>().join(",");
     let quote = |text: &str| golang::quote(text.as_bytes());
     format!(
-        "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
+        "ETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
         quote(name),
         quote(&cluster),
@@ -175,37 +186,41 @@ fn check_url(url: &str) -> Result<(), String> {
     if path.starts_with('/') { Err(format!("URL must not contain a path: {url}")) } else { Ok(()) }
 }
 
-/// Parses the only operand as a member id.
-fn id(parsed: &Parsed) -> Result<MemberId, Failure> {
-    let [id] = &parsed.operands[..] else {
-        return Err(Failure::usage("member ID is not provided"));
-    };
-    let bad = |error| {
-        Failure::usage(format!("bad member ID arg ({error}), expecting ID in Hex")).with_detail(super::hints::MEMBER_ID)
-    };
-    golang::parse_uint(id, 16).map(MemberId).map_err(bad)
+/// The only operand: the name or id of a member.
+fn operand(parsed: &Parsed) -> Result<&str, Failure> {
+    match &parsed.operands[..] {
+        [operand] => Ok(operand),
+        _ => Err(Failure::usage("member ID is not provided")),
+    }
+}
+
+async fn id(client: &Client, operand: &str) -> Result<MemberId, Failure> {
+    names::resolve(client, operand, |error| format!("bad member ID arg ({error}), expecting ID in Hex")).await
 }
 
 fn remove(parsed: &Parsed) -> Result<(), Failure> {
-    let id = id(parsed)?;
+    let operand = operand(parsed)?;
     session::run(parsed, async |session| {
+        let id = id(&session.client, operand).await?;
         let MemberRemoveResponse { header, members } = session.client.cluster().remove(id).await?;
         session.printer.print(&ChangeAnswer { id, change: "removed from", header, members })
     })
 }
 
 fn update(parsed: &Parsed) -> Result<(), Failure> {
-    let id = id(parsed)?;
+    let operand = operand(parsed)?;
     let urls = peer_urls(parsed)?;
     session::run(parsed, async |session| {
+        let id = id(&session.client, operand).await?;
         let MemberUpdateResponse { header, members } = session.client.cluster().update(id, &urls).await?;
         session.printer.print(&ChangeAnswer { id, change: "updated in", header, members })
     })
 }
 
 fn promote(parsed: &Parsed) -> Result<(), Failure> {
-    let id = id(parsed)?;
+    let operand = operand(parsed)?;
     session::run(parsed, async |session| {
+        let id = id(&session.client, operand).await?;
         let MemberPromoteResponse { header, members } = session.client.cluster().promote(id).await?;
         session.printer.print(&ChangeAnswer { id, change: "promoted in", header, members })
     })

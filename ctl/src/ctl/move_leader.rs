@@ -6,21 +6,18 @@ use prost::Message as _;
 
 use super::endpoint::client_at;
 use super::global::Settings;
+use super::member::names;
 use super::messages::with_header;
 use super::output::{Answer, Style, Text};
 use super::session;
 use crate::command::{Action, Command, EXIT_BAD_ARGUMENTS, Failure, Parsed};
-use kvorum_base::golang;
 
 pub const COMMAND: Command = Command {
     name: "move-leader",
-    operands: "<transferee-member-id>",
+    operands: "<name or ID>",
     about: "Make another member the leader",
-    long: "Make another member the leader. The leader must be among --endpoints. `member list` shows the ids.",
-    examples: &[(
-        "Move the leader",
-        "kvorumctl move-leader 8e9e05c52164694d --endpoints=10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379",
-    )],
+    long: "Make another member the leader. The leader must be among --endpoints.",
+    examples: &[("Move the leader", "kvorumctl move-leader m2 --endpoints=10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379")],
     action: Action::Perform(run),
     ..Command::EMPTY
 };
@@ -29,8 +26,6 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let [target] = &parsed.operands[..] else {
         return Err(Failure::usage("move-leader command needs 1 argument"));
     };
-    let bad = |error| Failure::usage(error).with_detail(super::hints::MEMBER_ID);
-    let target = MemberId(golang::parse_uint(target, 16).map_err(bad)?);
     let settings = Settings::read(parsed)?;
     session::block_on(async {
         for endpoint in &settings.endpoints {
@@ -39,6 +34,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
             if status.header.unwrap_or_default().member_id != status.leader {
                 continue;
             }
+            let target = names::resolve(&client, target, ToString::to_string).await?;
             let answer = client.maintenance().move_leader(target).await?;
             return settings.printer.print(&Moved { from: MemberId(status.leader), to: target, answer });
         }

@@ -8,8 +8,30 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::global::TlsFiles;
+use super::global::{Settings, TlsFiles};
 use kvorum_base::golang;
+
+/// The body of a page, within `--command-timeout`.
+///
+/// # Errors
+/// The error text, or the status line if that is not 200.
+pub async fn body(settings: &Settings, endpoint: &str, path: &str) -> Result<String, String> {
+    let response = tokio::time::timeout(settings.command_timeout, fetch(endpoint, path, &settings.tls)).await;
+    let response = response.map_err(|_| "no answer in time")??;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("the answer is not HTTP")?;
+    match head.split(' ').nth(1) {
+        Some("200") => Ok(body.to_owned()),
+        _ => Err(head.lines().next().unwrap_or_default().to_owned()),
+    }
+}
+
+/// The labels and value of each sample of a metric on the page `/metrics`.
+pub fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
+    metrics.lines().filter_map(move |line| {
+        let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
+        (labels.is_empty() || labels.starts_with('{')).then_some((labels, value.parse().ok()?))
+    })
+}
 
 /// Returns the response with its headers. There is no timeout here; the caller sets one.
 ///

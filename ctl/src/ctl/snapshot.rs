@@ -5,13 +5,14 @@ use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, Error, ErrorKind};
 
 use super::endpoint::client_at;
 use super::global::Settings;
 use super::output::print_bytes;
+use super::probe::{self, Prober};
 use super::session;
 use super::session::{error_text, failure, failure_saying, status_text};
 use crate::command::{Action, Command, EXIT_INTERRUPTED, Failure, Parsed};
@@ -31,8 +32,9 @@ pub const COMMAND: Command = Command {
         name: "save",
         operands: "<filename>",
         about: "Save all keys, leases, users and roles to a file",
-        long: "Save all keys, leases, users and roles to a file. --endpoints must name a single member. To make a new cluster\n\
-               from the file, run `kvorumutl snapshot restore` for each of its members.",
+        long: "Save all keys, leases, users and roles to a file. Of several endpoints, it uses a voter that has all\n\
+               committed writes and no alarm CORRUPT. A single endpoint is used in any state.\n\
+               To make a new cluster from the file, run `kvorumutl snapshot restore` for each of its members.",
         examples: &[
             ("Save a backup", "kvorumctl snapshot save backup.db"),
             ("Check it", "kvorumutl snapshot status backup.db -w table"),
@@ -49,13 +51,11 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
         return Err(Failure::usage("snapshot save expects one argument <filename>"));
     };
     let settings = Settings::read(parsed)?;
-    let [endpoint] = &settings.endpoints[..] else {
-        let endpoints: Vec<_> = settings.endpoints.iter().map(|url| kvorum_client::without_password(url)).collect();
-        let endpoints = endpoints.join(" ");
-        return Err(failed(format!("snapshot must be requested to one selected node, not multiple [{endpoints}]")));
-    };
     session::block_on(async {
-        let client = client_at(&settings, endpoint).await;
+        let client = match &settings.endpoints[..] {
+            [endpoint] => client_at(&settings, endpoint).await,
+            _ => healthy_member(&settings).await,
+        };
         let client = client.map_err(|failure| Failure { exit_code: EXIT_INTERRUPTED, ..failure })?;
         let target = Path::new(path.os_text());
         let limit = settings.long_command_timeout();
@@ -67,6 +67,25 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
         }
         print_bytes(text.as_bytes())
     })
+}
+
+/// A voter among the endpoints that has all committed writes. A follower is preferred, to spare the leader.
+async fn healthy_member(settings: &Settings) -> Result<Client, Failure> {
+    let began = Instant::now();
+    let mut prober = Prober::of_endpoints(settings)?;
+    loop {
+        let roster = prober.round().await?;
+        if let Some(chosen) = roster.healthy_voters().min_by_key(|seen| seen.leads()) {
+            eprintln!("Saving the snapshot of {} at {}", roster.name(chosen.id()), chosen.shown_endpoint());
+            return Ok(chosen.client.clone());
+        }
+        // An election may be under way.
+        if began.elapsed() >= settings.command_timeout {
+            let hint = "to save what one member has, even without a quorum, give only its endpoint";
+            return Err(failed(format!("no healthy member: {}", roster.troubles_of_endpoints())).with_detail(hint));
+        }
+        tokio::time::sleep(probe::INTERVAL).await;
+    }
 }
 
 fn failed(text: impl Into<String>) -> Failure {

@@ -1,6 +1,6 @@
 //! `why`: says in sentences what is wrong in the cluster, and what to do.
 
-mod asking;
+pub mod asking;
 mod outside;
 mod separate;
 mod unexamined;
@@ -8,6 +8,7 @@ mod unexamined;
 use std::time::Duration;
 
 use kvorum_api::Cause;
+use kvorum_api::kvorumpb::ExamineRequest;
 use kvorum_base::golang::printable;
 use kvorum_base::units;
 use kvorum_client::diagnostics::{ExamineResponse, Finding, MemberView, Severity, SlowRequest};
@@ -47,7 +48,7 @@ pub const COMMAND: Command = Command {
 fn run(parsed: &Parsed) -> Result<(), Failure> {
     let settings = Settings::read(parsed)?;
     session::block_on(async {
-        let answer = asking::examine(&settings).await?;
+        let answer = asking::examine(&settings, &ExamineRequest::default()).await?;
         settings.printer.print(&answer)?;
         if answer.findings.iter().any(|finding| Cause::of(finding) == Some(Cause::NoReport)) {
             return Err(Failure::silent(EXIT_ERROR));

@@ -6,6 +6,7 @@ mod keys;
 mod lease;
 mod maintenance;
 mod mirror;
+mod operations;
 mod server;
 mod terminal;
 mod tls;

@@ -33,28 +33,28 @@ const SILENT: &str = "no answer in time, although the port accepts connections";
 /// How long a member that stops or starts may answer at only one of its ports.
 const RESTART_TIME: Duration = Duration::from_secs(1);
 
-/// A client URL is blamed only if it fails twice.
-pub async fn examine(settings: &Settings) -> Result<ExamineResponse, Failure> {
-    let first = examine_once(settings).await?;
+/// A client URL is blamed only if it fails twice. `request` has the options for the member that makes the diagnosis.
+pub async fn examine(settings: &Settings, request: &ExamineRequest) -> Result<ExamineResponse, Failure> {
+    let first = examine_once(settings, request).await?;
     let is_about_url = |finding: &Finding| Cause::of(finding) == Some(Cause::WrongClientUrl);
     if !first.findings.iter().any(is_about_url) {
         return Ok(first);
     }
     tokio::time::sleep(RESTART_TIME).await;
-    let mut second = examine_once(settings).await?;
+    let mut second = examine_once(settings, request).await?;
     let was_found = |id: u64| first.findings.iter().any(|finding| is_about_url(finding) && finding.member_id == id);
     second.findings.retain(|finding| !is_about_url(finding) || was_found(finding.member_id));
     Ok(second)
 }
 
-async fn examine_once(settings: &Settings) -> Result<ExamineResponse, Failure> {
+async fn examine_once(settings: &Settings, request: &ExamineRequest) -> Result<ExamineResponse, Failure> {
     // Reports what is wrong with the flags.
     settings.config()?;
     let mut asking = Asking { settings, survey: Survey::default(), transports: HashMap::new(), ports: Ports::new() };
     let endpoints = settings.endpoints.iter().map(|endpoint| asking.connect(endpoint)).collect::<Result<_, _>>()?;
     let unanswered = asking.survey.ask(endpoints).await;
     let compared = asking.to_compare(&unanswered);
-    let (answer, comparison) = join(diagnose(asking, unanswered), separate::compare(&compared)).await;
+    let (answer, comparison) = join(diagnose(asking, unanswered, request), separate::compare(&compared)).await;
     match (answer, comparison) {
         (Ok(mut answer), Comparison::Incomplete) => {
             answer.not_checked.push("whether all endpoints are one cluster".to_owned());
@@ -76,13 +76,17 @@ async fn examine_once(settings: &Settings) -> Result<ExamineResponse, Failure> {
     }
 }
 
-async fn diagnose(mut asking: Asking<'_>, unanswered: Vec<Unanswered>) -> Result<ExamineResponse, Failure> {
+async fn diagnose(
+    mut asking: Asking<'_>,
+    unanswered: Vec<Unanswered>,
+    request: &ExamineRequest,
+) -> Result<ExamineResponse, Failure> {
     let settings = asking.settings;
     if asking.survey.examiner().is_none() {
         asking.ask_beyond_etcd(&unanswered).await;
     }
     let silent_endpoints = unanswered.iter().map(|silent| asking.describe(silent, false)).collect();
-    let request = ExamineRequest { silent_endpoints, tries_client_urls: true, ..ExamineRequest::default() };
+    let request = ExamineRequest { silent_endpoints, tries_client_urls: true, ..request.clone() };
     let (answer, ports) = join(asking.survey.examine(request.clone()), asking.try_ports(&unanswered)).await;
     asking.ports = ports;
     let answer = match answer {
@@ -187,19 +191,8 @@ impl<'a> Asking<'a> {
         Client::lazy(self.settings.config_at(&[endpoint.to_owned()]).ok()?).ok()
     }
 
-    /// A login needs a leader, so the password itself is the token.
-    fn config(&self, endpoint: &str) -> Result<kvorum_client::Config, Failure> {
-        let credentials = match &self.settings.credentials {
-            Credentials::Password { user, password } => {
-                &Credentials::Token(format!("Password {}.{}", STANDARD.encode(user), STANDARD.encode(password)))
-            }
-            other => other,
-        };
-        Ok(self.settings.config_of(&[endpoint.to_owned()], credentials, &self.settings.tls)?.for_diagnosis())
-    }
-
     fn connect(&mut self, endpoint: &str) -> Result<(String, Diagnostics), Failure> {
-        let config = self.config(endpoint)?;
+        let config = config(self.settings, endpoint)?;
         let transport = Http2::start(&config).map_err(|error| session::failure(EXIT_BAD_ARGUMENTS, &error))?;
         self.transports.insert(endpoint.to_owned(), transport.clone());
         Ok((endpoint.to_owned(), Diagnostics::new(&Connection::over(transport, config))))
@@ -262,7 +255,7 @@ impl<'a> Asking<'a> {
 
     /// Fails only with a definite error.
     async fn try_handshake(&self, url: &str) -> Result<(), ConnectionFailure> {
-        let config = self.config(url).map(|config| config.backoff(PORT_TIME_MAX * 2, PORT_TIME_MAX * 2));
+        let config = config(self.settings, url).map(|config| config.backoff(PORT_TIME_MAX * 2, PORT_TIME_MAX * 2));
         let Some(transport) = config.ok().and_then(|config| Http2::start(&config).ok()) else { return Ok(()) };
         let is_ready = tokio::time::timeout(PORT_TIME_MAX, transport.ready()).await.is_ok();
         definite_failure(&transport).filter(|_| !is_ready).map_or(Ok(()), Err)
@@ -316,6 +309,17 @@ impl<'a> Asking<'a> {
     }
 }
 
+/// A login needs a leader, so the password itself is the token.
+pub fn config(settings: &Settings, endpoint: &str) -> Result<kvorum_client::Config, Failure> {
+    let credentials = match &settings.credentials {
+        Credentials::Password { user, password } => {
+            &Credentials::Token(format!("Password {}.{}", STANDARD.encode(user), STANDARD.encode(password)))
+        }
+        other => other,
+    };
+    Ok(settings.config_of(&[endpoint.to_owned()], credentials, &settings.tls)?.for_diagnosis())
+}
+
 /// Whether the endpoint runs etcd, or a version without reports.
 fn is_older(silent: &Unanswered) -> bool {
     silent.error.as_ref().is_some_and(|error| error.kind() == ErrorKind::Unimplemented)
@@ -332,7 +336,7 @@ fn has_known_address(reports: &[MemberReport], url: &str) -> bool {
     reports.iter().any(|report| address(&report.endpoint) == address(url))
 }
 
-fn failure(error: &Error) -> Failure {
+pub fn failure(error: &Error) -> Failure {
     if error.is(EtcdError::AuthFailed) {
         session::failure(EXIT_BAD_CONNECTION, error)
     } else if error.is(EtcdError::PermissionDenied) {

@@ -1,0 +1,82 @@
+//! Finds the member that an operand means, by its name or its id. It never guesses between two members.
+
+use kvorum_base::golang::{self, NumberError};
+use kvorum_client::response::Member;
+use kvorum_client::{Client, ErrorKind, MemberId};
+
+use crate::command::Failure;
+
+/// The id to send. A number that fits no member is sent as it is, so that the cluster refuses it as it does for etcdctl.
+/// `no_id` words etcdctl's error for any other text.
+pub async fn resolve(
+    client: &Client,
+    operand: &str,
+    no_id: impl Fn(&NumberError) -> String,
+) -> Result<MemberId, Failure> {
+    let number = golang::parse_uint(operand, 16).map(MemberId);
+    // This list needs no leader, and an id is never used twice.
+    let mut members = match (client.cluster().members().serializable().await, &number) {
+        (Ok(list), _) => list.members,
+        (Err(error), Ok(id)) if error.kind() != ErrorKind::DeadlineExceeded => return Ok(*id),
+        (Err(error), _) => return Err(error.into()),
+    };
+    // A name may have passed to another member since.
+    if !members.iter().any(|member| is_id_of(operand, member)) {
+        members = client.cluster().members().await.map_or(members, |list| list.members);
+    }
+    match find(&members, operand)? {
+        Some(member) => Ok(MemberId(member.id)),
+        None => number.map_err(|error| Failure::usage(no_id(&error)).with_detail(listing(&members))),
+    }
+}
+
+/// # Errors
+/// If the operand fits several members.
+pub fn find<'a>(members: &'a [Member], operand: &str) -> Result<Option<&'a Member>, Failure> {
+    let fits = |member: &&Member| is_id_of(operand, member) || (!operand.is_empty() && member.name == operand);
+    let found: Vec<&Member> = members.iter().filter(fits).collect();
+    if found.len() < 2 {
+        return Ok(found.first().copied());
+    }
+    let ids: Vec<String> = found.iter().map(|member| format!("{:x} at {}", member.id, urls(member))).collect();
+    let hint = "use the id of the one that you mean. If that is also a name, write a 0 before it";
+    Err(Failure::usage(format!("{} fits several members: {}", golang::quote(operand), ids.join(", ")))
+        .with_detail(hint))
+}
+
+pub fn is_id_of(operand: &str, member: &Member) -> bool {
+    golang::parse_uint(operand, 16).is_ok_and(|id| id == member.id)
+}
+
+pub fn unknown(members: &[Member], operand: &str) -> Failure {
+    Failure::usage(format!("no member has the name or id {}", golang::quote(operand))).with_detail(listing(members))
+}
+
+fn listing(members: &[Member]) -> String {
+    let describe = |member: &Member| match &*member.name {
+        "" => format!("{:x} (at {}; it has no name until it has started)", member.id, urls(member)),
+        name => golang::printable(name).to_string(),
+    };
+    format!("the members are: {}", members.iter().map(describe).collect::<Vec<_>>().join(", "))
+}
+
+fn urls(member: &Member) -> String {
+    golang::printable(&member.peer_urls.join(",")).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operand_fits_one_member_or_none() {
+        let listed = [(0x11, "db1"), (0x12, "twin"), (0x13, "twin"), (0x14, ""), (0x15, "11"), (0x16, "16")];
+        let members = listed.map(|(id, name)| Member { id, name: name.to_owned(), ..Member::default() });
+        let found = |operand| find(&members, operand).map(|found| found.map(|member| member.id)).map_err(drop);
+        for (operand, id) in [("db1", 0x11), ("011", 0x11), ("12", 0x12), ("14", 0x14), ("15", 0x15), ("16", 0x16)] {
+            assert_eq!(found(operand), Ok(Some(id)), "{operand}");
+        }
+        assert_eq!([found(""), found("DB1"), found("17")], [Ok(None); 3]);
+        assert_eq!([found("twin"), found("11")], [Err(()); 2]);
+    }
+}

@@ -1,0 +1,278 @@
+//! `member replace`: removes a member, adds a learner, waits until that has the data, and promotes it.
+//!
+//! Each step first looks whether the member list already shows its result, so a lost answer or a repeated command does no
+//! harm. Only [`choose`] decides that a member is removed.
+
+mod plan;
+
+use std::time::{Duration, Instant, SystemTime};
+
+use futures_util::future::join_all;
+use kvorum_base::golang::printable;
+use kvorum_client::response::Member;
+use kvorum_client::{Client, Error, EtcdError, MemberId};
+use kvorum_cluster::reconfiguration::majority;
+
+use self::plan::{Plan, normal_urls};
+use super::waiting::{EXIT_REFUSED, Hold, TIMEOUT, Waiting, require_others, require_quorum};
+use super::{PEER_URLS, names, operand, peer_urls, start_settings};
+use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
+use crate::ctl::global::Settings;
+use crate::ctl::output::print_bytes;
+use crate::ctl::probe::{Roster, Trouble};
+use crate::ctl::session;
+
+/// How long a cluster in which the removal would be unsafe gets to recover, for example by an election.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+const LIMIT: Flag = TIMEOUT.or("0s");
+const NO_WAIT: Flag =
+    Flag::switch("no-wait", "end when the learner is added; the same command without this flag promotes it");
+
+pub const COMMAND: Command = Command {
+    name: "replace",
+    operands: "<name or ID> [options]",
+    about: "Replace a member by a new one with the same name",
+    long: "Replace a member by a new one with the same name: remove it, add a learner, print the settings to start that with,\n\
+           wait until it has the data, and promote it. Without --peer-urls, the new member has those of the old one.\n\n\
+           After an interruption, repeat the command. It keeps its plan in ~/.local/state/kvorumctl ($XDG_STATE_HOME); on\n\
+           another machine, add --peer-urls. So that a repetition never removes the new member, one that still runs is\n\
+           replaced only if you give its id, or other peer URLs.\n\n\
+           The exit code is 10 after --timeout, and 11 if the removal is refused, for example because it would cost the quorum.",
+    examples: &[
+        ("Replace a member that has lost its data", "kvorumctl member replace m1"),
+        ("Move one to another machine", "kvorumctl member replace m1 --peer-urls=http://10.0.0.4:2380"),
+    ],
+    flags: &[PEER_URLS, NO_WAIT, LIMIT],
+    action: Action::Perform(run),
+};
+
+fn run(parsed: &Parsed) -> Result<(), Failure> {
+    let operand = operand(parsed)?;
+    let wanted_urls = parsed.is_given(&PEER_URLS).then(|| peer_urls(parsed)).transpose()?;
+    let wanted_urls = wanted_urls.as_deref().map(normal_urls);
+    let settings = Settings::read(parsed)?;
+    session::block_on(async {
+        let mut waiting = Waiting::begin(&settings, parsed.duration(&LIMIT))?;
+        let began = Instant::now();
+        let prepare = async |roster: &Roster| match prepare(&settings, roster, operand, wanted_urls.as_deref()).await {
+            Err(Hold::Wait(reason)) if began.elapsed() > PATIENCE => Err(refusal(reason, "`why` says what to do")),
+            outcome => outcome,
+        };
+        let plan = waiting.until(prepare).await?;
+        if let Some(old_id) = plan.old_id() {
+            waiting.until(async |roster| remove(&settings, roster, old_id).await).await?;
+        }
+        let id = waiting.until(async |roster| add(roster, &plan).await).await?;
+        // In a round of its own: the new member may ask any other one for the list.
+        waiting.until(async |roster| print_start(roster, &plan, id)).await?;
+        if parsed.is_set(&NO_WAIT) {
+            return Ok(());
+        }
+        waiting.until(async |roster| promote(roster, id).await).await?;
+        waiting.until(async |roster| require_healthy(roster, id).map(drop)).await?;
+        print_bytes(format!("Member {} is replaced: {id} votes and has caught up\n", printable(&plan.name)).as_bytes())
+    })
+}
+
+fn refusal(reason: String, hint: impl Into<String>) -> Hold {
+    Failure::new(EXIT_REFUSED, format!("nothing was changed: {reason}")).with_detail(hint).into()
+}
+
+/// Makes the plan, checks all that can be checked before the removal, and saves it.
+async fn prepare(
+    settings: &Settings,
+    roster: &Roster,
+    operand: &str,
+    wanted_urls: Option<&[String]>,
+) -> Result<Plan, Hold> {
+    require_quorum(roster)?;
+    let plan = choose(settings, roster, operand, wanted_urls).await?;
+    if let Some(old) = plan.old_id().and_then(|id| roster.member(id)) {
+        check_addition(roster, old, &plan)?;
+        check_removal(settings, roster, old).await?;
+    }
+    if let Err(error) = plan.save(roster.cluster_id) {
+        let arguments = format!("{} --peer-urls={}", plan.name, plan.peer_urls.join(","));
+        eprintln!(
+            "Warning: cannot save the plan ({error}). After an interruption, run `member add {0} --learner`, unless it is \
+             listed, and `member replace {0}`",
+            printable(&arguments)
+        );
+    }
+    Ok(plan)
+}
+
+/// Continues an earlier replacement, or begins one.
+async fn choose(
+    settings: &Settings,
+    roster: &Roster,
+    operand: &str,
+    wanted_urls: Option<&[String]>,
+) -> Result<Plan, Hold> {
+    let earlier = Plan::load(roster.cluster_id, operand, &roster.members);
+    let is_wanted = |urls: &[String]| wanted_urls.is_none_or(|wanted| wanted == normal_urls(urls));
+    let is_its_learner = |member: &&Member| {
+        let is_planned = earlier.as_ref().is_some_and(|plan| plan.is_met_by(member));
+        member.is_learner
+            && member.name.is_empty()
+            && (is_planned || (wanted_urls.is_some() && is_wanted(&member.peer_urls)))
+    };
+    let Some(member) = names::find(&roster.members, operand)?.or(roster.members.iter().find(is_its_learner)) else {
+        let plan = earlier.ok_or_else(|| unknown(roster, operand))?;
+        return Ok(Plan { peer_urls: wanted_urls.map_or(plan.peer_urls, <[String]>::to_vec), ..plan });
+    };
+    let name =
+        [&*member.name, earlier.as_ref().map_or("", |plan| &plan.name)].into_iter().find(|name| !name.is_empty());
+    let begun = Plan {
+        name: name.unwrap_or(operand).to_owned(),
+        old_id: Some(member.id),
+        peer_urls: wanted_urls.unwrap_or(&member.peer_urls).to_vec(),
+        began: SystemTime::now(),
+    };
+    // Neither is true of the new member, so neither is a repetition.
+    if names::is_id_of(operand, member) || !is_wanted(&member.peer_urls) {
+        return Ok(begun);
+    }
+    let id = MemberId(member.id);
+    let name = roster.name(id);
+    let by_id = format!("to replace it all the same, give its id: `member replace {id}`");
+    let seen = roster.seen(id);
+    match earlier.filter(|plan| plan.is_met_by(member) && plan.is_recent()) {
+        Some(plan) if member.is_learner => Ok(plan),
+        Some(plan) if roster.trouble(member).is_none() => {
+            eprintln!("{name} is the new member already; {by_id}");
+            Ok(plan)
+        }
+        Some(_) => Err(refusal(format!("{name} is new, and may only be restarting"), by_id)),
+        None if member.is_learner && (seen.is_some() || member.name.is_empty()) => Ok(Plan { old_id: None, ..begun }),
+        None if seen.is_some_and(|seen| matches!(seen.trouble, Some(Trouble::Corrupt))) => Ok(begun),
+        None if seen.is_some() => Err(refusal(format!("{name} is running"), by_id)),
+        // The others notice a lost machine only after some seconds.
+        None if is_connected(settings, roster, id).await => {
+            Err(Hold::Wait(format!("{name} does not answer here, but is connected to other members; {by_id}")))
+        }
+        None => Ok(begun),
+    }
+}
+
+fn unknown(roster: &Roster, operand: &str) -> Failure {
+    let failure = names::unknown(&roster.members, operand);
+    let hint = "to continue what another machine began, give --peer-urls; if no learner is listed, `member add --learner` first";
+    let detail = format!("{}\n{hint}", failure.detail);
+    failure.with_detail(detail)
+}
+
+async fn is_connected(settings: &Settings, roster: &Roster, id: MemberId) -> bool {
+    let peers = join_all(roster.healthy_voters().map(|seen| seen.peers(settings))).await;
+    peers.iter().flatten().any(|peers| peers.contains(&id))
+}
+
+fn check_addition(roster: &Roster, old: &Member, plan: &Plan) -> Result<(), Hold> {
+    let urls = normal_urls(&plan.peer_urls);
+    for other in roster.members.iter().filter(|member| member.id != old.id) {
+        let name = roster.name(MemberId(other.id));
+        if normal_urls(&other.peer_urls).iter().any(|url| urls.contains(url)) {
+            return Err(refusal(format!("{name} has this peer URL"), "give other --peer-urls"));
+        }
+        // No call tells --max-learners. It is worth a try only if the removal costs nothing.
+        if other.is_learner && !old.is_learner && roster.trouble(old).is_none() {
+            let reason = format!("{name} is a learner, and by default a cluster takes only one");
+            return Err(refusal(reason, "promote or remove it first"));
+        }
+    }
+    Ok(())
+}
+
+async fn check_removal(settings: &Settings, roster: &Roster, old: &Member) -> Result<(), Hold> {
+    let id = MemberId(old.id);
+    match roster.voters().count() {
+        _ if old.is_learner => Ok(()),
+        1 => Err(refusal(format!("{} is the only voter", roster.name(id)), "add and promote another member first")),
+        voters => require_others(settings, roster, id, majority(voters - 1)).await,
+    }
+}
+
+async fn remove(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), Hold> {
+    require_quorum(roster)?;
+    let Some(old) = roster.member(id) else { return Ok(()) };
+    check_removal(settings, roster, old).await?;
+    let name = roster.name(id);
+    let others = roster.healthy_voters().filter(|seen| seen.id() != id);
+    let other = others.max_by_key(|seen| seen.leads()).expect("the check has found another voter");
+    // A leader that is removed hands over to nobody.
+    if let Some(leader) = roster.seen(id).filter(|seen| seen.leads() && seen.is_healthy_voter()) {
+        let maintenance = leader.client.maintenance().at(&leader.endpoint);
+        maintenance.move_leader(other.id()).await.map_err(|error| hold(roster, "the transfer of leadership", error))?;
+        eprintln!("Moved the leadership from {name} to {}", roster.name(other.id()));
+    }
+    other.client.cluster().remove(id).await.map_err(|error| hold(roster, "the removal", error))?;
+    eprintln!("Removed {name} ({id})");
+    Ok(())
+}
+
+async fn add(roster: &Roster, plan: &Plan) -> Result<MemberId, Hold> {
+    let client = leader(roster)?;
+    if let Some(member) = roster.members.iter().find(|member| plan.is_met_by(member)) {
+        return Ok(MemberId(member.id));
+    }
+    let added = client.cluster().add_learner(&plan.peer_urls).await;
+    let id = MemberId(added.map_err(|error| hold(roster, "the addition", error))?.member.map_or(0, |member| member.id));
+    eprintln!("Added the learner {id}");
+    Ok(id)
+}
+
+fn print_start(roster: &Roster, plan: &Plan, id: MemberId) -> Result<(), Hold> {
+    let member = new_member(roster, id)?;
+    if member.name.is_empty() {
+        eprintln!("Start it on an empty data directory, with its usual flags and these settings:");
+        print_bytes(start_settings(&plan.name, &member.peer_urls.join(","), id, &roster.members).as_bytes())?;
+    }
+    Ok(())
+}
+
+/// The cluster promotes a learner whose log has nine tenths of the entries, even if it is down or has applied none.
+async fn promote(roster: &Roster, id: MemberId) -> Result<(), Hold> {
+    if require_healthy(roster, id)?.is_learner {
+        let needed = majority(roster.voters().count() + 1);
+        if roster.healthy_voters().count() + 1 < needed {
+            return Err(Hold::Wait(format!("the quorum will need {needed} healthy voters: {}", roster.troubles())));
+        }
+        leader(roster)?.cluster().promote(id).await.map_err(|error| hold(roster, "the promotion", error))?;
+        eprintln!("Promoted {}", roster.name(id));
+    }
+    Ok(())
+}
+
+fn require_healthy(roster: &Roster, id: MemberId) -> Result<&Member, Hold> {
+    let member = new_member(roster, id)?;
+    roster.trouble(member).map_or(Ok(member), |trouble| Err(Hold::Wait(trouble)))
+}
+
+fn new_member(roster: &Roster, id: MemberId) -> Result<&Member, Hold> {
+    require_quorum(roster)?;
+    let removed = || Failure::new(EXIT_ERROR, format!("the new member {id} was removed meanwhile"));
+    Ok(roster.member(id).ok_or_else(removed)?)
+}
+
+/// Or any healthy voter, if the leader cannot be reached from here.
+fn leader(roster: &Roster) -> Result<&Client, Hold> {
+    require_quorum(roster)?;
+    Ok(&roster.healthy_voters().max_by_key(|seen| seen.leads()).expect("a quorum has a healthy voter").client)
+}
+
+/// Waits after an error that time cures, or that means that the roster is out of date.
+fn hold(roster: &Roster, change: &str, error: Error) -> Hold {
+    use EtcdError as E;
+    let too_early = [E::MemberNotEnoughStarted, E::LearnerNotReady];
+    let outdated = [E::MemberNotFound, E::MemberExist, E::MemberNotLearner, E::NotLeader, E::BadLeaderTransferee];
+    if !error.is_transient() && !too_early.into_iter().chain(outdated).any(|known| error.is(known)) {
+        return Hold::Fail(error.into());
+    }
+    let cause = match roster.troubles() {
+        troubles if !troubles.is_empty() => format!(": {troubles}"),
+        _ if error.is(E::Unhealthy) => ": members must have been connected for five seconds".to_owned(),
+        _ => String::new(),
+    };
+    Hold::Wait(format!("{change} is not accepted yet ({}){cause}", session::error_text(&error)))
+}

@@ -1,0 +1,96 @@
+//! Waits for a state of the cluster: probes it in rounds, says on standard error what is missing, and keeps the time limit.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvorum_client::MemberId;
+use tokio::time::{Instant, timeout_at};
+
+use crate::command::{Failure, Flag};
+use crate::ctl::global::{Settings, UNLIMITED};
+use crate::ctl::probe::{self, Prober, Roster, Seen};
+
+/// Exit codes for scripts, which differ from those of etcdctl's errors.
+pub const EXIT_TIME_LIMIT: u8 = 10;
+pub const EXIT_REFUSED: u8 = 11;
+
+pub const TIMEOUT: Flag = Flag::duration("timeout", "give up after this time, with exit code 10; 0: no limit");
+
+/// The times between two lines of progress: with another reason, and with the same.
+const LINE_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const LINE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// Why a step is not done.
+pub enum Hold {
+    /// It is tried again in the next round.
+    Wait(String),
+    Fail(Failure),
+}
+
+impl From<Failure> for Hold {
+    fn from(failure: Failure) -> Self {
+        Self::Fail(failure)
+    }
+}
+
+pub struct Waiting<'a> {
+    prober: Prober<'a>,
+    deadline: Instant,
+}
+
+impl<'a> Waiting<'a> {
+    /// `limit` is for all steps together; zero means none.
+    pub fn begin(settings: &'a Settings, limit: Duration) -> Result<Self, Failure> {
+        let deadline = Instant::now() + if limit.is_zero() { UNLIMITED } else { limit.min(UNLIMITED) };
+        Ok(Self { prober: Prober::of_cluster(settings)?, deadline })
+    }
+
+    /// Repeats a step, each time with a new roster, until it is done or fails.
+    pub async fn until<T>(&mut self, mut step: impl AsyncFnMut(&Roster) -> Result<T, Hold>) -> Result<T, Failure> {
+        let mut reason = "not all members have answered".to_owned();
+        let mut shown: Option<(String, Instant)> = None;
+        let prober = &mut self.prober;
+        let rounds = async {
+            loop {
+                reason = match step(prober.round().await?).await {
+                    Ok(done) => return Ok(done),
+                    Err(Hold::Fail(failure)) => return Err(failure),
+                    Err(Hold::Wait(reason)) => reason,
+                };
+                let interval = |last: &String| if *last == reason { LINE_INTERVAL_MAX } else { LINE_INTERVAL_MIN };
+                if shown.as_ref().is_none_or(|(last, at)| at.elapsed() >= interval(last)) {
+                    eprintln!("Waiting: {reason}");
+                    shown = Some((reason.clone(), Instant::now()));
+                }
+                tokio::time::sleep(probe::INTERVAL).await;
+            }
+        };
+        let outcome = timeout_at(self.deadline, rounds).await;
+        outcome.unwrap_or_else(|_| Err(Failure::new(EXIT_TIME_LIMIT, format!("--timeout has passed: {reason}"))))
+    }
+}
+
+/// Without a quorum, the member list may be old, so nothing is decided by it.
+pub fn require_quorum(roster: &Roster) -> Result<(), Hold> {
+    if roster.has_quorum() { Ok(()) } else { Err(Hold::Wait(format!("no voter is healthy: {}", roster.troubles()))) }
+}
+
+/// Requires so many healthy voters besides this member, and that one of them reaches that many: until now, they may all
+/// have followed the member that leaves.
+pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, needed: usize) -> Result<(), Hold> {
+    let others: Vec<&Seen> = roster.healthy_voters().filter(|seen| seen.id() != id).collect();
+    let name = roster.name(id);
+    if others.len() < needed {
+        let healthy = others.len();
+        let troubles = roster.troubles();
+        return Err(Hold::Wait(format!(
+            "without {name}, the quorum needs {needed} healthy voters and has {healthy}: {troubles}"
+        )));
+    }
+    let reached = |peers: &Vec<MemberId>| others.iter().filter(|seen| peers.contains(&seen.id())).count();
+    let peers = join_all(others.iter().map(|seen| seen.peers(settings))).await;
+    if peers.iter().any(|peers| peers.as_ref().is_none_or(|peers| 1 + reached(peers) >= needed)) {
+        return Ok(());
+    }
+    Err(Hold::Wait(format!("without {name} there is no quorum: the other voters are not connected to each other")))
+}

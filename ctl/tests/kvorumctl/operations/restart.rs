@@ -1,0 +1,77 @@
+//! The waits of a rolling restart.
+
+use kvorum_testkit::network::Flow;
+use kvorum_testkit::process::Program;
+
+use super::{SILENCE_TIMEOUT, Site};
+
+with_each_server!(
+    a_loop_stops_one_member_at_a_time,
+    small_clusters_need_consent_but_learners_do_not,
+    #[ignore = "long"]
+    members_that_are_cut_off_do_not_count,
+);
+
+async fn a_loop_stops_one_member_at_a_time(program: Program) {
+    let mut site = Site::start(&program, 3, &["--bcrypt-cost=4"]).await;
+    site.cluster.move_leader(0).await;
+    site.enable_authentication();
+    // The others are found in the member list.
+    site.endpoints = site.cluster.members[0].url().to_owned();
+    let started = site.run("member wait-safe-to-stop m-2").check(0, &["m-2 may be stopped"]).output;
+    let ready = site.spawn_until(&format!("member wait-ready m-2 --started-after {started}"), "has not restarted yet");
+    site.cluster.members[1].stop();
+
+    let safe = site.spawn_until("member wait-safe-to-stop m-3", "needs 2 healthy voters and has 1: m-2 at");
+    site.run("member wait-safe-to-stop m-3 --timeout=500ms").check(10, &["--timeout has passed"]);
+    site.run("member wait-ready m-2 --timeout=500ms").check(10, &["--timeout has passed"]);
+    // A loop that was interrupted here can be repeated.
+    assert_eq!(site.run("member wait-safe-to-stop m-2").check(0, &[]).output, "0\n");
+
+    site.cluster.members[1].restart().expect("the member starts");
+    ready.finish().check(0, &["m-2 is ready"]);
+    safe.finish().check(0, &["m-3 may be stopped"]);
+    site.run("member wait-ready m-9").check(128, &["no member has the name or id \"m-9\""]);
+    site.run("member wait-ready m-2 --started-after=").check(128, &["--started-after"]);
+    site.run("member wait-ready m-2 --user=root:wrong").check(1, &["authentication failed"]);
+}
+
+async fn small_clusters_need_consent_but_learners_do_not(program: Program) {
+    let mut site = Site::start(&program, 1, &["--bcrypt-cost=4"]).await;
+    let learner = site.cluster.join(&program, true, 0).await;
+    site.enable_authentication();
+    site.run("member wait-safe-to-stop m-1").check(11, &["--allow-downtime"]);
+    site.run("member wait-safe-to-stop m-1 --allow-downtime").check(0, &[]);
+    site.run("member wait-safe-to-stop m-2").check(0, &[]);
+    site.cluster.members[learner].stop();
+    let ready = site.spawn_until("member wait-ready m-2", "does not answer");
+    site.cluster.members[learner].restart().expect("the learner starts");
+    ready.finish().check(0, &["m-2 is ready"]);
+
+    site.run("member promote m-2").check(0, &[]);
+    site.run("member wait-ready m-2").check(0, &[]);
+    site.run("member wait-safe-to-stop m-2").check(11, &["--allow-downtime"]);
+    site.run("member wait-safe-to-stop m-2 --allow-downtime").check(0, &[]);
+}
+
+async fn members_that_are_cut_off_do_not_count(program: Program) {
+    let (site, network) = Site::with_network(&program).await;
+    // Both follow the leader, but could not elect another one.
+    network.set(1, 2, Flow::Cut);
+    network.set(2, 1, Flow::Cut);
+    kvorum_testkit::wait::until("the followers notice it", async || {
+        let outcome = site.run("member wait-safe-to-stop m-1 --timeout=3s");
+        if outcome.code == 10 && outcome.errors.contains("not connected") { Ok(()) } else { Err(outcome.errors) }
+    })
+    .await;
+    site.run("member wait-safe-to-stop m-2").check(0, &[]);
+    network.heal();
+    site.run("member wait-safe-to-stop m-1").check(0, &[]);
+
+    network.set_boundary(&[2], Flow::Open, Flow::Held);
+    let safe = site.spawn_until(&format!("member wait-safe-to-stop m-2 {SILENCE_TIMEOUT}"), "and has 1: m-3 ");
+    let ready = site.spawn_until(&format!("member wait-ready m-3 {SILENCE_TIMEOUT}"), "Waiting: m-3 ");
+    network.heal();
+    safe.finish().check(0, &[]);
+    ready.finish().check(0, &[]);
+}
