@@ -226,7 +226,9 @@ fn a_start_that_a_full_disk_prevents_says_so() {
 
 #[tokio::test]
 async fn a_start_that_misses_its_log_creates_none() {
-    let mut member = Member::start(&server(), &["--wal-dir=log-disk"]).expect("the member starts");
+    let mut member = Member::prepare(&server(), &[]);
+    member.set_flags(vec![format!("--wal-dir={}", member.folder().file("log-disk"))]);
+    member.restart().expect("the member starts");
     member.client().put("key", "value").await;
     member.stop();
     member.set_flags(Vec::new());
