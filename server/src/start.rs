@@ -159,7 +159,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         lock_memory()?;
     }
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
-    core.backend.note_size(opened.backend.size_bytes(), opened.backend.size_in_use_bytes());
+    core.backend.note_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
     archive::mark_if_forced(config, &core)?;
     if let Some(destination) = archive {

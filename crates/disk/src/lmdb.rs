@@ -47,7 +47,7 @@ pub use generations::{LiveDatabase, PreparedGeneration, ReclaimStatus, RemovedGe
 pub use map_size::ADDRESS_SPACE_SHARES;
 pub use record_stream::RecordStream;
 pub use shrink::{SHRINK_SPARE_BYTES, Shrink};
-pub use sizes::record_bytes;
+pub use sizes::{Sizes, record_bytes};
 pub use truncation::{Truncation, find_truncation};
 pub(crate) use truncation::{is_lmdb, live_file};
 

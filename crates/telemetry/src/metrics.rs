@@ -170,7 +170,7 @@ metrics! {
     wal_write_bytes_total: Gauge = "etcd_disk_wal_write_bytes_total" as gauge;
     /// Duration of writes to the write-ahead log without the fsync, in seconds.
     wal_write_seconds: Histogram(DISK_BUCKETS) = "etcd_disk_wal_write_duration_seconds" as histogram;
-    /// Size of the backend on disk, in bytes.
+    /// Size of the data in the backend, and of what a defragmentation frees, in bytes.
     db_total_size_bytes: Gauge = "etcd_mvcc_db_total_size_in_bytes" as gauge;
     /// Size of the data in the backend, in bytes.
     db_total_size_in_use_bytes: Gauge = "etcd_mvcc_db_total_size_in_use_in_bytes" as gauge;
@@ -236,6 +236,8 @@ metrics! {
     overload_refusals_total: Counter = "kvorum_overload_refusals_total" as counter;
     /// Calls refused because the request or its reply was too large.
     size_refusals_total: Counter = "kvorum_size_refusals_total" as counter;
+    /// Size of the database file, in bytes.
+    db_file_size_bytes: Gauge = "kvorum_db_file_size_bytes" as gauge;
     /// Whether the audit file cannot be written.
     audit_failing: Gauge = "kvorum_audit_failing" as gauge;
     /// Log entries without a line in the audit file, because it could not be written.

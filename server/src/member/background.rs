@@ -138,9 +138,9 @@ impl BackendThread {
         if !is_empty {
             self.core.metrics.backend_commit_seconds.observe_duration(began.elapsed());
             self.core.records.timeline.end_background(moment, self.core.now_microseconds());
-            let in_use = self.backend.size_in_use_bytes();
-            self.core.backend.note_size(self.backend.size_bytes(), in_use);
-            self.core.machine().writer().set_backend_size(in_use);
+            let sizes = self.backend.generation().sizes();
+            self.core.backend.note_size(sizes);
+            self.core.machine().writer().set_backend_size(sizes.in_use_bytes);
         }
         self.core.backend.note_commit();
         drop(gate);

@@ -186,9 +186,9 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink) -> Result<(),
         core.fail(error.to_string());
         error.to_string()
     })?;
-    let in_use = backend.size_in_use_bytes();
-    core.backend.note_size(backend.size_bytes(), in_use);
-    core.machine().writer().set_backend_size(in_use);
+    let sizes = backend.generation().sizes();
+    core.backend.note_size(sizes);
+    core.machine().writer().set_backend_size(sizes.in_use_bytes);
     drop(no_commit);
     remove(retired, || core.is_stopping());
     Ok(())

@@ -55,7 +55,7 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
         revision: core.reader.revision(),
         commit_index: core.status.commit_index().0,
         applied_index: core.reader.applied_index().0,
-        db_size: signed(core.backend.size_bytes()),
+        db_size: signed(core.backend.total_bytes()),
         db_size_in_use: signed(core.backend.in_use_bytes()),
         db_size_quota: core.config.reported_quota,
         uptime_seconds: core.now().as_millis() / 1000,

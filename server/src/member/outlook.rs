@@ -281,7 +281,7 @@ impl Observer {
         let sizes = &self.core.backend;
         let quota = self.core.config.quota_bytes;
         let database = self.backend.generation();
-        let file = |name, limit| reserve(Kind::DatabaseFile, name, sizes.size_bytes(), limit);
+        let file = |name, limit| reserve(Kind::DatabaseFile, name, sizes.file_bytes(), limit);
         let mut all = vec![file("address space", database.map_bytes())];
         all.extend(getrlimit(Resource::Fsize).current.map(|limit| file("ulimit -f", limit)));
         all.extend(quota.map(|quota| reserve(Kind::Quota, reserves::QUOTA, sizes.in_use_bytes(), quota)));

@@ -20,7 +20,7 @@ use kvorum_disk::lmdb::{Exported, PreparedGeneration};
 use kvorum_disk::{FileSystem, LmdbBackend, SnapDirectory, Wal};
 use kvorum_node::{LeaseTimers, conf_state};
 use kvorum_replica::durable::{Append, Install};
-use kvorum_store::{Backend, Received, membership_v2_json};
+use kvorum_store::{Received, membership_v2_json};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
@@ -147,7 +147,7 @@ impl Snapshots {
         let members = membership_v2_json(&core.reader.members()).into();
         let record = file.save(&self.directory, members)?;
         let append = record.record(log).map_err(Fatal::Log)?;
-        core.backend.note_size(self.backend.size_bytes(), self.backend.size_in_use_bytes());
+        core.backend.note_size(self.backend.generation().sizes());
         drop(no_commit);
         tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");
         if let Some(retired) = retired {

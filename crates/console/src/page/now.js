@@ -175,7 +175,7 @@ function quotaBar({ db_size, db_size_in_use, db_size_quota }) {
   const bar = h("meter", { min: 0, max: 1, high: 0.8, optimum: 0, value: share, "aria-label": "share of the quota" });
   return h(
     "span",
-    { class: "quota", title: `${size(db_size_in_use)} in use, ${size(db_size)} on the disk` },
+    { class: "quota", title: `${size(db_size_in_use)} in use, ${size(db_size)} with free space` },
     bar,
     ` ${size(db_size)} of ${size(quota)}`,
   );

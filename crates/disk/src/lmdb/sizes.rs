@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use heed::types::{Bytes, DecodeIgnore};
 use heed::{Database, DatabaseStat, RoTxn};
-use kvorum_store::backend::BackendError;
+use kvorum_store::backend::{Backend, BackendError};
 
 use super::long_keys::original_record;
 use super::{BucketDatabase, Generation};
@@ -19,7 +19,33 @@ const ELEMENT_BYTES: usize = 16;
 /// The two meta pages of a bbolt file.
 const EMPTY_BYTES: u64 = 2 * 4096;
 
+/// The sizes of a database that a member reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sizes {
+    pub file_bytes: u64,
+    /// The records, which the quota limits.
+    pub in_use_bytes: u64,
+    /// etcd's `dbSize`. Alerts and controllers take its part beyond `in_use_bytes` for what a defragmentation frees,
+    /// so it counts free pages, but not the room that is left in the others.
+    pub total_bytes: u64,
+}
+
+impl Sizes {
+    fn new(file_bytes: u64, page_bytes: u64, in_use_bytes: u64) -> Self {
+        let free_bytes = file_bytes.saturating_sub(page_bytes);
+        // Scaled like the records, free pages have the same share of the total as of the file. Records fill at least
+        // half of their pages, unless there are hardly any.
+        let scaled = u128::from(free_bytes) * u128::from(in_use_bytes) / u128::from(page_bytes.max(1));
+        let scaled = u64::try_from(scaled).unwrap_or(free_bytes).max(free_bytes / 2);
+        Self { file_bytes, in_use_bytes, total_bytes: in_use_bytes + scaled }
+    }
+}
+
 impl Generation {
+    pub fn sizes(&self) -> Sizes {
+        Sizes::new(self.size_bytes(), self.page_bytes(), self.size_in_use_bytes())
+    }
+
     /// Size of the pages that are not free. A copy needs at most this much disk space.
     pub fn page_bytes(&self) -> u64 {
         self.page_bytes.load(Ordering::Relaxed)
@@ -45,7 +71,7 @@ impl Generation {
     }
 }
 
-/// The size in use. Tools subtract it from the size of the file, so it is never larger.
+/// The size in use, which is never larger than the file.
 pub(super) fn in_use(record_bytes: u64, page_bytes: u64) -> u64 {
     (EMPTY_BYTES + record_bytes).min(page_bytes)
 }

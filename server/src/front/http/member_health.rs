@@ -73,7 +73,8 @@ impl HealthSource for Core {
         metrics.proposals_pending.set(gauge(self.pending_proposals() as u64));
         metrics.proposals_committed_total.set(gauge(self.status.commit_index().0));
         metrics.proposals_applied_total.set(gauge(self.reader.applied_index().0));
-        metrics.db_total_size_bytes.set(gauge(self.backend.size_bytes()));
+        metrics.db_file_size_bytes.set(gauge(self.backend.file_bytes()));
+        metrics.db_total_size_bytes.set(gauge(self.backend.total_bytes()));
         metrics.db_total_size_in_use_bytes.set(gauge(self.backend.in_use_bytes()));
         metrics.quota_backend_bytes.set(self.config.reported_quota);
         metrics.current_revision.set(self.reader.revision());

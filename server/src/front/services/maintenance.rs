@@ -40,7 +40,7 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
     Ok(frame_of(&StatusResponse {
         header: core.current_header(),
         version: ETCD_VERSION.to_owned(),
-        db_size: i64::try_from(core.backend.size_bytes()).unwrap_or(i64::MAX),
+        db_size: i64::try_from(core.backend.total_bytes()).unwrap_or(i64::MAX),
         leader: MemberId::to_wire(core.leader()),
         raft_index: core.status.commit_index().0,
         raft_term: core.term().0,

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kvorum_api::{EtcdError, LogIndex};
+use kvorum_disk::lmdb::Sizes;
 use kvorum_replica::limits::DATABASE_BACKLOG_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -21,7 +22,8 @@ const OPERATION_BYTES: usize = 64;
 #[derive(Default)]
 pub struct BackendProgress {
     schedule: Mutex<CommitSchedule>,
-    size_bytes: AtomicU64,
+    file_bytes: AtomicU64,
+    total_bytes: AtomicU64,
     in_use_bytes: AtomicU64,
     /// About the memory of the changes that were applied since the last commit began.
     backlog_bytes: AtomicUsize,
@@ -55,17 +57,23 @@ impl BackendProgress {
         Self { schedule: Mutex::new(schedule), ..Self::default() }
     }
 
-    pub fn size_bytes(&self) -> u64 {
-        self.size_bytes.load(Ordering::Relaxed)
+    pub fn file_bytes(&self) -> u64 {
+        self.file_bytes.load(Ordering::Relaxed)
+    }
+
+    /// See [`Sizes::total_bytes`].
+    pub fn total_bytes(&self) -> u64 {
+        self.total_bytes.load(Ordering::Relaxed)
     }
 
     pub fn in_use_bytes(&self) -> u64 {
         self.in_use_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn note_size(&self, size_bytes: u64, in_use_bytes: u64) {
-        self.size_bytes.store(size_bytes, Ordering::Relaxed);
-        self.in_use_bytes.store(in_use_bytes, Ordering::Relaxed);
+    pub fn note_size(&self, sizes: Sizes) {
+        self.file_bytes.store(sizes.file_bytes, Ordering::Relaxed);
+        self.total_bytes.store(sizes.total_bytes, Ordering::Relaxed);
+        self.in_use_bytes.store(sizes.in_use_bytes, Ordering::Relaxed);
     }
 
     /// Updates the applied changes that are not part of a commit yet. Writes wait if they are too many, so a commit is

@@ -20,6 +20,37 @@ async fn defragment(client: Client) -> pb::DefragmentResponse {
     client.maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation").into_inner()
 }
 
+async fn file_bytes(client: &Client) -> f64 {
+    let (_, _, page) = raw::http1(&client.address, "GET", "/metrics").await;
+    kvorum_testkit::http::metric_in(&page, "kvorum_db_file_size_bytes").expect("the file has a size")
+}
+
+/// etcd's alert and OpenShift's controller defragment when about half of `dbSize` is not in use.
+#[test]
+fn the_reported_sizes_say_what_a_defragmentation_frees() {
+    let free_share = |status: pb::StatusResponse| 1.0 - status.db_size_in_use as f64 / status.db_size as f64;
+    // Values that share a page, that leave half of theirs empty, and that fill several.
+    for value_bytes in [500, 2_100, 12_000] {
+        run(async {
+            let member = start();
+            let client = member.client();
+            let value = "v".repeat(value_bytes);
+            let mut revision = 0;
+            for number in 0..400 {
+                revision = client.put(&format!("key-{}", number % 200), &value).await;
+            }
+            client.compact(revision, true).await.expect("a compaction succeeds");
+            let promised = free_share(client.status().await);
+            let before = file_bytes(&client).await;
+            defragment(client.clone()).await;
+            let freed = 1.0 - file_bytes(&client).await / before;
+            assert!(freed > 0.3 && (promised - freed).abs() < 0.1, "{value_bytes}: {promised} promised, {freed} freed");
+            let left = free_share(client.status().await);
+            assert!(left < 0.1, "{value_bytes}: {left} seem free");
+        });
+    }
+}
+
 #[test]
 fn the_database_file_shrinks_while_clients_work() {
     run(async {
@@ -33,7 +64,7 @@ fn the_database_file_shrinks_while_clients_work() {
         // revision.
         let revision = client.put("behind", "x").await;
         let before = client.status().await;
-        assert!(before.db_size > 8_000_000 && before.db_size_in_use < 2_000_000, "{before:?}");
+        assert!(file_bytes(&client).await > 8e6 && before.db_size_in_use < 2_000_000, "{before:?}");
         let mut watch = client.watch(pb::WatchCreateRequest { start_revision: revision, ..watch_all() }).await;
         let fingerprint = client.fingerprint().await;
 
@@ -47,7 +78,7 @@ fn the_database_file_shrinks_while_clients_work() {
         let (first, second) = both.await.expect("both requests finish");
         assert_eq!((first.header, second.header), (None, None));
         let after = client.status().await;
-        assert!(after.db_size < 3_000_000 && after.db_size >= after.db_size_in_use, "{after:?}");
+        assert!(file_bytes(&client).await < 3e6 && after.db_size >= after.db_size_in_use, "{after:?}");
         let (_, _, metrics) = raw::http1(&client.address, "GET", "/metrics").await;
         assert!(
             metrics.contains("\netcd_disk_backend_defrag_duration_seconds_count 1\n"),

@@ -2,14 +2,13 @@
 //! `--keys` revisions (1,000,000), so most of the file is free. Puts and ranges continue at a fixed moderate rate,
 //! first alone, then until `Maintenance.Defragment` on another connection is answered.
 
-use kvorum_api::etcdserverpb::{CompactionRequest, DefragmentRequest, StatusRequest, StatusResponse};
-use prost::Message;
+use kvorum_api::etcdserverpb::{CompactionRequest, DefragmentRequest};
 
+use super::recovery::file_bytes;
 use super::{Case, beside};
 use crate::device::Counter;
 use crate::figures::{Figure, Row};
-use crate::requests::{COMPACT, DEFRAGMENT, STATUS};
-use crate::server::Server;
+use crate::requests::{COMPACT, DEFRAGMENT};
 use crate::trial::Trial;
 use crate::wire;
 
@@ -32,18 +31,12 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let what = "while the database is shrunk";
     let mut rows = beside::rows_of("put", 0, what, &quiet, &during);
     rows.extend(beside::rows_of("range", 1, what, &quiet, &during));
-    rows.push(Row::new("the database before the shrink").with(Figure::FileSize, before as f64));
+    rows.push(Row::new("the database before the shrink").with(Figure::FileSize, before));
     rows.push(
         Row::new(format!("the shrink after {} revisions were compacted", trial.keys))
-            .with(Figure::FileSize, after as f64)
+            .with(Figure::FileSize, after)
             .with(Figure::UntilFinished, during.elapsed().as_secs_f64())
             .with_known(Figure::Written, written),
     );
     Ok(rows)
-}
-
-fn file_bytes(trial: &Trial, server: &Server) -> Result<i64, String> {
-    let reply = trial.call(server, STATUS, wire::frame(&StatusRequest::default()))?;
-    let reply = StatusResponse::decode(reply).map_err(|error| format!("StatusResponse: {error}"))?;
-    Ok(reply.db_size)
 }

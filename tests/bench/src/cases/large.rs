@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kvorum_testkit::usage;
 
 use super::Case;
-use super::recovery::{join, status, with_memory};
+use super::recovery::{file_bytes, join, with_memory};
 use crate::control::Control;
 use crate::figures::{Figure, Row};
 use crate::server::Server;
@@ -51,7 +51,7 @@ fn fill(trial: &Trial, server: &Server) -> Result<Row, String> {
     let row = Row::new(format!("{} new keys of {VALUE_BYTES} B", trial.keys))
         .with(Figure::PerSecond, keys / elapsed.as_secs_f64())
         .with(Figure::ServerCpu, cpu.as_secs_f64() / keys * 1e5)
-        .with(Figure::FileSize, status(trial, server)?.db_size as f64);
+        .with(Figure::FileSize, file_bytes(trial, server)?);
     with_memory(row, server)
 }
 

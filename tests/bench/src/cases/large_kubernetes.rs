@@ -77,18 +77,18 @@ fn peaks(trial: &Trial, server: &Server, control: &Control) -> Result<Row, Strin
     let end = Instant::now() + trial.time;
     let mut anonymous_bytes = 0;
     let mut in_use_bytes = 0;
-    let mut file_bytes = 0;
+    let mut file_bytes = 0.0_f64;
     while let Some(left) = end.checked_duration_since(Instant::now()) {
         control.wait(left.min(SAMPLING_INTERVAL))?;
         let status = recovery::status(trial, server)?;
         anonymous_bytes = anonymous_bytes.max(usage::memory(server.pid())?.anonymous_bytes);
         in_use_bytes = in_use_bytes.max(status.db_size_in_use);
-        file_bytes = file_bytes.max(status.db_size);
+        file_bytes = file_bytes.max(recovery::file_bytes(trial, server)?);
     }
     Ok(Row::default()
         .with(Figure::AnonymousMemory, anonymous_bytes as f64)
-        .with(Figure::FileSize, file_bytes as f64)
-        .with(Figure::FileOverInUse, file_bytes as f64 / in_use_bytes as f64))
+        .with(Figure::FileSize, file_bytes)
+        .with(Figure::FileOverInUse, file_bytes / in_use_bytes as f64))
 }
 
 fn latencies(seen: &Seen, size: &str) -> Vec<Row> {

@@ -48,7 +48,7 @@ pub fn join(trial: &Trial, server: &Server, label: String) -> Result<(Row, Serve
     let row = Row::new(label)
         .with(Figure::UntilFinished, took.as_secs_f64())
         .with(Figure::Transfers, count("success") + count("failures"))
-        .with(Figure::FileSize, status(trial, &joining)?.db_size as f64)
+        .with(Figure::FileSize, file_bytes(trial, &joining)?)
         .with(Figure::PeakDisk, peak_bytes as f64);
     Ok((with_memory(row, &joining)?, joining))
 }
@@ -93,6 +93,14 @@ pub fn with_memory(row: Row, server: &Server) -> Result<Row, String> {
 pub fn status(trial: &Trial, server: &Server) -> Result<StatusResponse, String> {
     let reply = trial.call(server, STATUS, wire::frame(&StatusRequest::default()))?;
     StatusResponse::decode(reply).map_err(|error| format!("StatusResponse: {error}"))
+}
+
+/// The size of the database file. etcd reports it as `dbSize`.
+pub fn file_bytes(trial: &Trial, server: &Server) -> Result<f64, String> {
+    match http::metric(server.member.url(), "kvorum_db_file_size_bytes") {
+        Some(bytes) => Ok(bytes),
+        None => Ok(status(trial, server)?.db_size as f64),
+    }
 }
 
 /// All files below a folder, with the space that each takes. A running member may remove some meanwhile.
