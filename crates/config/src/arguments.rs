@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::flags::{self, FLAGS, Flag, Kind, ValueError};
 use super::gates::GateSettings;
 use super::old_names::{self, OldName};
+use super::packages::is_package;
 use super::{ConfigError, Failure, Mistake, Notice};
 use kvorum_base::golang::{self, NumberError, NumberErrorReason, quote};
 use kvorum_base::urls::{self, Url};
@@ -124,6 +125,12 @@ impl Values {
         environment: &[(String, String)],
         notices: &mut Vec<Notice>,
     ) -> Result<(), Failure> {
+        let (packages, environment): (Vec<_>, Vec<_>) =
+            environment.iter().partition(|(name, value)| name == "ETCD_ARCHIVE" && is_package(value));
+        for (name, _) in packages {
+            let message = "ignored a variable that names a package; to keep an archive there, use --archive";
+            notices.push(Notice::new(Level::Warn, message, vec![("environment-variable", LogValue::text(name))]));
+        }
         let shadowed: BTreeSet<String> = self.given.iter().map(|name| variable_of(name)).collect();
         let mut used = BTreeSet::new();
         let mut invalid = None;
@@ -155,7 +162,7 @@ impl Values {
             used.insert(variable.clone());
             self.leftovers.push((old, value.clone()));
         }
-        for (name, value) in environment.iter().filter(|(name, _)| !used.contains(name)) {
+        for (name, _) in environment.iter().filter(|(name, _)| !used.contains(name)) {
             if shadowed.contains(name) {
                 return Err(Failure::Fatal {
                     message: CONFLICT.to_owned(),
@@ -164,7 +171,8 @@ impl Values {
                 });
             }
             if name.starts_with("ETCD_") {
-                let fields = vec![("environment-variable", LogValue::Text(format!("{name}={value}")))];
+                // Its value may be a secret of another program.
+                let fields = vec![("environment-variable", LogValue::text(name))];
                 notices.push(Notice::new(Level::Warn, "unrecognized environment variable", fields));
             }
         }

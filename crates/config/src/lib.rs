@@ -25,6 +25,7 @@ pub mod machine;
 pub mod memory;
 mod notices;
 mod old_names;
+mod packages;
 mod parsing;
 mod tls;
 mod types;

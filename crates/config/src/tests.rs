@@ -599,7 +599,7 @@ fn environment_variables() {
             (Level::Info, used, &LogValue::text("ETCD_NAME")),
             (Level::Info, used, &LogValue::text("ETCD_PRE_VOTE")),
             (Level::Info, used, &LogValue::text("ETCD_V")),
-            (Level::Warn, "unrecognized environment variable", &LogValue::text("ETCD_DATA_DIR=")),
+            (Level::Warn, "unrecognized environment variable", &LogValue::text("ETCD_DATA_DIR")),
             (Level::Warn, "'data-dir' was empty; using default", &LogValue::text("x.etcd")),
         ]
     );

@@ -47,3 +47,32 @@ fn settings_that_would_lose_or_expose_the_archive_are_refused() {
     let logged = without_secrets(&words("--archive s3://id:secret@a --archive-recipient=AGE-SECRET-KEY-1"));
     assert_eq!(logged, ["--archive", "***", "--archive-recipient=***"]);
 }
+
+#[test]
+fn the_name_of_a_download_in_the_variable_is_no_archive() {
+    let location = |line, value: &str| match parse(&words(line), &pairs(&[("ETCD_ARCHIVE", value)])) {
+        Ok(Command::Serve { config, .. }) => config.archive.map(|archive| archive.location),
+        _ => panic!("no start with {value}"),
+    };
+    for package in [
+        "etcd-v3.7.1-linux-amd64.tar.gz",
+        "/tmp/etcd.TGZ",
+        "etcd-v3.7.1-darwin-arm64.zip",
+        "etcd-v3.7.1-linux-amd64",
+        "https://example.com/v3.7.1/etcd-v3.7.1-linux-amd64.tar.gz",
+    ] {
+        assert_eq!(location("", package), None, "{package}");
+        assert_eq!(location("--archive backups", package).as_deref(), Some("backups"), "{package}");
+    }
+    let folder = tempfile::Builder::new().suffix(".tar").tempdir().expect("a folder");
+    for place in ["backups", "/mnt/etcd-archive", "s3://backups/a.zip", &folder.path().to_string_lossy()] {
+        assert_eq!(location("", place).as_deref(), Some(place));
+    }
+}
+
+#[test]
+fn an_unknown_variable_is_named_without_its_value() {
+    let environment = pairs(&[("ETCD_ROOT_PASSWORD", "secret")]);
+    let Ok(Command::Serve { notices, .. }) = parse(&[], &environment) else { panic!("no start") };
+    assert_eq!(notices[0].fields, [("environment-variable", LogValue::text("ETCD_ROOT_PASSWORD"))]);
+}

@@ -24,8 +24,7 @@ pub(super) fn report_notices(notices: &[Notice], findings: &mut Findings<'_>) {
 
 pub(super) fn with_fields(message: &str, fields: &[(&str, Value)]) -> String {
     let field = |(name, value): &(&str, Value)| match value {
-        // Its value may be a secret of another program.
-        Value::Text(text) if *name == "environment-variable" => text.split('=').next().unwrap_or_default().to_owned(),
+        Value::Text(text) if *name == "environment-variable" => text.clone(),
         Value::Text(text) => format!("{name}: {text}"),
         Value::List(items) => format!("{name}: {}", items.join(",")),
         other => format!("{name}: {}", other.to_json()),

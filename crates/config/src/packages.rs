@@ -1,0 +1,23 @@
+//! Recognizes the name of a download in `ETCD_ARCHIVE`, where scripts that install etcd keep it.
+
+use std::path::Path;
+
+const ENDINGS: [&str; 9] = [".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2", ".tar.zst", ".zip", ".deb", ".rpm"];
+
+/// Whether a value names a package rather than a place for backups. An existing folder and the URL of a store keep
+/// their meaning, whatever their ending.
+pub(super) fn is_package(value: &str) -> bool {
+    let lowercase = value.to_ascii_lowercase();
+    let has_ending = ENDINGS.iter().any(|ending| lowercase.ends_with(ending));
+    match lowercase.split_once("://") {
+        Some((scheme, _)) => has_ending && matches!(scheme, "http" | "https" | "ftp"),
+        // A script unpacks the release into a folder of that name.
+        None => is_release_name(&lowercase) || (has_ending && !Path::new(value).is_dir()),
+    }
+}
+
+/// Such as `etcd-v3.7.1-linux-amd64`, to which a script adds the ending.
+fn is_release_name(value: &str) -> bool {
+    let name = value.rsplit('/').next().unwrap_or(value);
+    name.starts_with("etcd-") && ["-linux-", "-darwin-"].iter().any(|system| name.contains(system))
+}
