@@ -58,6 +58,9 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
     let stored = data::check(&config, &mut report.about("data"));
     let members = stored.as_ref().map(|stored| stored.members);
     certificates::check(&config, members, &mut report.about("certificates"));
+    if stored.is_some() {
+        report.about("backups").warn("member/snap/db will be gone: scripts that copy it must use `snapshot save`");
+    }
     let sizes = stored.and_then(|stored| stored.sizes);
     resources::check_disk(&config, sizes, &mut report.about("disk"));
     resources::check_quota(&config, sizes, &mut report.about("quota"));

@@ -81,6 +81,7 @@ async fn the_check_works_beside_etcd_and_predicts_the_take_over() {
     member.stop();
     member.restart().expect("etcd restarts");
     assert_finding(&flags(&member, &[]), 0, "ok data", "db was written by etcd 3.");
+    assert_finding(&flags(&member, &[]), 0, "warning backups", "member/snap/db");
     member.client().put("after", b"1").await;
     member.signal(Signal::STOP);
     assert_finding(&flags(&member, &[]), 0, "ok quota", "of the quota of 2.1 GB");
