@@ -1,6 +1,11 @@
 //! Plain HTTP responses as Go's library and etcd write them, for the client port, the peer port and the proxy.
 
+use std::io::Read as _;
+
 use bytes::Bytes;
+use flate2::Compression;
+use flate2::bufread::GzEncoder;
+use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode, Uri};
 use kvorum_base::golang::json::Object;
 
@@ -46,6 +51,28 @@ pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Bytes>> {
     let mut response = answer(StatusCode::TEMPORARY_REDIRECT, TEXT, Bytes::new());
     response.headers_mut().insert(http::header::LOCATION, HeaderValue::try_from(location).ok()?);
     Some(response)
+}
+
+/// Compresses a page of metrics if the request accepts gzip, as Prometheus does. Other responses stay as they are.
+pub fn compress_metrics(request: &Parts, mut response: Response<Bytes>) -> Response<Bytes> {
+    let lists = request.headers.get_all(http::header::ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
+    let is_wanted = lists.flat_map(|list| list.split(',')).any(accepts_gzip);
+    if !(is_wanted && request.uri.path().ends_with("/metrics") && response.status() == StatusCode::OK) {
+        return response;
+    }
+    let mut compressed = Vec::new();
+    if GzEncoder::new(&response.body()[..], Compression::fast()).read_to_end(&mut compressed).is_ok() {
+        *response.body_mut() = compressed.into();
+        response.headers_mut().insert(http::header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    response
+}
+
+/// For one item of `Accept-Encoding`, such as `gzip;q=0.5`. The weight 0 forbids a coding.
+fn accepts_gzip(item: &str) -> bool {
+    let (coding, parameter) = item.split_once(';').unwrap_or((item, ""));
+    let weight = parameter.trim().strip_prefix("q=").and_then(|weight| weight.parse::<f32>().ok());
+    coding.trim().eq_ignore_ascii_case("gzip") && weight.is_none_or(|weight| weight > 0.0)
 }
 
 pub fn set_nosniff(response: &mut Response<Bytes>) {

@@ -15,7 +15,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kvorum_client::transport::open_socket;
 use kvorum_client::{Client, EtcdError, Tls};
 use kvorum_net::origins::ForeignPage;
-use kvorum_net::pages::{HEAD_BYTES_MAX, METRICS_TEXT, TEXT, answer, failure, health_body, redirect_to_clean_path};
+use kvorum_net::pages::{
+    HEAD_BYTES_MAX, METRICS_TEXT, TEXT, answer, compress_metrics, failure, health_body, redirect_to_clean_path,
+};
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
@@ -72,7 +74,7 @@ pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_cert
                 let page = kvorum_profiles::respond(&head, BodyDataStream::new(body)).await;
                 return Ok::<_, Infallible>(page.map(Full::new));
             }
-            Ok(pages.respond(&head.method, path, is_secure).await.map(Full::new))
+            Ok(compress_metrics(&head, pages.respond(&head.method, path, is_secure).await).map(Full::new))
         }
     });
     let mut server = hyper::server::conn::http1::Builder::new();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use kvorum_api::EtcdError;
-use kvorum_net::pages::{failure, redirect_to_clean_path};
+use kvorum_net::pages::{compress_metrics, failure, redirect_to_clean_path};
 use kvorum_telemetry::activity::failures;
 
 use super::body::{RequestBody, ResponseBody, discard};
@@ -36,7 +36,10 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
         discard(body);
         return whole(match redirect {
             Some(redirect) => redirect,
-            None => pages::respond_to_metrics_port(core, &core.metrics, &head.method, target(head)).await,
+            None => compress_metrics(
+                head,
+                pages::respond_to_metrics_port(core, &core.metrics, &head.method, target(head)).await,
+            ),
         });
     }
     let is_call = route.is_some();
@@ -70,7 +73,7 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
         }
         _ => {
             discard(body);
-            whole(pages::respond(core, &core.metrics, &head.method, target(head)).await)
+            whole(compress_metrics(head, pages::respond(core, &core.metrics, &head.method, target(head)).await))
         }
     };
     match (response.status(), head.uri.path().split('/').nth(1).unwrap_or_default()) {
