@@ -8,10 +8,10 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION};
+use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION, VARY};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
-use kvorum_net::pages::failure;
+use kvorum_net::pages::{compress, failure};
 
 const PATH: &str = "/console";
 
@@ -70,6 +70,7 @@ const FILES: &[File] = files![
     SCRIPT "scan.js",
     SCRIPT "screen.js",
     SCRIPT "search.js",
+    SCRIPT "secrets.js",
     SCRIPT "stages.js",
     SCRIPT "syntax.js",
     SCRIPT "transfer.js",
@@ -77,6 +78,8 @@ const FILES: &[File] = files![
     SCRIPT "users.js",
     SCRIPT "values.js",
     SCRIPT "watch.js",
+    SCRIPT "yaml-check.js",
+    SCRIPT "yaml-text.js",
 ];
 
 /// A browser that obeys these headers runs no script but the console's files, even if a key or value got into the page as
@@ -127,7 +130,7 @@ fn respond_with(page: &File, head: &Parts) -> Response<Bytes> {
     // Browsers ask whether their copy is still valid, so that nobody sees a page of two versions after an update.
     let mut hasher = DefaultHasher::new();
     hasher.write(file.content.as_bytes());
-    let tag = format!("\"{:016x}\"", hasher.finish());
+    let tag = format!("W/\"{:016x}\"", hasher.finish());
     let is_known = head.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
     let content = if is_known { "" } else { file.content };
     let mut response = Response::new(Bytes::from_static(content.as_bytes()));
@@ -138,8 +141,9 @@ fn respond_with(page: &File, head: &Parts) -> Response<Bytes> {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(file.content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(ETAG, HeaderValue::from_str(&tag).expect("hexadecimal digits are allowed"));
+    headers.insert(VARY, HeaderValue::from_static("accept-encoding"));
     headers.extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    response
+    compress(head, response)
 }
 
 fn redirect() -> Response<Bytes> {
@@ -153,11 +157,11 @@ fn redirect() -> Response<Bytes> {
 mod tests {
     use super::*;
 
-    /// The page must load quickly over a bad connection, too.
-    const BYTES_MAX: usize = 200_000;
+    /// What a browser receives. The page must load quickly over a bad connection, too.
+    const BYTES_MAX: usize = 120_000;
 
     fn get(path: &str, known: Option<HeaderValue>) -> Response<Bytes> {
-        let mut request = http::Request::get(path);
+        let mut request = http::Request::get(path).header(http::header::ACCEPT_ENCODING, "gzip, deflate");
         if let Some(known) = known {
             request = request.header(IF_NONE_MATCH, known);
         }
@@ -166,8 +170,8 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_loads_nothing_that_is_missing() {
-        let bytes: usize = FILES.iter().map(|file| file.content.len()).sum();
-        assert!(bytes + PAGE.content.len() < BYTES_MAX, "{bytes}");
+        let bytes: usize = FILES.iter().map(|file| get(&format!("/console/{}", file.name), None).body().len()).sum();
+        assert!(bytes + get(PATH, None).body().len() < BYTES_MAX, "{bytes}");
         let page = PAGE.content;
         let linked: Vec<&str> = page.split('"').filter_map(|text| text.strip_prefix("console/")).collect();
         for file in FILES {

@@ -53,11 +53,16 @@ pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Bytes>> {
     Some(response)
 }
 
-/// Compresses a page of metrics if the request accepts gzip, as Prometheus does. Other responses stay as they are.
-pub fn compress_metrics(request: &Parts, mut response: Response<Bytes>) -> Response<Bytes> {
+/// Compresses the pages of metrics, and like etcd no others.
+pub fn compress_metrics(request: &Parts, response: Response<Bytes>) -> Response<Bytes> {
+    if request.uri.path().ends_with("/metrics") { compress(request, response) } else { response }
+}
+
+/// Compresses a page if the request accepts gzip.
+pub fn compress(request: &Parts, mut response: Response<Bytes>) -> Response<Bytes> {
     let lists = request.headers.get_all(http::header::ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
     let is_wanted = lists.flat_map(|list| list.split(',')).any(accepts_gzip);
-    if !(is_wanted && request.uri.path().ends_with("/metrics") && response.status() == StatusCode::OK) {
+    if !(is_wanted && response.status() == StatusCode::OK) {
         return response;
     }
     let mut compressed = Vec::new();

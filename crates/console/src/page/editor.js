@@ -8,7 +8,8 @@ import { alertBox, errorBox, h, replace } from "./dom.js";
 import { exactField, keyField } from "./field.js";
 import { integer, number } from "./format.js";
 import { highlight, looksLikeJson, looksLikeYaml } from "./syntax.js";
-import { decode, differenceBlock, textBlock } from "./values.js";
+import { decode, differenceBlock, valueBlock } from "./values.js";
+import { yamlMistake } from "./yaml-check.js";
 
 /** @typedef {{mod_revision: string, value: Uint8Array, lease?: string, isDeleted?: boolean}} Revision */
 
@@ -18,29 +19,41 @@ const COLOURED_CHARACTERS_MAX = 20_000;
 const CHANGED = "somebody changed this key in the meantime";
 
 /**
- * A field for a value, with colours and a warning about broken JSON.
+ * What a value should be, by the name of its key.
+ * @param {string} key
+ */
+const languageOf = (key) => (key.endsWith(".json") ? "JSON" : /\.ya?ml$/.test(key) ? "YAML" : null);
+
+/** @param {string} text */
+function jsonMistake(text) {
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return error instanceof Error ? error.message : "";
+  }
+}
+
+/**
+ * A field for a value, with colours and a warning about broken JSON or YAML.
  * @param {string} id
  * @param {string} initial
- * @param {() => boolean} expectsJson whether it should be JSON, whatever it looks like
+ * @param {() => string | null} expected "JSON" or "YAML" if it should be that, whatever it looks like
  */
-function valueField(id, initial, expectsJson) {
+function valueField(id, initial, expected) {
   const { area, note, text } = exactField({ id }, initial);
   const colours = h("pre", { "aria-hidden": "true" });
   const warning = h("div", { role: "status" });
   const check = () => {
     const typed = area.value;
-    const isJson = expectsJson() || looksLikeJson(typed);
-    const isColoured = typed.length <= COLOURED_CHARACTERS_MAX && (isJson || looksLikeYaml(typed));
+    const language = expected() ?? (looksLikeJson(typed) ? "JSON" : looksLikeYaml(typed) ? "YAML" : undefined);
+    const isColoured = typed.length <= COLOURED_CHARACTERS_MAX && language !== undefined;
     area.classList.toggle("coloured", isColoured);
-    replace(colours, isColoured && highlight(`${typed}\n`, isJson ? "JSON" : "YAML"));
+    replace(colours, isColoured && highlight(`${typed}\n`, language));
     follow();
-    try {
-      if (isJson) JSON.parse(typed);
-      replace(warning);
-    } catch (error) {
-      const reason = error instanceof Error ? error.message : "";
-      replace(warning, h("p", { class: "message warn" }, `This is not valid JSON, but can be stored as it is. ${reason}`));
-    }
+    const mistake = language && (language === "JSON" ? jsonMistake(typed) : yamlMistake(typed));
+    const text = `This is not valid ${language}, but can be stored as it is. ${mistake}`;
+    replace(warning, mistake && h("p", { class: "message warn" }, text));
   };
   const follow = () => (colours.scrollTop = area.scrollTop);
   area.addEventListener("input", check);
@@ -58,7 +71,7 @@ function valueField(id, initial, expectsJson) {
  */
 export function editor(key, opened, close) {
   const { source, kind } = decode(opened.value);
-  const field = valueField("value", source ?? "", () => kind === "JSON" || printable(key).endsWith(".json"));
+  const field = valueField("value", source ?? "", () => (kind === "JSON" || kind === "YAML" ? kind : languageOf(printable(key))));
   const problem = h("div", {});
   const command = commandBox();
   const button = h("button", { class: "primary" }, "Save");
@@ -116,7 +129,7 @@ export function editor(key, opened, close) {
  */
 export function creation(prefix, done) {
   const key = keyField("field-key", prefix, true);
-  const value = valueField("field-value", "", () => key.text().endsWith(".json"));
+  const value = valueField("field-value", "", () => languageOf(key.text()));
   key.element.addEventListener("input", value.check);
   const change = () => ({ key: fromText(key.text()), revision: "0", value: fromText(value.text()) });
   return {
@@ -151,7 +164,7 @@ export function restoration(key, current, old, done) {
     title: "Restore revision",
     text: `Writes the value of revision ${integer(old.mod_revision)} as a new revision of ${printable(key)}.${lease || ""}`,
     details: current.isDeleted
-      ? textBlock(decode(old.value).text || "(empty)", "Restored value")
+      ? valueBlock(old.value, "Restored value")
       : differenceBlock(current.value, old.value, "From the current value to the restored one"),
     script: () => script(change),
     async run() {

@@ -7,7 +7,7 @@ import { alertBox, h, replace, waiting } from "./dom.js";
 import { deletion, editor, restoration } from "./editor.js";
 import { identifier, integer, number, size } from "./format.js";
 import { backLink } from "./tree.js";
-import { decode, differenceBlock, textBlock } from "./values.js";
+import { decode, differenceBlock, textBlock, valueBlock } from "./values.js";
 import { throttled, watch } from "./watch.js";
 
 const REVISIONS_PER_PAGE = 10;
@@ -144,13 +144,15 @@ function historyOf(key, { found, end }, signal, restore) {
   const draw = () => {
     const { value, mod_revision, isDeleted } = revisions[chosen];
     const compared = revisions.find((revision) => revision.mod_revision === other.value);
-    const { text, kind } = decode(value);
+    const label = `Value at revision ${integer(mod_revision)}`;
     restoreButton.hidden = chosen === 0 || Boolean(isDeleted);
     replace(
       view,
       compared
         ? differenceView(compared, revisions[chosen])
-        : textBlock(isDeleted ? "(deleted)" : text || "(empty)", `Value at revision ${integer(mod_revision)}`, kind),
+        : isDeleted
+          ? textBlock("(deleted)", label)
+          : valueBlock(value, label),
     );
     for (const [index, item] of [...list.children].entries()) {
       item.querySelector("button")?.setAttribute("aria-pressed", String(index === chosen));

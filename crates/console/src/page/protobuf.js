@@ -5,26 +5,19 @@ import { toText } from "./bytes.js";
 import { messages } from "./kubernetes.js";
 
 const NESTING_MAX = 40;
-/** Two bytes can become a long, indented line, so the text ends here. */
-const LINES_MAX = 20_000;
 
 /** Kubernetes writes this before each object: a message with the type and the object itself. */
 export const kubernetesMagic = new Uint8Array([0x6b, 0x38, 0x73, 0]);
 
-/** The object as indented text, or null if the bytes are something else. */
-export function kubernetesText(bytes) {
+/** The object as a map with its `apiVersion` and `kind`, or null if the bytes are something else. */
+export function kubernetesObject(bytes) {
   try {
     const find = (list, number) => list.find((field) => field.number === number).value;
     const envelope = fields(bytes.subarray(kubernetesMagic.length));
     const type = fields(find(envelope, 1));
     const [apiVersion, kind] = [1, 2].map((number) => toText(find(type, number)));
     const object = named(fields(find(envelope, 2)), messages.has(kind) ? kind : "Unknown", 0);
-    const lines = [`apiVersion: ${apiVersion}`, `kind: ${kind}`];
-    for (const line of mapLines(object, "")) {
-      if (lines.length === LINES_MAX) return `${lines.join("\n")}\n… (the rest is not shown)\n`;
-      lines.push(line);
-    }
-    return `${lines.join("\n")}\n`;
+    return new Map([["apiVersion", apiVersion], ["kind", kind], ...object]);
   } catch {
     return null;
   }
@@ -65,12 +58,16 @@ function fields(bytes) {
 function named(list, message, depth) {
   const result = new Map();
   for (const { number, value } of list) {
-    const { name, type } = messages.get(message)?.get(number) ?? { name: `field ${number}` };
+    const { name, type, isList } = messages.get(message)?.get(number) ?? { name: `field ${number}` };
     const decoded = types[type]?.(value) ?? (value instanceof Uint8Array ? content(value, type, depth + 1) : value);
     const known = result.get(name);
-    if (known instanceof Map && type in maps) decoded.forEach((inner, key) => known.set(key, inner));
+    // Kubernetes also stores the texts and times that nobody has set.
+    if (!isList && value.length === 0 && (decoded === "" || type === "Time")) continue;
+    if (name === "" && decoded instanceof Map) decoded.forEach((inner, key) => result.set(key, inner));
+    else if (known instanceof Map && type in maps) decoded.forEach((inner, key) => known.set(key, inner));
     else if (Array.isArray(known)) known.push(decoded);
-    else result.set(name, known === undefined ? decoded : [known, decoded]);
+    else if (known !== undefined) result.set(name, [known, decoded]);
+    else result.set(name, isList ? [decoded] : decoded);
   }
   return result;
 }
@@ -113,26 +110,4 @@ function content(bytes, message, depth) {
     }
   }
   return isText ? text : bytes;
-}
-
-/** Writes a map in the style of YAML. */
-function* mapLines(map, indent) {
-  for (const [name, values] of map) {
-    for (const value of [values].flat()) yield* valueLines(`${indent}${name}:`, value, `${indent}  `);
-  }
-}
-
-function* valueLines(label, value, indent) {
-  if (value instanceof Map) {
-    yield value.size ? label : `${label} {}`;
-    yield* mapLines(value, indent);
-  } else if (value instanceof Uint8Array) {
-    const start = Array.from(value.subarray(0, 32), (byte) => byte.toString(16).padStart(2, "0")).join(" ");
-    yield `${label} ${start}${value.length > 32 ? ` … (${value.length} bytes)` : ""}`;
-  } else if (String(value).includes("\n")) {
-    yield `${label} |`;
-    for (const line of value.split("\n")) yield indent + line;
-  } else {
-    yield `${label} ${value}`;
-  }
 }

@@ -4,8 +4,10 @@ import { equal, startsWith, toText } from "./bytes.js";
 import { differences } from "./diff.js";
 import { h, replace, verbatim } from "./dom.js";
 import { integer, size } from "./format.js";
-import { kubernetesMagic, kubernetesText } from "./protobuf.js";
+import { kubernetesMagic, kubernetesObject } from "./protobuf.js";
+import { concealed, hideSecret } from "./secrets.js";
 import { highlight, looksLikeYaml } from "./syntax.js";
+import { yamlText } from "./yaml-text.js";
 
 /** More than this is only laid out if somebody asks for it. */
 const CHARACTERS_SHOWN = 60_000;
@@ -22,17 +24,22 @@ const CONTEXT_LINES = 3;
 /**
  * Says what a value is: `{ kind, text, source, isPartial, isCrLf }`. `text` is what to show and compare, `source` the text to edit, or
  * null if the value is no text. `isPartial` means that `text` may leave something out, `isCrLf` that all lines end with
- * CRLF, which `text` does not show.
+ * CRLF, which `text` does not show. `isSecret` means that `text` hides something that it would show with `isRevealed`.
  */
-export function decode(bytes) {
+export function decode(bytes, isRevealed = false) {
   if (bytes.length === 0) return { kind: "empty", text: "", source: "" };
-  const object = startsWith(bytes, kubernetesMagic) && kubernetesText(bytes);
-  if (object) return { kind: "Kubernetes object", text: visible(object), source: null, isPartial: true };
+  const object = startsWith(bytes, kubernetesMagic) && kubernetesObject(bytes);
+  if (object) {
+    const isSecret = !isRevealed && hideSecret(object);
+    return { kind: "Kubernetes object", text: yamlText(object), source: null, isPartial: true, isSecret };
+  }
   const source = toText(bytes);
   if (source === null || /[\u0000-\u0008\u000b\u000c\u000e-\u001f]/.test(source)) {
     return { kind: "binary", text: dump(bytes), source: null, isPartial: bytes.length > DUMPED_BYTES_MAX };
   }
   const json = indentJson(source);
+  const parsed = !isRevealed && json?.includes('"Secret"') && JSON.parse(json);
+  if (hideSecret(parsed)) return { kind: "JSON", text: visible(JSON.stringify(parsed, null, 2)), source, isSecret: true };
   const isCrLf = source.includes("\r\n") && !/(?<!\r)\n/.test(source);
   const lines = isCrLf ? source.replaceAll("\r\n", "\n") : source;
   const kind = json !== null ? "JSON" : looksLikeYaml(lines) ? "YAML" : "text";
@@ -87,6 +94,13 @@ function dump(bytes) {
   return lines.join("\n");
 }
 
+/** A value as it is shown. */
+export function valueBlock(bytes, label) {
+  const draw = ({ text, kind }) => textBlock(text || "(empty)", label, kind);
+  const hidden = decode(bytes);
+  return hidden.isSecret ? concealed((isRevealed) => draw(decode(bytes, isRevealed))) : draw(hidden);
+}
+
 /** A block of text that can be scrolled with the keyboard; a long one is cut until somebody asks for the rest. */
 export function textBlock(text, label, kind = "text") {
   const language = kind === "Kubernetes object" ? "YAML" : kind;
@@ -109,10 +123,17 @@ export function textBlock(text, label, kind = "text") {
   return [block, rest];
 }
 
+const note = (text) => h("p", { class: "quiet" }, text);
+
 export function differenceBlock(before, after, label) {
-  const note = (text) => h("p", { class: "quiet" }, text);
   if (equal(before, after)) return note("The values are the same.");
-  const decoded = [before, after].map(decode);
+  const decodeBoth = (isRevealed) => [before, after].map((bytes) => decode(bytes, isRevealed));
+  const hidden = decodeBoth(false);
+  if (!hidden.some(({ isSecret }) => isSecret)) return comparison(hidden, label);
+  return concealed((isRevealed) => comparison(decodeBoth(isRevealed), label));
+}
+
+function comparison(decoded, label) {
   const [old, now] = decoded.map(({ text }) => text.slice(0, COMPARED_CHARACTERS_MAX));
   const [wasCrLf, isCrLf] = decoded.map((value) => Boolean(value.isCrLf));
   const ends = wasCrLf !== isCrLf && note(`Only the ${isCrLf ? "second" : "first"} value ends its lines with CRLF.`);
