@@ -2,7 +2,8 @@
 // that people can repeat it in a script.
 
 import { printable, printableText } from "./bytes.js";
-import { alertBox, h, replace, verbatim } from "./dom.js";
+import { alertBox, h, keepFocus, replace, verbatim } from "./dom.js";
+import { mayDiscard } from "./field.js";
 import { integer, kvorumctl } from "./format.js";
 
 export const NAMES_SHOWN = 1000;
@@ -71,6 +72,10 @@ export function openAction({ title, text, details, fields = [], confirm, command
       refresh();
     }
   };
+  const cancel = (event) => {
+    event.preventDefault();
+    if (mayDiscard(form)) dialog.close();
+  };
   const form = h(
     "form",
     { onsubmit: submit, oninput: refresh },
@@ -81,9 +86,17 @@ export function openAction({ title, text, details, fields = [], confirm, command
     typed && [h("label", { for: "confirm" }, "To confirm, type ", h("code", {}, confirm)), typed],
     shownCommand.element,
     problem,
-    h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), button),
+    h("div", { class: "buttons" }, h("button", { type: "button", onclick: cancel }, "Cancel"), button),
   );
-  const dialog = h("dialog", { "aria-labelledby": "action", onclose: () => (closing.abort(), dialog.remove()) }, form);
+  const restoreFocus = keepFocus(document.querySelector("main"));
+  const onclose = () => {
+    closing.abort();
+    dialog.remove();
+    restoreFocus();
+  };
+  // After a second Escape, a browser closes a dialog without the event "cancel".
+  const onkeydown = (event) => event.key === "Escape" && !event.isComposing && cancel(event);
+  const dialog = h("dialog", { "aria-labelledby": "action", oncancel: cancel, onkeydown, onclose }, form);
   document.body.append(dialog);
   refresh();
   dialog.showModal();

@@ -71,19 +71,21 @@ const hex = (number, digits) => number.toString(16).padStart(digits, "0");
 
 /** A key on one line: what cannot be seen is escaped, and bytes that are no text are written as in `\xff`. */
 export function printable(bytes) {
-  const text = toText(bytes);
-  if (text === null) {
-    return Array.from(bytes, (byte) => (byte > 0x1f && byte < 0x7f ? String.fromCharCode(byte) : `\\x${hex(byte, 2)}`)).join("");
-  }
-  return printableText(text);
+  const ascii = (byte) => (byte > 0x1f && byte < 0x7f ? String.fromCharCode(byte) : `\\x${hex(byte, 2)}`);
+  const text = printableText(toText(bytes) ?? Array.from(bytes, ascii).join(""));
+  // Nor can spaces at its ends be seen.
+  const start = text.length - text.trimStart().length;
+  const end = start + text.trim().length;
+  return text.replace(/\s/g, (space, index) => (index < start || index >= end ? escaped(space) : space));
+}
+
+function escaped(character) {
+  const code = character.charCodeAt(0);
+  return code < 0x80 ? `\\x${hex(code, 2)}` : `\\u{${hex(code, 4)}}`;
 }
 
 /** The same for a name or a sentence. */
-export const printableText = (text) =>
-  text.replace(deceptive, (character) => {
-    const code = character.charCodeAt(0);
-    return code < 0x80 ? `\\x${hex(code, 2)}` : `\\u{${hex(code, 4)}}`;
-  });
+export const printableText = (text) => text.replace(deceptive, escaped);
 
 /** The keys of a request or permission, in base64, in words. */
 export function describeRange(key, rangeEnd) {
@@ -104,8 +106,8 @@ export const toAddress = (bytes) =>
 export function fromAddress(text) {
   const bytes = [];
   for (let index = 0; index < text.length; index++) {
-    const escaped = /^%[0-9a-f]{2}/i.test(text.slice(index, index + 3));
-    if (escaped) {
+    const isEscaped = /^%[0-9a-f]{2}/i.test(text.slice(index, index + 3));
+    if (isEscaped) {
       bytes.push(parseInt(text.slice(index + 1, index + 3), 16));
       index += 2;
     } else {

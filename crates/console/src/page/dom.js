@@ -35,7 +35,31 @@ const present = (children) =>
 /** A child that is not escaped, for the lines of a value that `decode` has made safe. */
 export const verbatim = (text) => document.createTextNode(text);
 
-export const replace = (element, ...children) => element.replaceChildren(...present(children));
+export function replace(element, ...children) {
+  const restoreFocus = keepFocus(element);
+  element.replaceChildren(...present(children));
+  restoreFocus();
+}
+
+/**
+ * Notes what has the keyboard focus inside of an element. If that disappears, the returned function gives focus and scroll
+ * position to its successor of the same name, or else to the element.
+ */
+export function keepFocus(element) {
+  const focused = document.activeElement;
+  if (focused === element || !element.contains(focused)) return () => {};
+  const nameOf = (one) => one.getAttribute("aria-label") ?? one.textContent;
+  const namesakes = () => [...element.querySelectorAll(focused.tagName)].filter((one) => nameOf(one) === nameOf(focused));
+  const index = namesakes().indexOf(focused);
+  const left = focused.scrollLeft;
+  return () => {
+    if (document.activeElement !== document.body) return;
+    const successor = namesakes()[index] ?? element;
+    if (successor === element) element.tabIndex = -1;
+    successor.focus({ preventScroll: true });
+    successor.scrollTo({ left });
+  };
+}
 
 /**
  * A table. Each column has a `title` and `cell(row)`, and `number: true` aligns it to the right. The caption is for screen
@@ -73,16 +97,6 @@ export function table(caption, columns, rows) {
       ),
     ),
   );
-}
-
-/** Like `replace`, but if a table has the keyboard focus, its successor gets the focus and the scroll position. */
-export function replaceTables(element, ...children) {
-  const focused = element.contains(document.activeElement) ? document.activeElement : null;
-  const [caption, left] = [focused?.getAttribute("aria-label"), focused?.scrollLeft];
-  replace(element, children);
-  const successor = [...element.querySelectorAll(".scroll")].find((region) => region.getAttribute("aria-label") === caption);
-  successor?.focus({ preventScroll: true });
-  successor?.scrollTo({ left });
 }
 
 export const panel = (title, ...content) => h("section", { class: "panel" }, h("h2", {}, title), content);

@@ -5,7 +5,7 @@ import { call } from "./api.js";
 import { fromBase64, fromText, printable, toAddress, toBase64 } from "./bytes.js";
 import { apply, script } from "./change.js";
 import { alertBox, errorBox, h, replace } from "./dom.js";
-import { exactField, keyField } from "./field.js";
+import { exactField, keyField, mayDiscard } from "./field.js";
 import { integer, number } from "./format.js";
 import { highlight, looksLikeJson, looksLikeYaml } from "./syntax.js";
 import { decode, differenceBlock, valueBlock } from "./values.js";
@@ -104,22 +104,30 @@ export function editor(key, opened, close) {
     // What was typed while the request is under way would be lost.
     button.disabled = field.area.readOnly = true;
     try {
-      if (await apply([change()])) return close();
+      if (await apply([change()])) {
+        field.area.removeAttribute("data-draft");
+        return close();
+      }
       await showConflict();
     } catch (error) {
       replace(problem, errorBox(error));
     }
     button.disabled = field.area.readOnly = false;
   };
+  const cancel = () => mayDiscard(field.element) && close();
+  const shortcuts = (/** @type {KeyboardEvent} */ event) => {
+    if (event.key === "Escape" && !event.isComposing) cancel();
+    else if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) button.click();
+  };
   showCommand();
   return h(
     "form",
-    { class: "panel editor", onsubmit: save, oninput: showCommand },
+    { class: "panel editor", onsubmit: save, oninput: showCommand, onkeydown: shortcuts },
     h("label", { for: "value" }, "Value"),
     field.element,
     problem,
     command.element,
-    h("div", { class: "buttons" }, h("button", { type: "button", onclick: close }, "Cancel"), button),
+    h("div", { class: "buttons" }, h("button", { type: "button", onclick: cancel }, "Cancel"), button),
   );
 }
 

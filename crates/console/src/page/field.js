@@ -23,6 +23,18 @@ function fingerprint(text) {
 }
 
 /**
+ * Whether somebody has changed a field inside of an element.
+ * @param {Element} element
+ */
+export const hasDraft = (element) => element.querySelector("[data-draft]") !== null;
+
+/**
+ * Asks if there is a draft. Everything that removes fields calls this first.
+ * @param {Element} element
+ */
+export const mayDiscard = (element) => !hasDraft(element) || confirm("Discard what you typed?");
+
+/**
  * Makes the field, and a note to show below it. `text` returns its content.
  * @param {object} attributes of the `textarea`
  * @param {string} initial
@@ -102,6 +114,7 @@ export function exactField(attributes, initial) {
     if (restored) ends = restored;
     else followEdit();
     [shown, announced] = [area.value, null];
+    area.toggleAttribute("data-draft", text() !== initial);
     explain();
   });
   explain();

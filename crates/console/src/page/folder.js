@@ -4,7 +4,7 @@ import { NAMES_SHOWN, nameList, openAction } from "./actions.js";
 import { Code, call } from "./api.js";
 import { fromBase64, printable } from "./bytes.js";
 import { transact } from "./change.js";
-import { alertBox, h, panel, replace, replaceTables, table } from "./dom.js";
+import { alertBox, h, keepFocus, panel, replace, table } from "./dom.js";
 import { integer, keyCount, number, size } from "./format.js";
 import { rangeOf } from "./scan.js";
 import { searchResults } from "./search.js";
@@ -34,9 +34,13 @@ export function showFolder(detail, prefix, signal, changed) {
   /** @param {() => Promise<any>} prepare returns the action to confirm, if there is one */
   const begin = async (prepare) => {
     report("");
+    const restoreFocus = keepFocus(buttons);
     buttons.disabled = true;
     try {
-      const action = await prepare();
+      const action = await prepare().finally(() => {
+        buttons.disabled = false;
+        restoreFocus();
+      });
       if (action && !signal.aborted)
         openAction({ ...action, run: (values, canceled) => action.run(values, canceled).finally(update) });
     } catch (/** @type {any} */ error) {
@@ -45,7 +49,6 @@ export function showFolder(detail, prefix, signal, changed) {
         true,
       );
     }
-    buttons.disabled = false;
   };
   const choose = () => {
     const [chosen] = file.files;
@@ -144,7 +147,7 @@ function liveChanges(prefix, signal, keysChanged) {
     { title: "Key", class: "key", cell: (/** @type {Row} */ row) => keyLink(row.key) },
     { title: "Change", cell: (/** @type {Row} */ row) => row.what },
   ];
-  const draw = throttled(signal, () => paused.checked || replaceTables(list, rows.length > 0 && table("Changes", columns, rows)));
+  const draw = throttled(signal, () => paused.checked || replace(list, rows.length > 0 && table("Changes", columns, rows)));
   const paused = h("input", { type: "checkbox", onchange: draw });
   watch(rangeOf(prefix), signal, {
     changed(events, hasGap) {

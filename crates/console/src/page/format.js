@@ -1,7 +1,7 @@
 // Numbers, times and names as people read them. The gateway writes 64-bit numbers as strings and leaves out zeros.
 
 import { session } from "./api.js";
-import { fromText, printable, toText } from "./bytes.js";
+import { fromText, printableText, toText } from "./bytes.js";
 
 export const number = (value) => Number(value ?? 0);
 
@@ -66,7 +66,7 @@ export function quote(value) {
   const text = toText(bytes);
   // zsh expands a word that begins with "=", and browsers copy a no-break space as a space.
   if (text !== null && /^(?![=%])[\w@%+=:,./-]+$/.test(text)) return text;
-  if (text !== null && text === printable(bytes) && !/[^\S ]/.test(text)) return `'${text.replaceAll("'", "'\\''")}'`;
+  if (text !== null && text === printableText(text) && !/[^\S ]/.test(text)) return `'${text.replaceAll("'", "'\\''")}'`;
   const isPlain = (byte) => byte > 31 && byte < 127 && !"'\\".includes(String.fromCharCode(byte));
   const escaped = Array.from(bytes, (byte) =>
     isPlain(byte) ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`,

@@ -25,11 +25,17 @@ export async function showKey(detail, key, signal, changed) {
 
   const edit = () => {
     isEditing = editButton.disabled = true;
-    replace(history, editor(key, current, reload));
+    replace(history, editor(key, current, endEditing));
     history.querySelector("textarea").focus();
   };
+  const endEditing = async () => {
+    await reload();
+    editButton.focus();
+  };
+  // A draft outlasts the deletion of its key.
+  const deleted = () => (isEditing ? inTurn(update) : reload());
   const editButton = h("button", { onclick: edit }, "Edit");
-  const deleteButton = h("button", { class: "danger", onclick: () => openAction(deletion(key, current, reload)) }, "Delete…");
+  const deleteButton = h("button", { class: "danger", onclick: () => openAction(deletion(key, current, deleted)) }, "Delete…");
   const buttons = h("div", { class: "buttons" }, editButton, deleteButton);
   const draw = (revisions) => {
     const existed = exists();
@@ -184,7 +190,8 @@ function historyOf(key, { found, end }, signal, restore) {
     );
   };
   const showOlder = async (event) => {
-    event.target.disabled = true;
+    if (event.target.ariaDisabled) return;
+    event.target.ariaDisabled = "true";
     const older = await readRevisions(key, number(revisions.at(-1).mod_revision), signal).catch((error) => ({
       found: [],
       end: error.message,

@@ -2,6 +2,7 @@
 
 import { beginSession, isTool, linkSecret, logOut, onLostSession, session } from "./api.js";
 import { alertBox, h, replace, waiting } from "./dom.js";
+import { hasDraft, mayDiscard } from "./field.js";
 import { showKeys } from "./keys.js";
 import { showLeases } from "./leases.js";
 import { showLogin } from "./login.js";
@@ -57,7 +58,7 @@ function showFrame(name) {
     session.required && h("span", { class: "quiet" }, session.user),
     isTool
       ? h("span", { class: "quiet endpoints" }, session.tool.endpoints.join(" "))
-      : session.required && h("button", { class: "plain", onclick: logOut }, "Log out"),
+      : session.required && h("button", { class: "plain", onclick: () => mayDiscard(main) && logOut() }, "Log out"),
   );
 }
 
@@ -105,9 +106,13 @@ function askToLogIn(expiredUser) {
 }
 
 onLostSession(askToLogIn);
-addEventListener("hashchange", () => {
+addEventListener("beforeunload", (event) => {
+  if ([document.body, ...(draft?.content ?? []), ...(draft?.dialogs ?? [])].some(hasDraft)) event.preventDefault();
+});
+addEventListener("hashchange", ({ oldURL }) => {
   if (linkSecret()) return location.reload();
   if (draft) return;
+  if (!mayDiscard(main)) return history.replaceState(null, "", oldURL);
   if (session.isProvisional) begin();
   else if (!session.required || session.user) show();
 });

@@ -3,7 +3,7 @@
 import { alarmsOf, call, session } from "./api.js";
 import { describeRange } from "./bytes.js";
 import { chart } from "./chart.js";
-import { alertBox, h, panel, replace, replaceTables, table, waiting } from "./dom.js";
+import { alertBox, h, panel, replace, table, waiting } from "./dom.js";
 import { clock, identifier, integer, microseconds, number, rate, seconds, size } from "./format.js";
 import { poll } from "./poll.js";
 import { showReach } from "./reach.js";
@@ -58,7 +58,7 @@ function showActivity(content, period, signal) {
     }
     const [activity, diagnosis, requestsOfDay] = await Promise.all(asked);
     const all = (activity.members ?? []).map((member) => (member.unavailable ? member : { ...zeros, ...member }));
-    replaceTables(members, panel("Members", memberTable(all, all[0].alarms ?? [])));
+    replace(members, panel("Members", memberTable(all, all[0].alarms ?? [])));
     const intervals = sumIntervals(all);
     requests.update(intervals.map(({ time, callsPerSecond }) => ({ time, values: [callsPerSecond] })));
     times.update(
@@ -68,13 +68,13 @@ function showActivity(content, period, signal) {
       })),
     );
     traffic.update(intervals.map(({ time, received, sent }) => ({ time, values: [received, sent] })));
-    replaceTables(usage, usageTables(all));
-    replaceTables(lagging, laggingWatchers(all));
+    replace(usage, usageTables(all));
+    replace(lagging, laggingWatchers(all));
     if (diagnosis) {
       replace(findings, showDiagnosis(diagnosis, all));
       showScope(scope, diagnosis);
       replace(reach, showReach(diagnosis.members ?? []));
-      replaceTables(slow, slowRequests(requestsOfDay.requests ?? [], all));
+      replace(slow, slowRequests(requestsOfDay.requests ?? [], all));
     }
     if (!requests.isConnected) {
       replace(
@@ -129,7 +129,7 @@ function showOwnMember(content, _period, signal) {
         db_size_quota: status.dbSizeQuota,
       };
     });
-    replaceTables(
+    replace(
       content,
       panel("Members", memberTable(known, alarmsOf(status))),
       h("p", { class: "message" }, withCode(session.hasDiagnostics ? `${ROOT_ONLY} ${session.user} does not have it.` : ETCD)),

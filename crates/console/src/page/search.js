@@ -1,14 +1,13 @@
-// Finds a text anywhere in names or values. The server has no such call, so the browser reads the keys, a bounded number at a time.
+// Finds a text anywhere in names or values. The server has no such call, so the browser reads the keys.
 
 import { fromBase64 } from "./bytes.js";
 import { errorBox, h, replace } from "./dom.js";
 import { integer } from "./format.js";
 import { scan } from "./scan.js";
-import { keyLink } from "./tree.js";
+import { keyLink, moveFocus } from "./tree.js";
 
 /** At each of these limits, the search waits until somebody asks for more. */
-const CALLS_MAX = 10;
-const BYTES_MAX = 8_000_000;
+const BYTES_MAX = 200_000_000;
 const MATCHES_MAX = 200;
 
 /** Also finds the text between bytes that are no UTF-8, as in Kubernetes' objects. */
@@ -22,7 +21,7 @@ const decoder = new TextDecoder();
  * @param {AbortSignal} signal
  */
 export function searchResults(ranges, text, withValues, signal) {
-  const list = h("ul", { class: "tree" });
+  const list = h("ul", { class: "tree", onkeydown: moveFocus });
   const status = h("p", { class: "quiet", role: "status" });
   const next = h("div", {});
   // The lower case of a letter may depend on its neighbours.
@@ -42,12 +41,13 @@ export function searchResults(ranges, text, withValues, signal) {
     }
   })();
   const proceed = async () => {
-    replace(next);
-    replace(status, "Searching…");
+    let isStopped = false;
+    replace(next, h("button", { class: "plain", onclick: () => (isStopped = true) }, "Stop"));
     const matchesMax = found.size + MATCHES_MAX;
     try {
-      for (let calls = 0, bytes = 0; found.size < matchesMax; searched++) {
-        while (unsearched.length === 0 && !isComplete && calls++ < CALLS_MAX && bytes < BYTES_MAX) {
+      for (let bytes = 0; found.size < matchesMax; searched++) {
+        while (unsearched.length === 0 && !isComplete && !isStopped && bytes < BYTES_MAX) {
+          replace(status, `Searching… ${integer(searched)} keys so far.`);
           unsearched = (await pages.next()).value ?? [];
         }
         const { key, value = "" } = unsearched.shift() ?? {};

@@ -17,13 +17,17 @@ export function tree(prefix, separator, signal) {
 
 /** Adds entries to a list, from `start` on. */
 async function load(list, prefix, separator, signal, start = empty) {
-  const pending = h("li", {}, waiting());
+  const pending = h("li", { tabindex: -1 }, waiting());
   list.append(pending);
+  // It takes the place of the button "More…".
+  if (start !== empty) pending.focus();
   list.update = null;
   try {
     const items = await readItems(list, prefix, separator, signal, start);
     if (!pending.parentNode) return;
+    const hasFocus = document.activeElement === pending;
     pending.replaceWith(...items);
+    if (hasFocus) items[0]?.querySelector("a, button")?.focus();
     markCurrent(list);
     list.calls = start === empty ? 1 : list.calls + 1;
     list.update = () => update(list, prefix, separator, signal);
@@ -137,15 +141,28 @@ export function markCurrent(list) {
   }
 }
 
-/** Up and down go through everything that is visible, right and left open and close folders. */
-function moveFocus(event) {
-  const shown = [...event.currentTarget.querySelectorAll("button, a:not(.tools)")].filter((item) => item.offsetParent);
-  const position = shown.indexOf(document.activeElement.closest(".row")?.firstChild ?? document.activeElement);
-  const expanded = document.activeElement.getAttribute("aria-expanded");
-  const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-  if (step) shown[position + step]?.focus();
-  else if ((event.key === "ArrowRight" && expanded === "false") || (event.key === "ArrowLeft" && expanded === "true"))
-    document.activeElement.click();
+/** Arrows, Home and End go through everything that is visible, and open and close folders. Tab leaves the list. */
+export function moveFocus(event) {
+  const focused = document.activeElement;
+  const row = focused.closest(".row");
+  const all = [...event.currentTarget.querySelectorAll("button, a")];
+  if (event.key === "Tab") {
+    const skipped = all.filter((item) => item !== focused && !row?.contains(item));
+    for (const item of skipped) item.tabIndex = -1;
+    return setTimeout(() => skipped.forEach((item) => item.removeAttribute("tabindex")));
+  }
+  const shown = all.filter((item) => item.offsetParent && !item.matches(".tools"));
+  const position = shown.indexOf(row?.firstChild ?? focused);
+  const parent = focused.closest("li").parentNode.closest("li")?.querySelector(".folder");
+  const targets = {
+    ArrowDown: shown[position + 1],
+    ArrowUp: shown[position - 1],
+    Home: shown[0],
+    End: shown.at(-1),
+    ArrowLeft: parent,
+  };
+  if (event.key === { false: "ArrowRight", true: "ArrowLeft" }[focused.ariaExpanded]) focused.click();
+  else if (event.key in targets) targets[event.key]?.focus();
   else return;
   event.preventDefault();
 }
