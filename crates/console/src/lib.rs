@@ -67,6 +67,7 @@ const FILES: &[File] = files![
     SCRIPT "poll.js",
     SCRIPT "protobuf.js",
     SCRIPT "reach.js",
+    SCRIPT "rights.js",
     SCRIPT "scan.js",
     SCRIPT "screen.js",
     SCRIPT "search.js",

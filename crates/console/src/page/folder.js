@@ -6,6 +6,7 @@ import { fromBase64, printable } from "./bytes.js";
 import { transact } from "./change.js";
 import { alertBox, h, keepFocus, panel, replace, table } from "./dom.js";
 import { integer, keyCount, number, size } from "./format.js";
+import { covers, overlaps, readRights } from "./rights.js";
 import { rangeOf } from "./scan.js";
 import { searchResults } from "./search.js";
 import { exportKeys, planImport } from "./transfer.js";
@@ -14,6 +15,7 @@ import { throttled, watch } from "./watch.js";
 
 /** @typedef {import("./transfer.js").Report} Report */
 
+const NOT_READABLE = "You may not read all of these keys. Choose a smaller folder.";
 const CHANGES_SHOWN = 100;
 /** A deletion is one step, during which the cluster applies no other write. */
 const DELETED_KEYS_MAX = 100_000;
@@ -25,7 +27,7 @@ const DELETED_KEYS_MAX = 100_000;
  * @param {AbortSignal} signal
  * @param {() => Promise<unknown>} changed
  */
-export function showFolder(detail, prefix, signal, changed) {
+export async function showFolder(detail, prefix, signal, changed) {
   const outcome = h("div", { class: "outcome", role: "status" });
   /** @type {Report} */
   const report = (text, isBad) => replace(outcome, text && h("p", { class: isBad ? "message bad" : "message" }, text));
@@ -44,10 +46,7 @@ export function showFolder(detail, prefix, signal, changed) {
       if (action && !signal.aborted)
         openAction({ ...action, run: (values, canceled) => action.run(values, canceled).finally(update) });
     } catch (/** @type {any} */ error) {
-      report(
-        error.code === Code.permissionDenied ? "You may not read all of these keys. Choose a smaller folder." : error.message,
-        true,
-      );
+      report(error.code === Code.permissionDenied ? NOT_READABLE : error.message, true);
     }
   };
   const choose = () => {
@@ -57,20 +56,26 @@ export function showFolder(detail, prefix, signal, changed) {
     if (chosen) begin(() => planImport(chosen, prefix, signal, report));
   };
   const file = h("input", { type: "file", hidden: true, onchange: choose });
-  replace(
-    buttons,
-    h("button", { onclick: () => begin(() => exportKeys(prefix, signal, report)) }, "Export"),
-    h("button", { onclick: () => file.click() }, "Import…"),
-    prefix.length > 0 &&
-      h("button", { class: "danger", onclick: () => begin(() => planDeletion(prefix, signal, report)) }, "Delete folder…"),
-    file,
-  );
   const heading = h(
     "h2",
     { class: "key" },
     prefix.length ? ["Keys that begin with ", h("bdi", {}, printable(prefix))] : "All keys",
   );
-  replace(detail, backLink(), heading, buttons, outcome, search(prefix, signal), liveChanges(prefix, signal, update));
+  const range = rangeOf(prefix);
+  replace(detail, backLink(), heading, buttons, outcome);
+  const rights = await readRights(signal).catch((error) => report(error.message, true));
+  if (!rights || signal.aborted) return;
+  if (!covers(rights.readable, range)) return report(NOT_READABLE);
+  replace(
+    buttons,
+    h("button", { onclick: () => begin(() => exportKeys(prefix, signal, report)) }, "Export"),
+    overlaps(rights.writable, range) && h("button", { onclick: () => file.click() }, "Import…"),
+    prefix.length > 0 &&
+      covers(rights.writable, range) &&
+      h("button", { class: "danger", onclick: () => begin(() => planDeletion(prefix, signal, report)) }, "Delete folder…"),
+    file,
+  );
+  detail.append(search(prefix, signal), liveChanges(prefix, signal, update));
 }
 
 /**

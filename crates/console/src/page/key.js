@@ -6,6 +6,7 @@ import { fromBase64, printable, toBase64 } from "./bytes.js";
 import { alertBox, h, replace, waiting } from "./dom.js";
 import { deletion, editor, restoration } from "./editor.js";
 import { identifier, integer, number, size } from "./format.js";
+import { covers, readRights } from "./rights.js";
 import { backLink } from "./tree.js";
 import { decode, differenceBlock, textBlock, valueBlock } from "./values.js";
 import { throttled, watch } from "./watch.js";
@@ -21,6 +22,7 @@ export async function showKey(detail, key, signal, changed) {
   const use = () => (isInUse = true);
   const history = h("div", { onpointerdown: use, onfocusin: use, onwheel: use, onchange: use });
   let current;
+  let mayWrite = false;
   const exists = () => Boolean(current) && !current.isDeleted;
 
   const edit = () => {
@@ -44,12 +46,13 @@ export async function showKey(detail, key, signal, changed) {
     isInUse = isEditing = false;
     const absence = current ? `This key was deleted at revision ${integer(current.mod_revision)}.` : "This key does not exist.";
     replace(summary, exists() ? facts(current) : h("p", { class: "message" }, absence));
-    buttons.hidden = !exists();
+    buttons.hidden = !exists() || !mayWrite;
     editButton.disabled = !exists() || decode(current.value).source === null;
     editButton.title = editButton.disabled ? "Only text can be edited here." : "";
     const newest = current;
     replace(notice);
-    replace(history, current && historyOf(key, revisions, signal, (old) => openAction(restoration(key, newest, old, reload))));
+    const restore = mayWrite && ((old) => openAction(restoration(key, newest, old, reload)));
+    replace(history, current && historyOf(key, revisions, signal, restore));
     if (!isFirst && existed !== exists()) changed();
   };
   const warn = (error) => replace(notice, h("p", { class: "message warn" }, `This may be out of date. ${refusal(error)}`));
@@ -70,6 +73,7 @@ export async function showKey(detail, key, signal, changed) {
   // The previous key stays until there is something to show instead of it.
   const patience = setTimeout(() => signal.aborted || replace(detail, heading, waiting()), 100);
   try {
+    mayWrite = covers((await readRights(signal)).writable, { key: toBase64(key) });
     draw(await readRevisions(key, 0, signal));
   } catch (error) {
     if (!signal.aborted) replace(detail, backLink(), heading, alertBox(refusal(error)));
@@ -151,7 +155,7 @@ function historyOf(key, { found, end }, signal, restore) {
     const { value, mod_revision, isDeleted } = revisions[chosen];
     const compared = revisions.find((revision) => revision.mod_revision === other.value);
     const label = `Value at revision ${integer(mod_revision)}`;
-    restoreButton.hidden = chosen === 0 || Boolean(isDeleted);
+    restoreButton.hidden = !restore || chosen === 0 || Boolean(isDeleted);
     replace(
       view,
       compared

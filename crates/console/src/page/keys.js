@@ -1,12 +1,13 @@
 // The keys: a tree and a search on one side, the chosen key on the other.
 
-import { call, readOwnRoles, session } from "./api.js";
+import { session } from "./api.js";
 import { openAction } from "./actions.js";
-import { describeRange, empty, equal, everything, fromAddress, fromBase64, fromText, prefixEnd, toAddress } from "./bytes.js";
+import { describeRange, empty, equal, fromAddress, fromBase64, fromText, prefixEnd, toAddress } from "./bytes.js";
 import { alertBox, h, replace } from "./dom.js";
 import { creation } from "./editor.js";
 import { showFolder } from "./folder.js";
 import { showKey } from "./key.js";
+import { covers, readRights } from "./rights.js";
 import { rangeOf } from "./scan.js";
 import { searchResults } from "./search.js";
 import { FOLDER, folderAddress, folderLink, keyLink, markCurrent, tree, updateTree } from "./tree.js";
@@ -38,7 +39,8 @@ export function showKeys(main, rest, signal) {
     Object.entries(modes).map(([value, text]) => h("option", { value }, text)),
   );
   const prefix = () => (mode.value === "prefix" ? search.value : "");
-  const all = h("a", {});
+  const all = h("a", { hidden: !session.isRoot });
+  const create = h("button", { hidden: !session.isRoot, onclick: () => openAction(creation(prefix(), refresh)) }, "New key…");
   const [nextList, nextDetail] = [successive(signal), successive(signal)];
   const refresh = async () => {
     const listing = nextList();
@@ -46,10 +48,11 @@ export function showKeys(main, rest, signal) {
     replace(all, prefix() ? "All with this prefix" : "All keys");
     search.placeholder = search.ariaLabel = mode.value === "prefix" ? "Search by prefix" : "Search for a text";
     try {
-      if (prefix() === search.value) return await showTree(list, search.value, fromText(separator.value), listing);
-      const readable = session.isRoot ? [rangeOf(empty)] : await readableRanges(listing);
-      const ranges = readable.map(({ key = rangeOf(empty).key, range_end }) => ({ key, range_end }));
-      replace(list, searchResults(ranges, search.value, mode.value === "value", listing));
+      const { readable, writable } = await readRights(listing);
+      all.hidden = !covers(readable, rangeOf(fromText(prefix())));
+      create.hidden = writable.length === 0;
+      if (prefix() === search.value) showTree(list, search.value, fromText(separator.value), readable, listing);
+      else replace(list, searchResults(readable, search.value, mode.value === "value", listing));
     } catch (error) {
       if (!listing.aborted) replace(list, alertBox(error.message));
     }
@@ -89,7 +92,7 @@ export function showKeys(main, rest, signal) {
       { class: "side panel" },
       h("form", { class: "search", role: "search", onsubmit: open }, mode, separator, search),
       list,
-      h("div", { class: "buttons" }, h("button", { onclick: () => openAction(creation(prefix(), refresh)) }, "New key…"), all),
+      h("div", { class: "buttons" }, create, all),
     ),
     detail,
   );
@@ -112,9 +115,8 @@ function successive(signal) {
 }
 
 /** Shows what begins with the searched text; without one, everything that the user may read. */
-async function showTree(list, searched, separator, signal) {
-  const ranges = searched || session.isRoot ? [] : await readableRanges(signal);
-  if (searched || session.isRoot || ranges.some((range) => isEverything(range))) {
+function showTree(list, searched, separator, ranges, signal) {
+  if (searched || covers(ranges, rangeOf(empty))) {
     return replace(list, tree(fromText(searched), separator, signal));
   }
   replace(
@@ -131,12 +133,3 @@ async function showTree(list, searched, separator, signal) {
     }),
   );
 }
-
-async function readableRanges(signal) {
-  const names = await readOwnRoles(signal);
-  const roles = await Promise.all(names.map((role) => call("auth/role/get", { role }, { signal })));
-  return roles.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
-}
-
-const isEverything = ({ key, range_end }) =>
-  equal(fromBase64(range_end), everything) && [empty, everything].some((first) => equal(fromBase64(key), first));

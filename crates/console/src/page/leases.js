@@ -5,6 +5,7 @@ import { call } from "./api.js";
 import { fromBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
 import { identifier, integer, number, operands, seconds } from "./format.js";
+import { covers, readRights } from "./rights.js";
 import { refreshable, then } from "./screen.js";
 import { keyLink } from "./tree.js";
 
@@ -45,6 +46,7 @@ async function oneLease(id, signal, refresh) {
   const back = h("p", {}, h("a", { href: "#/leases" }, "‹ Leases"));
   if (number(lease.TTL) < 0) return [back, h("p", { class: "message" }, `Lease ${id} does not exist or has expired.`)];
   const { keys = [], count = 0 } = await call("keys/of-lease", { lease: ID }, { signal });
+  const { writable } = await readRights(signal);
   return [
     back,
     panel(
@@ -60,12 +62,13 @@ async function oneLease(id, signal, refresh) {
         keys.map((key) => h("li", {}, keyLink(fromBase64(key)))),
       ),
       number(count) > keys.length && h("p", { class: "quiet" }, `and ${integer(number(count) - keys.length)} more`),
-      h(
-        "div",
-        { class: "buttons" },
-        actionButton(keepAlive(id, ID, refresh)),
-        actionButton(revoke(id, ID, number(count), refresh)),
-      ),
+      keys.every((key) => covers(writable, { key })) &&
+        h(
+          "div",
+          { class: "buttons" },
+          actionButton(keepAlive(id, ID, refresh)),
+          actionButton(revoke(id, ID, number(count), refresh)),
+        ),
     ),
   ];
 }

@@ -16,6 +16,8 @@ export function showMembers(main, _rest, signal) {
       call("maintenance/status", {}, { signal }),
     ]);
     const isLeader = ({ ID }) => ID === status.leader;
+    // The tool finds the leader; a member only hands over its own leadership.
+    const canMoveLeader = isTool || status.leader === status.header.member_id;
     const columns = [
       { title: "Name", cell: ({ name }) => h("b", {}, name || "(not started)") },
       { title: "ID", class: "key", cell: ({ ID }) => identifier(ID) },
@@ -39,7 +41,7 @@ export function showMembers(main, _rest, signal) {
             "div",
             { class: "actions" },
             member.isLearner && actionButton(promote(member, refresh)),
-            !member.isLearner && !isLeader(member) && actionButton(makeLeader(member, refresh)),
+            canMoveLeader && !member.isLearner && !isLeader(member) && actionButton(makeLeader(member, refresh)),
             actionButton(changeUrls(member, refresh)),
             actionButton(remove(member, members, refresh)),
           ),
@@ -106,7 +108,7 @@ const promote = (member, refresh) => ({
 
 const makeLeader = (member, refresh) => ({
   title: "Make leader",
-  text: `Hands the leadership to ${label(member)}. Writes wait for a moment.${isTool ? "" : " Only the leader itself accepts this: open its console."}`,
+  text: `Hands the leadership to ${label(member)}. Writes wait for a moment.`,
   command: () => `move-leader ${identifier(member.ID)}`,
   run: then(() => call("maintenance/transfer-leadership", { targetID: member.ID }), refresh),
 });

@@ -52,16 +52,17 @@ async function everybody(signal, refresh) {
               h(
                 "div",
                 { class: "actions" },
-                actionButton(
-                  grantRole(
-                    name,
-                    roles.filter((role) => !own.includes(role)),
-                    refresh,
+                roles.some((role) => !own.includes(role)) &&
+                  actionButton(
+                    grantRole(
+                      name,
+                      roles.filter((role) => !own.includes(role)),
+                      refresh,
+                    ),
                   ),
-                ),
                 own.length > 0 && actionButton(revokeRole(name, own, refresh)),
                 actionButton(changePassword(name, refresh)),
-                actionButton(deleteUser(name, refresh)),
+                !(session.required && name === "root") && actionButton(deleteUser(name, refresh)),
               ),
           },
         ],
