@@ -71,7 +71,7 @@ function showActivity(content, period, signal) {
     replace(usage, usageTables(all));
     replace(lagging, laggingWatchers(all));
     if (diagnosis) {
-      replace(findings, showDiagnosis(diagnosis, all));
+      replace(findings, clusterVerdict(diagnosis, all), showFindings(diagnosis, all));
       showScope(scope, diagnosis);
       replace(reach, showReach(diagnosis.members ?? []));
       replace(slow, slowRequests(requestsOfDay.requests ?? [], all));
@@ -131,6 +131,7 @@ function showOwnMember(content, _period, signal) {
     });
     replace(
       content,
+      memberVerdict(status, known),
       panel("Members", memberTable(known, alarmsOf(status))),
       h("p", { class: "message" }, withCode(session.hasDiagnostics ? `${ROOT_ONLY} ${session.user} does not have it.` : ETCD)),
     );
@@ -270,27 +271,54 @@ const nameOf = (members, id) => members.find((member) => member.member_id === id
 const severities = { CRITICAL: ["bad", "Critical"], WARNING: ["warn", "Warning"], NOTICE: ["note", "Notice"] };
 
 /** "Nothing is wrong" covers only what was checked. */
-function showScope(scope, { findings = [], checked, not_checked }) {
+function showScope(scope, { findings = [], summary = "", checked, not_checked }) {
   scope.hidden = findings.length > 0 || !checked;
-  if (checked) replace(scope.lastChild, withCode(`Checked: ${checked.join("; ")}. Not checked: ${not_checked.join("; ")}.`));
+  if (checked)
+    replace(scope.lastChild, withCode(`${summary} Checked: ${checked.join("; ")}. Not checked: ${not_checked.join("; ")}.`));
 }
 
-function showDiagnosis({ findings = [], summary }, members) {
-  if (findings.length === 0) return h("p", { class: "message good" }, h("b", {}, "Nothing is wrong."), " ", summary);
-  return h(
-    "ul",
-    { class: "findings" },
-    findings.map(({ severity = "NOTICE", cause, summary, advice, member_id }) =>
-      h(
-        "li",
-        { class: `message ${severities[severity][0]}`, "data-cause": cause },
-        h("b", {}, severities[severity][1], aboutWhom(summary, number(member_id) > 0 && nameOf(members, member_id))),
-        " ",
-        summary,
-        " ",
-        h("span", { class: "quiet" }, withCode(advice)),
+/** The screen's first sentence. */
+const verdict = (kind, judgement, facts) => h("p", { class: `verdict message ${kind}` }, h("b", {}, judgement), `: ${facts}.`);
+
+const leadership = (members, leader) => (number(leader) ? `${nameOf(members, leader)} leads` : "there is no leader");
+
+function clusterVerdict({ findings = [] }, members) {
+  const answering = members.filter(({ unavailable }) => !unavailable);
+  const { leader } = answering.find(({ leader }) => number(leader)) ?? {};
+  const count = members.length === 1 ? "the only member answers" : `${answering.length} of ${members.length} members answer`;
+  const facts = `${count}, and ${leadership(members, leader)}`;
+  const problems = findings.filter(({ severity = "NOTICE" }) => severity !== "NOTICE");
+  if (problems.length === 0) return verdict("good", "Nothing is wrong", facts);
+  const isCritical = problems.some(({ severity }) => severity === "CRITICAL");
+  const judgement = `${problems.length === 1 ? "One problem needs" : `${problems.length} problems need`} attention`;
+  return isCritical ? verdict("bad", `${judgement} now`, facts) : verdict("warn", judgement, facts);
+}
+
+function memberVerdict(status, members) {
+  const name = nameOf(members, status.header.member_id);
+  const facts = leadership(members, status.leader);
+  if (alarmsOf(status).length > 0) return verdict("bad", `${name} reports an alarm`, facts);
+  return verdict(number(status.leader) ? "good" : "bad", `${name} answers`, facts);
+}
+
+function showFindings({ findings = [] }, members) {
+  return (
+    findings.length > 0 &&
+    h(
+      "ul",
+      { class: "findings" },
+      findings.map(({ severity = "NOTICE", cause, summary, advice, member_id }) =>
+        h(
+          "li",
+          { class: `message ${severities[severity][0]}`, "data-cause": cause },
+          h("b", {}, severities[severity][1], aboutWhom(summary, number(member_id) > 0 && nameOf(members, member_id))),
+          " ",
+          summary,
+          " ",
+          h("span", { class: "quiet" }, withCode(advice)),
+        ),
       ),
-    ),
+    )
   );
 }
 
