@@ -109,6 +109,7 @@ async function readsHistory(page) {
   assert.deepEqual(await page.locator("ins").allTextContents(), ['+   "workers": 8,\n', '+     "level": "warn",\n']);
   await visit(page, address("/registry/pods/default/web-1"));
   await page.getByText("nginx:1.27").waitFor();
+  assert.match(await page.locator(".view pre").textContent(), /^ {2}containers:\n {2}- name: nginx\n {4}image: nginx:1.27\n/m);
 }
 
 /** The differences between any two texts of up to five lines must lead from one to the other. */
@@ -214,7 +215,7 @@ async function readsRepeatedFields(page, token) {
   const object = message(Buffer.from([0x12, 0x80, 0x80, 0x10]), Buffer.alloc(2 ** 18, "4801", "hex"));
   await put("hostile/repeated", message(Buffer.from("k8s\0"), type, object), token);
   await visit(page, address("hostile/repeated"));
-  await page.getByText("field 9: 1").waitFor();
+  await page.getByText("field 9: - 1 - 1").waitFor();
 }
 
 async function escapesNames(page) {
@@ -287,7 +288,7 @@ async function warnsBeforeMemberChanges(page) {
 }
 
 async function opensWithoutLeader(page, token) {
-  const diagnosis = page.locator(".findings, .message.good");
+  const diagnosis = page.locator(".scope + div .panel");
   await visit(page, "now");
   // Like a member without a leader, this lets a call wait unless it asks not to.
   await page.route("**/v3/auth/**", async (route) => {
@@ -329,10 +330,8 @@ async function readerSeesOnlyHisKeys() {
   await visit(page, address("config/web"));
   await page.getByText("You may not read this key").waitFor();
   await visit(page, address("jobs/0002"));
-  await page.getByRole("button", { name: "Edit" }).click();
-  await page.getByRole("textbox", { name: "Value" }).fill("mine");
-  await page.getByRole("button", { name: "Save" }).click();
-  await page.getByText("permission denied").waitFor();
+  await page.getByText("job 2").waitFor();
+  assert.equal(await page.getByRole("button", { name: /^(Edit|Delete…|New key…)$/ }).count(), 0);
   for (const screen of ["now", "users", "members", "leases"]) {
     await visit(page, screen);
     await page.locator("main table, main .message").first().waitFor();

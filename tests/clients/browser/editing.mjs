@@ -322,6 +322,59 @@ test("JSON and YAML have colours, and the same text", async () => {
   assert.deepEqual(changed, []);
 });
 
+test("broken YAML gets a warning that names its line", async () => {
+  await put("syntax/broken", YAML);
+  await edit("syntax/broken");
+  assert.equal(await page.getByText("not valid YAML").count(), 0);
+  for (const text of ["a: 1\nb: [1\nc: 2", 'a: 1\nb: "x\n', "a:\n\tb: 1", "a: 1\n  b: 2", "a: 1\nb\nc: 2", "a: 1\na: 2"]) {
+    await field("Value").fill(text);
+    assert.match(await page.getByText("not valid YAML").textContent(), /Line 2:/, text);
+  }
+  await press("Cancel");
+});
+
+test("a secret is hidden until asked for, and a text that looks like a boolean has quotes", async () => {
+  const part = (number, content) => `${String.fromCharCode(number * 8 + 2, content.length)}${content}`;
+  await put(
+    "secret",
+    `k8s\0${part(1, part(1, "v1") + part(2, "Secret"))}${part(2, part(2, part(1, "on") + part(2, "hunter2")))}`,
+  );
+  await go("keys/secret");
+  await value.waitFor();
+  assert.ok(!(await page.content()).includes("hunter2"));
+  await press("Show secrets");
+  assert.equal(await value.textContent(), 'apiVersion: v1\nkind: Secret\ndata:\n  "on": hunter2\n');
+});
+
+// Drafts and the keyboard
+
+test("a draft is only discarded after a question", async () => {
+  await put("kept ", "old");
+  await edit("kept ");
+  await page.getByRole("heading", { name: "kept\\x20" }).waitFor();
+  await field("Value").fill("much work");
+  page.drafts = { asked: 0, discard: false };
+  await page.keyboard.press("Escape");
+  await press("Cancel");
+  await page.getByRole("link", { name: "Leases" }).click();
+  await page.waitForFunction(() => location.hash === "#/keys/kept%20");
+  assert.deepEqual([page.drafts.asked, await field("Value").inputValue()], [3, "much work"]);
+  page.drafts.discard = true;
+  await field("Value").press("Control+Enter");
+  await value.getByText("much work").waitFor();
+  await page.waitForFunction(() => document.activeElement.textContent === "Edit");
+  assert.equal(page.drafts.asked, 3);
+});
+
+test("the focus stays on a link of the frame, and Tab leaves the tree", async () => {
+  await page.getByRole("link", { name: "Members" }).press("Enter");
+  await button("Compact…").waitFor();
+  assert.equal(await page.evaluate(() => document.activeElement.textContent), "Members");
+  await visit(page, "keys");
+  await page.getByRole("link", { name: "ends", exact: true }).press("Tab");
+  assert.equal(await page.evaluate(() => document.activeElement.textContent), "New key…");
+});
+
 // Live changes
 
 test("an open key follows changes, but not while it is edited", async () => {
@@ -518,14 +571,12 @@ test("an import refuses a wrong file, and says how far it got", async () => {
   assert.deepEqual(await contents("half/"), JSON.parse(exportOf(keys, "1")).kvs);
 });
 
-test("a search stops at its limits, and continues on request", async () => {
+test("a search reads all keys, and pauses after many matches", async () => {
   await putAll(numbered("~many/", 1500), "hay");
   await put("~many/last", Buffer.from("\xff a Needle \0", "latin1"));
   await openFolder("~many/");
   await page.getByLabel("Text in names or values").fill("needle");
   await press("Find");
-  await see("0 found in the first 1,280 keys.");
-  await press("Search further");
   await see("1 found in all 1,501 keys.");
   // A list that was continued follows changes too.
   await press("More…");
@@ -600,14 +651,11 @@ test("a user searches and changes no more than the roles allow", async () => {
   await see(/^1 found in all/);
   assert.deepEqual(await page.locator(".side .tree a").allTextContents(), ["live/key"]);
   await visit(page, "keys/?folder");
-  await see(/Changes are not shown: .*permission denied/);
-  await press("Export");
   await see("You may not read all of these keys");
   await visit(page, "keys/live/?folder");
   await see("Watching.");
-  await press("Delete folder…");
-  await confirm("live/");
-  await press("Delete folder");
-  await dialog.getByText("permission denied").waitFor();
-  assert.equal(await stored("live/key"), "mine");
+  assert.deepEqual(await page.locator(".detail fieldset button").allTextContents(), ["Export"]);
+  await post("auth/role/grant", { name: "reader", perm: { permType: "READWRITE", key: base64("outside") } }, token);
+  await visit(page, "keys/outside");
+  await button("Edit").waitFor();
 });

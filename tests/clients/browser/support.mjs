@@ -43,7 +43,15 @@ export async function open({ size = "wide", colorScheme = "light" } = {}) {
     // Refused calls are shown in the page; the browser logs them as well.
     if (line.type() === "error" && !line.text().includes("Failed to load resource")) page.problems.push(line.text());
   });
-  page.on("dialog", (dialog) => page.problems.push(`a dialog: ${dialog.message()}`));
+  /** How often the page asked before it discarded a draft, and the answer. */
+  page.drafts = { asked: 0, discard: true };
+  page.on("dialog", (dialog) => {
+    if (dialog.type() !== "beforeunload" && dialog.message() !== "Discard what you typed?") {
+      return page.problems.push(`a dialog: ${dialog.message()}`);
+    }
+    page.drafts.asked++;
+    return page.drafts.discard ? dialog.accept() : dialog.dismiss();
+  });
   const first = process.env.LINK ?? `${server}/console`;
   page.on("request", (request) => {
     if (!request.url().startsWith(new URL(first).origin)) page.problems.push(`a request to ${request.url()}`);
