@@ -169,20 +169,25 @@ fn an_event_counts_as_one_message_whatever_its_size() {
 
 #[test]
 fn metrics_are_compressed_on_request() {
-    let member = start();
-    let address = run(async { member.client().address });
-    for (accepted, is_compressed) in [("gzip", true), ("zstd, GZIP;q=0.5", true), ("gzip;q=0", false), ("br", false)] {
-        let headers = ["Host: localhost", &format!("Accept-Encoding: {accepted}")];
-        let (code, mut response) = kvorum_testkit::http::send(&address, "GET /metrics", &headers, "").expect("a page");
-        let head: Vec<String> =
-            (&mut response).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-        assert_eq!(code, 200);
-        assert_eq!(
-            head.iter().any(|line| line.eq_ignore_ascii_case("content-encoding: gzip")),
-            is_compressed,
-            "{accepted}"
-        );
-        let page = if is_compressed { read_to_string(GzDecoder::new(response)) } else { read_to_string(response) };
-        assert!(page.expect("the page is whole").contains("\netcd_server_has_leader 1\n"), "{accepted}");
-    }
+    run(async {
+        let member = start();
+        let address = member.client().address;
+        for (accepted, is_compressed) in
+            [("gzip", true), ("zstd, GZIP;q=0.5", true), ("gzip;q=0", false), ("br", false)]
+        {
+            let headers = ["Host: localhost", &format!("Accept-Encoding: {accepted}")];
+            let (code, mut response) =
+                kvorum_testkit::http::send(&address, "GET /metrics", &headers, "").expect("a page");
+            let head: Vec<String> =
+                (&mut response).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            assert_eq!(code, 200);
+            assert_eq!(
+                head.iter().any(|line| line.eq_ignore_ascii_case("content-encoding: gzip")),
+                is_compressed,
+                "{accepted}"
+            );
+            let page = if is_compressed { read_to_string(GzDecoder::new(response)) } else { read_to_string(response) };
+            assert!(page.expect("the page is whole").contains("\netcd_server_has_leader 1\n"), "{accepted}");
+        }
+    });
 }
