@@ -212,7 +212,7 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
             "After that, the client cannot connect again."),
         Kind::RevocationList => row(FOREIGN, Warning, RevocationListOutdated, "uses",
             "The member keeps using an outdated list, so it accepts certificates that were revoked later."),
-        Kind::TlsFiles => row(Fault, Critical, TlsFilesUnusable, "its TLS files", "New connections fail, and so may a restart."),
+        Kind::TlsFiles => row(Fault, Critical, TlsFilesUnusable, "its TLS files", "It uses the last good files, but a restart may fail."),
         Kind::LeaderArchive => row(Lag, Warning, ArchiveLags, "has not archived", "If all members are lost now, so are these changes."),
         Kind::FollowerArchive => row(Lag, Warning, ArchiveNotWritten, "finds that its archive lacks",
             "A restore from there loses these changes."),
