@@ -178,6 +178,11 @@ impl Settings {
         let discovered = if discovery.domain.is_empty() { Vec::new() } else { discovery.endpoints()? };
         let given = parsed.value(&ENDPOINTS).split(',').map(|endpoint| endpoint.trim().to_owned());
         let given = given.filter(|endpoint| !endpoint.is_empty());
+        // Messages about single endpoints would show the first part of such a password.
+        let ends_password = |piece: String| piece.contains('@') && !piece.contains("://") && !piece.starts_with("unix");
+        if given.clone().skip(1).any(ends_password) {
+            return Err(Failure::usage("invalid --endpoints: if a password in a URL has a comma, write it as %2C"));
+        }
         let style = Style { is_hex: parsed.is_set(&HEX), value_only: false };
         let endpoints = if discovered.is_empty() { given.collect() } else { discovered };
         let [certificate, key, authorities] = tls_paths(&parsed, &endpoints)?;

@@ -111,6 +111,8 @@ fn environment_variables_set_flags() {
     let outcome = run("get a", &[("ETCDCTL_NOSUCH", "x")]);
     assert_eq!((outcome.code, outcome.output.as_str()), (0, "a\n1\n"));
     assert_eq!(outcome.errors, "Warning: unrecognized environment variable ETCDCTL_NOSUCH\n");
+    let outcome = run("endpoint health --endpoints http://root:xyz,xyz@127.0.0.1:1", &[]);
+    assert!(outcome.errors.contains("%2C") && !outcome.errors.contains("xyz"), "{outcome:?}");
 }
 
 #[test]
