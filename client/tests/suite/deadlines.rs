@@ -321,13 +321,20 @@ const UNLIMITED: [&str; 9] = [
 ];
 
 /// Functions that only call a future in the tables, or one that they are given.
-const SHORTCUTS: [&str; 3] = ["client::connect", "election::campaign_owned", "framing::admit_answers"];
+const SHORTCUTS: [&str; 6] = [
+    "client::connect",
+    "concurrent::join_all",
+    "concurrent::spawn",
+    "concurrent::try_join_all",
+    "election::campaign_owned",
+    "framing::admit_answers",
+];
 
 /// Futures that need no answer once the client is connected.
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 12] = [
+const INTERNAL: [&str; 13] = [
     "cache/source.rs",
     "cache/task.rs",
     "lease/life.rs",
@@ -335,6 +342,7 @@ const INTERNAL: [&str; 12] = [
     "recipes/entry.rs",
     "recipes/keeper.rs",
     "recipes/waiting.rs",
+    "runtime::sleep_independently",
     "tls::handshake",
     "connect::dial",
     "transport/connect/http_proxy.rs",

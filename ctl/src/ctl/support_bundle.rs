@@ -35,10 +35,7 @@ pub const COMMAND: Command = Command {
            quorum, and says why something is missing. etcd gives its status, command line and metrics.\n\
            With authentication, this needs the role root.\n\n\
            If no member answers, the file has the reasons, and the exit code is 1.",
-    examples: &[
-        ("Save a bundle", "kvorumctl support-bundle bundle.json"),
-        ("Read its findings", "jq .diagnosis.findings bundle.json"),
-    ],
+    examples: &[("Save a bundle", "kvorumctl support-bundle bundle.json")],
     action: Action::Perform(run),
     ..Command::EMPTY
 };
