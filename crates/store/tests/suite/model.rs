@@ -424,12 +424,18 @@ impl Run {
             expected.entry(main).or_default().push(record.kv.as_ref().unwrap_or(&tombstone).encode_to_vec());
         }
         let next = expected.keys().nth(limit).copied().unwrap_or(self.model.revision + 1);
-        let expected: Vec<_> = expected.into_iter().take(limit).collect();
-        let got: Vec<(i64, Vec<Vec<u8>>)> = history
+        let mut expected: Vec<_> = expected.into_iter().take(limit).collect();
+        let mut got: Vec<(i64, Vec<Vec<u8>>)> = history
             .batches
             .iter()
             .map(|batch| (batch.revision, batch.events.iter().map(|event| event.kv.to_vec()).collect()))
             .collect();
+        // Of the compacted revision, only the last change of each key remains: see `Model::stored`.
+        for (_, events) in got.iter_mut().chain(&mut expected).filter(|(main, _)| *main == self.model.compacted) {
+            let mut keys = BTreeSet::new();
+            events.reverse();
+            events.retain(|event| keys.insert(KeyValue::decode(&event[..]).expect("an event is valid").key));
+        }
         assert_eq!(got, expected);
         assert_eq!(history.next, next);
     }
@@ -531,6 +537,24 @@ impl Run {
         assert_eq!(self.store.reader.hash().expect("memory does not fail"), hash);
         assert_eq!(self.store.reader.statistics().overlay_revisions, 0);
     }
+}
+
+#[test]
+fn a_compaction_at_a_revision_that_changed_a_key_twice_keeps_the_last_change() {
+    let bulk = BulkLimits { after_changes: 0, step_keys: 1 };
+    let store = Harness::with_observer(config(0), Commits::Eager, 1, bulk);
+    let mut run = Run { store, model: Model::new(), open: None };
+    let twice = [Write::Put { key: 1, value: 0, lease: 0 }, Write::Delete { from: 0, end: 2 }];
+    run.txn(0, 0, &twice, &twice);
+    run.write(&Write::Put { key: 2, value: 0, lease: 0 });
+    run.compact(2);
+    for _ in 0..8 {
+        run.history(2, 1);
+        run.step(&Step::CompactionSteps(1));
+        run.store.commit();
+    }
+    assert_eq!(run.store.reader.history(2, 1).expect("the compacted revision").batches[0].events.len(), 1);
+    run.finish();
 }
 
 proptest! {
