@@ -137,6 +137,12 @@ pub fn without_password(address: &str) -> Cow<'_, str> {
     }
 }
 
+/// A list of addresses for messages. It may have been split at a password's comma, so all before the last `@` is hidden.
+pub fn without_passwords(addresses: &[String]) -> Vec<Cow<'_, str>> {
+    let (hidden, shown) = addresses.split_at(addresses.iter().rposition(|text| text.contains('@')).unwrap_or(0));
+    hidden.iter().map(|_| "***".into()).chain(shown.iter().map(|text| without_password(text))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::IntoAddresses;

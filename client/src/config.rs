@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::addresses::IntoAddresses;
+use crate::addresses::{IntoAddresses, without_passwords};
 use crate::error::Error;
 
 #[cfg(feature = "tls-no-provider")]
@@ -288,7 +288,7 @@ impl fmt::Debug for Config {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
             .debug_struct("Config")
-            .field("endpoints", &crate::transport::endpoint_names(&self.endpoints))
+            .field("endpoints", &without_passwords(&self.endpoints))
             .field("dial_timeout", &self.dial_timeout)
             .field("request_timeout", &self.request_timeout)
             .field("keepalive_time", &self.keepalive_time)

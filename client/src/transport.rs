@@ -69,7 +69,6 @@ pub use crate::error::{Failure, Sent};
 pub use crate::tls::Tls;
 #[doc(hidden)]
 pub use connect::{Socket, open_socket};
-pub(crate) use endpoint::names as endpoint_names;
 #[doc(hidden)]
 pub use framing::admit_answers;
 pub use futures_util::future::BoxFuture;

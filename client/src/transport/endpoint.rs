@@ -37,9 +37,11 @@ const NO_TLS: &str = "requires TLS: enable the feature `tls` of kvorum-client, a
 const COMMA: &str = "if a password in a URL has a comma, write it as %2C";
 
 /// A list of endpoints for messages.
-pub fn names(texts: &[String]) -> Vec<Cow<'_, str>> {
-    let (hidden, shown) = texts.split_at(password_pieces(texts));
-    hidden.iter().map(|_| "***".into()).chain(shown.iter().map(|text| without_password(text))).collect()
+fn names(texts: &[String]) -> Vec<Cow<'_, str>> {
+    match password_pieces(texts) {
+        0 => texts.iter().map(|text| without_password(text)).collect(),
+        _ => crate::addresses::without_passwords(texts),
+    }
 }
 
 /// How many of the first endpoints may be pieces of a password. A list that was split at a password's comma is invalid,
