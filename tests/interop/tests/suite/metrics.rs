@@ -17,6 +17,7 @@ const OTHERS: &[&str] = &[
     "etcd_mvcc_db_total_size",
     "etcd_mvcc_db_open_read_transactions",
     "etcd_disk_wal_",
+    "kvorum_db_file_size_bytes",
     "etcd_disk_backend_",
     "etcd_debugging_disk_backend_",
     "etcd_debugging_mvcc_db_compaction_last",
