@@ -147,6 +147,25 @@ pub fn without_passwords(addresses: &[String]) -> Vec<Cow<'_, str>> {
 mod tests {
     use super::IntoAddresses;
 
+    /// The compiler cannot choose between the two implementations, so the program names one.
+    #[test]
+    fn an_iterator_with_its_own_implementation_is_named() {
+        struct Hosts(Vec<String>);
+        impl Iterator for Hosts {
+            type Item = String;
+            fn next(&mut self) -> Option<String> {
+                self.0.pop()
+            }
+        }
+        impl IntoAddresses for Hosts {
+            fn into_addresses(self) -> Vec<String> {
+                self.0
+            }
+        }
+        let hosts = Hosts(vec!["a:1".to_owned(), "b:2".to_owned()]);
+        assert_eq!(crate::Config::new::<Hosts>(hosts).endpoints, ["a:1", "b:2"]);
+    }
+
     #[test]
     fn accepts_one_string_and_every_list_of_strings() {
         let a = "a:1".to_owned();
