@@ -108,5 +108,16 @@ pub static PROGRAM: Program = Program {
     ],
     common_flags: global::COMMON_FLAGS,
     footer: "Use \"kvorumctl options\" for the flags that every command accepts, such as --endpoints and --user.",
-    own_commands: &["why", "top", "console", "archive", "support-bundle", "replace", "wait-safe-to-stop", "wait-ready"],
+    own_commands: &[
+        "why",
+        "top",
+        "console",
+        "archive",
+        "support-bundle",
+        "replace",
+        "retire",
+        "start",
+        "wait-safe-to-stop",
+        "wait-ready",
+    ],
 };

@@ -1,13 +1,20 @@
 //! `auth`: turns authentication on and off. `user` and `role` also print their responses as [`Done`].
 
-use kvorum_client::EtcdError;
 use kvorum_client::response::{AuthStatusResponse, ResponseHeader};
+use kvorum_client::{Error, EtcdError};
 use prost::Message as _;
 
+use super::global::Credentials;
 use super::messages::with_header;
 use super::output::{Answer, Style, Text, print_bytes};
-use super::session;
-use crate::command::{Action, Command, Failure, Parsed};
+use super::session::{self, Session};
+use crate::command::{Action, Command, Failure, Flag, Parsed};
+
+const ROOT: &str = "root";
+
+const ADD_ROOT: Flag =
+    Flag::switch("add-root", "first add the user root, if missing, with the password of --user root");
+const NO_PASSWORD: Flag = Flag::switch("no-password", "with --add-root: root can log in only by its certificate");
 
 pub const COMMAND: Command = Command {
     name: "auth",
@@ -24,6 +31,7 @@ pub const COMMAND: Command = Command {
         Command {
             name: "enable",
             about: "Require every client to log in",
+            flags: &[ADD_ROOT, NO_PASSWORD],
             action: Action::Perform(enable),
             ..Command::EMPTY
         },
@@ -52,9 +60,11 @@ fn refuse_operands(parsed: &Parsed, name: &str) -> Result<(), Failure> {
 
 /// Requires the user `root`. If this user lacks the role `root`, creates the role and grants it first.
 fn enable(parsed: &Parsed) -> Result<(), Failure> {
-    const ROOT: &str = "root";
     refuse_operands(parsed, "enable")?;
     session::run(parsed, async |session| {
+        if parsed.is_set(&ADD_ROOT) {
+            add_root(&session, parsed).await?;
+        }
         let auth = session.client.auth();
         loop {
             match auth.enable().await {
@@ -68,6 +78,21 @@ fn enable(parsed: &Parsed) -> Result<(), Failure> {
         }
         print_bytes(b"Authentication Enabled\n")
     })
+}
+
+/// Each step may have been made before.
+async fn add_root(session: &Session, parsed: &Parsed) -> Result<(), Failure> {
+    let auth = session.client.auth();
+    let added = match &session.settings.credentials {
+        _ if parsed.is_set(&NO_PASSWORD) => auth.add_user_without_password(ROOT).await,
+        Credentials::Password { user, password } if user == ROOT => auth.add_user(ROOT, password).await,
+        _ => return Err(Failure::usage("--add-root needs --user root with the new password, or --no-password")),
+    };
+    let unless = |exists: EtcdError| move |error: Error| if error.is(exists) { Ok(()) } else { Err(error) };
+    added.map(drop).or_else(unless(EtcdError::UserAlreadyExist))?;
+    auth.add_role(ROOT).await.map(drop).or_else(unless(EtcdError::RoleAlreadyExist))?;
+    auth.grant_role(ROOT, ROOT).await?;
+    Ok(())
 }
 
 fn disable(parsed: &Parsed) -> Result<(), Failure> {

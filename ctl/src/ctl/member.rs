@@ -3,6 +3,8 @@
 pub mod names;
 mod replace;
 mod restart;
+mod retire;
+mod start;
 mod waiting;
 
 use kvorum_client::response::{
@@ -83,6 +85,8 @@ pub const COMMAND: Command = Command {
             ..Command::EMPTY
         },
         replace::COMMAND,
+        retire::COMMAND,
+        start::COMMAND,
         restart::WAIT_SAFE_TO_STOP,
         restart::WAIT_READY,
     ]),
@@ -119,13 +123,18 @@ fn add(parsed: &Parsed) -> Result<(), Failure> {
     })
 }
 
-/// The environment variables with which to start the new member.
-fn start_settings(name: &str, urls: &str, new_id: MemberId, members: &[Member]) -> String {
+/// The `--initial-cluster` of a new member.
+fn initial_cluster(name: &str, new_id: MemberId, members: &[Member]) -> String {
     let named_urls = members.iter().flat_map(|member| {
         let name = if member.id == new_id.0 { name } else { &member.name };
         member.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
-    let cluster = named_urls.collect::<Vec<_>>().join(",");
+    named_urls.collect::<Vec<_>>().join(",")
+}
+
+/// The environment variables with which to start the new member.
+fn start_settings(name: &str, urls: &str, new_id: MemberId, members: &[Member]) -> String {
+    let cluster = initial_cluster(name, new_id, members);
     let quote = |text: &str| golang::quote(text.as_bytes());
     format!(
         "ETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\

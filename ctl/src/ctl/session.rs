@@ -15,7 +15,6 @@ pub struct Session {
     /// Its calls time out after `--command-timeout`.
     pub client: Client,
     pub printer: Printer,
-    #[allow(dead_code)]
     pub settings: Settings,
 }
 

@@ -35,6 +35,7 @@ mod bundle;
 mod names;
 mod replace;
 mod restart;
+mod start;
 
 use std::process::Command;
 

@@ -163,7 +163,7 @@ fn unknown(roster: &Roster, operand: &str) -> Failure {
     failure.with_detail(detail)
 }
 
-async fn is_connected(settings: &Settings, roster: &Roster, id: MemberId) -> bool {
+pub async fn is_connected(settings: &Settings, roster: &Roster, id: MemberId) -> bool {
     let peers = join_all(roster.healthy_voters().map(|seen| seen.peers(settings))).await;
     peers.iter().flatten().any(|peers| peers.contains(&id))
 }
@@ -193,7 +193,7 @@ async fn check_removal(settings: &Settings, roster: &Roster, old: &Member) -> Re
     }
 }
 
-async fn remove(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), Hold> {
+pub async fn remove(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), Hold> {
     require_quorum(roster)?;
     let Some(old) = roster.member(id) else { return Ok(()) };
     check_removal(settings, roster, old).await?;
@@ -212,11 +212,19 @@ async fn remove(settings: &Settings, roster: &Roster, id: MemberId) -> Result<()
 }
 
 async fn add(roster: &Roster, plan: &Plan) -> Result<MemberId, Hold> {
-    let client = leader(roster)?;
-    if let Some(member) = roster.members.iter().find(|member| plan.is_met_by(member)) {
-        return Ok(MemberId(member.id));
+    require_quorum(roster)?;
+    match roster.members.iter().find(|member| plan.is_met_by(member)) {
+        Some(member) => Ok(MemberId(member.id)),
+        None => add_learner(roster, &plan.peer_urls).await,
     }
-    let added = client.cluster().add_learner(&plan.peer_urls).await;
+}
+
+pub fn at_urls<'a>(roster: &'a Roster, peer_urls: &[String]) -> Option<&'a Member> {
+    roster.members.iter().find(|member| normal_urls(&member.peer_urls) == normal_urls(peer_urls))
+}
+
+pub async fn add_learner(roster: &Roster, peer_urls: &[String]) -> Result<MemberId, Hold> {
+    let added = leader(roster)?.cluster().add_learner(peer_urls).await;
     let id = MemberId(added.map_err(|error| hold(roster, "the addition", error))?.member.map_or(0, |member| member.id));
     eprintln!("Added the learner {id}");
     Ok(id)
@@ -232,7 +240,7 @@ fn print_start(roster: &Roster, plan: &Plan, id: MemberId) -> Result<(), Hold> {
 }
 
 /// The cluster promotes a learner whose log has nine tenths of the entries, even if it is down or has applied none.
-async fn promote(roster: &Roster, id: MemberId) -> Result<(), Hold> {
+pub async fn promote(roster: &Roster, id: MemberId) -> Result<(), Hold> {
     if require_healthy(roster, id)?.is_learner {
         let needed = majority(roster.voters().count() + 1);
         if roster.healthy_voters().count() + 1 < needed {
@@ -264,7 +272,7 @@ fn leader(roster: &Roster) -> Result<&Client, Hold> {
 /// Waits after an error that time cures, or that means that the roster is out of date.
 fn hold(roster: &Roster, change: &str, error: Error) -> Hold {
     use EtcdError as E;
-    let too_early = [E::MemberNotEnoughStarted, E::LearnerNotReady];
+    let too_early = [E::MemberNotEnoughStarted, E::LearnerNotReady, E::TooManyLearners];
     let outdated = [E::MemberNotFound, E::MemberExist, E::MemberNotLearner, E::NotLeader, E::BadLeaderTransferee];
     if !error.is_transient() && !too_early.into_iter().chain(outdated).any(|known| error.is(known)) {
         return Hold::Fail(error.into());

@@ -1,0 +1,94 @@
+//! `member start`, `member retire` and `auth enable --add-root`: the commands that a supervisor repeats until they succeed.
+
+use kvorum_testkit::process::{Member, Program};
+use kvorum_testkit::tools;
+use kvorum_testkit::wait::until;
+
+use super::Site;
+
+with_each_server!(
+    #[ignore = "long"]
+    a_member_joins_loses_its_data_and_retires,
+    nothing_starts_or_changes_in_doubt,
+    root_is_added_once,
+);
+
+/// The arguments of the tool that start this member, up to the server.
+fn start_line(site: &Site, member: &Member) -> String {
+    let place = format!("--peer-urls={} --data-dir={}", member.peer_url(), member.folder().file("data"));
+    format!("member start {} --endpoints={} {place}", member.name, site.endpoints)
+}
+
+async fn until_voters(site: &Site, count: usize) -> String {
+    until("all members vote", async || {
+        let list = site.run("member list").output;
+        let voters = list.lines().filter(|line| line.contains(", started, ") && line.ends_with(", false"));
+        if voters.count() == count { Ok(list) } else { Err(list) }
+    })
+    .await
+}
+
+async fn a_member_joins_loses_its_data_and_retires(program: Program) {
+    let site = Site::start(&program, 2, &[]).await;
+    site.cluster.client(0).put("key", "value").await;
+    let mut new = Member::prepare(&program.binary, &["--election-timeout=5000"]);
+    new.name = "new".to_owned();
+    // A cluster that answers goes before the founders.
+    let line = format!("{} --founders=new={} -- {}", start_line(&site, &new), new.peer_url(), program.binary.display());
+    new.set_program(&tools::kvorumctl(), &line.split(' ').collect::<Vec<_>>());
+    new.launch().expect("the tool starts");
+    let joined = until_voters(&site, 3).await;
+
+    new.kill();
+    new.restart().expect("the member continues");
+    assert_eq!(until_voters(&site, 3).await, joined);
+
+    new.kill();
+    std::fs::remove_dir_all(new.folder().join("data")).expect("the member has data");
+    new.restart().expect("the member is replaced");
+    assert_ne!(until_voters(&site, 3).await, joined);
+    site.run("member wait-ready new").check(0, &[]);
+    assert_eq!(new.client().get("key").await.as_deref(), Some("value"));
+
+    let retire = format!("member retire {} m-2", new.peer_url());
+    site.run(&retire).check(0, &["Removed new", "Removed m-2"]);
+    site.run(&retire).check(0, &["m-2 is not a member"]);
+    site.run("member retire m-1").check(11, &["m-1 is the only voter"]);
+    assert_eq!(site.cluster.client(0).get("key").await.as_deref(), Some("value"));
+}
+
+async fn nothing_starts_or_changes_in_doubt(program: Program) {
+    let mut site = Site::start(&program, 3, &[]).await;
+    site.cluster.move_leader(0).await;
+    let before = site.run("member list").check(0, &[]).output;
+    let line = start_line(&site, &site.cluster.members[2]);
+    site.run(&line).check(128, &["after -- the command of the server"]);
+    drop(site.spawn_until(&format!("{line} --data-dir=empty -- false"), "still runs"));
+    let moved = format!("{line} --data-dir=empty --peer-urls={} -- false", kvorum_testkit::ports::free_url());
+    site.run(&moved).check(128, &["m-3 is a member at other peer URLs"]);
+
+    site.cluster.members[2].kill();
+    std::fs::remove_dir_all(site.cluster.members[2].folder().join("data/member/wal")).expect("the member has a log");
+    site.run(&format!("{line} -- false")).check(1, &["has a database, but no log"]);
+    drop(site.spawn_until("member retire m-2", "the quorum needs 2 healthy voters"));
+    assert_eq!(site.run("member list").check(0, &[]).output, before);
+
+    site.cluster.members.iter_mut().take(2).for_each(Member::kill);
+    drop(site.spawn_until(&format!("{line} --data-dir=empty -- false"), "no voter is healthy"));
+    let founding = format!("{line} --data-dir=empty --founders=a=b -- echo");
+    site.run(&founding).check(0, &["--initial-cluster=a=b --initial-cluster-state=new"]);
+}
+
+async fn root_is_added_once(program: Program) {
+    let mut site = Site::start(&program, 1, &["--bcrypt-cost=4"]).await;
+    site.run("auth enable --add-root").check(128, &["needs --user root"]);
+    // As after an interruption.
+    site.run("role add root").check(0, &[]);
+    site.user = "root:secret";
+    for _ in 0..2 {
+        site.run("auth enable --add-root").check(0, &["Authentication Enabled"]);
+    }
+    site.run("put key value").check(0, &[]);
+    site.user = "root:wrong";
+    site.run("auth enable --add-root").check(2, &["authentication failed"]);
+}
