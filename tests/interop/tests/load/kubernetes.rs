@@ -5,7 +5,9 @@
 //! `KVORUM_TEST_SERVER` selects the server: the same test passes on etcd 3.7.
 
 mod api_server;
+mod chart;
 mod manifests;
+mod node;
 mod restore_keys;
 mod split;
 

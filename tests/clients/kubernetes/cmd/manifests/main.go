@@ -1,8 +1,8 @@
 // Command manifests checks the files in packaging/kubernetes as Kubernetes, cert-manager and Prometheus read them: an unknown field
 // is an error. It also checks what they would accept although it cannot work, such as a probe of a port that has no such name.
 //
-// It prints, as JSON, how the members are started and which metrics the alerts need, so that a test can start members and
-// look for the metrics.
+// It prints, as JSON, how kubeadm's member is started and which metrics the alerts need, so that a test can start the member
+// and look for the metrics. A second argument names a file with what Helm has rendered.
 package main
 
 import (
@@ -27,24 +27,24 @@ import (
 // start is how a manifest starts a member.
 type start struct {
 	Command []string `json:"command"`
-	// Environment has the variables that the command uses, except the pod's name.
-	Environment map[string]string `json:"environment"`
 }
 
 // facts are what the test needs to know about the files.
 type facts struct {
-	StaticPod   start    `json:"static_pod"`
-	StatefulSet start    `json:"stateful_set"`
-	DNSNames    []string `json:"dns_names"`
-	Metrics     []string `json:"metrics"`
+	StaticPod start    `json:"static_pod"`
+	DNSNames  []string `json:"dns_names"`
+	Metrics   []string `json:"metrics"`
 }
 
 func main() {
-	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: manifests FOLDER")
+	if len(os.Args) != 2 && len(os.Args) != 3 {
+		fmt.Fprintln(os.Stderr, "usage: manifests FOLDER [RENDERED]")
 		os.Exit(2)
 	}
 	facts, err := check(os.Args[1])
+	if err == nil && len(os.Args) == 3 {
+		facts.DNSNames, err = checkChart(os.Args[2])
+	}
 	if err == nil {
 		err = json.NewEncoder(os.Stdout).Encode(facts)
 	}
@@ -55,18 +55,7 @@ func main() {
 }
 
 func check(folder string) (facts, error) {
-	if err := certmanager.AddToScheme(scheme.Scheme); err != nil {
-		return facts{}, err
-	}
 	pods, err := decode(filepath.Join(folder, "kubeadm/etcd.yaml"))
-	if err != nil {
-		return facts{}, err
-	}
-	objects, err := decode(filepath.Join(folder, "statefulset.yaml"))
-	if err != nil {
-		return facts{}, err
-	}
-	certificates, err := decode(filepath.Join(folder, "certificates.yaml"))
 	if err != nil {
 		return facts{}, err
 	}
@@ -78,22 +67,33 @@ func check(folder string) (facts, error) {
 	if err := checkPatch(filepath.Join(folder, "kubeadm/etcd+json.yaml"), pod); err != nil {
 		return facts{}, err
 	}
-	if result.StaticPod, err = checkPod(&pod.Spec, nil); err != nil {
+	if result.StaticPod, err = checkPod(&pod.Spec); err != nil {
 		return facts{}, fmt.Errorf("static pod: %w", err)
+	}
+	return result, nil
+}
+
+// checkChart checks the objects that Helm has rendered, and returns the names in the members' certificate.
+func checkChart(path string) ([]string, error) {
+	if err := certmanager.AddToScheme(scheme.Scheme); err != nil {
+		return nil, err
+	}
+	objects, err := decode(path)
+	if err != nil {
+		return nil, err
 	}
 	set := only[*appsv1.StatefulSet](objects)
 	if err := checkSelectors(objects, set); err != nil {
-		return facts{}, err
+		return nil, err
 	}
 	for _, claim := range set.Spec.VolumeClaimTemplates {
 		volume := corev1.Volume{Name: claim.Name}
 		set.Spec.Template.Spec.Volumes = append(set.Spec.Template.Spec.Volumes, volume)
 	}
-	if result.StatefulSet, err = checkPod(&set.Spec.Template.Spec, objects); err != nil {
-		return facts{}, fmt.Errorf("stateful set: %w", err)
+	if _, err := checkPod(&set.Spec.Template.Spec); err != nil {
+		return nil, fmt.Errorf("stateful set: %w", err)
 	}
-	result.DNSNames, err = memberNames(certificates, &set.Spec.Template.Spec)
-	return result, err
+	return memberNames(objects, &set.Spec.Template.Spec)
 }
 
 // decode reads all objects of a file. Unknown and repeated fields are errors.
@@ -145,7 +145,7 @@ func only[Type runtime.Object](objects []runtime.Object) Type {
 }
 
 // checkPod checks references inside a pod, and returns how its container is started.
-func checkPod(pod *corev1.PodSpec, objects []runtime.Object) (start, error) {
+func checkPod(pod *corev1.PodSpec) (start, error) {
 	container := &pod.Containers[0]
 	for _, mount := range container.VolumeMounts {
 		isVolume := func(volume corev1.Volume) bool { return volume.Name == mount.Name }
@@ -159,22 +159,7 @@ func checkPod(pod *corev1.PodSpec, objects []runtime.Object) (start, error) {
 			return start{}, fmt.Errorf("no port %s for a probe", &probe.HTTPGet.Port)
 		}
 	}
-	result := start{Command: slices.Concat(container.Command, container.Args), Environment: map[string]string{}}
-	for _, variable := range container.Env {
-		if variable.ValueFrom.FieldRef != nil {
-			continue
-		}
-		reference := variable.ValueFrom.ConfigMapKeyRef
-		for _, values := range all[*corev1.ConfigMap](objects) {
-			if value, found := values.Data[reference.Key]; found && values.Name == reference.Name {
-				result.Environment[variable.Name] = value
-			}
-		}
-		if _, found := result.Environment[variable.Name]; !found {
-			return start{}, fmt.Errorf("%s has no value", variable.Name)
-		}
-	}
-	return result, nil
+	return start{Command: slices.Concat(container.Command, container.Args)}, nil
 }
 
 // checkSelectors checks that services and the disruption budget select the pods of the set.

@@ -1,7 +1,7 @@
 //! A real `kube-apiserver` with `kubectl`.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
@@ -16,7 +16,6 @@ use super::Process;
 pub struct Kubernetes {
     _server: Process,
     kubectl: PathBuf,
-    port: u16,
     pub folder: Folder,
 }
 
@@ -29,6 +28,13 @@ impl Kubernetes {
         let (certificate, key) = write_pair(folder.path(), "server", &issued);
         write(folder.path(), "ca.pem", authority.pem());
         write(folder.path(), "tokens", "admin-token,admin,1,system:masters\n");
+        let access = serde_json::json!({
+            "current-context": "test",
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
+            "clusters": [{"name": "test", "cluster": {"server": format!("https://127.0.0.1:{port}"), "certificate-authority": "ca.pem"}}],
+            "users": [{"name": "admin", "user": {"token": "admin-token"}}],
+        });
+        write(folder.path(), "kubeconfig", access.to_string());
         let log = fs::File::create(folder.file("log")).expect("a log file");
         let mut command = Command::new(api_server);
         command.current_dir(folder.path()).env_clear().stderr(log).args(flags);
@@ -41,14 +47,19 @@ impl Kubernetes {
         ]);
         command.arg("--tls-cert-file").arg(&certificate).arg("--tls-private-key-file").arg(&key);
         command.arg("--service-account-key-file").arg(&certificate).arg("--service-account-signing-key-file").arg(&key);
-        Kubernetes { _server: Process(command.spawn().expect("the API server starts")), kubectl, port, folder }
+        Kubernetes { _server: Process(command.spawn().expect("the API server starts")), kubectl, folder }
+    }
+
+    /// A program that finds this API server as `kubectl` does.
+    pub fn client(&self, program: &Path, arguments: &str) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(self.folder.path()).env_clear().env("HOME", self.folder.path());
+        command.env("KUBECONFIG", self.folder.file("kubeconfig")).args(arguments.split(' '));
+        command
     }
 
     pub fn try_kubectl(&self, arguments: &str) -> Result<String, String> {
-        let mut command = Command::new(&self.kubectl);
-        command.current_dir(self.folder.path()).env_clear().env("HOME", self.folder.path());
-        command.args([&format!("--server=https://127.0.0.1:{}", self.port), "--certificate-authority=ca.pem"]);
-        tools::run(command.arg("--token=admin-token").args(arguments.split(' ')))
+        tools::run(&mut self.client(&self.kubectl, arguments))
     }
 
     pub fn kubectl(&self, arguments: &str) -> String {
