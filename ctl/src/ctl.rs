@@ -22,6 +22,7 @@ mod elect;
 mod endpoint;
 mod get;
 mod global;
+mod handshake;
 mod hints;
 mod lease;
 mod lock;

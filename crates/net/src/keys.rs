@@ -2,8 +2,9 @@
 //! name cause and remedy, and never quote a key.
 
 pub use crate::aws_lc::key::{Curve, Hash, Key, KeyKind, Signing};
+pub use crate::aws_lc::ml_kem::MlKemKey;
 use crate::aws_lc::{key::KeyFault, x509::X509};
-use crate::pem::{blocks, diagnose};
+use crate::pem::{Block, blocks, diagnose};
 
 /// Go neither signs nor verifies with shorter RSA keys, or with longer exponents.
 const RSA_BITS_MIN: usize = 1024;
@@ -49,7 +50,7 @@ pub enum KeyError {
 /// If there is none, or Go could not sign with it.
 pub fn private_key(file: &[u8]) -> Result<Key, KeyError> {
     let blocks = blocks(file);
-    let Some(block) = blocks.iter().find(|block| block.label.ends_with("PRIVATE KEY")) else {
+    let Some(block) = blocks.iter().find(|block| is_private_key(block)) else {
         // The keys of tokens may have any label.
         let key = blocks.first().and_then(|block| Key::decode_private(&block.content).ok());
         return checked(key.ok_or_else(|| KeyError::NoPrivateKey(diagnose(file)))?);
@@ -69,6 +70,10 @@ pub fn public_key(file: &[u8]) -> Result<Key, KeyError> {
     let key =
         blocks(file).iter().map(|block| decode(&block.content)).find(|key| !matches!(key, Err(KeyFault::Malformed)));
     checked(key.ok_or(KeyError::NoPublicKey)??)
+}
+
+pub(crate) fn is_private_key(block: &Block) -> bool {
+    block.label.ends_with("PRIVATE KEY")
 }
 
 fn checked(key: Key) -> Result<Key, KeyError> {
