@@ -53,11 +53,22 @@ pub struct ReadAhead {
     /// Bytes read from the socket but not yet consumed, except for the first `taken`.
     ahead: Vec<u8>,
     taken: usize,
+    /// Called before each read and write, which fails if it does.
+    check: Option<Box<dyn FnMut() -> io::Result<()> + Send + Sync>>,
 }
 
 impl ReadAhead {
     pub fn new(socket: TcpStream) -> Self {
-        Self { socket, ahead: Vec::new(), taken: 0 }
+        Self { socket, ahead: Vec::new(), taken: 0, check: None }
+    }
+
+    /// From now on, no byte passes unless `check` succeeds.
+    pub fn set_check(&mut self, check: impl FnMut() -> io::Result<()> + Send + Sync + 'static) {
+        self.check = Some(Box::new(check));
+    }
+
+    fn check(&mut self) -> io::Result<()> {
+        self.check.as_mut().map_or(Ok(()), |check| check())
     }
 
     fn take(&mut self, buffer: &mut ReadBuf<'_>) {
@@ -78,6 +89,7 @@ impl AsyncRead for ReadAhead {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        this.check()?;
         if !this.ahead.is_empty() {
             this.take(buffer);
             return Poll::Ready(Ok(()));
@@ -96,6 +108,7 @@ impl AsyncRead for ReadAhead {
 
 impl AsyncWrite for ReadAhead {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check()?;
         Pin::new(&mut self.socket).poll_write(context, bytes)
     }
 
@@ -104,6 +117,7 @@ impl AsyncWrite for ReadAhead {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check()?;
         Pin::new(&mut self.socket).poll_write_vectored(context, slices)
     }
 

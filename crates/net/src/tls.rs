@@ -1,15 +1,16 @@
 //! TLS for all ports of a member and for its connections to other members, on rustls with AWS-LC (which supports P-521,
 //! the curve of etcd's automatic certificates).
 //!
-//! In reading order: configuration ([`TlsOptions`], `versions`), files that are reloaded when they change (`files`),
-//! certificate verification (`verify`, `names`, on top of [`crate::trust`]), both sides of a handshake
+//! In reading order: configuration ([`TlsOptions`], `versions`), files that are reloaded when they change (`files`,
+//! `own_certificate`), certificate verification (`verify`, `names`, on top of [`crate::trust`]), both sides of a handshake
 //! ([`IncomingTls`], [`OutgoingTls`]), self-signed certificates (`self_signed`), and when certificates end
 //! ([`Lifetimes`]).
 //!
 //! Every handshake uses the current contents of the files: certificate, key, authorities and revocation list. Sessions
 //! are never resumed, so every connection presents its certificate again. If a file cannot be read, or key and
-//! certificate do not match, the last good contents stay, with a warning. Nothing is accepted unchecked. Nothing here
-//! logs a key or any content of its file.
+//! certificate do not match, their last good contents stay, with a warning; the other files are still reloaded. An open
+//! connection ends when its certificate is revoked. Nothing is accepted unchecked. Nothing here logs a key or any content
+//! of its file.
 
 mod error;
 mod files;
@@ -18,6 +19,7 @@ mod lifetimes;
 mod names;
 mod options;
 mod outgoing;
+mod own_certificate;
 mod self_signed;
 #[cfg(test)]
 mod tests;

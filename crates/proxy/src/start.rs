@@ -12,7 +12,7 @@ use kvorum_base::urls::{Scheme, Url};
 use kvorum_client::{Client, Config, Tls};
 use kvorum_net::certificate::CertificateFields;
 use kvorum_net::pings::KeepaliveConfig;
-use kvorum_net::tls::{Checks, IncomingTls, SetupError, TlsOptions, TlsVersion, Versions, self_signed};
+use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, SetupError, TlsOptions, TlsVersion, Versions, self_signed};
 use tokio::sync::Semaphore;
 
 use crate::cluster::{Proxies, Registration};
@@ -192,6 +192,11 @@ fn incoming(options: Option<TlsOptions>, checks: Checks) -> Result<Option<Incomi
     options.map(|options| IncomingTls::new(options, checks)).transpose()
 }
 
+/// Unlike the client's own options for files, this keeps the last good ones.
+fn outgoing(options: TlsOptions) -> Result<Tls, SetupError> {
+    Ok(Tls::new().rustls(OutgoingTls::new(options)?.config()))
+}
+
 /// TLS for the cluster; None if no flag asks for it.
 fn cluster_tls(parsed: &Parsed) -> anyhow::Result<Option<Tls>> {
     let [ca, certificate, key] =
@@ -200,17 +205,12 @@ fn cluster_tls(parsed: &Parsed) -> anyhow::Result<Option<Tls>> {
     if ca.is_none() && certificate.is_none() && key.is_none() && !is_unchecked {
         return Ok(None);
     }
-    let mut tls = Tls::new();
-    if let Some(ca) = ca {
-        tls = tls.ca_file(ca);
+    if certificate.is_some() != key.is_some() {
+        bail!("--cert and --key must be given together");
     }
-    match (certificate, key) {
-        (Some(certificate), Some(key)) => tls = tls.identity_files(certificate, key),
-        (None, None) => {}
-        _ => bail!("--cert and --key must be given together"),
-    }
+    let files = TlsOptions { trusted_ca_file: ca, cert_file: certificate, key_file: key, ..TlsOptions::default() };
+    let tls = outgoing(TlsOptions { self_signed: is_unchecked, ..files })?;
     if is_unchecked {
-        tls = tls.insecure_skip_verify();
         tracing::warn!(
             "--insecure-skip-tls-verify was given, this grpc proxy process skips authentication of etcd server TLS \
              certificates. This option should be enabled only for testing purposes."
@@ -273,17 +273,9 @@ fn own_proxy(address: &str, options: Option<&TlsOptions>) -> anyhow::Result<Opti
     }
     let mut config = Config::new(address).dial_timeout(DIAL_TIMEOUT);
     if let Some(options) = options {
-        let mut tls = Tls::new();
-        if let Some(ca) = &options.trusted_ca_file {
-            tls = tls.ca_file(ca);
-        }
-        if let (Some(certificate), Some(key)) = (&options.cert_file, &options.key_file) {
-            tls = tls.identity_files(certificate, key);
-        }
-        if options.self_signed {
-            tls = tls.insecure_skip_verify();
-        }
-        config = config.tls(tls)?;
+        // The revocation list is for clients.
+        let own = TlsOptions { crl_file: None, ..options.clone() };
+        config = config.tls(outgoing(own)?)?;
     }
     Ok(Some(Client::lazy(config)?))
 }

@@ -773,6 +773,36 @@ fn tls_is_used_on_both_sides() {
     });
 }
 
+#[test]
+fn connections_to_members_keep_the_last_good_files() {
+    run(async {
+        let folder = Folder::new();
+        let authority = certificates::Authority::new("authority");
+        let issued = authority.issue(certificates::CertificateSpec { names: &["127.0.0.1"], ..Default::default() });
+        let flags = |owner: &str, names: [&str; 3]| {
+            let files = names.into_iter().zip([authority.pem(), &issued.certificate, &issued.key]);
+            let write = |name: &str, content| certificates::write(folder.path(), &format!("{owner}-{name}"), content);
+            files.map(|(name, content)| format!("--{name}={}", write(name, content).display())).collect::<Vec<_>>()
+        };
+        let serving = flags("member", ["trusted-ca-file", "cert-file", "key-file"]);
+        let serving: Vec<&str> = serving.iter().map(String::as_str).collect();
+        let mut member = Member::start(&kvorum(), &serving).expect("a member starts");
+        let upstream = flags("proxy", ["cacert", "cert", "key"]);
+        let proxy = grpc_proxy(&[member.url()], &upstream.iter().map(String::as_str).collect::<Vec<_>>());
+        std::fs::remove_file(folder.join("proxy-cacert")).unwrap();
+        certificates::write(folder.path(), "proxy-key", &issued.key[..100]);
+        member.kill();
+        member.restart().unwrap();
+        let client = proxy.client();
+        until("a write passes", async || client.try_put(put("a", "1")).await).await;
+        let log = proxy.log();
+        let warnings: Vec<&str> = log.lines().filter(|line| line.contains("using the last good one")).collect();
+        for cause in ["proxy-cacert: No such file", "proxy-key: ends in the middle of a PEM block: write it again"] {
+            assert!(warnings.iter().any(|line| line.contains(cause)), "{cause}: {log}");
+        }
+    });
+}
+
 /// A proxy in front of a stand-in for a member, which passes each call of `method` to `serve`.
 async fn proxy_to_mock<F: Future<Output = ()> + Send + 'static>(
     method: &'static str,

@@ -84,7 +84,8 @@ impl FileReader {
             return Err(FileError::new(path, format!("is longer than {FILE_BYTES_MAX} bytes")));
         }
         if self.refuses_cut_files && crate::pem::is_cut(&content) {
-            return Err(FileError::new(path, "ends in the middle of a PEM block"));
+            let reason = "ends in the middle of a PEM block: write it again under another name, and then rename it";
+            return Err(FileError::new(path, reason));
         }
         self.versions.push(FileVersion::of(path, &metadata));
         Ok(content)

@@ -13,13 +13,13 @@ use crate::trust::explain;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
-use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError, InvalidMessage, ServerConfig};
 
 use super::files::{FileReader, LastGood, load_certified_key};
 use super::lifetimes::Lifetimes;
 use super::names::check_address;
 use super::options::TlsOptions;
+use super::own_certificate::OwnCertificate;
 use super::verify::{ClientVerifier, RevocationList, load_trusted, name_not_allowed};
 use super::{HANDSHAKE_TIMEOUT, SetupError};
 use kvorum_base::repeats::RepeatLimits;
@@ -42,6 +42,8 @@ pub struct IncomingTls {
     checks: Checks,
     revocation_list: Option<Arc<RevocationList>>,
     refused: Arc<super::verify::LastRefused>,
+    certificate: Arc<OwnCertificate>,
+    /// Holds the authorities.
     config: LastGood<ServerConfig>,
     rejection_log_limits: RepeatLimits,
     lifetimes: Arc<Lifetimes>,
@@ -68,6 +70,7 @@ impl IncomingTls {
         let revocation_list = options.crl_file.as_deref().map(|path| Arc::new(RevocationList::new(path)));
         let tls = Self {
             lifetimes: Arc::new(Lifetimes::new(options.clone())),
+            certificate: Arc::new(OwnCertificate::new(options.server_certificate_files()?)?),
             options,
             checks,
             revocation_list,
@@ -99,7 +102,6 @@ impl IncomingTls {
 
     fn load(&self, reader: &mut FileReader) -> Result<ServerConfig, SetupError> {
         let options = &self.options;
-        let certificate = load_certified_key(reader, options.server_certificate_files()?)?;
         let builder = ServerConfig::builder_with_provider(options.versions.provider())
             .with_protocol_versions(&options.versions.protocols())?;
         let builder = if options.demands_certificates() {
@@ -114,7 +116,7 @@ impl IncomingTls {
         } else {
             builder.with_no_client_auth()
         };
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certificate)));
+        let mut config = builder.with_cert_resolver(Arc::<OwnCertificate>::clone(&self.certificate));
         config.alpn_protocols = self.checks.protocols.iter().map(|name| name.to_vec()).collect();
         // A resumed session would rely on earlier certificates, authorities and revocation lists.
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -138,8 +140,11 @@ impl IncomingTls {
 
     async fn handshake(&self, socket: TcpStream, address: SocketAddr) -> Result<Accepted, Rejection> {
         let config = self.current().map_err(|error| Rejection::new(io::Error::other(error)))?;
-        let stream = TlsAcceptor::from(config).accept(ReadAhead::new(socket)).await.map_err(Rejection::new)?;
-        let session = stream.get_ref().1;
+        let mut stream = TlsAcceptor::from(config).accept(ReadAhead::new(socket)).await.map_err(Rejection::new)?;
+        let (socket, session) = stream.get_mut();
+        if let Some(list) = &self.revocation_list {
+            list.enforce_on(socket, session);
+        }
         let protocol = session.alpn_protocol().map(<[u8]>::to_vec);
         let certificate = match session.peer_certificates().and_then(<[_]>::split_first) {
             None => None,

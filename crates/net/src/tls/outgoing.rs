@@ -9,54 +9,33 @@ use crate::stream::{ReadAhead, Stream};
 use crate::trust::{AcceptAnyCertificate, explain};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::client::{ResolvesClientCert, Resumption};
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{CertificateError, ClientConfig, Error as TlsError, InvalidMessage, SignatureScheme};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error as TlsError, InvalidMessage};
 
-use super::files::{FileReader, LastGood, load_certified_key};
 use super::options::TlsOptions;
-use super::verify::{AllowedServerVerifier, RevocationList, load_trusted, name_not_allowed};
+use super::own_certificate::OwnCertificate;
+use super::verify::{AllowedServerVerifier, RevocationList, name_not_allowed};
 use super::{HANDSHAKE_TIMEOUT, SetupError};
 
 /// TLS for connections to members with `https://` peer URLs. It exists even if no certificate is configured: then this
 /// member presents none, and trusts the system's authorities.
 pub struct OutgoingTls {
-    options: TlsOptions,
     revocation_list: Option<Arc<RevocationList>>,
-    config: LastGood<ClientConfig>,
+    config: Arc<ClientConfig>,
 }
 
 impl OutgoingTls {
     /// Reads the files once if any are configured, so that startup fails if they are unusable.
     pub fn new(options: TlsOptions) -> Result<Self, SetupError> {
         let revocation_list = options.crl_file.as_deref().map(|path| Arc::new(RevocationList::new(path)));
-        let tls = Self { options, revocation_list, config: LastGood::new() };
-        if !tls.options.is_empty() || tls.options.trusted_ca_file.is_some() {
-            tls.current()?;
-        }
-        Ok(tls)
-    }
-
-    fn current(&self) -> Result<Arc<ClientConfig>, SetupError> {
-        self.config.get(|reader| self.load(reader))
-    }
-
-    fn load(&self, reader: &mut FileReader) -> Result<ClientConfig, SetupError> {
-        let options = &self.options;
         let builder = ClientConfig::builder_with_provider(options.versions.provider())
             .with_protocol_versions(&options.versions.protocols())?;
         let builder = builder.dangerous();
         let builder = if options.self_signed {
             builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         } else {
-            let trusted = load_trusted(reader, options.trusted_ca_file.as_deref())?;
-            let verifier = AllowedServerVerifier::new(
-                trusted,
-                options.allowed_names(),
-                options.domain.as_deref(),
-                self.revocation_list.clone(),
-            )?;
+            let verifier = AllowedServerVerifier::new(&options, revocation_list.clone())?;
             builder.with_custom_certificate_verifier(Arc::new(verifier))
         };
         let mut config = if options.is_empty() {
@@ -64,23 +43,31 @@ impl OutgoingTls {
         } else {
             let own = options.server_certificate_files()?;
             let files = options.client_certificate_files()?.unwrap_or(own);
-            let certificate = load_certified_key(reader, files)?;
-            builder.with_client_cert_resolver(Arc::new(FixedCertificate(Arc::new(certificate))))
+            builder.with_client_cert_resolver(Arc::new(OwnCertificate::new(files)?))
         };
         config.resumption = Resumption::disabled();
-        Ok(config)
+        Ok(Self { revocation_list, config: Arc::new(config) })
+    }
+
+    /// For callers that do their own handshakes. Each of these uses the current or last good files, too.
+    #[must_use]
+    pub fn config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.config)
     }
 
     /// Performs the handshake with the member at `host`, within [`HANDSHAKE_TIMEOUT`].
     pub async fn connect(&self, socket: TcpStream, host: &str) -> io::Result<Stream> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let config = self.current().map_err(io::Error::other)?;
-        let connecting = TlsConnector::from(config).connect(name, ReadAhead::new(socket));
+        let connecting = TlsConnector::from(self.config()).connect(name, ReadAhead::new(socket));
         let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake: i/o timeout");
-        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting)
+        let mut stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting)
             .await
             .map_err(timed_out)?
             .map_err(explain_handshake_error)?;
+        if let Some(list) = &self.revocation_list {
+            let (socket, session) = stream.get_mut();
+            list.enforce_on(socket, session);
+        }
         Ok(Stream::Secured(Box::new(stream.into())))
     }
 }
@@ -116,20 +103,5 @@ fn explain_handshake_error(error: io::Error) -> io::Error {
         }
         Some(reason) => io::Error::new(error.kind(), reason),
         None => in_go_words(error),
-    }
-}
-
-/// Presents the same certificate to every server that asks for one, no matter which authorities the server names, as
-/// Go's client does for etcd.
-#[derive(Debug)]
-struct FixedCertificate(Arc<CertifiedKey>);
-
-impl ResolvesClientCert for FixedCertificate {
-    fn resolve(&self, _root_hint_subjects: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0))
-    }
-
-    fn has_certs(&self) -> bool {
-        true
     }
 }

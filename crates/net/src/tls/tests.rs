@@ -188,6 +188,54 @@ async fn the_last_good_file_stays_on_both_sides() {
 }
 
 #[tokio::test]
+async fn a_broken_file_does_not_delay_the_reload_of_others() {
+    let pki = TestPki::new();
+    let incoming = IncomingTls::new(pki.options(), CHECKS).expect("usable TLS files");
+    let outgoing = outgoing(pki.options());
+    write(pki.folder.path(), "ca.crt", "");
+    pki.install("member", &pki.issue("renewed", &["127.0.0.1", "localhost"]));
+    assert_eq!(handshake_with_host(&incoming, &outgoing, "localhost").await.as_deref(), Some("renewed"));
+
+    let unchanged = TestPki::new();
+    write(unchanged.folder.path(), "ca.crt", pki.authority.pem());
+    let other_incoming = IncomingTls::new(unchanged.options(), CHECKS).expect("usable TLS files");
+    let other_outgoing = self::outgoing(unchanged.options());
+    write(pki.folder.path(), "member.key", "");
+    write(pki.folder.path(), "ca.crt", unchanged.authority.pem());
+    assert!(handshake(&incoming, &other_outgoing).await.is_some());
+    assert!(handshake(&other_incoming, &outgoing).await.is_some());
+}
+
+#[tokio::test]
+async fn revocation_ends_open_connections_in_both_directions() {
+    use tokio::io::AsyncWriteExt;
+    let pki = TestPki::new();
+    let issued = pki.issue("member", &["127.0.0.1"]);
+    pki.install("member", &issued);
+    let list = write(pki.folder.path(), "crl", pki.authority.revoke(&[1]).0);
+    let options = TlsOptions { crl_file: Some(list), ..pki.options() };
+    let incoming = IncomingTls::new(options.clone(), CHECKS).expect("usable TLS files");
+    let outgoing = outgoing(options);
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
+    let socket = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+    let (accepted, connected) = tokio::join!(
+        async { incoming.accept(listener.accept().await.expect("accepted").0).await },
+        outgoing.connect(socket, "127.0.0.1")
+    );
+    let mut streams = [accepted.expect("a handshake").stream, connected.expect("a handshake")];
+    for stream in &mut streams {
+        stream.write_u8(1).await.expect("not revoked yet");
+    }
+    write(pki.folder.path(), "crl", pki.authority.revoke(&[issued.serial]).0);
+    for stream in &mut streams {
+        let write = async || stream.write_u8(1).await.err().ok_or("a byte was sent");
+        let refusal = kvorum_testkit::wait::until("the connection ends", write).await;
+        assert!(refusal.to_string().starts_with("certificate revoked"), "{refusal}");
+        stream.read_u8().await.expect_err("the byte that waits is not read");
+    }
+}
+
+#[tokio::test]
 async fn a_revoked_member_is_not_dialed_even_while_the_list_is_missing() {
     let pki = TestPki::new();
     let issued = pki.issue("member", &["127.0.0.1"]);

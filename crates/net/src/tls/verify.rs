@@ -3,22 +3,30 @@
 
 use std::collections::HashSet;
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use crate::certificate::{CertificateFields, Purpose, revoked_serials};
 use crate::pem::blocks;
+use crate::stream::ReadAhead;
 use crate::trust::{Trusted, check_server_name, refusal, signature_checks};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, ProtocolVersion, SignatureScheme,
+    CertificateError, CommonState, DigitallySignedStruct, DistinguishedName, Error as TlsError, ProtocolVersion,
+    SignatureScheme,
 };
 
 use super::SetupError;
 use super::files::{FileError, FileReader, LastGood};
 use super::names::AllowedNames;
+use super::options::TlsOptions;
+
+/// How long open connections use a revocation list without looking at its file.
+const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The text for a certificate without an allowed name, which begins with etcd's.
 /// The verifiers here report it as
@@ -49,19 +57,24 @@ pub fn load_trusted(reader: &mut FileReader, file: Option<&Path>) -> Result<Trus
 /// The revocation list of `--client-crl-file` or `--peer-crl-file`, checked for every certificate that is presented.
 pub struct RevocationList {
     path: PathBuf,
-    serials: LastGood<HashSet<Vec<u8>>>,
+    serials: LastGood<Serials>,
+    /// What open connections share, and until when.
+    recent: parking_lot::Mutex<(Instant, Arc<Serials>)>,
 }
+
+type Serials = HashSet<Vec<u8>>;
 
 impl RevocationList {
     pub fn new(path: &Path) -> Self {
-        let list = Self { path: path.to_owned(), serials: LastGood::new() };
+        let recent = (Instant::now(), Arc::default()).into();
+        let list = Self { path: path.to_owned(), serials: LastGood::new(), recent };
         // Read now, in case the file is gone at the first handshake. That reports an error, too.
         drop(list.serials());
         list
     }
 
     /// The revoked serial numbers. The file may be DER, which etcd expects, or PEM.
-    pub fn serials(&self) -> Result<Arc<HashSet<Vec<u8>>>, FileError> {
+    pub fn serials(&self) -> Result<Arc<Serials>, FileError> {
         self.serials.get(|reader| {
             let content = reader.read(&self.path)?;
             let malformed = |error: &dyn fmt::Display| FileError::new(&self.path, error);
@@ -96,6 +109,43 @@ impl RevocationList {
             }
         }
         Ok(())
+    }
+
+    /// Makes the reads and writes of an open connection fail once a certificate of the other side is revoked. Members and
+    /// watches keep their connections for months.
+    pub fn enforce_on(self: &Arc<Self>, socket: &mut ReadAhead, session: &CommonState) {
+        let chain = session.peer_certificates().unwrap_or_default();
+        let chain: Vec<_> = chain.iter().flat_map(|der| CertificateFields::parse(der)).collect();
+        let name = chain.first().map(|leaf| leaf.common_name.clone()).unwrap_or_default();
+        let mut name_to_log = Some(name);
+        let serials: Vec<_> = chain.into_iter().map(|fields| fields.serial).collect();
+        let list = Arc::clone(self);
+        let mut next_check = Instant::now();
+        socket.set_check(move || {
+            if Instant::now() < next_check {
+                return Ok(());
+            }
+            let (until, revoked) = list.recent();
+            if !serials.iter().any(|serial| revoked.contains(serial)) {
+                next_check = until;
+                return Ok(());
+            }
+            let text = format!("certificate revoked: {} lists it; issue a new certificate", list.path.display());
+            if let Some(name) = name_to_log.take() {
+                tracing::warn!("common-name" = name, error = text, "closed a connection");
+            }
+            Err(io::Error::new(io::ErrorKind::InvalidData, text))
+        });
+    }
+
+    fn recent(&self) -> (Instant, Arc<Serials>) {
+        let mut recent = self.recent.lock();
+        if recent.0 <= Instant::now() {
+            // Only a list that was never read fails, and then so have the handshakes that check it.
+            let serials = self.serials().unwrap_or_default();
+            *recent = (Instant::now() + REVOCATION_DELAY_MAX, serials);
+        }
+        recent.clone()
     }
 }
 
@@ -163,9 +213,9 @@ impl ClientCertVerifier for ClientVerifier {
 }
 
 /// Verifies the certificates of members that this one connects to. As in etcd, allowed names apply here too.
-#[derive(Debug)]
 pub struct AllowedServerVerifier {
-    trusted: Trusted,
+    authorities_file: Option<PathBuf>,
+    trusted: LastGood<Trusted>,
     allowed: AllowedNames,
     /// A name that certificates may have instead of the member's host.
     domain: Option<ServerName<'static>>,
@@ -173,14 +223,29 @@ pub struct AllowedServerVerifier {
 }
 
 impl AllowedServerVerifier {
-    pub fn new(
-        trusted: Trusted,
-        allowed: AllowedNames,
-        domain: Option<&str>,
-        revocation_list: Option<Arc<RevocationList>>,
-    ) -> Result<Self, SetupError> {
-        let domain = domain.map(|name| ServerName::try_from(name.to_owned())).transpose();
-        Ok(Self { trusted, allowed, domain: domain?, revocation_list })
+    /// Without any TLS file, the system's authorities are read only when a handshake needs them.
+    pub fn new(options: &TlsOptions, revocation_list: Option<Arc<RevocationList>>) -> Result<Self, SetupError> {
+        let verifier = Self {
+            authorities_file: options.trusted_ca_file.clone(),
+            trusted: LastGood::new(),
+            allowed: options.allowed_names(),
+            domain: options.domain.clone().map(ServerName::try_from).transpose()?,
+            revocation_list,
+        };
+        if !options.is_empty() || options.trusted_ca_file.is_some() {
+            verifier.trusted()?;
+        }
+        Ok(verifier)
+    }
+
+    fn trusted(&self) -> Result<Arc<Trusted>, FileError> {
+        self.trusted.get(|reader| load_trusted(reader, self.authorities_file.as_deref()))
+    }
+}
+
+impl fmt::Debug for AllowedServerVerifier {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("AllowedServerVerifier").field("allowed", &self.allowed).finish_non_exhaustive()
     }
 }
 
@@ -193,7 +258,7 @@ impl ServerCertVerifier for AllowedServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
-        let fields = self.trusted.verify(end_entity, intermediates, Purpose::Server, now)?;
+        let fields = self.trusted().map_err(refusal)?.verify(end_entity, intermediates, Purpose::Server, now)?;
         if self.domain.as_ref().is_none_or(|domain| check_server_name(&fields, domain).is_err()) {
             check_server_name(&fields, server_name)?;
         }
