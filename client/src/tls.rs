@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{self, ClientConfig, InvalidMessage};
+use tokio_rustls::rustls::{self, AlertDescription, ClientConfig, InvalidMessage};
 
 use crate::error::Error;
 
@@ -241,7 +241,7 @@ where
 }
 
 /// Says what to change if rustls's text does not. Includes Go's error text, which people search for.
-fn explain(error: io::Error) -> io::Error {
+pub fn explain(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
         #[cfg(feature = "tls")]
         Some(rustls::Error::InvalidCertificate(refusal)) => aws_lc::explain(refusal).map_or(error, io::Error::other),
@@ -250,6 +250,33 @@ fn explain(error: io::Error) -> io::Error {
                 "tls: first record does not look like a TLS handshake: the server speaks plain http, use http://";
             io::Error::new(io::ErrorKind::Unsupported, text)
         }
+        Some(rustls::Error::AlertReceived(alert)) => {
+            io::Error::new(error.kind(), format!("{error}: {}", explain_alert(*alert)))
+        }
         _ => error,
+    }
+}
+
+fn explain_alert(alert: AlertDescription) -> &'static str {
+    match alert {
+        AlertDescription::CertificateRequired => {
+            "client certificate required; give one with --cert and --key, --certs-dir, or `Tls::identity_files`"
+        }
+        AlertDescription::UnknownCA => {
+            "the server does not trust who signed the client certificate; use one from an authority in its \
+             --trusted-ca-file"
+        }
+        AlertDescription::CertificateExpired => {
+            "the client certificate has expired or is not yet valid; renew it, or correct the server's clock"
+        }
+        AlertDescription::CertificateRevoked => "the client certificate is revoked; have a new one issued",
+        AlertDescription::UnsupportedCertificate => {
+            "the client certificate is not for clients; have it issued with clientAuth in its extendedKeyUsage"
+        }
+        // Older versions of Go send the first for a missing certificate, and with TLS 1.2 the second.
+        AlertDescription::BadCertificate | AlertDescription::HandshakeFailure => {
+            "the server may need another client certificate (--cert, --key); its log says why, as \"rejected connection\""
+        }
+        _ => "the server's log says why, as \"rejected connection\"",
     }
 }

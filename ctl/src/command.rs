@@ -18,6 +18,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use kvorum_base::flags::HELP;
+use kvorum_client::EtcdError;
 
 pub use kvorum_base::flags::{Flag, Parsed, Word, usage_of_flags};
 pub use read::{execute, parse_flags};
@@ -85,11 +86,13 @@ pub struct Failure {
     pub message: String,
     /// An explanation for the user, printed after the message, which scripts may match; may be empty.
     pub detail: String,
+    /// The cluster's error, if that is the cause.
+    pub cause: Option<EtcdError>,
 }
 
 impl Failure {
     pub fn new(exit_code: u8, message: impl Into<String>) -> Self {
-        Self { exit_code, message: message.into(), detail: String::new() }
+        Self { exit_code, message: message.into(), detail: String::new(), cause: None }
     }
 
     /// The command was called with wrong arguments.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_config::{self as config, Config, Mistake};
+use kvorum_net::certs_dir::{CertsDir, Holder};
 use kvorum_server::log::{self, Style};
 use kvorum_server::start::Running;
 
@@ -24,7 +25,7 @@ pub fn show_when_ready(running: &Running, config: &Config) {
         return;
     }
     let Ok(url) = Url::parse(&running.client_url()) else { return };
-    let has_own_certificate = config.listen.client_auto_tls;
+    let tls_flags = tls_flags(config);
     let has_pages = config.listen.listen_client_http_urls.is_empty() && url.socket_path().is_none();
     let has_console = has_pages && config.requests.has_console();
     let lifecycle = Arc::clone(&running.core().lifecycle);
@@ -32,26 +33,35 @@ pub fn show_when_ready(running: &Running, config: &Config) {
     let wait = move || {
         if lifecycle.wait_until_ready() {
             let has_users = reader.auth().is_enabled();
-            log::show(|style| {
-                instructions(style, &url, has_own_certificate, has_console) + &warning(style, &url, has_users)
-            });
+            log::show(|style| instructions(style, &url, &tls_flags, has_console) + &warning(style, &url, has_users));
         }
     };
     // Without the thread, the log says the same.
     drop(std::thread::Builder::new().name("greeting".to_owned()).spawn(wait));
 }
 
-fn instructions(style: Style, url: &Url, has_own_certificate: bool, has_console: bool) -> String {
+/// The flags that kvorumctl needs for a port with TLS.
+fn tls_flags(config: &Config) -> String {
+    let tls = &config.listen.client_tls;
+    let Some(certificate) = &tls.cert_file else { return "--insecure-skip-tls-verify".to_owned() };
+    let folder = certificate.parent().map(CertsDir::new);
+    match folder.filter(|folder| folder.certificate(&Holder::Member(config.name.clone())) == *certificate) {
+        Some(folder) => format!("--certs-dir {}", absolute(folder.path()).unwrap_or_else(|_| ".".into()).display()),
+        None if tls.demands_certificates() => "--cacert CA.pem --cert CLIENT.pem --key CLIENT-KEY.pem".to_owned(),
+        None => "--cacert CA.pem".to_owned(),
+    }
+}
+
+fn instructions(style: Style, url: &Url, tls_flags: &str, has_console: bool) -> String {
     let is_everywhere = matches!(url.host(), "0.0.0.0" | "[::]");
     let endpoint = match (is_everywhere, url.port()) {
         (true, Some(port)) => format!("{}://localhost:{port}", url.scheme().as_str()),
         _ => url.to_string(),
     };
-    let flags = match (is_secure(url), has_own_certificate) {
-        (false, _) if matches!(&*endpoint, "http://localhost:2379" | "http://127.0.0.1:2379") => String::new(),
-        (false, _) => format!("--endpoints {endpoint} "),
-        (true, true) => format!("--endpoints {endpoint} --insecure-skip-tls-verify "),
-        (true, false) => format!("--endpoints {endpoint} --cacert CA.pem "),
+    let flags = match is_secure(url) {
+        false if matches!(&*endpoint, "http://localhost:2379" | "http://127.0.0.1:2379") => String::new(),
+        false => format!("--endpoints {endpoint} "),
+        true => format!("--endpoints {endpoint} {tls_flags} "),
     };
     let console =
         if has_console { format!("See it in a browser:         {endpoint}/console\n") } else { String::new() };
@@ -70,7 +80,7 @@ fn warning(style: Style, url: &Url, has_users: bool) -> String {
         return String::new();
     }
     let warning = style.warning("WARNING everyone who can reach this address can read and change all keys.");
-    format!("{warning} Add users (`kvorumctl user --help`), or see --client-cert-auth in `kvorum --help`.\n")
+    format!("{warning} Add users (`kvorumctl user --help`), or TLS (`kvorumutl certs --help`, then --certs-dir).\n")
 }
 
 fn is_secure(url: &Url) -> bool {
@@ -95,6 +105,10 @@ pub fn hint(mistake: &Mistake) -> &'static str {
         }
         Mistake::PeerUrlNotAdvertised => {
             "set --initial-advertise-peer-urls to the URL that --initial-cluster has for this member"
+        }
+        Mistake::TlsFileMissing => {
+            "give each flag for a certificate together with that for its key: --cert-file and --key-file, for peers \
+             --peer-cert-file and --peer-key-file. Or make both with `kvorumutl certs create`, and give --certs-dir"
         }
     }
 }
@@ -154,13 +168,25 @@ mod tests {
             ("unix:///run/kvorum", "--endpoints unix:///run/kvorum "),
         ] {
             let url = Url::parse(url).expect("a valid URL");
-            let text = instructions(plain, &url, false, true);
+            let text = instructions(plain, &url, "--cacert CA.pem", true);
             assert!(text.contains(&format!("kvorumctl {flags}put greeting hello\n")), "{text}");
             assert!(text.contains("/console\n"), "{text}");
         }
         let warns = |url, has_users| !warning(plain, &Url::parse(url).expect("a valid URL"), has_users).is_empty();
         assert!(warns("http://0.0.0.0:2379", false) && !warns("http://0.0.0.0:2379", true));
         assert!(!warns("http://127.0.0.1:2379", false) && !warns("https://10.0.0.1:2379", false));
+    }
+
+    #[test]
+    fn the_command_has_the_tls_flags_that_the_port_needs() {
+        let mut config = Config::default();
+        assert_eq!(tls_flags(&config), "--insecure-skip-tls-verify");
+        config.listen.client_tls.cert_file = Some("/certs/server.crt".into());
+        assert_eq!(tls_flags(&config), "--cacert CA.pem");
+        config.listen.client_tls.client_cert_auth = true;
+        assert!(tls_flags(&config).contains(" --cert "));
+        config.listen.client_tls.cert_file = Some("/certs/member-default.crt".into());
+        assert_eq!(tls_flags(&config), "--certs-dir /certs");
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl HttpConnection {
     /// Connects and waits until the server has sent its first HTTP/2 frame, since an accepted socket does not prove
     /// that the server responds. Callers must set a timeout.
     pub async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnection, ConnectionFailure> {
-        let stream = dial(endpoint, config).await.map_err(|error| ConnectionFailure::from(&error))?;
+        let stream = dial(endpoint, config).await.map_err(|error| dial_failure(&error))?;
         let activity = Arc::new(Activity::new());
         let (socket, flusher) = gather(stream, Arc::clone(&activity));
         let mut builder = h2::client::Builder::new();
@@ -437,13 +437,29 @@ fn connection_failure(error: &h2::Error) -> ConnectionFailure {
     ConnectionFailure::new(error.get_io().map_or(FailureKind::Protocol, kind_of), error.to_string())
 }
 
+fn dial_failure(error: &std::io::Error) -> ConnectionFailure {
+    match kind_of(error) {
+        FailureKind::Refused => {
+            ConnectionFailure::new(FailureKind::Refused, format!("{error}: start the member, or correct the endpoint"))
+        }
+        _ => error.into(),
+    }
+}
+
 fn lost_before_answer(endpoint: &Endpoint, reason: Option<&ConnectionFailure>) -> ConnectionFailure {
     let detail = reason.map_or(String::new(), |reason| format!(" ({reason})"));
     let text = format!("the connection was lost before the server answered{detail}");
-    if endpoint.is_secure() {
-        ConnectionFailure::new(reason.map_or(FailureKind::Broken, |reason| reason.kind), text)
-    } else {
-        ConnectionFailure::new(FailureKind::Protocol, format!("{text}; does the server want https?"))
+    match reason.map_or(FailureKind::Broken, |reason| reason.kind) {
+        // An alert, which is explained. A Unix socket can have TLS without saying so.
+        FailureKind::Tls => ConnectionFailure::new(FailureKind::Tls, text),
+        kind if endpoint.is_secure() => {
+            ConnectionFailure::new(kind, format!("{text}; if it refuses the client certificate, its log says why"))
+        }
+        _ => {
+            let remedy =
+                "does the server want https? Then write https://; otherwise check that this is its client port";
+            ConnectionFailure::new(FailureKind::Protocol, format!("{text}; {remedy}"))
+        }
     }
 }
 

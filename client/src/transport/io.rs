@@ -105,6 +105,9 @@ impl AsyncRead for GatheringSocket {
         if let received @ [_, ..] = &buffer.filled()[filled..] {
             self.activity.record(received);
         }
+        // With TLS 1.3, a server refuses our certificate after the handshake. h2 keeps only the text of an error.
+        #[cfg(feature = "tls-no-provider")]
+        let polled = polled.map_err(crate::tls::explain);
         polled
     }
 }

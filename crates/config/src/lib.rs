@@ -97,6 +97,8 @@ pub enum Mistake {
     StrayArgument,
     ClientUrlNotAdvertised,
     PeerUrlNotAdvertised,
+    /// A port with TLS lacks its certificate or key.
+    TlsFileMissing,
 }
 
 /// A [`Failure`] with its cause. Programs match all fields of that type, so it cannot get another one.

@@ -2,7 +2,7 @@
 //! are etcd's where etcd has one. A combination that etcd accepts but does not enforce on a port with TLS is refused.
 
 use super::arguments::Values;
-use super::{Config, ConfigError, Notice, error};
+use super::{Config, ConfigError, Mistake, Notice, error};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::tls::{TlsOptions, TlsVersion, Versions};
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -91,7 +91,7 @@ impl Config {
         if let Some(url) = self.listen.listen_peer_urls.iter().find(|url| is_secure(url))
             && !has_certificate(&self.listen.peer_tls, self.listen.peer_auto_tls)
         {
-            return error(format!(
+            return file_missing(format!(
                 "cannot listen on TLS for {}: KeyFile and CertFile are not presented",
                 url.host_port()
             ));
@@ -101,12 +101,14 @@ impl Config {
         }
         let mut client_urls = self.listen.listen_client_urls.iter().chain(&self.listen.listen_client_http_urls);
         if let Some(url) = client_urls.find(|url| is_secure(url)) {
-            return error(format!(
+            return file_missing(format!(
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
             ));
         }
         if self.listen.listen_metrics_urls.iter().any(is_secure) {
-            return error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
+            return file_missing(
+                "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
+            );
         }
         Ok(())
     }
@@ -117,7 +119,8 @@ impl Config {
             let of_peers = side.prefix == "peer-";
             let (scheme, field) = if of_peers { ("HTTP", "peer-url") } else { ("http or unix", "client-url") };
             let mut warn = |message: String, url: &Url| {
-                let fields = vec![(field, LogValue::Text(url.to_string()))];
+                let hint = "for TLS, write https:// in the URLs that this member listens on and advertises".to_owned();
+                let fields = vec![(field, LogValue::Text(url.to_string())), ("hint", LogValue::Text(hint))];
                 notices.push(Notice::new(Level::Warn, &message, fields));
             };
             for url in side.urls.iter().filter(|url| !is_secure(url)) {
@@ -212,8 +215,12 @@ impl Side<'_> {
         if self.options.is_empty() || !is_used {
             return Ok(());
         }
-        self.options.check_pairs().map_err(ConfigError::new)
+        self.options.check_pairs().or_else(file_missing)
     }
+}
+
+fn file_missing(message: impl Into<String>) -> Result<(), ConfigError> {
+    Err(ConfigError { message: message.into(), mistake: Some(Mistake::TlsFileMissing) })
 }
 
 /// Whether a port for members, or one for clients, has TLS.

@@ -54,6 +54,17 @@ pub(crate) fn is_cut(file: &[u8]) -> bool {
     !is_closed || (!last_line.is_empty() && BEGIN.starts_with(last_line))
 }
 
+/// What to do about a file that cannot be read.
+#[must_use]
+pub fn remedy_for_unreadable(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => {
+            "run as the file's owner, or let this user read it and enter its folder"
+        }
+        _ => "correct the path, or put the file there; `kvorumutl certs create` makes certificates and keys",
+    }
+}
+
 /// What a file that lacks the expected block seems to be instead, and what to do.
 pub(crate) fn diagnose(file: &[u8]) -> &'static str {
     const DER_SEQUENCE: u8 = 0x30;

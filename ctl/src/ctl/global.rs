@@ -320,6 +320,7 @@ impl TlsFiles {
         let read = |path: &str| {
             let to_failure = |error: std::io::Error| {
                 Failure::new(EXIT_BAD_ARGUMENTS, format!("open {path}: {}", golang::io_error_text(&error)))
+                    .with_detail(kvorum_net::pem::remedy_for_unreadable(&error))
             };
             std::fs::read(path).map_err(to_failure)
         };
@@ -330,7 +331,9 @@ impl TlsFiles {
             _ => {
                 let text =
                     format!("KeyFile and CertFile must both be present[key: {}, cert: {}]", self.key, self.certificate);
-                return Err(Failure::new(EXIT_BAD_ARGUMENTS, text));
+                return Err(
+                    Failure::new(EXIT_BAD_ARGUMENTS, text).with_detail("give both --cert and --key, or --certs-dir")
+                );
             }
         }
         if !self.authorities.is_empty() {

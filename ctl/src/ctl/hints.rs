@@ -2,10 +2,14 @@
 //! text, which scripts may match.
 
 use kvorum_client::EtcdError;
+use kvorum_net::certificate::CertificateFields;
 
 /// For a request that a member accepted but did not answer in time.
 pub const NO_ANSWER: &str = "the member took the request and did not answer in time: a majority of the members may be down or \
                              unreachable. `endpoint status` with all --endpoints shows which ones answer";
+
+/// For a login that fails with none of etcd's known errors.
+pub const NO_PASSWORD: &str = "a user without a password logs in with its client certificate: leave out --user";
 
 /// None if etcd's text already says what to do.
 pub fn hint(error: EtcdError) -> Option<&'static str> {
@@ -20,6 +24,22 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
              `role grant-permission`"
         }
         EtcdError::RootUserNotExist => "add it first: `user add root`",
+        EtcdError::AuthFailed => {
+            "check the name and password in --user, --password and their variables; root sets a new password with `user \
+             passwd NAME`"
+        }
+        EtcdError::InvalidAuthToken => "the token has expired or is for another cluster: log in again, with --user",
+        EtcdError::UserNotFound => "`user list` shows the users, and `user add` adds one",
+        EtcdError::RoleNotFound => "`role list` shows the roles, and `role add` adds one",
+        EtcdError::UserAlreadyExist => {
+            "choose another name, or change this user with `user passwd` and `user grant-role`"
+        }
+        EtcdError::RoleAlreadyExist => "choose another name, or change this role with `role grant-permission`",
+        EtcdError::RoleNotGranted => "`user get NAME` shows its roles",
+        EtcdError::PermissionNotGranted => "`role get NAME` shows its permissions; give the same key and range",
+        EtcdError::InvalidAuthMgmt => {
+            "the user root and its role must stay until `auth disable`, and a permission's range must end after its key"
+        }
         EtcdError::NoLeader
         | EtcdError::Timeout
         | EtcdError::TimeoutDueToLeaderFail
@@ -40,5 +60,23 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
         }
         EtcdError::RequestTooLarge => "the member's flag --max-request-bytes sets the limit",
         _ => return None,
+    })
+}
+
+/// Replaces the [`hint`] if the client has no other login than the certificate in this file.
+pub fn hint_for_certificate(error: EtcdError, path: &str) -> Option<String> {
+    let general = hint(error).filter(|_| matches!(error, EtcdError::PermissionDenied | EtcdError::UserEmpty))?;
+    let chain = kvorum_net::identity::chain(&std::fs::read(path).ok()?).ok()?;
+    let name = CertificateFields::parse(chain.first()?).ok()?.common_name;
+    Some(match error {
+        _ if name.is_empty() => format!(
+            "the client certificate {path} has no common name, so it logs nobody in: add --user, or use a user's \
+             certificate, as `kvorumutl certs create --users NAME` makes it"
+        ),
+        EtcdError::UserEmpty => format!("{general}. A certificate logs in only at members with --client-cert-auth"),
+        _ => format!(
+            "the client certificate logs in as {name:?}. If that user is missing, root adds it with `user add NAME \
+             --no-password`; otherwise {general}"
+        ),
     })
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kvorum_client::{Client, Error, ErrorKind, EtcdError};
+use kvorum_client::{Client, Code, Error, ErrorKind, EtcdError};
 
-use super::global::Settings;
+use super::global::{Credentials, Settings};
 use super::hints;
 use super::output::Printer;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure, Parsed};
@@ -25,19 +25,29 @@ pub struct Session {
 pub fn run(parsed: &Parsed, work: impl AsyncFnOnce(Session) -> Result<(), Failure>) -> Result<(), Failure> {
     let settings = Settings::read(parsed)?;
     let config = settings.config()?;
-    block_on(async {
+    let certificate = matches!(settings.credentials, Credentials::None).then(|| settings.tls.certificate.clone());
+    let result = block_on(async {
         let client = Client::lazy(config).map_err(|error| failure(EXIT_BAD_ARGUMENTS, &error))?;
         if settings.logs_in() {
             log_in(&client, settings.dial_timeout).await?;
         }
         work(Session { client, printer: settings.printer, settings }).await
+    });
+    result.map_err(|failure| {
+        match failure.cause.zip(certificate).and_then(|(cause, path)| hints::hint_for_certificate(cause, &path)) {
+            Some(hint) => failure.with_detail(hint),
+            None => failure,
+        }
     })
 }
 
 /// Logs in before the command starts, as clientv3 does when it creates a client, so that a wrong password is reported first.
 pub async fn log_in(client: &Client, dial_timeout: Duration) -> Result<(), Failure> {
     let connection = client.connection().with_timeout(dial_timeout);
-    connection.log_in().await.map_err(|error| failure(EXIT_BAD_CONNECTION, &error))
+    connection.log_in().await.map_err(|error| match (error.kind(), error.code()) {
+        (ErrorKind::Status, Code::Unknown) => failure(EXIT_BAD_CONNECTION, &error).with_detail(hints::NO_PASSWORD),
+        _ => failure(EXIT_BAD_CONNECTION, &error),
+    })
 }
 
 /// Whether a member works, but does not accept the caller.
@@ -76,7 +86,8 @@ pub fn failure(exit_code: u8, error: &Error) -> Failure {
 
 /// Like [`failure`], but with another message.
 pub fn failure_saying(exit_code: u8, error: &Error, message: String) -> Failure {
-    Failure::new(exit_code, message).with_detail(explanation(error))
+    let cause = if let ErrorKind::Etcd(known) = error.kind() { Some(known) } else { None };
+    Failure { cause, ..Failure::new(exit_code, message).with_detail(explanation(error)) }
 }
 
 /// Details that etcdctl does not print: what a request waited for, or what to do about the error. May be empty.

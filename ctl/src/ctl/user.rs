@@ -127,7 +127,9 @@ fn new_password(parsed: &Parsed, user: &str) -> Result<String, Failure> {
     };
     let password = ask(format!("Password of {user}: "))?;
     if password.is_empty() {
-        return Err(Failure::usage("empty password"));
+        return Err(
+            Failure::usage("empty password").with_detail("type one; `user add --no-password` is for certificates")
+        );
     }
     if ask(format!("Type password of {user} again for confirmation: "))? != password {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "given passwords are different"));

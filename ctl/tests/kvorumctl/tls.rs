@@ -5,7 +5,8 @@ use std::process::Command;
 
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
-use kvorum_testkit::command::{Outcome, finish};
+use kvorum_testkit::command::{self, Outcome, finish};
+use kvorum_testkit::tools::{kvorumctl, or_skip, released};
 use rustix::process::Signal;
 
 use super::server::{RunningCommand, TestServer, with_enough_time, words};
@@ -16,6 +17,7 @@ const SHORT_TIMEOUTS: &str = "--command-timeout 300ms --dial-timeout 300ms";
 /// A member that requires client certificates, and a folder with certificates from its CA and from an unknown one.
 struct TlsServer {
     files: Folder,
+    authority: Authority,
     server: TestServer,
 }
 
@@ -36,7 +38,11 @@ impl TlsServer {
             &secured("--key-file=@/server.key"),
             &secured("--trusted-ca-file=@/ca.crt"),
         ]);
-        Self { files, server }
+        Self { files, authority, server }
+    }
+
+    fn issue(&self, name: &str, spec: CertificateSpec) {
+        write_pair(self.files.path(), name, &self.authority.issue(spec));
     }
 
     /// A command with environment variables. `@` is replaced by the folder in both.
@@ -121,9 +127,17 @@ fn tls_flags_apply_to_sockets_that_have_tls() {
 #[test]
 fn certificate_errors_are_explained() {
     let secured = TlsServer::new();
+    secured.issue("expired", CertificateSpec { years: (2000, 2001), ..CertificateSpec::default() });
+    let uses = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    secured.issue("serving", CertificateSpec { uses, ..CertificateSpec::default() });
     for (line, detail) in [
-        ("--cacert @/ca.crt", "CertificateRequired"),
-        ("--cacert @/ca.crt --cert @/stranger.crt --key @/stranger.key", "UnknownCA"),
+        ("--cacert @/ca.crt", "CertificateRequired: client certificate required; give one with --cert and --key"),
+        ("--cacert @/ca.crt --cert @/expired.crt --key @/expired.key", "renew it"),
+        ("--cacert @/ca.crt --cert @/serving.crt --key @/serving.key", "issued with clientAuth"),
+        (
+            "--cacert @/ca.crt --cert @/stranger.crt --key @/stranger.key",
+            "UnknownCA: the server does not trust who signed",
+        ),
         ("--cert @/client.crt --key @/client.key", "ertificate"),
         ("--cacert @/stranger.crt", "x509: certificate signed by unknown authority"),
         ("--insecure-skip-tls-verify", "CertificateRequired"),
@@ -134,6 +148,75 @@ fn certificate_errors_are_explained() {
         assert!(outcome.errors.starts_with("Error: context deadline exceeded\n"), "{line}: {outcome:?}");
         assert!(outcome.errors.contains(detail), "{line}: {outcome:?}");
     }
+}
+
+/// ring signs with the first four, and AWS-LC with the last.
+#[test]
+fn every_kind_of_client_key_signs() {
+    let secured = TlsServer::new();
+    for curve in [
+        &rcgen::PKCS_ECDSA_P256_SHA256,
+        &rcgen::PKCS_ECDSA_P384_SHA384,
+        &rcgen::PKCS_ED25519,
+        &rcgen::PKCS_RSA_SHA256,
+        &rcgen::PKCS_ECDSA_P521_SHA512,
+    ] {
+        secured.issue("client", CertificateSpec { curve, ..CertificateSpec::default() });
+        let outcome = secured.run("put a 1", &TRUSTED_CLIENT);
+        assert_eq!((&*outcome.output, &*outcome.errors), ("OK\n", ""), "{curve:?}");
+    }
+}
+
+/// Fails if anything in a call starts AWS-LC's random generator.
+#[test]
+#[ignore = "needs etcdctl and bash"]
+fn a_call_costs_less_cpu_than_that_of_etcdctl() {
+    let Some(etcdctl) = or_skip(released("etcdctl")) else { return };
+    let secured = TlsServer::new();
+    let cpu_seconds = |program: &Path| -> f64 {
+        let script = r#"set -e; TIMEFORMAT="%U %S"; time for _ in {1..10}; do "$@" >/dev/null 2>&1; done"#;
+        let call = "get a --cacert @/ca.crt --cert @/client.crt --key @/client.key --command-timeout 60s --endpoints";
+        let mut bash = command::of(Path::new("bash"));
+        bash.env("LC_ALL", "C").args(["-c", script, "bash"]).arg(program);
+        bash.args(words(&replace_folder(secured.files.path(), call))).arg(secured.server.address());
+        let times = finish(bash, "").check(0, &[]).errors;
+        times.split_whitespace().map(|seconds| seconds.parse::<f64>().expect("a time")).sum()
+    };
+    let own = cpu_seconds(&kvorumctl());
+    let other = cpu_seconds(&etcdctl);
+    assert!(own < other, "{own} s against {other} s");
+}
+
+#[test]
+fn refusals_on_the_way_to_users_name_the_next_step() {
+    let secured = TlsServer::new();
+    for common_name in ["root", "ann"] {
+        secured.issue(common_name, CertificateSpec { common_name, ..CertificateSpec::default() });
+    }
+    for (name, line, next_step) in [
+        ("root", "auth enable", "`user add root`"),
+        ("root", "user add root --no-password", ""),
+        ("root", "user add root --no-password", "`user passwd`"),
+        ("root", "user grant-role root none", "`role add`"),
+        ("root", "user grant-role none root", "`user add`"),
+        ("root", "auth enable", ""),
+        ("root", "user delete root", "`auth disable`"),
+        ("root", "get a --user root:wrong", "leave out --user"),
+        ("root", "get a --user none:wrong", "check the name and password"),
+        ("ann", "get a", "logs in as \"ann\". If that user is missing"),
+        ("client", "get a", "client.crt has no common name"),
+        ("client", "user list", "client.crt has no common name"),
+    ] {
+        let outcome = secured.run(&format!("{line} --cacert @/ca.crt --cert @/{name}.crt --key @/{name}.key"), &[]);
+        let hint = outcome.errors.lines().nth(1).unwrap_or_default();
+        assert!(hint.contains(next_step) && (outcome.code == 0) == next_step.is_empty(), "{name}, {line}: {outcome:?}");
+    }
+}
+
+#[test]
+fn the_refusal_of_http_with_a_folder_of_certificates_hides_the_password() {
+    let outcome = TestServer::start().run("get a --certs-dir certs --endpoints http://ann:apple@localhost:1");
+    assert!(outcome.errors.contains("localhost:1 would bypass") && !outcome.errors.contains("apple"), "{outcome:?}");
 }
 
 #[test]

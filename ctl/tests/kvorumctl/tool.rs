@@ -133,9 +133,16 @@ fn unreachable_endpoints_time_out() {
     assert_eq!(server.output("get a --print-value-only --dial-timeout=0"), "1\n");
     assert!(server.output("endpoint status --dial-timeout=0").contains("3.7"));
     for (line, text) in [
-        ("get a --cert x", "KeyFile and CertFile must both be present[key: , cert: x]"),
+        (
+            "get a --cert x",
+            "KeyFile and CertFile must both be present[key: , cert: x]\ngive both --cert and --key, or --certs-dir",
+        ),
         ("get a --cacert=", "empty string is passed to --cacert option"),
-        ("get a --cacert /nonexistent", "open /nonexistent: no such file or directory"),
+        (
+            "get a --cacert /nonexistent",
+            "open /nonexistent: no such file or directory\ncorrect the path, or put the file there; `kvorumutl certs \
+             create` makes certificates and keys",
+        ),
     ] {
         let outcome = run(line);
         assert_eq!((outcome.code, outcome.errors), (128, format!("Error: {text}\n")), "{line}");

@@ -16,6 +16,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::SetupError;
 use crate::identity::{IdentityError, certified_key};
+use crate::pem::{is_cut, remedy_for_unreadable};
 
 /// Coarsest resolution of file times: some file systems store them in steps of two seconds.
 const TIME_GRANULARITY: Duration = Duration::from_secs(2);
@@ -79,11 +80,12 @@ impl FileReader {
             file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
             Ok((metadata, content))
         };
-        let (metadata, content) = read().map_err(|error| FileError::new(path, error))?;
+        let (metadata, content) =
+            read().map_err(|error| FileError::new(path, format!("{error}: {}", remedy_for_unreadable(&error))))?;
         if content.len() as u64 > FILE_BYTES_MAX {
             return Err(FileError::new(path, format!("is longer than {FILE_BYTES_MAX} bytes")));
         }
-        if self.refuses_cut_files && crate::pem::is_cut(&content) {
+        if self.refuses_cut_files && is_cut(&content) {
             let reason = "ends in the middle of a PEM block: write it again under another name, and then rename it";
             return Err(FileError::new(path, reason));
         }

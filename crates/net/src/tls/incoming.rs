@@ -13,7 +13,10 @@ use crate::trust::explain;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
-use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError, InvalidMessage, ServerConfig};
+use tokio_rustls::rustls::{
+    AlertDescription, CertificateError, Error as TlsError, InvalidMessage, PeerIncompatible, PeerMisbehaved,
+    ServerConfig,
+};
 
 use super::files::{FileReader, LastGood, load_certified_key};
 use super::lifetimes::Lifetimes;
@@ -160,6 +163,8 @@ impl IncomingTls {
             && !self.options.skip_client_san_verification
             && let Err(reason) = check_address(fields, address.ip()).await
         {
+            let flag = if self.checks.endpoint == "peer" { ", or set --peer-skip-client-san-verification" } else { "" };
+            let reason = format!("{reason}: add the address that it connects from to the client's certificate{flag}");
             return Err(Rejection { error: io::Error::other(reason), certificate: certificate.map(Box::new) });
         }
         Ok(Accepted { stream: Stream::Secured(Box::new(stream.into())), protocol, certificate })
@@ -206,12 +211,27 @@ fn explain_handshake_error(error: &io::Error, endpoint: &str) -> Option<String> 
     let authorities = if endpoint == "peer" { "--peer-trusted-ca-file" } else { "--trusted-ca-file" };
     Some(match error {
         TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "tls: first record does not look like a TLS handshake: a client speaks plain http to this https port"
+            "tls: first record does not look like a TLS handshake: a client speaks plain http to this https port; \
+             give it a URL with https://"
                 .to_owned()
         }
         TlsError::NoCertificatesPresented => {
-            format!("tls: client didn't provide a certificate: this port asks for one that is signed by {authorities}")
+            format!("tls: client didn't provide a certificate: give it one that is signed by {authorities}")
         }
+        TlsError::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "tls: invalid server name (SNI): set the client, or the proxy in between, to send a host without port or \
+             brackets, or no name"
+                .to_owned()
+        }
+        TlsError::PeerIncompatible(
+            PeerIncompatible::SignatureAlgorithmsExtensionRequired
+            | PeerIncompatible::SupportedVersionsExtensionRequired
+            | PeerIncompatible::Tls12NotOffered
+            | PeerIncompatible::Tls12NotOfferedOrEnabled,
+        ) => format!(
+            "tls: client offered only unsupported versions ({error}): let it use TLS 1.2 or 1.3, within \
+             --tls-min-version and --tls-max-version"
+        ),
         TlsError::InvalidCertificate(CertificateError::NotValidForName) => name_not_allowed(endpoint),
         TlsError::InvalidCertificate(CertificateError::Revoked) => {
             let list = if endpoint == "peer" { "--peer-crl-file" } else { "--client-crl-file" };
@@ -222,9 +242,18 @@ fn explain_handshake_error(error: &io::Error, endpoint: &str) -> Option<String> 
         TlsError::InvalidCertificate(error) => explain(error, Purpose::Client, authorities)?,
         TlsError::AlertReceived(alert) => {
             let reason = match alert {
-                AlertDescription::BadCertificate => ": the client does not accept this server's certificate",
-                AlertDescription::UnknownCA => ": the client does not trust who signed this server's certificate",
-                _ => "",
+                AlertDescription::BadCertificate => {
+                    ": the client does not accept this server's certificate; check that it trusts the authority, and \
+                     connects to a name in the certificate's subjectAltName"
+                }
+                AlertDescription::UnknownCA => {
+                    ": the client does not trust who signed this server's certificate; give it that authority, as with \
+                     --cacert"
+                }
+                AlertDescription::CertificateExpired => {
+                    ": renew this server's certificate, or correct the client's clock"
+                }
+                _ => ": the client's error says why",
             };
             received(*alert) + reason
         }
