@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt as _, TryFutureExt as _};
 use kvorum_api::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
@@ -63,8 +63,8 @@ const NO_USER: &str = "authentication is on, and this client has no user";
 /// "Not executed" means: it was not sent, the server said so in HTTP/2 (a refused stream), or the member had no leader and
 /// refused it.
 ///
-/// After a restore from a snapshot, etcd neither accepts nor rejects an old token: it lets the call wait. So if a request
-/// has no answer for a second, the client logs in again in the background, at most every 10 s. That call may time out.
+/// After a restore from a snapshot, etcd neither accepts nor rejects an old token: it lets the call wait. So if requests
+/// have waited for a second without an answer, the client logs in again in the background, at most every 10 s. They may time out.
 #[derive(Clone)]
 pub struct Connection {
     inner: Arc<Inner>,
@@ -296,8 +296,8 @@ impl Connection {
             let outcome = match attempts.token().await {
                 Ok(token) => {
                     let head = attempts.head(&token);
-                    let outcome = self.doubting(&token, self.inner.transport.unary(head, message.clone())).await;
-                    outcome.map_err(|failure| (classify(failure), Some(token)))
+                    let answer = self.inner.transport.unary(head, message.clone()).map_err(classify);
+                    self.doubting(&token, answer).await.map_err(|error| (error, Some(token)))
                 }
                 Err(error) => Err((error, None)),
             };
@@ -370,12 +370,19 @@ impl Connection {
     }
 
     /// Waits for the answer to a request, and doubts its token if that is overdue.
-    async fn doubting<T>(&self, token: &Token, answer: impl Future<Output = T>) -> T {
+    async fn doubting<T>(&self, token: &Token, answer: impl Future<Output = Result<T>>) -> Result<T> {
         let mut answer = std::pin::pin!(answer);
         if self.inner.login.can_refresh() {
-            match tokio::time::timeout(self.patience(), &mut answer).await {
-                Ok(answer) => return answer,
-                Err(_) => self.doubt(token),
+            let mut wait = self.inner.login.begin_wait();
+            match tokio::time::timeout(self.patience().saturating_sub(wait.earlier_silence), &mut answer).await {
+                Ok(answer) => {
+                    wait.is_settled = !answer.as_ref().is_err_and(|error| error.code() == Code::DeadlineExceeded);
+                    return answer;
+                }
+                Err(_) => {
+                    wait.is_settled = true;
+                    self.doubt(token);
+                }
             }
         }
         answer.await

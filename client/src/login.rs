@@ -39,6 +39,8 @@ struct Current {
     is_doubted: bool,
     /// When the cluster last answered such a login.
     doubted_at: Option<Instant>,
+    /// How long the requests since the last answer have waited before they were given up.
+    silence: Duration,
 }
 
 impl Login {
@@ -115,6 +117,12 @@ impl Login {
         Ok(self.replace(&mut self.current.lock(), text))
     }
 
+    /// Times a request until the result is dropped.
+    pub fn begin_wait(&self) -> Wait<'_> {
+        let earlier_silence = self.current.lock().silence;
+        Wait { login: self, began: Instant::now(), earlier_silence, is_settled: false }
+    }
+
     /// Whether to replace a token whose request is overdue. If so, [`Self::end_doubt`] must follow.
     pub fn begin_doubt(&self, token: &Token) -> bool {
         let mut current = self.current.lock();
@@ -168,5 +176,21 @@ impl Login {
     fn fresh(&self) -> Option<Token> {
         let current = self.current.lock();
         current.is_fresh.then(|| current.token.clone())
+    }
+}
+
+/// The wait for one answer. Waits that are given up add up, since a caller may end each before it is overdue.
+pub struct Wait<'a> {
+    login: &'a Login,
+    began: Instant,
+    pub earlier_silence: Duration,
+    /// The request was answered, or its token doubted: the count begins again.
+    pub is_settled: bool,
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        let mut current = self.login.current.lock();
+        current.silence = if self.is_settled { Duration::ZERO } else { current.silence + self.began.elapsed() };
     }
 }

@@ -131,6 +131,7 @@ where
         pause: Duration::ZERO,
         backoff,
         silent_since: None,
+        earlier_silence: Duration::ZERO,
         turn: 0,
     };
     tokio::spawn(task.run());
@@ -153,6 +154,8 @@ struct Task<O: Owner> {
     backoff: Backoff,
     /// Since when the owner waits for the current stream, or for its opening, without any answer.
     silent_since: Option<Instant>,
+    /// How long users that gave up have waited since the last answer. It counts against the current stream.
+    earlier_silence: Duration,
     /// Which stream is read first, so that a busy one does not starve the others.
     turn: usize,
 }
@@ -253,7 +256,8 @@ impl<O: Owner> Task<O> {
     }
 
     fn overdue_at(&self) -> Option<Instant> {
-        self.silent_since?.checked_add(self.owner.patience()?)
+        let used = if self.current.is_some() { self.earlier_silence } else { Duration::ZERO };
+        self.silent_since?.checked_add(self.owner.patience()?.saturating_sub(used))
     }
 
     /// The member may hang, or wait for a leader that does. After a restore, etcd waits for the token instead.
@@ -263,7 +267,7 @@ impl<O: Owner> Task<O> {
         }
         while self.logins.try_join_next().is_some() {}
         if self.owner.patience().is_none() {
-            self.silent_since = None;
+            self.earlier_silence += self.silent_since.take().map_or(Duration::ZERO, |since| since.elapsed());
             return;
         }
         let now = Instant::now();
@@ -272,6 +276,7 @@ impl<O: Owner> Task<O> {
             return;
         }
         self.silent_since = Some(now);
+        self.earlier_silence = Duration::ZERO;
         if let Some(open) = self.current.take().and(self.streams.last()) {
             tracing::debug!(path = O::METHOD.path, "the stream does not answer; opening another");
             open.stream.receive.avoid_member();
@@ -291,6 +296,7 @@ impl<O: Owner> Task<O> {
         }
         if is_current {
             self.silent_since = None;
+            self.earlier_silence = Duration::ZERO;
         }
         let ended = || Error::new(ErrorKind::Unavailable, Code::Unavailable, "the server ended the stream");
         let answer = answer.and_then(|answer| answer.ok_or_else(ended));

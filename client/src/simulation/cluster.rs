@@ -45,7 +45,8 @@ pub(super) struct ClusterState {
     pub(super) id: u64,
     /// Only Kvorum has one.
     pub(super) history_name: Option<HistoryName>,
-    /// Like etcd before 3.4.31 and 3.5.13, whose answers to progress requests overtake events.
+    /// Like etcd before 3.4.31 and 3.5.13, whose answers to progress requests overtake events, and whose watches omit a
+    /// deletion at the compacted revision.
     pub(super) is_old_etcd: bool,
     /// Like etcd's `grpc-proxy`, which chooses the ids of watches, confirms them in any order, and reports no progress.
     pub(super) is_etcd_proxy: bool,
@@ -140,6 +141,10 @@ impl Cluster {
 
     pub(super) fn break_connections(&self) {
         self.change(|state| state.members.iter_mut().for_each(|member| member.breaks += 1));
+    }
+
+    pub(super) fn set_frozen(&self, is_frozen: bool) {
+        self.change(|state| state.members.iter_mut().for_each(|member| member.is_frozen = is_frozen));
     }
 
     /// The restored log is shorter than the index in any earlier token.
@@ -286,8 +291,10 @@ impl ClusterState {
                 Vec::new()
             }
             "LeaseTimeToLive" => {
-                let ttl = self.store.ttl_seconds(decode::<LeaseTimeToLiveRequest>(message).id);
-                LeaseTimeToLiveResponse { header, ttl, ..LeaseTimeToLiveResponse::default() }.encode_to_vec()
+                let LeaseTimeToLiveRequest { id, .. } = decode(message);
+                let ttl = self.store.ttl_seconds(id);
+                let keys = self.store.keys_of(id);
+                LeaseTimeToLiveResponse { header, ttl, keys, ..LeaseTimeToLiveResponse::default() }.encode_to_vec()
             }
             "Status" => {
                 let version = if self.is_old_etcd { "3.4.23" } else { "3.7.1" }.to_owned();

@@ -41,7 +41,7 @@ impl Store {
         Ok(PutResponse::default())
     }
 
-    fn delete(&mut self, key: Bytes) {
+    pub(super) fn delete(&mut self, key: Bytes) {
         if self.keys.remove(&key).is_some() {
             self.revision += 1;
             self.record(EventType::Delete, KeyValue { key, mod_revision: self.revision, ..KeyValue::default() });
@@ -124,8 +124,11 @@ impl Store {
 
     pub(super) fn revoke(&mut self, id: i64) {
         self.leases.remove(&id);
-        let keys: Vec<Bytes> = self.keys.values().filter(|kv| kv.lease == id).map(|kv| kv.key.clone()).collect();
-        keys.into_iter().for_each(|key| self.delete(key));
+        self.keys_of(id).into_iter().for_each(|key| self.delete(key));
+    }
+
+    pub(super) fn keys_of(&self, lease: i64) -> Vec<Bytes> {
+        self.keys.values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
     }
 
     pub(super) fn expired_lease(&self) -> Option<i64> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use kvorum_api::HistoryName;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::streams::{PROGRESS_INTERVAL, REFUSED_KEY, Refusal};
@@ -196,6 +197,28 @@ fn an_idle_watch_resumes_after_older_revisions_were_compacted() {
     });
 }
 
+#[test]
+fn a_deletion_at_the_compacted_revision_is_not_lost_silently() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let is_old_etcd = below(2) == 0;
+        cluster.state().is_old_etcd = is_old_etcd;
+        cluster.state().history_name = (!is_old_etcd).then_some(HistoryName(1));
+        let mut watch = cluster.client().watch("a").await.unwrap();
+        assert_delivers(&cluster, &mut watch, "a").await;
+        cluster.break_connections();
+        cluster.change(|state| {
+            state.store.delete("a".into());
+            state.store.compacted = state.store.revision;
+        });
+        cluster.put("a");
+        match watch.next().await.unwrap() {
+            Ok(response) => assert!(response.events[0].is_delete(), "{response:?}"),
+            Err(error) => assert!(is_old_etcd && matches!(error, WatchError::Compacted { .. }), "{error}"),
+        }
+    });
+}
+
 fn restore_bumped(cluster: &Cluster) {
     let mut snapshot = cluster.state().store.clone();
     snapshot.revision += 1_000;
@@ -217,6 +240,48 @@ fn calls_log_in_again_after_a_restore() {
         writer.put("a", "").await.unwrap();
         timeout(2 * SECOND, impatient.get("a")).await.unwrap_err();
         timeout(2 * SECOND, impatient.get("a")).await.unwrap().unwrap();
+    });
+}
+
+/// No single request waits long enough to be overdue.
+#[test]
+fn requests_that_are_given_up_early_log_in_again_after_a_restore() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        client.get("a").await.unwrap();
+        restore_bumped(&cluster);
+        let limit = Duration::from_millis(40);
+        let way = below(3);
+        let succeeds = async || match way {
+            0 => timeout(limit, client.get("a")).await.is_ok_and(|found| found.is_ok()),
+            1 => client.with_timeout(limit).get("a").await.is_ok(),
+            _ => client.with_timeout(limit).watch("a").await.is_ok(),
+        };
+        for attempt in 0.. {
+            assert!(attempt < 40, "way {way} still fails");
+            if succeeds().await {
+                break;
+            }
+            pause_below(100).await;
+        }
+    });
+}
+
+#[test]
+fn requests_that_are_dropped_among_answered_ones_cost_no_login() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let client = cluster.client();
+        for _ in 0..100 {
+            client.get("a").await.unwrap();
+            client.watch("a").await.map(drop).unwrap();
+            cluster.set_frozen(true);
+            let both = async { tokio::join!(client.get("a"), client.watch("a")) };
+            timeout(SECOND / 10, both).await.unwrap_err();
+            cluster.set_frozen(false);
+        }
+        assert_eq!(cluster.state().calls[method::AUTHENTICATE.path], 1);
     });
 }
 

@@ -52,6 +52,11 @@ impl History {
         }
     }
 
+    /// Whether a member has named it, which etcd does not.
+    pub fn is_named(&self) -> bool {
+        self.name.is_some()
+    }
+
     /// Ends a watch of `key` that has reached another history. If its next revision is compacted there, as after a restore with
     /// `--mark-compacted`, the member ends it with that error, on which programs read all keys again.
     pub fn end(

@@ -74,6 +74,13 @@ enum WatchState {
 }
 
 impl Entry {
+    /// etcd 3.4.23 silently omits a deletion at exactly the compacted revision. From one revision earlier, it reports
+    /// the compaction; repeated events are dropped.
+    fn start_revision(&self) -> i64 {
+        let has_advanced = self.next_revision > self.request.start_revision.max(1);
+        self.next_revision - i64::from(has_advanced && !self.history.is_named())
+    }
+
     fn deliver_progress(&self, header: ResponseHeader) {
         let response = WatchResponse { header, events: Vec::new() };
         self.buffer.push_newest(Ok(response), usize::MAX, |last| matches!(last, Ok(last) if last.is_progress()));
@@ -100,7 +107,7 @@ struct Channel {
 struct Creation {
     id: i64,
     number: u64,
-    start_revision: i64,
+    next_revision: i64,
     earlier_progress_requests: u64,
 }
 
@@ -118,9 +125,10 @@ impl Channel {
     fn create(&mut self, number: u64, entry: &Entry) {
         self.last_id += 1;
         let id = self.last_id;
-        let start_revision = entry.next_revision;
+        let next_revision = entry.next_revision;
         let earlier_progress_requests = self.progress.requests();
-        self.creating.push_back(Creation { id, number, start_revision, earlier_progress_requests });
+        self.creating.push_back(Creation { id, number, next_revision, earlier_progress_requests });
+        let start_revision = entry.start_revision();
         // Without notifications, an idle watch would resume from a revision that is long compacted.
         let request =
             WatchCreateRequest { watch_id: id, start_revision, progress_notify: true, ..entry.request.clone() };
@@ -374,7 +382,7 @@ impl Task {
         // The watch may have been dropped, or confirmed on another stream.
         let wanted = self.entries.get_mut(&number);
         let wanted =
-            wanted.filter(|entry| entry.state == WatchState::Waiting && entry.next_revision == creation.start_revision);
+            wanted.filter(|entry| entry.state == WatchState::Waiting && entry.next_revision == creation.next_revision);
         let Some(entry) = wanted else {
             if !message.canceled {
                 channel.cancel(message.watch_id);

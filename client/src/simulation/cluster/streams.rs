@@ -246,8 +246,11 @@ impl Watches {
                 watcher.next_revision = i64::MAX;
             }
             let first = state.store.events.partition_point(|event| event.revision() < watcher.next_revision);
-            let events: Vec<Event> =
+            let mut events: Vec<Event> =
                 state.store.events[first..].iter().filter(|it| watcher.wants(it)).cloned().collect();
+            if state.is_old_etcd && !watcher.is_synced {
+                events.retain(|event| !event.is_delete() || event.revision() != state.store.compacted);
+            }
             if !events.is_empty() {
                 self.data.push_back(WatchResponse { events, ..answer(state, id) });
             }
