@@ -25,13 +25,14 @@
 //!
 //! - the cluster's id has changed, or the name of its history, if the keep-alive stream has one,
 //! - the cluster's revision is lower than at an earlier renewal, and the user may read the key `\0`,
-//! - a lock or election of the session finds a key that it has released, or its watch
-//!   [notices the restore](crate::watcher#another-history).
+//! - one of the last 128 keys that the session's locks and elections have released is back, or the creation of their youngest
+//!   key is neither in the history nor compacted, or one of their watches [notices the restore](crate::watcher#another-history).
 //!
-//! To be sure with etcd, restore with a new `--initial-cluster-token`, which changes the id.
+//! A session makes a few reads for this whenever its renewals move to another stream. To be sure with etcd, restore with a new `--initial-cluster-token`, which changes the id.
 
 mod guard;
 mod life;
+mod own_keys;
 mod task;
 
 use std::future::IntoFuture;
@@ -60,6 +61,7 @@ use crate::{runtime, streaming};
 
 pub use guard::{Hold, LeaseGuard};
 pub(crate) use life::Life;
+pub(crate) use own_keys::OwnKeys;
 use task::{Answers, Command, Renewal, Task};
 
 /// How many answers may wait for the reader of a [`KeepAlive`]. Beyond it the oldest are dropped (clientv3 drops the

@@ -7,10 +7,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::life::{Follower, Life};
-use super::{Grant, Lease, LeaseEnd};
+use super::{Grant, Lease, LeaseEnd, OwnKeys};
 use crate::debug::debug_fields;
 use crate::error::Result;
-use crate::kv::Kv;
 use crate::response::{LeaseId, ResponseHeader};
 use crate::transport::BoxFuture;
 
@@ -84,6 +83,7 @@ pub struct LeaseGuard {
     lease: Lease,
     id: LeaseId,
     life: Life,
+    keys: OwnKeys,
     /// Ends the keep-alive when dropped.
     follower: JoinSet<()>,
     revoke_on_drop: bool,
@@ -96,13 +96,18 @@ impl LeaseGuard {
     fn new(lease: Lease, id: LeaseId, until: Instant, granted: ResponseHeader, revoke_on_drop: bool) -> Self {
         let life = Life::until(until);
         let keep_alive = lease.keep_alive_from(id, until);
+        let keys = OwnKeys::default();
         let mut follower = JoinSet::new();
-        follower.spawn(Follower::new(life.clone(), keep_alive, Kv::new(&lease.connection), granted).run());
-        Self { lease, id, life, follower, revoke_on_drop, runtime: tokio::runtime::Handle::current() }
+        follower.spawn(Follower::new(life.clone(), keep_alive, lease.clone(), keys.clone(), granted).run());
+        Self { lease, id, life, keys, follower, revoke_on_drop, runtime: tokio::runtime::Handle::current() }
     }
 
     pub(crate) fn life(&self) -> &Life {
         &self.life
+    }
+
+    pub(crate) fn keys(&self) -> &OwnKeys {
+        &self.keys
     }
 
     /// The runtime that renews the lease.

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{Fuse, FusedFuture as _};
+use futures_util::future::Fuse;
 use kvorum_api::HistoryName;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::task::Renewal;
-use super::{KeepAlive, LeaseEnd};
+use super::{KeepAlive, Lease, LeaseEnd, OwnKeys};
 use crate::error::{Error, ErrorKind, EtcdError};
 use crate::kv::Kv;
-use crate::response::{Header as _, ResponseHeader};
+use crate::response::{Header as _, LeaseId, ResponseHeader};
 use crate::runtime;
 use crate::streaming::StreamId;
 use crate::watcher::history::{continues, same_cluster};
@@ -97,7 +97,8 @@ impl Life {
 pub struct Follower {
     life: Life,
     keep_alive: KeepAlive,
-    kv: Kv,
+    lease: Lease,
+    keys: OwnKeys,
     /// The lease's cluster, and the highest revision that a member has reported.
     seen: ResponseHeader,
     name: Option<HistoryName>,
@@ -105,8 +106,8 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub fn new(life: Life, keep_alive: KeepAlive, kv: Kv, granted: ResponseHeader) -> Self {
-        Self { life, keep_alive, kv, seen: granted, name: None, stream: None }
+    pub fn new(life: Life, keep_alive: KeepAlive, lease: Lease, keys: OwnKeys, granted: ResponseHeader) -> Self {
+        Self { life, keep_alive, lease, keys, seen: granted, name: None, stream: None }
     }
 
     pub async fn run(mut self) {
@@ -120,16 +121,16 @@ impl Follower {
                 true = &mut check => Err(LeaseEnd::HistoryChanged),
                 Some(renewal) = self.keep_alive.next_renewal() => renewal,
             };
-            let seen = self.seen;
             match renewal.and_then(|renewal| self.record(&renewal)) {
                 Err(end) => return self.life.end(end),
-                Ok(Position::Behind) if check.is_terminated() => check.set(went_back(self.kv.clone(), seen).fuse()),
-                Ok(_) => {}
+                Ok(Some(next)) => check.set(next.proves_restore().fuse()),
+                Ok(None) => {}
             }
         }
     }
 
-    fn record(&mut self, renewal: &Renewal) -> Result<Position, LeaseEnd> {
+    /// Returns what to check if the renewal comes from a new stream.
+    fn record(&mut self, renewal: &Renewal) -> Result<Option<Check>, LeaseEnd> {
         let header = renewal.response.header.unwrap_or_default();
         self.name = self.name.or(renewal.origin.history);
         let is_renamed = renewal.origin.history.is_some_and(|name| self.name != Some(name));
@@ -138,12 +139,10 @@ impl Follower {
         }
         self.life.extend(renewal.until);
         let has_moved = self.stream.replace(renewal.origin.stream).is_some_and(|last| last != renewal.origin.stream);
-        if header.revision >= self.seen.revision {
-            self.seen = header;
-        } else if has_moved {
-            return Ok(Position::Behind);
-        }
-        Ok(Position::Current)
+        let ahead = Some(self.seen).filter(|seen| header.revision < seen.revision);
+        self.seen = ahead.unwrap_or(header);
+        let id = self.keep_alive.id();
+        Ok(has_moved.then(|| Check { lease: self.lease.clone(), id, keys: self.keys.clone(), ahead }))
     }
 }
 
@@ -154,20 +153,35 @@ impl Drop for Follower {
     }
 }
 
-/// How the member of a new stream compares with those before it.
-enum Position {
-    Current,
-    /// It lags, or the cluster was restored.
-    Behind,
+/// The linearizable reads that look for a restore.
+struct Check {
+    lease: Lease,
+    id: LeaseId,
+    keys: OwnKeys,
+    /// An earlier header that is ahead of the new member: that lags, or the cluster was restored.
+    ahead: Option<ResponseHeader>,
 }
 
-/// Whether a linearizable read proves that the revision went back. It proves nothing if the user may not make it.
-async fn went_back(kv: Kv, seen: ResponseHeader) -> bool {
+impl Check {
+    async fn proves_restore(self) -> bool {
+        let kv = Kv::new(&self.lease.connection);
+        is_proven(|| self.went_back(&kv)).await
+            || is_proven(|| self.keys.is_one_undone(&kv)).await
+            || is_proven(|| self.keys.has_one_returned(&kv, &self.lease, self.id)).await
+    }
+
+    async fn went_back(&self, kv: &Kv) -> Result<bool, Error> {
+        let Some(seen) = self.ahead else { return Ok(false) };
+        Ok(continues(seen, kv.get([0]).count_only().await?.header()).is_err())
+    }
+}
+
+/// A read proves nothing if the user may not make it, or its revision is compacted.
+async fn is_proven<F: Future<Output = Result<bool, Error>>>(read: impl Fn() -> F) -> bool {
     loop {
-        match kv.get([0]).count_only().await {
-            Ok(current) => return continues(seen, current.header()).is_err(),
+        match read().await {
             Err(error) if error.is_transient() => sleep(CHECK_PAUSE).await,
-            Err(_) => return false,
+            outcome => return outcome.unwrap_or(false),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! which sends these requests one at a time. So a cancelled caller leaves no key behind, and the deletion after one
 //! call never removes the key of the next.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::connection::deadline_after;
 use crate::error::{Code, Error, Result};
 use crate::kv::{Compare, Delete, Get, Put, SortBy, Txn, TxnResponse};
-use crate::lease::{LeaseEnd, Life};
+use crate::lease::{LeaseEnd, Life, OwnKeys};
 use crate::response::{Header as _, KeyValue, LeaseId, ResponseHeader};
 use crate::runtime;
 use crate::transport::Sent;
@@ -26,11 +26,9 @@ use crate::transport::Sent;
 /// retransmits for about this long.
 const LATE_REQUEST_WAIT: Duration = Duration::from_secs(15 * 60);
 
-/// A request in doubt is repeated for the time of this many calls: a member that hangs uses up the first.
-const CALLS_PER_REQUEST: u32 = 2;
-
-/// How many released keys a session remembers, to notice that one has returned.
-const RELEASED_KEYS_MAX: usize = 128;
+/// A request in doubt is repeated for the time of this many calls. A leader that hangs can use up two: one that
+/// a follower passes on to it, and one that is sent to it.
+const CALLS_PER_REQUEST: u32 = 3;
 
 /// The keepers of one session.
 pub struct Keepers {
@@ -38,31 +36,8 @@ pub struct Keepers {
     /// Distinguishes the keys of this session from all others, even from those of another session with its lease.
     number: u64,
     senders: Arc<Senders>,
-    released: Arc<Released>,
-}
-
-/// The keys that a session released last, with their namespace, and the revisions of their creation.
-struct Released {
-    keys: Mutex<VecDeque<(Bytes, i64)>>,
     life: Life,
-}
-
-impl Released {
-    fn record(&self, key: &Bytes, revision: i64) {
-        let mut keys = self.keys.lock();
-        let earlier = keys.iter().position(|(known, _)| known == key).and_then(|place| keys.remove(place));
-        keys.truncate(RELEASED_KEYS_MAX - 1);
-        keys.push_front((key.clone(), earlier.map_or(revision, |(_, earlier)| earlier.max(revision))));
-    }
-
-    /// Ends the session if the key is no younger than a released one, which only a restore explains.
-    fn check(&self, key: &Bytes, revision: i64) -> Result<()> {
-        if self.keys.lock().iter().any(|(known, released)| known == key && revision <= *released) {
-            self.life.end(LeaseEnd::HistoryChanged);
-            return Err(LeaseEnd::HistoryChanged.into());
-        }
-        Ok(())
-    }
+    keys: OwnKeys,
 }
 
 /// The queues of the keepers, by key including its namespace. Each claim sends two commands, which bounds a queue.
@@ -117,9 +92,8 @@ enum Command {
 }
 
 impl Keepers {
-    pub fn new(lease: LeaseId, life: Life) -> Self {
-        let released = Arc::new(Released { keys: Mutex::default(), life });
-        Self { lease, number: backoff::random(), senders: Arc::default(), released }
+    pub fn new(lease: LeaseId, life: Life, keys: OwnKeys) -> Self {
+        Self { lease, number: backoff::random(), senders: Arc::default(), life, keys }
     }
 
     /// Creates a key with the session's lease, or finds the one that the session already has.
@@ -157,7 +131,8 @@ impl Keepers {
                 key: key.clone(),
                 full_key,
                 lease: self.lease,
-                released: Arc::clone(&self.released),
+                life: self.life.clone(),
+                keys: self.keys.clone(),
                 commands,
                 claims: 0,
                 revision: None,
@@ -208,7 +183,8 @@ struct Keeper {
     /// With its namespace.
     full_key: Bytes,
     lease: LeaseId,
-    released: Arc<Released>,
+    life: Life,
+    keys: OwnKeys,
     commands: mpsc::UnboundedReceiver<Command>,
     claims: usize,
     /// The revision of the key's creation, if it is known to exist.
@@ -295,7 +271,11 @@ impl Keeper {
         let existing = reads.next().and_then(|mut own| own.kvs.pop());
         let oldest = reads.next().unwrap_or_default();
         let revision = existing.as_ref().map_or(outcome.header.revision, |existing| existing.create_revision);
-        self.released.check(&self.full_key, revision)?;
+        if self.keys.released(&self.full_key).is_some_and(|released| revision <= released) {
+            self.life.end(LeaseEnd::HistoryChanged);
+            return Err(LeaseEnd::HistoryChanged.into());
+        }
+        self.keys.record_creation(&self.full_key, revision);
         let is_first = oldest.kvs.first().is_none_or(|oldest| oldest.create_revision >= revision);
         Ok(Created { revision, header: outcome.header, is_first, rivals: oldest.count, existing })
     }
@@ -311,7 +291,7 @@ impl Keeper {
                 drop(reply.send(outcome.clone()));
             }
             match outcome {
-                Ok(()) => break self.released.record(&self.full_key, revision),
+                Ok(()) => break self.keys.record_release(&self.full_key, revision),
                 Err(error) if self.commands.is_closed() || !may_pass(&error) => {
                     tracing::debug!(%error, "cannot delete the key of a lock or election; it is deleted when its session ends");
                     self.in_doubt_until = None;

@@ -67,7 +67,7 @@ impl<'a> Mutex<'a> {
 
     /// Waits for the lock without a time limit. An error or dropping the future leaves the queue: a background task
     /// deletes the key, also if its creation got no answer, and retries as long as the session exists. If a member
-    /// fails, the request is repeated at another, for up to twice the timeout of a call.
+    /// fails, the request is repeated at another, for up to three times the timeout of a call.
     ///
     /// # Errors
     /// [`crate::ErrorKind::LeaseLost`] if the session is lost or its key is deleted meanwhile, and the errors of

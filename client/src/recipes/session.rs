@@ -76,7 +76,8 @@ impl Session {
 
     async fn start(client: &Client, hold: Hold) -> Result<Self> {
         let guard = hold.revoke_on_drop().await?;
-        Ok(Self { client: client.clone(), keepers: Keepers::new(guard.id(), guard.life().clone()), guard })
+        let keepers = Keepers::new(guard.id(), guard.life().clone(), guard.keys().clone());
+        Ok(Self { client: client.clone(), guard, keepers })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {

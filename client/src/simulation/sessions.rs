@@ -87,7 +87,7 @@ fn a_short_session_outlasts_slow_renewals() {
 }
 
 #[test]
-fn locks_and_campaigns_ride_out_a_killed_member() {
+fn locks_and_campaigns_ride_out_any_one_bad_member() {
     for_each_seed(async || {
         let cluster = Cluster::start();
         let is_over = Cell::new(false);
@@ -117,7 +117,7 @@ fn locks_and_campaigns_ride_out_a_killed_member() {
                 pause_below(300).await;
                 is_over.set(true);
             };
-            tokio::join!(biased; cluster.suffer([Fault::KilledFollower, Fault::KilledLeader][below(2)]), end);
+            tokio::join!(biased; cluster.suffer(Fault::any()), end);
         };
         tokio::join!(biased; contend(false), contend(true), fault);
     });
@@ -185,6 +185,67 @@ fn a_released_key_that_returns_is_not_adopted() {
         let refused = Mutex::new(&session, "lock").lock().await.map(|lock| lock.revision());
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::LeaseLost);
         assert!(assert_released(&cluster, &session).await > token);
+    });
+}
+
+/// The same, but the session does not lock again.
+#[test]
+fn a_released_key_that_returns_ends_its_session() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 20).await.unwrap();
+        let (snapshot, token) = save_while_locked(&cluster, &session).await;
+        Mutex::new(&session, "other").lock().await.unwrap().unlock().await.unwrap();
+        cluster.restore(bumped(snapshot));
+        assert!(assert_released(&cluster, &session).await > token);
+    });
+}
+
+/// etcd with the same id, which has passed the old revision when the client is back.
+#[test]
+fn a_lock_that_a_restore_has_undone_ends_its_session() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 20).await.unwrap();
+        let snapshot = cluster.state().store.clone();
+        let lock = Mutex::new(&session, "lock").lock().await.unwrap();
+        timeout(SECOND, lock.lost()).await.unwrap_err();
+        cluster.restore(snapshot);
+        (0..5).for_each(|_| _ = cluster.put("unrelated"));
+        assert!(matches!(timeout(5 * SECOND, lock.lost()).await.unwrap(), LeaseEnd::HistoryChanged));
+    });
+}
+
+#[test]
+fn keys_that_come_and_go_are_no_other_history() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 5).await.unwrap();
+        let locking = async {
+            loop {
+                let lock = Mutex::new(&session, ["one", "two"][below(2)]).lock().await.unwrap();
+                pause_below(10).await;
+                if below(4) == 0 {
+                    cluster.change(|state| state.store.delete(lock.key().to_owned().into()));
+                }
+                lock.unlock().await.unwrap();
+            }
+        };
+        let faults = async {
+            for _ in 0..5 {
+                pause_below(500).await;
+                cluster.break_connections();
+                if below(2) == 0 {
+                    cluster.compact();
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            end = session.lost() => panic!("{end}"),
+            () = faults => {}
+            () = locking => {}
+        }
     });
 }
 
