@@ -179,10 +179,10 @@ impl Config {
         self
     }
 
-    /// Updates the endpoints from the cluster's member list at this interval (clientv3's `AutoSyncInterval`).
+    /// Updates the endpoints from the cluster's member list at this interval (clientv3's `AutoSyncInterval`). Zero: never.
     #[must_use]
     pub fn auto_sync(mut self, interval: Duration) -> Self {
-        self.auto_sync = Some(interval);
+        self.auto_sync = Some(interval).filter(|interval| !interval.is_zero());
         self
     }
 
@@ -305,5 +305,15 @@ impl fmt::Debug for Credentials {
             Self::Token(_) => "a token",
             Self::Source(_) => "a source of tokens",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interval_of_zero_turns_auto_sync_off() {
+        assert_eq!(Config::default().auto_sync(Duration::from_secs(1)).auto_sync(Duration::ZERO).auto_sync, None);
     }
 }

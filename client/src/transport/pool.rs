@@ -3,7 +3,7 @@
 //! a different cluster from the other endpoints is not used ([`super::clusters`]). The pool never retries a call.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -76,6 +76,8 @@ struct Slot {
     state: Mutex<SlotState>,
     /// The task that keeps it connected.
     keeper: Mutex<Option<AbortHandle>>,
+    /// Whether the call that began last is still open, or was dropped.
+    is_awaited: AtomicBool,
 }
 
 #[derive(Default)]
@@ -169,7 +171,6 @@ impl Http2 {
     /// # Errors
     /// Fails if there is no endpoint, if one is invalid, or outside of a tokio runtime.
     pub fn start(config: &Config) -> Result<Self, Error> {
-        runtime::check()?;
         let pool = Pool {
             config: config.clone(),
             slots: RwLock::default(),
@@ -320,12 +321,20 @@ impl Pool {
         let may_move = head.may_move;
         let is_chosen = head.endpoint.is_none();
         let is_login = head.path == method::AUTHENTICATE.path;
+        // Callers may drop each call before it would ping, so the next one does that at once.
+        let was_awaited = slot.as_ref().is_some_and(|slot| slot.is_awaited.swap(true, Ordering::Relaxed));
+        if was_awaited && connection.last_received() + PROBE_AFTER <= began {
+            connection.probe();
+        }
         let mut call = std::pin::pin!(call(Arc::clone(&connection), head));
         let ended = tokio::select! {
             biased;
             outcome = &mut call => Ok(outcome),
             end = self.wait_to_abandon(&connection, began, deadline, may_move, is_login) => Err(end),
         };
+        if let Some(slot) = &slot {
+            slot.is_awaited.store(false, Ordering::Relaxed);
+        }
         let outcome = ended.unwrap_or_else(|end| {
             let endpoint = slot.as_ref().map(|slot| Arc::clone(slot.endpoint.name()));
             let (code, text) = match end {
@@ -565,6 +574,7 @@ impl Transport for Http2 {
     }
 
     fn set_endpoints(&self, endpoints: &[String]) -> Result<(), Error> {
+        runtime::check()?;
         let pool = &self.0;
         if endpoints.is_empty() {
             return Err(Error::configuration("there is no endpoint"));
@@ -587,7 +597,12 @@ impl Transport for Http2 {
                 continue;
             }
             let endpoint = Arc::new(endpoint);
-            let slot = Slot { endpoint: Arc::clone(&endpoint), state: Mutex::default(), keeper: Mutex::default() };
+            let slot = Slot {
+                endpoint: Arc::clone(&endpoint),
+                state: Mutex::default(),
+                keeper: Mutex::default(),
+                is_awaited: AtomicBool::new(false),
+            };
             let slot = Arc::new(slot);
             let keeper = Keeper { pool: Arc::downgrade(pool), slot: Arc::downgrade(&slot) };
             let work = keep_connected(keeper, endpoint, pool.config.clone());
@@ -637,6 +652,35 @@ mod tests {
             assert!(began.elapsed() < Duration::from_secs(20), "the member is not avoided");
             timeout(Duration::from_millis(10), &mut login).await.unwrap_err();
         }
+    }
+
+    #[tokio::test]
+    async fn a_member_that_hangs_is_pinged_although_every_call_is_dropped_early() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = Config::new(listener.local_addr().unwrap().to_string());
+        let transport = Http2::start(&config.keepalive(Duration::from_secs(3600), Duration::from_secs(3600))).unwrap();
+        // It sends its settings, and is never polled.
+        let _server = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+        let (_, connection) = transport.0.wait_for_pick().await.unwrap();
+        tokio::time::pause();
+        let path = method::RANGE.path;
+        let head =
+            CallHead { path, token: None, require_leader: false, deadline: None, endpoint: None, may_move: true };
+        for _ in 0..20 {
+            timeout(PROBE_AFTER / 4, transport.unary(head.clone(), Bytes::new())).await.unwrap_err();
+        }
+        assert!(connection.is_silent(Instant::now()));
+    }
+
+    #[test]
+    fn endpoints_cannot_be_set_outside_of_a_runtime() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let transport = runtime.block_on(async { Http2::start(&Config::new("unix:unused")).unwrap() });
+        let error = transport.set_endpoints(&["unix:other".to_owned()]).unwrap_err();
+        assert_eq!(
+            (error.kind(), transport.endpoints()),
+            (crate::ErrorKind::Configuration, vec!["unix:unused".into()])
+        );
     }
 
     #[tokio::test]
