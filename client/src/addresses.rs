@@ -137,10 +137,18 @@ pub fn without_password(address: &str) -> Cow<'_, str> {
     }
 }
 
-/// A list of addresses for messages. It may have been split at a password's comma, so all before the last `@` is hidden.
+/// The addresses that are pieces of one URL if a list was split at a password's comma: all up to the last with an `@`,
+/// unless that is the first.
+pub fn password_pieces(addresses: &[String]) -> &[String] {
+    let last = addresses.iter().rposition(|address| address.contains('@')).filter(|last| *last > 0);
+    last.map_or(&[], |last| &addresses[..=last])
+}
+
+/// A list of addresses for messages, without what may be pieces of a password.
 pub fn without_passwords(addresses: &[String]) -> Vec<Cow<'_, str>> {
-    let (hidden, shown) = addresses.split_at(addresses.iter().rposition(|text| text.contains('@')).unwrap_or(0));
-    hidden.iter().map(|_| "***".into()).chain(shown.iter().map(|text| without_password(text))).collect()
+    let pieces = password_pieces(addresses);
+    let host = pieces.last().and_then(|last| last.rsplit('@').next()).map(|host| format!("***@{host}").into());
+    host.into_iter().chain(addresses[pieces.len()..].iter().map(|address| without_password(address))).collect()
 }
 
 #[cfg(test)]

@@ -158,7 +158,7 @@ mod tls;
 
 pub use addresses::IntoAddresses;
 #[doc(hidden)]
-pub use addresses::without_password;
+pub use addresses::{without_password, without_passwords};
 pub use auth::{Auth, Permission};
 pub use client::Client;
 pub use cluster::Cluster;

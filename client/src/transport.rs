@@ -70,6 +70,8 @@ pub use crate::tls::Tls;
 #[doc(hidden)]
 pub use connect::{Socket, open_socket};
 #[doc(hidden)]
+pub use endpoint::refuse_split_password;
+#[doc(hidden)]
 pub use framing::admit_answers;
 pub use futures_util::future::BoxFuture;
 pub use pool::Http2;

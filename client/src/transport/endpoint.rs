@@ -1,13 +1,12 @@
 //! Parses endpoints: `host:port`, `http://host:port`, `https://host:port` or `unix:path`, as in clientv3. Nothing here
 //! connects.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use kvorum_net::lookup;
 
-use crate::addresses::without_password;
+use crate::addresses::{password_pieces, without_password};
 use crate::error::Error;
 
 /// The port of an endpoint without one.
@@ -34,38 +33,28 @@ pub enum Address {
 
 const NO_TLS: &str = "requires TLS: enable the feature `tls` of kvorum-client, and pass `Tls::new()` to `Config::tls`";
 
-const COMMA: &str = "if a password in a URL has a comma, write it as %2C";
-
-/// A list of endpoints for messages.
-fn names(texts: &[String]) -> Vec<Cow<'_, str>> {
-    match password_pieces(texts) {
-        0 => texts.iter().map(|text| without_password(text)).collect(),
-        _ => crate::addresses::without_passwords(texts),
-    }
-}
-
-/// How many of the first endpoints may be pieces of a password. A list that was split at a password's comma is invalid,
-/// and has the rest of that URL in a later piece.
-fn password_pieces(texts: &[String]) -> usize {
-    let last_with_user = texts.iter().rposition(|text| text.contains('@')).unwrap_or(0);
-    let is_valid = texts.iter().take(last_with_user + 1).all(|text| Endpoint::parse(text, true).is_ok());
-    if is_valid { 0 } else { last_with_user }
+/// Refuses a list that seems to be split at a password's comma, since messages about its endpoints would show the pieces.
+///
+/// # Errors
+/// If one of the possible pieces is no valid endpoint.
+pub fn refuse_split_password(texts: &[String]) -> Result<(), Error> {
+    let Some(place) = password_pieces(texts).iter().position(|text| Endpoint::parse(text, true).is_err()) else {
+        return Ok(());
+    };
+    let error = Error::configuration(format!("endpoint number {} is invalid", place + 1));
+    Err(error.with_hint("if a password in a URL has a comma, write it as %2C"))
 }
 
 impl Endpoint {
     /// Parses a list of endpoints.
     pub fn parse_all(texts: &[String], has_tls: bool) -> Result<Vec<Self>, Error> {
-        let parse = |(text, name): (&String, Cow<'_, str>)| Self::parse_named(text, name.into(), has_tls);
-        let parsed: Result<_, _> = texts.iter().zip(names(texts)).map(parse).collect();
-        parsed.map_err(|error| if password_pieces(texts) > 0 { error.with_hint(COMMA) } else { error })
+        refuse_split_password(texts)?;
+        texts.iter().map(|text| Self::parse(text, has_tls)).collect()
     }
 
     /// Parses an endpoint; one without a scheme is secure when TLS is configured (clientv3's `endpoint.go`).
     pub fn parse(text: &str, has_tls: bool) -> Result<Self, Error> {
-        Self::parse_named(text, without_password(text).into(), has_tls)
-    }
-
-    fn parse_named(text: &str, name: Arc<str>, has_tls: bool) -> Result<Self, Error> {
+        let name: Arc<str> = without_password(text).into();
         let invalid = |why: &str| Error::configuration(format!("endpoint {name:?}: {why}"));
         for (scheme, secure) in [("unix", false), ("unixs", true)] {
             if let Some(path) = text.strip_prefix(scheme).and_then(|rest| rest.strip_prefix(':')) {
@@ -186,7 +175,9 @@ mod tests {
 
     #[tokio::test]
     async fn no_error_has_a_piece_of_a_password_with_commas() {
-        for password in ["xyz,xyz", "98765,xyz", "xyz@xyz xyz,xyz", ",xyz,xyz,", "xyz,xyz://xyz", "xyz,http://xyz"] {
+        for password in
+            ["xyz,xyz", "98765,xyz", "xyz@xyz xyz,xyz", ",xyz,xyz,", "xyz,xyz://xyz", "xyz,http://xyz", "xyz,unix:xyz"]
+        {
             for user in ["http://root", "https://root", "root", "http://127.0.0.1:1,http://root"] {
                 let list = format!("{user}:{password}@127.0.0.1:1,127.0.0.1:2");
                 for config in [crate::Config::new(&list), crate::Config::new(list.split(','))] {

@@ -7,7 +7,8 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_client::{Config, Tls};
+use kvorum_client::transport::refuse_split_password;
+use kvorum_client::{Config, IntoAddresses as _, Tls, without_passwords};
 use kvorum_net::certs_dir::CertsDir;
 
 use super::certs_dir;
@@ -152,6 +153,7 @@ impl Settings {
                 let shown = match flag.name {
                     name if name == PASSWORD.name || name == AUTH_JWT_TOKEN.name => "(not shown)",
                     name if name == USER.name => value.split(':').next().unwrap_or_default(),
+                    name if name == ENDPOINTS.name => &without_passwords(&value.into_addresses()).join(","),
                     _ => value,
                 };
                 eprintln!("{KVORUMCTL_PREFIX}{}={shown}", variable_name(flag));
@@ -176,15 +178,10 @@ impl Settings {
             is_insecure_allowed: parsed.is_set(&INSECURE_DISCOVERY),
         };
         let discovered = if discovery.domain.is_empty() { Vec::new() } else { discovery.endpoints()? };
-        let given = parsed.value(&ENDPOINTS).split(',').map(|endpoint| endpoint.trim().to_owned());
-        let given = given.filter(|endpoint| !endpoint.is_empty());
-        // Messages about single endpoints would show the first part of such a password.
-        let ends_password = |piece: String| piece.contains('@') && !piece.contains("://") && !piece.starts_with("unix");
-        if given.clone().skip(1).any(ends_password) {
-            return Err(Failure::usage("invalid --endpoints: if a password in a URL has a comma, write it as %2C"));
-        }
+        let given = parsed.value(&ENDPOINTS).into_addresses();
+        refuse_split_password(&given).map_err(|error| Failure::usage(format!("--endpoints: {error}")))?;
         let style = Style { is_hex: parsed.is_set(&HEX), value_only: false };
-        let endpoints = if discovered.is_empty() { given.collect() } else { discovered };
+        let endpoints = if discovered.is_empty() { given } else { discovered };
         let [certificate, key, authorities] = tls_paths(&parsed, &endpoints)?;
         Ok(Self {
             endpoints,

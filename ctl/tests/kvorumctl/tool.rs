@@ -111,8 +111,18 @@ fn environment_variables_set_flags() {
     let outcome = run("get a", &[("ETCDCTL_NOSUCH", "x")]);
     assert_eq!((outcome.code, outcome.output.as_str()), (0, "a\n1\n"));
     assert_eq!(outcome.errors, "Warning: unrecognized environment variable ETCDCTL_NOSUCH\n");
-    let outcome = run("endpoint health --endpoints http://root:xyz,xyz@127.0.0.1:1", &[]);
-    assert!(outcome.errors.contains("%2C") && !outcome.errors.contains("xyz"), "{outcome:?}");
+}
+
+#[test]
+fn no_message_has_the_password_of_an_endpoint() {
+    let server = TestServer::start();
+    let address = free_address();
+    for password in ["xyz", "xyz,xyz", "xyz,http://xyz", "xyz,unix:xyz"] {
+        let endpoints = format!("--endpoints http://root:{password}@{address}");
+        let outcome = server.run(&format!("endpoint health --debug --command-timeout 100ms {endpoints}"));
+        assert!(!outcome.errors.contains("xyz"), "{outcome:?}");
+        assert_eq!(outcome.errors.contains("%2C"), password.contains(','), "{outcome:?}");
+    }
 }
 
 #[test]
