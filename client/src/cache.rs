@@ -54,9 +54,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_core::Stream;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use tokio::task::AbortHandle;
 
+use crate::boxed::SyncStream;
 use crate::client::Client;
 use crate::debug::debug_fields;
 use crate::error::{Error, Result, Sent};
@@ -149,7 +150,7 @@ impl Cache {
             let subscriber = update.is_ok().then_some((cache, cursor));
             Some((update, subscriber))
         };
-        Subscription(stream::unfold(Some((self.clone(), None)), next).fuse().boxed())
+        Subscription(SyncStream::new(stream::unfold(Some((self.clone(), None)), next).fuse()))
     }
 
     async fn next_update(&self, cursor: &mut Option<Cursor>) -> Result<Update> {
@@ -168,6 +169,7 @@ impl Cache {
 }
 
 /// A request to create a cache. `.await` loads it.
+#[derive(Clone)]
 #[must_use = "a cache is not created until it is awaited"]
 pub struct CacheRequest {
     source: Source,
@@ -219,7 +221,7 @@ pub struct Freshness {
 
 /// A [`Stream`] of [`Update`]s that ends only after the error with which its cache has ended.
 #[must_use = "a stream does nothing unless polled"]
-pub struct Subscription(BoxStream<'static, Result<Update>>);
+pub struct Subscription(SyncStream<Result<Update>>);
 
 debug_fields!(Subscription);
 

@@ -54,15 +54,17 @@ impl Client {
     }
 
     /// Connects in the background and returns at once: calls wait for a connection, and log in, within their timeout.
-    /// Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// Fails if the configuration is invalid.
+    /// Fails if the configuration is invalid, or outside of a tokio runtime.
     pub fn lazy(config: Config) -> Result<Self> {
         Ok(Self::over(&Connection::lazy(config)?))
     }
 
     /// A client over an existing connection, such as one with its own [`crate::Transport`].
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
     #[must_use]
     pub fn over(connection: &Connection) -> Self {
         Self {

@@ -34,6 +34,9 @@ pub fn join_all<R: IntoFuture>(requests: impl IntoIterator<Item = R>) -> impl Fu
 }
 
 /// As [`join_all`], but an error cancels the unanswered requests, which may have been executed.
+///
+/// # Errors
+/// The first error of a request.
 pub fn try_join_all<R, T, E>(requests: impl IntoIterator<Item = R>) -> impl Future<Output = Result<Vec<T>, E>>
 where
     R: IntoFuture<Output = Result<T, E>>,

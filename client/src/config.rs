@@ -107,6 +107,9 @@ pub(crate) enum Credentials {
 pub trait TokenSource: Send + Sync + 'static {
     /// Returns a fresh token. Called when the client logs in, whenever the server rejects the last token as stale, and
     /// at most every 10 s while requests go unanswered.
+    ///
+    /// # Errors
+    /// Convert a [`crate::error::Failure`] to make one. With [`crate::Code::Unavailable`], watches and leases ask again.
     fn token(&self) -> BoxFuture<'_, Result<String, Error>>;
 }
 

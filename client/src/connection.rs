@@ -116,7 +116,7 @@ impl Connection {
     /// Connects in the background and returns at once. Calls wait for a connection within their timeout.
     ///
     /// # Errors
-    /// Fails if the configuration is invalid.
+    /// Fails if the configuration is invalid, or outside of a tokio runtime.
     pub fn lazy(config: Config) -> Result<Self> {
         let transport = Http2::start(&config)?;
         Ok(Self::over(transport, config))
@@ -124,6 +124,9 @@ impl Connection {
 
     /// Uses your own transport. Ignores the configured endpoints, keepalive, TLS, `max_receive_bytes` and
     /// `reject_old_cluster`.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime, if [`Config::auto_sync`] is on.
     pub fn over(transport: impl Transport, config: Config) -> Self {
         let inner = Inner {
             transport: Arc::new(transport),
@@ -235,7 +238,7 @@ impl Connection {
     /// Replaces the endpoints.
     ///
     /// # Errors
-    /// Fails if one of them is invalid; nothing changes then.
+    /// Fails if one of them is invalid, or outside of a tokio runtime; nothing changes then.
     pub fn set_endpoints<M>(&self, endpoints: impl IntoAddresses<M>) -> Result<()> {
         self.inner.transport.set_endpoints(&endpoints.into_addresses())
     }

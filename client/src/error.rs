@@ -55,7 +55,7 @@ struct Inner {
 }
 
 /// The category of an [`Error`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
     /// An error of etcd itself, recognised by its text and not by its status code, as in all etcd clients
@@ -88,7 +88,7 @@ pub enum ErrorKind {
 }
 
 /// Whether a failed request may have been executed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sent {
     /// Not executed: the request was not sent, or the server reported that it did not process it.
     Never,

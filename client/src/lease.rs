@@ -84,7 +84,10 @@ struct Handle {
 
 impl Lease {
     /// Uses a connection, which may be shared, and its own gRPC stream for keep-alives, which is opened when first
-    /// needed. Must be called within a tokio runtime.
+    /// needed.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
         // Each keep-alive sends two commands, so the number of keep-alives bounds this queue.

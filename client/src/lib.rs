@@ -145,6 +145,7 @@ pub mod transport;
 pub mod watcher;
 
 mod backoff;
+mod boxed;
 mod buffer;
 mod debug;
 mod login;

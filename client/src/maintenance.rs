@@ -25,6 +25,7 @@ use kvorum_api::etcdserverpb::{
     AlarmRequest, DefragmentRequest, DowngradeRequest, HashKvRequest, HashRequest, MemberListRequest,
     MemberListResponse, MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -260,7 +261,7 @@ impl Maintenance {
         let (stream, first) = self.connection.download(method::SNAPSHOT, &SnapshotRequest {}).await?;
         Ok(Snapshot {
             connection: self.connection.clone(),
-            stream,
+            stream: Mutex::new(stream),
             first,
             version: String::new(),
             remaining_bytes: None,
@@ -275,7 +276,8 @@ impl Maintenance {
 #[must_use = "a snapshot is downloaded only by reading it to the end"]
 pub struct Snapshot {
     connection: Connection,
-    stream: Stream,
+    /// The lock is never taken; it makes this type `Sync`.
+    stream: Mutex<Stream>,
     first: Option<SnapshotResponse>,
     version: String,
     remaining_bytes: Option<u64>,
@@ -319,7 +321,7 @@ impl Snapshot {
     }
 
     fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<SnapshotResponse>>> {
-        if let Poll::Ready(received) = self.stream.poll_receive(context) {
+        if let Poll::Ready(received) = self.stream.get_mut().poll_receive(context) {
             self.timer = None;
             return Poll::Ready(received);
         }

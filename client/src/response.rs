@@ -15,6 +15,8 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
 
 use bytes::Bytes;
 pub use kvorum_api::etcdserverpb::{
@@ -31,36 +33,48 @@ pub use kvorum_api::etcdserverpb::{
 pub use kvorum_api::mvccpb::event::EventType;
 pub use kvorum_api::mvccpb::{Event, KeyValue};
 
-/// The id of a lease, shown in hexadecimal as etcdctl shows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct LeaseId(pub i64);
+macro_rules! id {
+    ($(#[$doc:meta])* $name:ident($number:ty)) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        pub struct $name(pub $number);
 
-impl fmt::Display for LeaseId {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:x}", self.0)
-    }
+        impl fmt::Display for $name {
+            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(formatter, "{:x}", self.0)
+            }
+        }
+
+        impl fmt::LowerHex for $name {
+            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::LowerHex::fmt(&self.0, formatter)
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = ParseIntError;
+
+            fn from_str(text: &str) -> Result<Self, ParseIntError> {
+                u64::from_str_radix(text, 16).map(|bits| Self(<$number>::from_ne_bytes(bits.to_ne_bytes())))
+            }
+        }
+
+        impl From<$number> for $name {
+            fn from(id: $number) -> Self {
+                Self(id)
+            }
+        }
+    };
 }
 
-impl From<i64> for LeaseId {
-    fn from(id: i64) -> Self {
-        Self(id)
-    }
+id! {
+    /// The id of a lease, shown and parsed in hexadecimal, as in etcdctl.
+    LeaseId(i64)
 }
 
-/// The id of a member, shown in hexadecimal as etcdctl shows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct MemberId(pub u64);
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:x}", self.0)
-    }
-}
-
-impl From<u64> for MemberId {
-    fn from(id: u64) -> Self {
-        Self(id)
-    }
+id! {
+    /// The id of a member, shown and parsed in hexadecimal, as in etcdctl.
+    MemberId(u64)
 }
 
 /// Access to the header that every response has.
@@ -197,5 +211,20 @@ impl EventExt for Event {
 
     fn revision(&self) -> i64 {
         self.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LeaseId, MemberId};
+
+    #[test]
+    fn ids_are_parsed_as_they_are_shown() {
+        for id in [0x694d_7ee0_1f2a_0b05, -1].map(LeaseId) {
+            assert_eq!(id.to_string().parse(), Ok(id));
+        }
+        assert_eq!("8e9e05c52164694d".parse(), Ok(MemberId(0x8e9e_05c5_2164_694d)));
+        assert!("m1".parse::<MemberId>().is_err());
+        assert_eq!(format!("{:016x}", LeaseId(0x1f)), "000000000000001f");
     }
 }

@@ -19,6 +19,9 @@ pub const PANICKED: &str =
 const MISSING: &str =
     "no tokio runtime: call the client from async code that tokio runs, such as a function under `#[tokio::main]`";
 
+const NO_TIMERS: &str = "cannot start the thread that times leases, so a loss is reported late while the client's runtime is \
+     blocked; raise the limit of threads (ulimit -u, pids.max), and restart the program";
+
 /// Fails if called outside of a tokio runtime.
 pub fn check() -> Result<()> {
     Handle::try_current().map(drop).map_err(|_| Error::configuration(MISSING))
@@ -32,9 +35,8 @@ pub fn ended() -> Error {
 /// Sleeps in real time on any executor, whichever runtime is blocked. The first call starts one thread for the process.
 /// If the system refuses that, this never completes.
 pub async fn sleep_independently(duration: Duration) {
-    static TIMERS: LazyLock<Option<Handle>> = LazyLock::new(|| {
-        start_timers().inspect_err(|error| tracing::warn!(%error, "cannot start the thread that times leases")).ok()
-    });
+    static TIMERS: LazyLock<Option<Handle>> =
+        LazyLock::new(|| start_timers().inspect_err(|error| tracing::warn!(%error, "{NO_TIMERS}")).ok());
     let sleep = TIMERS.as_ref().map(|timers| {
         let _entered = timers.enter();
         tokio::time::sleep(duration)

@@ -93,8 +93,10 @@ struct Handle {
 }
 
 impl Watcher {
-    /// Uses a connection, which may be shared, and its own gRPC stream, which the first watch opens. Must be called
-    /// within a tokio runtime.
+    /// Uses a connection, which may be shared, and its own gRPC stream, which the first watch opens.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
         // Each watch sends only a few commands, so the number of watches bounds this queue.
@@ -112,7 +114,9 @@ impl Watcher {
     }
 
     /// The same API and namespace on a gRPC stream of its own, so that progress requests concern only its watches.
-    /// Must be called within a tokio runtime.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
     #[must_use]
     pub fn with_own_stream(&self) -> Self {
         Self { namespace: self.namespace.clone(), ..Self::new(&self.connection) }

@@ -17,6 +17,7 @@ const COMPARED_KEYS_MAX: i64 = 10_000;
 const COMPARED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A prefix in a cluster.
+#[derive(Clone)]
 pub struct Source {
     pub client: Client,
     pub prefix: Bytes,

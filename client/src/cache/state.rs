@@ -36,7 +36,7 @@ pub enum Update {
 }
 
 /// Why a subscriber gets [`Update::Reset`]. If there are several reasons, it learns the one that is listed last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ResetReason {
     /// The subscriber fell more than [`BACKLOG_BYTES_MAX`] behind the cache.

@@ -13,7 +13,7 @@ use crate::response::GetResponse;
 use crate::transport::BoxFuture;
 
 /// The property to sort a range by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SortBy {
     /// The key itself.
     Key,

@@ -4,11 +4,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_core::Stream;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::{RangeRequest, RangeStreamResponse};
 
 use super::Kv;
+use crate::boxed::SyncStream;
 use crate::debug::debug_fields;
 use crate::error::{Error, ErrorKind, Result};
 use crate::keys;
@@ -35,13 +36,13 @@ const FALLBACK_PAGE_KEYS: i64 = 1_000;
 /// # Ok(()) }
 /// ```
 #[must_use = "a stream does nothing unless polled"]
-pub struct Pages(BoxStream<'static, Result<GetResponse>>);
+pub struct Pages(SyncStream<Result<GetResponse>>);
 
 debug_fields!(Pages);
 
 impl Pages {
     pub(super) fn new(kv: Kv, request: RangeRequest, keys_per_page: i64) -> Self {
-        Self(pages(kv, request, keys_per_page).boxed())
+        Self(SyncStream::new(pages(kv, request, keys_per_page)))
     }
 
     /// The next page; None after the last.
@@ -69,7 +70,7 @@ impl Stream for Pages {
 /// `RangeStream` supports neither sorting nor filters by revision: such ranges are read in pages from any server, and
 /// sorted ones in a single page. [`Kv::ordered`] reads in pages too.
 #[must_use = "a stream does nothing unless polled"]
-pub struct Chunks(BoxStream<'static, Result<GetResponse>>);
+pub struct Chunks(SyncStream<Result<GetResponse>>);
 
 debug_fields!(Chunks);
 
@@ -77,7 +78,7 @@ impl Chunks {
     pub(super) fn new(kv: Kv, request: RangeRequest) -> Self {
         // Only the last chunk has a revision, which is too late to drop stale ones.
         if kv.newest_revision.is_some() {
-            return Self(pages(kv, request, FALLBACK_PAGE_KEYS).boxed());
+            return Self(SyncStream::new(pages(kv, request, FALLBACK_PAGE_KEYS)));
         }
         let begin = async move {
             let entered = kv.entered(request.clone());
@@ -92,7 +93,7 @@ impl Chunks {
                 Err(error) => stream::iter([Err(error)]).boxed(),
             }
         };
-        Self(stream::once(begin).flatten().boxed())
+        Self(SyncStream::new(stream::once(begin).flatten()))
     }
 
     /// The next chunk; None after the last.
@@ -184,9 +185,7 @@ async fn next_page(state: Option<PageState>) -> Option<(Result<GetResponse>, Opt
     Some((Ok(page), next))
 }
 
-fn flatten_pages(
-    pages: BoxStream<'static, Result<GetResponse>>,
-) -> impl Stream<Item = Result<KeyValue>> + Send + Unpin {
+fn flatten_pages(pages: SyncStream<Result<GetResponse>>) -> impl Stream<Item = Result<KeyValue>> + Send + Unpin {
     pages.flat_map(|page| match page {
         Ok(page) => stream::iter(page.kvs).map(Ok).left_stream(),
         Err(error) => stream::iter([Err(error)]).right_stream(),

@@ -128,7 +128,7 @@ impl LeaseGuard {
     }
 
     /// Whether the lease is lost. True as soon as it may have expired, also if the runtime was blocked; it then stays
-    /// true.
+    /// true. Time in which the whole machine was suspended may not count: then the next renewal tells.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.life.has_ended()

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Endpoint, decode_all, prefix};
+use crate::boxed::SyncStream;
 use crate::client::Client;
 use crate::debug::debug_fields;
 use crate::error::Result;
@@ -38,7 +39,7 @@ pub async fn watch(client: &Client, service: &str) -> Result<Changes> {
     let later = stream::try_unfold(follower, |mut follower| async move {
         follower.next_changes().await.map(|changes| Some((changes, follower)))
     });
-    Ok(Changes(stream::iter([Ok(first)]).chain(later).fuse().boxed()))
+    Ok(Changes(SyncStream::new(stream::iter([Ok(first)]).chain(later).fuse())))
 }
 
 /// A change of one endpoint.
@@ -62,7 +63,7 @@ pub enum Change {
 
 /// A [`Stream`] of [`Change`]s that ends only after an error. Changes of one revision are in the same item.
 #[must_use = "a stream does nothing unless polled"]
-pub struct Changes(BoxStream<'static, Result<Vec<Change>>>);
+pub struct Changes(SyncStream<Result<Vec<Change>>>);
 
 debug_fields!(Changes);
 

@@ -33,8 +33,9 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 
+use crate::boxed::SyncStream;
 use crate::client::Client;
 use crate::debug::debug_fields;
 use crate::error::{EtcdError, Result};
@@ -51,7 +52,7 @@ const PAGE_KEYS: i64 = 1_000;
 /// The errors of reads and watches, except for compactions and restores. The stream ends after an error.
 pub fn list_then_watch(client: &Client, prefix: impl IntoBytes) -> Updates {
     let state = ListingState { client: client.clone(), prefix: prefix.into_bytes(), watch: None, has_failed: false };
-    Updates(stream::unfold(state, ListingState::next).boxed())
+    Updates(SyncStream::new(stream::unfold(state, ListingState::next)))
 }
 
 /// An update of the local copy.
@@ -77,7 +78,7 @@ pub enum Update {
 
 /// A [`Stream`] of [`Update`]s that ends only after an error. Dropping it cancels its watch.
 #[must_use = "a stream does nothing unless polled"]
-pub struct Updates(BoxStream<'static, Result<Update>>);
+pub struct Updates(SyncStream<Result<Update>>);
 
 debug_fields!(Updates);
 

@@ -40,7 +40,7 @@ use crate::response::{GetResponse, Header, LeaseId};
 use crate::transport::Sent;
 
 /// The isolation level of a transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Isolation {
     /// All reads are of one revision and still current at the commit, and no written key was changed since that
     /// revision.

@@ -305,14 +305,24 @@ async fn a_stalled_download_is_an_error() {
 
 #[test]
 fn everything_can_be_shared_between_threads() {
-    fn shared<T: Send + Sync + Clone + 'static>() {}
-    fn sent<T: Send + 'static>() {}
-    shared::<Client>();
-    shared::<Error>();
-    sent::<kvorum_client::Watch>();
-    sent::<kvorum_client::KeepAlive>();
-    sent::<kvorum_client::LeaseGuard>();
-    sent::<kvorum_client::Snapshot>();
+    use kvorum_client::recipes::{barrier, election, listing, mutex, recovery, session};
+    use kvorum_client::{KeepAlive, LeaseEnd, LeaseGuard, Snapshot, Watch, WatchError};
+    use kvorum_client::{cache, kv, maintenance, naming, recipes};
+
+    macro_rules! all {
+        ($check:ident: $($type:ty),*) => { $($check::<$type>();)* };
+    }
+    fn shared<T: Send + Sync + 'static>() {}
+    fn cloned<T: Send + Sync + Clone + 'static>() {}
+    fn stream<T: futures_util::Stream + Send + Sync + Unpin + 'static>() {}
+    fn error<T: std::error::Error + Into<Error> + Send + Sync + 'static>() {}
+    all!(cloned: Client, Error, cache::CacheRequest, mutex::Mutex<'static>);
+    all!(shared: LeaseGuard, session::Session, recovery::RecoveringSession, naming::Registration);
+    all!(shared: mutex::MutexGuard<'static>, election::Leadership<'static>, barrier::Participant<'static>);
+    all!(stream: Watch, KeepAlive, Snapshot, kv::Pages, kv::Chunks, cache::Subscription, naming::Changes);
+    all!(stream: listing::Updates, election::Leaders, election::Observation);
+    all!(error: WatchError, LeaseEnd, Failure, kv::BatchError, maintenance::SaveError, recipes::queue::PopError);
+    all!(error: cache::DecodeError);
 }
 
 /// Every call has a span that names it and contains no user data.
