@@ -28,6 +28,9 @@ pub fn lint() -> Result<(), String> {
     // The workspace builds the client with the feature `tls`, because other crates enable it.
     step("lints of the client without TLS", || {
         cargo(&["clippy", "-p", "kvorum-client", "--all-targets", "--", "-D", "warnings"])
+    })?;
+    step("lints of the client without AWS-LC", || {
+        cargo(&["clippy", "-p", "kvorum-client", "--features=tls-no-provider", "--", "-D", "warnings"])
     })
 }
 
