@@ -96,6 +96,7 @@
 //!   [`Connection`]. An [`Error`] says whether the request may have been executed.
 //! - **Failover.** If one member hangs or dies while a majority is healthy, sessions of 5 s or more keep their locks, and
 //!   watches [resume](watcher). This needs several endpoints, and elections within 2 s, as with etcd's default timeouts.
+//!   A leader of etcd that hung for longer than a TTL may revoke such leases when it continues.
 //! - **Memory.** Buffers stay bounded even if a consumer is slow or a server is silent; the limits are named constants.
 //! - **Secrets** are never logged and never part of an error or of `Debug`, nor is a password in an endpoint's URL.
 //!

@@ -43,8 +43,9 @@
 //! `--bump-revision` and `--mark-compacted` ends every watch.
 
 pub(crate) mod history;
-pub(crate) mod progress;
+mod progress;
 mod task;
+pub(crate) mod versions;
 
 use std::future::IntoFuture;
 use std::pin::Pin;

@@ -18,7 +18,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, EtcdError, Result, Sent};
 use crate::response::{Event, EventExt, ResponseHeader};
 use crate::runtime;
-use crate::watcher::progress::orders_progress;
+use crate::watcher::versions::orders_progress;
 use crate::watcher::{Watch, Watcher, history};
 
 /// How long a watch may stay at one revision while the cluster is ahead. Then it is replaced.

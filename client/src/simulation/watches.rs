@@ -203,7 +203,7 @@ fn a_deletion_at_the_compacted_revision_is_not_lost_silently() {
         let cluster = Cluster::start();
         let is_old_etcd = below(2) == 0;
         cluster.state().is_old_etcd = is_old_etcd;
-        cluster.state().history_name = (!is_old_etcd).then_some(HistoryName(1));
+        cluster.state().history_name = (!is_old_etcd && below(2) == 0).then_some(HistoryName(1));
         let mut watch = cluster.client().watch("a").await.unwrap();
         assert_delivers(&cluster, &mut watch, "a").await;
         cluster.break_connections();

@@ -4,13 +4,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use tokio::task::JoinSet;
 
+use super::versions::orders_progress;
 use crate::connection::Connection;
-use crate::maintenance::Maintenance;
-use crate::response::Header as _;
 
 /// The progress requests of one stream.
 #[derive(Default)]
@@ -63,39 +60,5 @@ impl Progress {
     /// Whether the stream's member is known to answer only after all earlier events.
     pub fn is_ordered(&self) -> bool {
         self.is_ordered.load(Ordering::Relaxed)
-    }
-}
-
-/// Whether this member answers a progress request only after all earlier events. If no endpoint is that member, as
-/// behind a proxy, those that answer stand for it.
-pub(crate) async fn orders_progress(connection: &Connection, member_id: u64) -> bool {
-    let status = |endpoint: String| async move { Maintenance::new(connection).at(&endpoint).status().await };
-    let mut answers: FuturesUnordered<_> = connection.endpoints().into_iter().map(status).collect();
-    let mut others = None;
-    while let Some(answer) = answers.next().await {
-        let Ok(status) = answer else { continue };
-        let is_ordered = version_orders_progress(&status.version);
-        if status.header().member_id == member_id {
-            return is_ordered;
-        }
-        others = Some(others.unwrap_or(true) && is_ordered);
-    }
-    others == Some(true)
-}
-
-fn version_orders_progress(version: &str) -> bool {
-    let numbers: Vec<u64> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
-    let corrected: &[u64] = if numbers.starts_with(&[3, 4]) { &[3, 4, 31] } else { &[3, 5, 13] };
-    numbers.as_slice() >= corrected
-}
-
-#[cfg(test)]
-mod tests {
-    use super::version_orders_progress;
-
-    #[test]
-    fn progress_is_trusted_from_the_corrected_versions_on() {
-        assert!(["3.4.31", "3.5.13", "3.6.0-rc.1", "3.10.0", "4.0.0"].into_iter().all(version_orders_progress));
-        assert!(!["3.3.40", "3.4.30", "3.5.12", "3.5", ""].into_iter().any(version_orders_progress));
     }
 }

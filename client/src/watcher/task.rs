@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::history::History;
 use super::progress::{Beginning, Progress};
+use super::versions::keeps_compacted_deletions;
 use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
@@ -74,11 +75,25 @@ enum WatchState {
 }
 
 impl Entry {
-    /// etcd 3.4.23 silently omits a deletion at exactly the compacted revision. From one revision earlier, it reports
+    /// etcd before 3.5.16 may silently omit a deletion at exactly the compacted revision. From one revision earlier, it reports
     /// the compaction; repeated events are dropped.
     fn start_revision(&self) -> i64 {
         let has_advanced = self.next_revision > self.request.start_revision.max(1);
         self.next_revision - i64::from(has_advanced && !self.history.is_named())
+    }
+
+    /// Gives up the earlier revision, which is compacted. The watch ends with `error` if the member may omit a deletion.
+    fn start_exactly(&mut self, error: WatchError, member_id: u64, connection: &Connection) {
+        self.request.start_revision = self.next_revision;
+        let hold = self.buffer.hold();
+        let buffer = self.buffer.clone();
+        let connection = connection.clone();
+        tokio::spawn(async move {
+            if !keeps_compacted_deletions(&connection, member_id).await {
+                buffer.abort(Err(error));
+            }
+            drop(hold);
+        });
     }
 
     fn deliver_progress(&self, header: ResponseHeader) {
@@ -419,7 +434,7 @@ impl Task {
         Ok(())
     }
 
-    /// Ends the watch, unless the stream's token is stale.
+    /// Ends the watch, unless the stream's token is stale, or only a revision that it has delivered is compacted.
     fn handle_cancelled(&mut self, number: u64, message: &Message, connection: &Connection) -> Result<(), Error> {
         let error = Error::from_text(&message.cancel_reason);
         if connection.login_may_help(&error) {
@@ -435,7 +450,15 @@ impl Task {
                 if message.cancel_reason.is_empty() { Error::from_text(text) } else { connection.explain(error) };
             WatchError::Cancelled(error)
         };
-        self.end(number, error);
+        match self.entries.get_mut(&number) {
+            Some(entry)
+                if message.compact_revision == entry.next_revision && entry.start_revision() < entry.next_revision =>
+            {
+                entry.start_exactly(error, message.header.unwrap_or_default().member_id, connection);
+                self.create(number);
+            }
+            _ => self.end(number, error),
+        }
         Ok(())
     }
 
