@@ -293,6 +293,26 @@ async fn members_with_self_signed_certificates_accept_each_other() {
     assert_eq!(zero_years, "selfSignedCertValidity is invalid,it should be greater than 0");
 }
 
+#[tokio::test]
+async fn a_server_name_with_a_port_is_explained() {
+    use tokio::io::AsyncWriteExt;
+    let pki = TestPki::new();
+    let incoming = IncomingTls::new(pki.options(), CHECKS).expect("usable TLS files");
+    // rustls sends only valid names, so the hello is edited.
+    let name = "localhost-2379".try_into().expect("a name");
+    let mut client = tokio_rustls::rustls::ClientConnection::new(outgoing(pki.options()).config(), name).expect("new");
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello).expect("a hello");
+    let dash = hello.windows(5).position(|bytes| bytes == b"-2379").expect("the name");
+    hello[dash] = b':';
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
+    let mut socket = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+    socket.write_all(&hello).await.expect("sent");
+    assert!(incoming.accept(listener.accept().await.expect("accepted").0).await.is_none());
+    let (_, reason) = incoming.lifetimes().take_failures();
+    assert!(reason.contains("to send a host without port"), "{reason}");
+}
+
 /// GHSA-6vch-q96h-7gc3: a client that connects but sends nothing is disconnected after ten seconds.
 #[tokio::test(start_paused = true)]
 async fn ghsa_6vch_q96h_7gc3_a_silent_handshake_ends() {

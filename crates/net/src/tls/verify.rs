@@ -120,7 +120,8 @@ impl RevocationList {
         let mut name_to_log = Some(name);
         let serials: Vec<_> = chain.into_iter().map(|fields| fields.serial).collect();
         let list = Arc::clone(self);
-        let mut next_check = Instant::now();
+        // The shared list may be older than the one that has just admitted this connection.
+        let mut next_check = Instant::now() + REVOCATION_DELAY_MAX;
         socket.set_check(move || {
             if Instant::now() < next_check {
                 return Ok(());
@@ -140,10 +141,11 @@ impl RevocationList {
 
     fn recent(&self) -> (Instant, Arc<Serials>) {
         let mut recent = self.recent.lock();
-        if recent.0 <= Instant::now() {
+        let now = Instant::now();
+        if recent.0 <= now {
             // Only a list that was never read fails, and then so have the handshakes that check it.
             let serials = self.serials().unwrap_or_default();
-            *recent = (Instant::now() + REVOCATION_DELAY_MAX, serials);
+            *recent = (now + REVOCATION_DELAY_MAX, serials);
         }
         recent.clone()
     }
