@@ -25,6 +25,7 @@ mod global;
 mod handshake;
 mod hints;
 mod lease;
+mod line;
 mod lock;
 mod make_mirror;
 mod member;

@@ -11,26 +11,24 @@ use futures_util::future::join_all;
 use kvorum_base::golang::printable;
 use kvorum_base::units::count;
 use kvorum_client::response::{AlarmMember, AlarmType, Member, StatusResponse};
-use kvorum_client::transport::Http2;
-use kvorum_client::{Client, Config, Connection, Error, Header as _, MemberId, Transport as _};
+use kvorum_client::{Client, Error, EtcdError, Header as _, MemberId};
 
 use super::advertised::{is_same, is_worth_asking};
 use super::endpoint::check_clusters;
 use super::global::Settings;
+use super::line::{Line, Voters};
 use super::{page, session};
-use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::command::{EXIT_ERROR, Failure};
 
-/// The pause between two rounds, and the longest one between attempts to connect.
+/// The pause between two rounds.
 pub const INTERVAL: Duration = Duration::from_millis(300);
-
-/// How often a connection that is being opened is checked for a failure.
-const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Asks the members in rounds, and keeps connections and logins between them.
 pub struct Prober<'a> {
     settings: &'a Settings,
     uses_advertised_urls: bool,
     lines: HashMap<String, Line>,
+    voters: Voters,
     last: Roster,
 }
 
@@ -75,38 +73,11 @@ pub enum Trouble {
     Corrupt,
 }
 
-/// The connection to one endpoint.
-pub struct Line {
-    transport: Http2,
-    pub client: Client,
-}
-
-impl Line {
-    pub fn open(config: Config) -> Result<Self, Failure> {
-        let config = config.backoff(INTERVAL / 4, INTERVAL);
-        let transport = Http2::start(&config).map_err(|error| session::failure(EXIT_BAD_ARGUMENTS, &error))?;
-        Ok(Self { client: Client::over(&Connection::over(transport.clone(), config)), transport })
-    }
-
-    /// Fails with the first attempt to connect. A call would repeat those until its timeout.
-    pub async fn connected(&self) -> Result<(), String> {
-        loop {
-            if let Ok(ready) = tokio::time::timeout(CONNECTION_CHECK_INTERVAL, self.transport.ready()).await {
-                return ready.map_err(|failure| failure.text);
-            }
-            if let Some(failure) = self.transport.failure() {
-                return Err(failure.text);
-            }
-        }
-    }
-}
-
 impl<'a> Prober<'a> {
     /// Asks only `--endpoints`.
     pub fn of_endpoints(settings: &'a Settings) -> Result<Self, Failure> {
-        // Reports what is wrong with the flags.
-        settings.config()?;
-        Ok(Self { settings, uses_advertised_urls: false, lines: HashMap::new(), last: Roster::default() })
+        let voters = Voters::among_endpoints(settings)?;
+        Ok(Self { settings, uses_advertised_urls: false, lines: HashMap::new(), voters, last: Roster::default() })
     }
 
     /// Also asks the client URLs in the member list.
@@ -125,6 +96,7 @@ impl<'a> Prober<'a> {
         for _ in 0..2 {
             let seen = self.ask_new_endpoints(&roster).await?;
             roster.add(seen)?;
+            self.voters.replace(roster.healthy_voters().map(|seen| &seen.client));
         }
         let committed = committed_before.or(roster.commit_index()).unwrap_or(0);
         for seen in roster.seen.iter_mut().filter(|seen| seen.trouble.is_none()) {
@@ -132,7 +104,11 @@ impl<'a> Prober<'a> {
             let lacking = learner.map_or(0, |status| committed.saturating_sub(status.raft_applied_index));
             seen.trouble = (lacking > 0).then_some(Trouble::Behind(lacking));
         }
-        if let Some(refusal) = roster.seen.iter().find_map(Seen::refusal).filter(|_| !roster.has_quorum()) {
+        // A member that lags may not know the token of the last login yet.
+        let is_final = |error: &&Error| !(self.settings.logs_in() && error.is(EtcdError::InvalidAuthToken));
+        if let Some(refusal) =
+            roster.seen.iter().filter_map(Seen::refusal).find(is_final).filter(|_| !roster.has_quorum())
+        {
             return Err(session::failure(EXIT_ERROR, refusal));
         }
         self.last = roster;
@@ -148,33 +124,26 @@ impl<'a> Prober<'a> {
             endpoints.filter(|endpoint| roster.seen.iter().all(|seen| seen.endpoint != **endpoint)).collect();
         for &endpoint in &endpoints {
             if !self.lines.contains_key(endpoint) {
-                self.lines.insert(endpoint.clone(), Line::open(settings.config_at(std::slice::from_ref(endpoint))?)?);
+                let config = settings.config_at(std::slice::from_ref(endpoint))?;
+                self.lines.insert(endpoint.clone(), Line::open(config, &self.voters)?);
             }
         }
-        // A learner takes no login, but the token of one at a voter.
-        let voter = roster.healthy_voters().chain(self.last.healthy_voters()).next().filter(|_| settings.logs_in());
-        let ask = async |endpoint: &String| {
-            let line = &self.lines[endpoint];
-            let client = match voter.filter(|_| is_learner_at(&roster.members, endpoint)) {
-                Some(voter) => Client::over(&voter.client.connection().with_endpoint(endpoint)),
-                None => line.client.clone(),
-            };
-            let mut seen =
-                Seen { endpoint: endpoint.clone(), client, status: None, members: Vec::new(), trouble: None };
-            seen.trouble = seen.ask(line).await.err();
-            seen
-        };
-        Ok(join_all(endpoints.into_iter().map(ask)).await)
+        Ok(join_all(endpoints.into_iter().map(|endpoint| Seen::at(endpoint, &self.lines[endpoint]))).await)
     }
 }
 
-pub fn is_learner_at(members: &[Member], endpoint: &str) -> bool {
-    members.iter().any(|member| member.is_learner && member.client_urls.iter().any(|url| is_same(endpoint, url)))
-}
-
 impl Seen {
-    async fn ask(&mut self, line: &Line) -> Result<(), Trouble> {
-        line.connected().await.map_err(Trouble::Unreachable)?;
+    async fn at(endpoint: &str, line: &Line) -> Self {
+        let client = line.client.clone();
+        let mut seen = Self { endpoint: endpoint.to_owned(), client, status: None, members: Vec::new(), trouble: None };
+        // A call would wait for a new connection until its timeout.
+        tokio::select! {
+            outcome = seen.ask() => Self { trouble: outcome.err(), ..seen },
+            reason = line.lost() => Self { status: None, trouble: Some(Trouble::Unreachable(reason)), ..seen },
+        }
+    }
+
+    async fn ask(&mut self) -> Result<(), Trouble> {
         let status = self.status.insert(self.client.maintenance().status().await.map_err(Trouble::Failed)?);
         let led = if status.leader == 0 { Err(Trouble::NoLeader) } else { Ok(()) };
         if status.is_learner {

@@ -22,6 +22,10 @@ use kvorum_base::{golang, units};
 /// A snapshot contains every key and the password hashes, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 
+/// The time for choosing a member, unless `--dial-timeout` is longer. `--command-timeout` must suffice for the download,
+/// and is too long for this.
+const CHOICE_TIME_MAX: Duration = Duration::from_secs(5);
+
 pub const COMMAND: Command = Command {
     name: "snapshot",
     operands: "<subcommand>",
@@ -72,7 +76,9 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
 /// A voter among the endpoints that has all committed writes. A follower is preferred, to spare the leader.
 async fn healthy_member(settings: &Settings) -> Result<Client, Failure> {
     let began = Instant::now();
-    let mut prober = Prober::of_endpoints(settings)?;
+    let mut settings = settings.clone();
+    settings.command_timeout = settings.command_timeout.min(settings.dial_timeout.max(CHOICE_TIME_MAX));
+    let mut prober = Prober::of_endpoints(&settings)?;
     loop {
         let roster = prober.round().await?;
         if let Some(chosen) = roster.healthy_voters().min_by_key(|seen| seen.leads()) {

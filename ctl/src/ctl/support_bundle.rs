@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use super::advertised::is_worth_asking;
 use super::global::Settings;
+use super::line::{Line, Voters};
 use super::output::print_bytes;
-use super::probe::{Line, is_learner_at};
 use super::why::asking;
 use super::{page, session};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_IO, Failure, Parsed};
@@ -69,7 +69,8 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
 
 /// Asks the endpoints, and then the other members that they list.
 async fn ask_all(settings: &Settings) -> Result<Vec<Part>, Failure> {
-    let given = join_all(settings.endpoints.iter().map(|endpoint| Part::ask(settings, endpoint, None))).await;
+    let voters = Voters::among_endpoints(settings)?;
+    let given = join_all(settings.endpoints.iter().map(|endpoint| Part::ask(settings, endpoint, &voters))).await;
     let mut parts = given.into_iter().collect::<Result<Vec<_>, _>>()?;
     let listed: Vec<Member> = parts.iter().flat_map(Part::listed).cloned().collect();
     let others = listed.iter().filter(|member| parts.iter().all(|part| part.id() != Some(member.id)));
@@ -77,10 +78,7 @@ async fn ask_all(settings: &Settings) -> Result<Vec<Part>, Failure> {
     urls.retain(|url| is_worth_asking(settings, url));
     urls.sort();
     urls.dedup();
-    // A learner takes no login, but the token of one at a voter.
-    let voter = parts.iter().filter_map(|part| part.answers.as_ref().ok()).find(|answers| !answers.members.is_empty());
-    let login = |url: &str| voter.filter(|_| is_learner_at(&listed, url)).map(|answers| &answers.client);
-    let further = join_all(urls.into_iter().map(|url| Part::ask(settings, url, login(url)))).await;
+    let further = join_all(urls.into_iter().map(|url| Part::ask(settings, url, &voters))).await;
     parts.extend(further.into_iter().flatten());
     Ok(parts)
 }
@@ -92,7 +90,6 @@ struct Part {
 }
 
 struct Answers {
-    client: Client,
     status: Result<StatusResponse, Error>,
     members: Vec<Member>,
     report: Result<ReportResponse, Error>,
@@ -102,14 +99,11 @@ struct Answers {
 }
 
 impl Part {
-    async fn ask(settings: &Settings, endpoint: &str, login: Option<&Client>) -> Result<Self, Failure> {
-        let for_reports = Line::open(asking::config(settings, endpoint)?)?;
-        let client = match login {
-            Some(voter) => Client::over(&voter.connection().with_endpoint(endpoint)),
-            None => Line::open(settings.config_at(&[endpoint.to_owned()])?)?.client,
-        };
+    async fn ask(settings: &Settings, endpoint: &str, voters: &Voters) -> Result<Self, Failure> {
+        let for_reports = Line::open(asking::config(settings, endpoint)?, &Voters::default())?;
+        let client = Line::open(settings.config_at(&[endpoint.to_owned()])?, voters)?.client;
         let answers = match for_reports.connected().await {
-            Ok(()) => Ok(Answers::ask(settings, endpoint, client, &for_reports.client).await),
+            Ok(()) => Ok(Answers::ask(settings, endpoint, &client, &for_reports.client).await),
             Err(reason) => Err(reason),
         };
         let part = Self { endpoint: endpoint.to_owned(), answers };
@@ -167,7 +161,7 @@ impl Part {
 }
 
 impl Answers {
-    async fn ask(settings: &Settings, endpoint: &str, client: Client, for_reports: &Client) -> Self {
+    async fn ask(settings: &Settings, endpoint: &str, client: &Client, for_reports: &Client) -> Self {
         let members = client.cluster().members().serializable().into_future();
         let metrics = page::body(settings, endpoint, "/metrics");
         let report = for_reports.connection().forward(GrpcMethod::Report.path(), bytes::Bytes::new());
@@ -183,7 +177,7 @@ impl Answers {
         }
         let command_line = if lacks_reports { command_line(settings, endpoint).await } else { None };
         let members = members.map(|list| list.members).unwrap_or_default();
-        Self { client, status, members, report, metrics, command_line }
+        Self { status, members, report, metrics, command_line }
     }
 }
 
@@ -233,11 +227,21 @@ fn or_reason(part: Result<Value, String>) -> Value {
 /// URLs are in lists of members, in errors and in sentences.
 fn hide_credentials(value: &mut Value) {
     match value {
-        Value::String(text) => *text = without_credentials(text),
+        Value::String(text) => *text = without_queries(&without_credentials(text)),
         Value::Array(items) => items.iter_mut().for_each(hide_credentials),
         Value::Object(fields) => fields.values_mut().for_each(hide_credentials),
         _ => {}
     }
+}
+
+/// The query of a URL may hold a token.
+fn without_queries(text: &str) -> String {
+    let is_end = |character: char| character.is_whitespace() || "\",".contains(character);
+    let shorten = |word: &str| match word.split_once('?') {
+        Some((url, query)) if url.contains("://") => format!("{url}?***{}", query.matches(is_end).collect::<String>()),
+        _ => word.to_owned(),
+    };
+    text.split_inclusive(is_end).map(shorten).collect()
 }
 
 #[cfg(test)]
@@ -263,6 +267,13 @@ mod tests {
             bundle,
             json!({ "a": ["m1=http://***@a:1,m2=https://***@b:2", { "b": "No answer from ***@c:3." }] })
         );
+    }
+
+    #[test]
+    fn urls_lose_their_queries() {
+        let mut bundle = json!(["urls=[\"http://a:1?token=x\",\"http://b:2\"]", "Is it http://c:3/?x=y&z, or? No."]);
+        hide_credentials(&mut bundle);
+        assert_eq!(bundle, json!(["urls=[\"http://a:1?***\",\"http://b:2\"]", "Is it http://c:3/?***, or? No."]));
     }
 
     #[test]

@@ -41,7 +41,7 @@ use std::process::Command;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::Folder;
-use kvorum_testkit::command::{Outcome, finish, kvorumctl_with_default_timeouts};
+use kvorum_testkit::command::{Outcome, finish, kvorumctl};
 use kvorum_testkit::network::Network;
 use kvorum_testkit::process::{Cluster, Program};
 
@@ -77,10 +77,8 @@ impl Site {
     }
 
     fn command(&self, line: &str) -> Command {
-        // A round lasts the whole timeout if a member ends during it.
-        let mut command = kvorumctl_with_default_timeouts();
+        let mut command = kvorumctl();
         command.env("KVORUMCTL_ENDPOINTS", &self.endpoints).env("KVORUMCTL_USER", self.user);
-        command.env("KVORUMCTL_DIAL_TIMEOUT", "150s");
         command.env("XDG_STATE_HOME", self.home.path()).current_dir(&self.home).args(words(line));
         command
     }
@@ -89,7 +87,8 @@ impl Site {
         finish(self.command(line), "")
     }
 
-    /// Starts a command, and returns once it has printed this to standard error.
+    /// Starts a command, and returns once it has printed this to standard error. A command that waits for one of its
+    /// timeouts meanwhile fails the test, which is less patient.
     fn spawn_until(&self, line: &str, text: &str) -> RunningCommand {
         let command = RunningCommand::start(self.command(line));
         while !command.next_error_line().contains(text) {}

@@ -5,7 +5,7 @@
 
 mod plan;
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use futures_util::future::join_all;
 use kvorum_base::golang::printable;
@@ -22,8 +22,9 @@ use crate::ctl::output::print_bytes;
 use crate::ctl::probe::{Roster, Trouble};
 use crate::ctl::session;
 
-/// How long a cluster in which the removal would be unsafe gets to recover, for example by an election.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// How many times `--command-timeout` a cluster in which the removal would be unsafe gets to recover, for example by an
+/// election. One round can take as long as that timeout.
+const PATIENCE_TIMEOUTS: u32 = 3;
 
 const LIMIT: Flag = TIMEOUT.or("0s");
 const NO_WAIT: Flag =
@@ -55,8 +56,9 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     session::block_on(async {
         let mut waiting = Waiting::begin(&settings, parsed.duration(&LIMIT))?;
         let began = Instant::now();
+        let patience = settings.command_timeout.saturating_mul(PATIENCE_TIMEOUTS);
         let prepare = async |roster: &Roster| match prepare(&settings, roster, operand, wanted_urls.as_deref()).await {
-            Err(Hold::Wait(reason)) if began.elapsed() > PATIENCE => Err(refusal(reason, "`why` says what to do")),
+            Err(Hold::Wait(reason)) if began.elapsed() > patience => Err(refusal(reason, "`why` says what to do")),
             outcome => outcome,
         };
         let plan = waiting.until(prepare).await?;
@@ -138,15 +140,16 @@ async fn choose(
     let name = roster.name(id);
     let by_id = format!("to replace it all the same, give its id: `member replace {id}`");
     let seen = roster.seen(id);
+    let is_corrupt = seen.is_some_and(|seen| matches!(seen.trouble, Some(Trouble::Corrupt)));
     match earlier.filter(|plan| plan.is_met_by(member) && plan.is_recent()) {
         Some(plan) if member.is_learner => Ok(plan),
-        Some(plan) if roster.trouble(member).is_none() => {
+        Some(plan) if seen.is_some() && !is_corrupt => {
             eprintln!("{name} is the new member already; {by_id}");
             Ok(plan)
         }
         Some(_) => Err(refusal(format!("{name} is new, and may only be restarting"), by_id)),
         None if member.is_learner && (seen.is_some() || member.name.is_empty()) => Ok(Plan { old_id: None, ..begun }),
-        None if seen.is_some_and(|seen| matches!(seen.trouble, Some(Trouble::Corrupt))) => Ok(begun),
+        None if is_corrupt => Ok(begun),
         None if seen.is_some() => Err(refusal(format!("{name} is running"), by_id)),
         // The others notice a lost machine only after some seconds.
         None if is_connected(settings, roster, id).await => {

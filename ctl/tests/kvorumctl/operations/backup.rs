@@ -32,7 +32,8 @@ async fn no_member_that_is_cut_off(program: Program) {
     network.set_boundary(&[2], Flow::Held, Flow::Held);
     let revision = site.cluster.client(0).put("key", "value").await;
     site.endpoints = [2, 0].map(|index| site.cluster.members[index].url()).join(",");
-    site.run(&format!("snapshot save file {SILENCE_TIMEOUT}")).check(0, &["of m-1 at"]);
+    // The command's timeout must be enough for the download, so the choice has a shorter one.
+    site.spawn_until("snapshot save file --dial-timeout=10s", "of m-1 at").finish().check(0, &[]);
     let mut status = kvorumutl();
     status.args(["snapshot", "status", "-w", "json"]).arg(site.home.join("file"));
     assert_eq!(finish(status, "").json()["revision"], revision);

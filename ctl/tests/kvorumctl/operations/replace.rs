@@ -1,9 +1,10 @@
 //! `member replace`.
 
 use kvorum_testkit::Folder;
+use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::{Member, Program};
 
-use super::Site;
+use super::{SILENCE_TIMEOUT, Site};
 
 with_each_server!(
     a_dead_member_and_repetitions,
@@ -13,6 +14,8 @@ with_each_server!(
     a_plan_continues_on_another_machine,
     #[ignore = "long"]
     refusals_change_nothing,
+    #[ignore = "long"]
+    a_repetition_waits_for_a_new_member_that_lags,
 );
 
 /// Starts a member on an empty data directory, with the printed settings.
@@ -57,6 +60,19 @@ async fn a_dead_member_and_repetitions(program: Program) {
     site.cluster.members[2].kill();
     site.run("member replace m-3").check(11, &["may only be restarting"]);
     assert_eq!(list(&site), after);
+}
+
+/// As just after the promotion, of which the new member learns last.
+async fn a_repetition_waits_for_a_new_member_that_lags(program: Program) {
+    let (mut site, network) = Site::with_network(&program).await;
+    site.cluster.members[2].kill();
+    let settings = site.run("member replace m-3 --no-wait").check(0, &[]).output;
+    start_with(&mut site.cluster.members[2], &settings);
+    site.run("member replace m-3").check(0, &["Promoted m-3"]);
+    network.set_boundary(&[2], Flow::Open, Flow::Held);
+    let repetition = site.spawn_until(&format!("member replace m-3 {SILENCE_TIMEOUT}"), "Waiting: m-3 ");
+    network.heal();
+    repetition.finish().check(0, &["Member m-3 is replaced"]);
 }
 
 async fn the_leader_at_the_only_endpoint(program: Program) {
@@ -116,7 +132,7 @@ async fn refusals_change_nothing(program: Program) {
     site.run("member replace m-2 --peer-urls=nonsense").check(1, &["URL scheme"]);
     site.run(&format!("member replace m-9 --peer-urls={}", kvorum_testkit::ports::free_url())).check(128, &["m-9"]);
     site.cluster.members[2].kill();
-    site.run(&format!("member replace {:x}", site.cluster.members[1].id))
+    site.run(&format!("member replace {:x} {SILENCE_TIMEOUT}", site.cluster.members[1].id))
         .check(11, &["nothing was changed", "needs 2 healthy voters and has 1: m-3 at"]);
     assert_eq!(list(&site), before);
 

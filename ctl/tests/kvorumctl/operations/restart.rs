@@ -2,12 +2,16 @@
 
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Program;
+use rustix::process::Signal;
 
 use super::{SILENCE_TIMEOUT, Site};
 
 with_each_server!(
     a_loop_stops_one_member_at_a_time,
     small_clusters_need_consent_but_learners_do_not,
+    a_learner_among_the_endpoints_with_a_password,
+    #[ignore = "long"]
+    a_member_that_ends_does_not_prolong_a_round,
     #[ignore = "long"]
     members_that_are_cut_off_do_not_count,
 );
@@ -52,6 +56,33 @@ async fn small_clusters_need_consent_but_learners_do_not(program: Program) {
     site.run("member wait-ready m-2").check(0, &[]);
     site.run("member wait-safe-to-stop m-2").check(11, &["--allow-downtime"]);
     site.run("member wait-safe-to-stop m-2 --allow-downtime").check(0, &[]);
+}
+
+/// A learner refuses logins, and forgets simple tokens when it restarts.
+async fn a_learner_among_the_endpoints_with_a_password(program: Program) {
+    let mut site = Site::start(&program, 1, &["--bcrypt-cost=4"]).await;
+    let learner = site.cluster.join(&program, true, 0).await;
+    site.enable_authentication();
+    site.endpoints = site.cluster.urls().join(",");
+    site.spawn_until("member wait-ready m-2", "m-2 is ready").finish().check(0, &[]);
+    site.spawn_until("snapshot save file", "of m-1 at").finish().check(0, &[]);
+    site.spawn_until("support-bundle file", &format!("{} answered", site.cluster.members[learner].url()))
+        .finish()
+        .check(0, &[]);
+    let bundle = std::fs::read(site.home.join("file")).expect("the bundle is saved");
+    let bundle: serde_json::Value = serde_json::from_slice(&bundle).expect("it is JSON");
+    assert_eq!(bundle["members"][learner]["status"]["isLearner"], true, "{}", bundle["members"][learner]["status"]);
+}
+
+async fn a_member_that_ends_does_not_prolong_a_round(program: Program) {
+    let mut site = Site::start(&program, 3, &[]).await;
+    site.cluster.move_leader(0).await;
+    let ready = site.spawn_until("member wait-ready m-3 --started-after=1e12", "has not restarted yet");
+    site.cluster.members[2].signal(Signal::STOP);
+    // Longer than the pause between two rounds, so that one is under way.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    site.cluster.members[2].kill();
+    while !ready.next_error_line().contains("does not answer") {}
 }
 
 async fn members_that_are_cut_off_do_not_count(program: Program) {
