@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION, VARY};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
-use kvorum_net::pages::{compress, failure};
+use kvorum_net::pages::{compress, failure, gzip};
 
 const PATH: &str = "/console";
 
@@ -24,25 +24,35 @@ struct File {
     name: &'static str,
     content_type: &'static str,
     content: &'static str,
+    /// Browsers ask whether their copy is still valid, so that nobody sees a page of two versions after an update.
+    tag: HeaderValue,
+    compressed: Bytes,
+}
+
+impl File {
+    fn new(name: &'static str, content_type: &'static str, content: &'static str) -> Self {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(content.as_bytes());
+        let tag =
+            HeaderValue::try_from(format!("W/\"{:016x}\"", hasher.finish())).expect("these characters are allowed");
+        Self { name, content_type, content, tag, compressed: gzip(content.as_bytes()) }
+    }
 }
 
 macro_rules! files {
     ($($content_type:ident $name:literal,)*) => {
-        &[$(File {
-            name: $name,
-            content_type: $content_type,
-            content: include_str!(concat!("page/", $name)),
-        },)*]
+        LazyLock::new(|| vec![$(File::new($name, $content_type, include_str!(concat!("page/", $name))),)*])
     };
 }
 
-const PAGE: &File = &File { name: "", content_type: HTML, content: include_str!("page/index.html") };
+static PAGE: LazyLock<File> = LazyLock::new(|| File::new("", HTML, include_str!("page/index.html")));
 
 /// The attribute tells the page to ask for the link's secret instead of a password.
-static TOOL_PAGE: LazyLock<String> = LazyLock::new(|| PAGE.content.replacen("<html ", "<html data-tool ", 1));
+static TOOL_PAGE: LazyLock<File> =
+    LazyLock::new(|| File::new("", HTML, PAGE.content.replacen("<html ", "<html data-tool ", 1).leak()));
 
 /// What the page loads, from the folder `/console/`.
-const FILES: &[File] = files![
+static FILES: LazyLock<Vec<File>> = files![
     PICTURE "icon.svg",
     STYLE "style.css",
     SCRIPT "actions.js",
@@ -104,12 +114,12 @@ pub fn has_page(path: &str) -> bool {
 
 /// Answers one request for a path of which [`has_page`] is true.
 pub fn respond(head: &Parts) -> Response<Bytes> {
-    respond_with(PAGE, head)
+    respond_with(&PAGE, head)
 }
 
 /// The same for `kvorumctl console`.
 pub fn respond_in_tool(head: &Parts) -> Response<Bytes> {
-    respond_with(&File { content: &TOOL_PAGE, ..*PAGE }, head)
+    respond_with(&TOOL_PAGE, head)
 }
 
 fn respond_with(page: &File, head: &Parts) -> Response<Bytes> {
@@ -128,11 +138,7 @@ fn respond_with(page: &File, head: &Parts) -> Response<Bytes> {
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
-    // Browsers ask whether their copy is still valid, so that nobody sees a page of two versions after an update.
-    let mut hasher = DefaultHasher::new();
-    hasher.write(file.content.as_bytes());
-    let tag = format!("W/\"{:016x}\"", hasher.finish());
-    let is_known = head.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
+    let is_known = head.headers.get(IF_NONE_MATCH) == Some(&file.tag);
     let content = if is_known { "" } else { file.content };
     let mut response = Response::new(Bytes::from_static(content.as_bytes()));
     if is_known {
@@ -141,10 +147,10 @@ fn respond_with(page: &File, head: &Parts) -> Response<Bytes> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(file.content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    headers.insert(ETAG, HeaderValue::from_str(&tag).expect("hexadecimal digits are allowed"));
+    headers.insert(ETAG, file.tag.clone());
     headers.insert(VARY, HeaderValue::from_static("accept-encoding"));
     headers.extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    compress(head, response)
+    compress(head, response, |_| file.compressed.clone())
 }
 
 fn redirect() -> Response<Bytes> {
@@ -159,7 +165,10 @@ mod tests {
     use super::*;
 
     /// What a browser receives. The page must load quickly over a bad connection, too.
-    const BYTES_MAX: usize = 120_000;
+    const COMPRESSED_BYTES_MAX: usize = 120_000;
+
+    /// What it parses, and what every program that serves the page contains.
+    const BYTES_MAX: usize = 220_000;
 
     fn get(path: &str, known: Option<HeaderValue>) -> Response<Bytes> {
         let mut request = http::Request::get(path).header(http::header::ACCEPT_ENCODING, "gzip, deflate");
@@ -172,16 +181,27 @@ mod tests {
     #[test]
     fn the_page_is_small_and_loads_nothing_that_is_missing() {
         let bytes: usize = FILES.iter().map(|file| get(&format!("/console/{}", file.name), None).body().len()).sum();
-        assert!(bytes + get(PATH, None).body().len() < BYTES_MAX, "{bytes}");
+        assert!(bytes + get(PATH, None).body().len() < COMPRESSED_BYTES_MAX, "{bytes}");
+        let bytes: usize = FILES.iter().map(|file| file.content.len()).sum();
+        assert!(bytes + PAGE.content.len() < BYTES_MAX, "{bytes}");
         let page = PAGE.content;
         let linked: Vec<&str> = page.split('"').filter_map(|text| text.strip_prefix("console/")).collect();
-        for file in FILES {
+        for file in FILES.iter() {
             assert!(linked.contains(&file.name), "index.html does not load {} in advance", file.name);
         }
         for name in linked {
             assert_eq!(get(&format!("/console/{name}"), None).status(), StatusCode::OK, "{name}");
         }
         assert!(!page.contains("<style") && !page.contains(" style=") && !page.contains("<script>"), "inline code");
+    }
+
+    #[test]
+    fn a_file_is_compressed_once() {
+        for path in ["/console", "/console/main.js"] {
+            let [first, second] = [get(path, None), get(path, None)];
+            assert_eq!(first.headers()[http::header::CONTENT_ENCODING], "gzip");
+            assert_eq!(first.body().as_ptr(), second.body().as_ptr(), "{path}");
+        }
     }
 
     #[test]

@@ -55,22 +55,29 @@ pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Bytes>> {
 
 /// Compresses the pages of metrics, and like etcd no others.
 pub fn compress_metrics(request: &Parts, response: Response<Bytes>) -> Response<Bytes> {
-    if request.uri.path().ends_with("/metrics") { compress(request, response) } else { response }
+    if request.uri.path().ends_with("/metrics") { compress(request, response, gzip) } else { response }
 }
 
-/// Compresses a page if the request accepts gzip.
-pub fn compress(request: &Parts, mut response: Response<Bytes>) -> Response<Bytes> {
+/// If the request accepts gzip, replaces the body by what `compressed` returns for it.
+pub fn compress(
+    request: &Parts,
+    mut response: Response<Bytes>,
+    compressed: impl FnOnce(&[u8]) -> Bytes,
+) -> Response<Bytes> {
     let lists = request.headers.get_all(http::header::ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
     let is_wanted = lists.flat_map(|list| list.split(',')).any(accepts_gzip);
-    if !(is_wanted && response.status() == StatusCode::OK) {
-        return response;
-    }
-    let mut compressed = Vec::new();
-    if GzEncoder::new(&response.body()[..], Compression::fast()).read_to_end(&mut compressed).is_ok() {
-        *response.body_mut() = compressed.into();
+    if is_wanted && response.status() == StatusCode::OK {
+        *response.body_mut() = compressed(response.body());
         response.headers_mut().insert(http::header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     response
+}
+
+#[must_use]
+pub fn gzip(bytes: &[u8]) -> Bytes {
+    let mut compressed = Vec::new();
+    GzEncoder::new(bytes, Compression::fast()).read_to_end(&mut compressed).expect("it reads from memory");
+    compressed.into()
 }
 
 /// For one item of `Accept-Encoding`, such as `gzip;q=0.5`. The weight 0 forbids a coding.
