@@ -232,6 +232,26 @@ async function escapesNames(page) {
   await page.unrouteAll({ behavior: "wait" });
 }
 
+async function opensWithTheLatestFacts(page) {
+  const sentence = page.locator(".verdict");
+  await changeReplies(page, "diagnostics/examine", (reply) => (reply.findings = []));
+  await visit(page, "now");
+  await sentence.getByText("Nothing is wrong").waitFor();
+  await changeReplies(page, "diagnostics/activity", ({ members }) => {
+    members[2].unavailable = "refused";
+    Object.assign(members[0], { db_size: "3000000", db_size_in_use: "1000000", db_size_quota: "2000000" });
+    members[0].keys = [{ name: "spaced ", microseconds: 1e12 }];
+  });
+  await sentence.getByText("2 of 3 members answer").waitFor();
+  assert.match(await sentence.textContent(), /^Something may be wrong/);
+  assert.match(await page.locator(".quota").first().textContent(), /^ 1(\.0)? MB of 2/);
+  await page.getByRole("cell", { name: "spaced\\x20" }).waitFor();
+  await page.route("**/v3/diagnostics/activity", (route) => route.abort());
+  await sentence.waitFor({ state: "detached" });
+  await page.unrouteAll({ behavior: "wait" });
+  await visit(page, "users");
+}
+
 async function drawsWhoReachesWhom(page) {
   await changeReplies(page, "diagnostics/examine", ({ members }) => (members[0].contacts[1].failure = "<b>refused</b>"));
   await visit(page, "now");
@@ -413,6 +433,7 @@ try {
     await comparesLargeValues(page, token);
     await readsRepeatedFields(page, token);
     await escapesNames(page);
+    await opensWithTheLatestFacts(page);
     await drawsWhoReachesWhom(page);
     await createsKeyThatLooksLikeFlag(page, token);
     await showsAuthors(page);

@@ -366,6 +366,34 @@ test("a draft is only discarded after a question", async () => {
   assert.equal(page.drafts.asked, 3);
 });
 
+test("showing a newer revision discards no draft", async () => {
+  await put("newer", "first");
+  await go(address("newer"));
+  await value.click();
+  await put("newer", "second");
+  await button("Show").waitFor();
+  let release;
+  const held = new Promise((resolve) => (release = resolve));
+  await page.route("**/v3/keys/revisions", (route) => held.then(() => route.continue()));
+  await press("Show");
+  await press("Edit");
+  await field("Value").fill("much work");
+  release();
+  assert.equal(await button("Show").count(), 0);
+  // Reads take turns, so this notice follows the one that was held.
+  await put("newer", "third");
+  await see(`newer revision, ${(await read("newer")).mod_revision}.`);
+  assert.equal(await field("Value").inputValue(), "much work");
+});
+
+test("a defragmentation may take hours", async () => {
+  await go("members");
+  await press("Defragment…");
+  const request = page.waitForRequest("**/v3/maintenance/defragment");
+  await submit("Defragment");
+  assert.ok(parseInt((await request).headers()["grpc-timeout"]) >= 24 * 3600);
+});
+
 test("the focus stays on a link of the frame, and Tab leaves the tree", async () => {
   await page.getByRole("link", { name: "Members" }).press("Enter");
   await button("Compact…").waitFor();

@@ -27,10 +27,12 @@ export async function showKey(detail, key, signal, changed) {
 
   const edit = () => {
     isEditing = editButton.disabled = true;
+    showButton.remove();
     replace(history, editor(key, current, endEditing));
     history.querySelector("textarea").focus();
   };
   const endEditing = async () => {
+    isEditing = false;
     await reload();
     editButton.focus();
   };
@@ -59,7 +61,11 @@ export async function showKey(detail, key, signal, changed) {
   // One read at a time, so that an older reply never replaces a newer one.
   let reading = Promise.resolve();
   const inTurn = (work) => (reading = reading.then(work).catch(warn));
-  const reload = () => inTurn(async () => draw(await readRevisions(key, 0, signal)));
+  const reload = () =>
+    inTurn(async () => {
+      const revisions = await readRevisions(key, 0, signal);
+      if (!isEditing) draw(revisions);
+    });
   const update = async () => {
     const { kvs: [stored] = [] } = await call("kv/range", { key: toBase64(key), keys_only: true }, { signal });
     if (stored?.mod_revision === (exists() ? current.mod_revision : undefined)) return replace(notice);

@@ -4,7 +4,7 @@ import { actionButton } from "./actions.js";
 import { call } from "./api.js";
 import { fromBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
-import { identifier, integer, number, operands, seconds } from "./format.js";
+import { identifier, integer, keyCount, number, operands, seconds } from "./format.js";
 import { covers, readRights } from "./rights.js";
 import { refreshable, then } from "./screen.js";
 import { keyLink } from "./tree.js";
@@ -54,7 +54,7 @@ async function oneLease(id, signal, refresh) {
       h(
         "p",
         {},
-        `Expires in ${seconds(lease.TTL)}, unless it is kept alive for another ${seconds(lease.grantedTTL)}. Then ${integer(count)} keys are deleted:`,
+        `Expires in ${seconds(lease.TTL)}, unless it is kept alive for another ${seconds(lease.grantedTTL)}. That deletes ${keyCount(count)}:`,
       ),
       h(
         "ul",

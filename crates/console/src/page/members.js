@@ -6,8 +6,8 @@ import { h, panel, table } from "./dom.js";
 import { identifier, integer, kvorumctl, number, operands, quote, size } from "./format.js";
 import { refreshable, then } from "./screen.js";
 
-/** Rewriting a large database takes a while. */
-const DEFRAGMENT_SECONDS_MAX = 600;
+/** Practically no limit, as in kvorumctl: the time grows with the store. */
+const DEFRAGMENT_SECONDS_MAX = 7 * 24 * 3600;
 
 export function showMembers(main, _rest, signal) {
   refreshable(main, "Members", signal, async (refresh) => {

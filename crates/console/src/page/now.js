@@ -1,7 +1,7 @@
 // What happens in the cluster at this moment: members, load, and what is wrong.
 
 import { alarmsOf, call, session } from "./api.js";
-import { describeRange } from "./bytes.js";
+import { describeRange, fromText, printable } from "./bytes.js";
 import { chart } from "./chart.js";
 import { alertBox, h, panel, replace, table, waiting } from "./dom.js";
 import { clock, identifier, integer, microseconds, number, rate, seconds, size } from "./format.js";
@@ -26,14 +26,17 @@ export function showNow(main, rest, signal) {
       await update();
       replace(problem);
     } catch (error) {
-      if (!signal.aborted) replace(problem, alertBox(error.message));
+      if (signal.aborted) return;
+      replace(problem, alertBox(error.message));
+      // It may no longer be true.
+      content.querySelector(".verdict")?.remove();
     }
   });
 }
 
 /** For administrators: everything. Returns the function that updates it. */
 function showActivity(content, period, signal) {
-  const [findings, members, reach, usage, slow, lagging] = Array.from({ length: 6 }, () => h("div", {}));
+  const [opening, findings, members, reach, usage, slow, lagging] = Array.from({ length: 7 }, () => h("div", {}));
   // It outlasts the updates, so that it stays open and keeps the focus.
   const scope = h("details", { class: "scope quiet", hidden: true }, h("summary", {}, "What was checked"), h("p", {}));
   const requests = chart("Requests per second", rate, [{ name: "requests", class: "requests" }]);
@@ -47,6 +50,7 @@ function showActivity(content, period, signal) {
     { name: "sent", class: "sent" },
   ]);
   let polls = 0;
+  let lastDiagnosis;
   return async () => {
     const asked = [call("diagnostics/activity", { period, accept_recent: true }, { signal })];
     if (polls++ % POLLS_PER_DIAGNOSIS === 0) {
@@ -71,14 +75,17 @@ function showActivity(content, period, signal) {
     replace(usage, usageTables(all));
     replace(lagging, laggingWatchers(all));
     if (diagnosis) {
-      replace(findings, clusterVerdict(diagnosis, all), showFindings(diagnosis, all));
+      lastDiagnosis = diagnosis;
+      replace(findings, showFindings(diagnosis, all));
       showScope(scope, diagnosis);
       replace(reach, showReach(diagnosis.members ?? []));
       replace(slow, slowRequests(requestsOfDay.requests ?? [], all));
     }
+    replace(opening, lastDiagnosis && clusterVerdict(lastDiagnosis, all));
     if (!requests.isConnected) {
       replace(
         content,
+        opening,
         findings,
         scope,
         members,
@@ -168,17 +175,18 @@ function state({ unavailable, member_id, leader, is_learner, alarms }) {
   return member_id === leader ? h("span", { class: "state good" }, "leader") : h("span", { class: "state" }, "follower");
 }
 
-/** The database's size, and how much of its quota is in use. */
+/** How much of its quota the database uses. etcd's quota also counts free space. */
 function quotaBar({ db_size, db_size_in_use, db_size_quota }) {
   const quota = number(db_size_quota);
   if (quota <= 0) return size(db_size);
-  const share = number(db_size_in_use) / quota;
+  const counted = session.hasDiagnostics ? db_size_in_use : db_size;
+  const share = number(counted) / quota;
   const bar = h("meter", { min: 0, max: 1, high: 0.8, optimum: 0, value: share, "aria-label": "share of the quota" });
   return h(
     "span",
     { class: "quota", title: `${size(db_size_in_use)} in use, ${size(db_size)} with free space` },
     bar,
-    ` ${size(db_size)} of ${size(quota)}`,
+    ` ${size(counted)} of ${size(quota)}`,
   );
 }
 
@@ -252,7 +260,9 @@ function withShare(text, share) {
 
 function usageName(list, name) {
   if (list === "methods") return name.split("/").at(-1);
-  return name || { users: "not logged in", clients: "unknown", prefixes: "other keys", keys: "other keys" }[list];
+  return (
+    printable(fromText(name)) || { users: "not logged in", clients: "unknown", prefixes: "other keys", keys: "other keys" }[list]
+  );
 }
 
 function sumUsage(usages) {
@@ -288,7 +298,10 @@ function clusterVerdict({ findings = [] }, members) {
   const count = members.length === 1 ? "the only member answers" : `${answering.length} of ${members.length} members answer`;
   const facts = `${count}, and ${leadership(members, leader)}`;
   const problems = findings.filter(({ severity = "NOTICE" }) => severity !== "NOTICE");
-  if (problems.length === 0) return verdict("good", "Nothing is wrong", facts);
+  // The diagnosis is older than the members' answers, and waits some seconds before it names a cause.
+  const isWhole = answering.length === members.length && number(leader) > 0;
+  if (problems.length === 0)
+    return isWhole ? verdict("good", "Nothing is wrong", facts) : verdict("warn", "Something may be wrong", facts);
   const isCritical = problems.some(({ severity }) => severity === "CRITICAL");
   const judgement = `${problems.length === 1 ? "One problem needs" : `${problems.length} problems need`} attention`;
   return isCritical ? verdict("bad", `${judgement} now`, facts) : verdict("warn", judgement, facts);

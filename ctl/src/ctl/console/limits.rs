@@ -11,7 +11,7 @@ pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 /// The JSON of a request: enough for the 10 MiB that etcd recommends as the largest `--max-request-bytes`.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The longest call is a defragmentation.
+/// For every call but a defragmentation, whose time grows with the store.
 pub const CALL_TIME_MAX: Duration = Duration::from_secs(600);
 
 // The lengths of lists are those of a member's `Keys` service.

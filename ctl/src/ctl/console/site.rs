@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
@@ -89,7 +90,7 @@ impl Site {
         let message =
             encode(body, descriptor.request).map_err(|error| Status::new(Code::InvalidArgument, error.to_string()))?;
         let timeout = head.headers.get("grpc-timeout").and_then(|timeout| parse_timeout(timeout.as_bytes()));
-        let cluster = self.cluster.with_timeout(timeout.unwrap_or(self.cluster.timeout()).min(CALL_TIME_MAX));
+        let cluster = self.cluster.with_timeout(call_time(method, timeout.unwrap_or(self.cluster.timeout())));
         let member = head.headers.get(MEMBER).and_then(|id| id.to_str().ok()?.parse().ok());
         let answers = match method {
             GrpcMethod::Watch => cluster.watch(message).await.map_err(explain)?,
@@ -174,4 +175,20 @@ fn json(body: Body) -> Response<Body> {
     pages::set_nosniff(&mut response);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response.map(|_| body)
+}
+
+fn call_time(method: GrpcMethod, wanted: Duration) -> Duration {
+    if method == GrpcMethod::Defragment { wanted } else { wanted.min(CALL_TIME_MAX) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_defragmentation_may_take_hours() {
+        let wanted = Duration::from_secs(5 * 3600);
+        assert_eq!(call_time(GrpcMethod::Defragment, wanted), wanted);
+        assert_eq!(call_time(GrpcMethod::Range, wanted), CALL_TIME_MAX);
+    }
 }
