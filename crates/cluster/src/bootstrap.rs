@@ -164,11 +164,9 @@ async fn plan_new_cluster(
 
 /// Instructions for replacing a member that lost its data.
 pub fn replace_member(member: &Member) -> String {
-    let name = if member.name.is_empty() { "NAME" } else { &member.name };
-    let urls = if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") };
     format!(
-        "replace this member: run `kvorumctl member remove {}` and `kvorumctl member add {name} --peer-urls={urls}`, then start \
-         it on an empty data directory with the settings that the second command prints",
+        "replace this member: run `kvorumctl member replace {}`, and start it on an empty data directory with the settings \
+         that the command prints",
         ids::to_hex(member.id)
     )
 }

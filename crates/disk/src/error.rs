@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Advice for the operator when a member's data is unusable. Rejecting the data does not change it.
-pub const REPLACE: &str = "Remove this member from its cluster, add it again, and start it on an empty data directory; if it is the \
+pub const REPLACE: &str = "Run `kvorumctl member replace` for this member, and start it on an empty data directory; if it is the \
                            only member, restore a snapshot";
 
 /// A failed disk call, with the operation ("sync", "write"), the file and the system's error. Clones share the cause,

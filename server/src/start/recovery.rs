@@ -266,7 +266,7 @@ pub(super) fn check_without_log(restored: &Restored, config: &Config) -> Result<
     }
     Err(StartError::of(format!(
         "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
-         lost, remove this member from its cluster, add it again, and start it on an empty data directory; if it is \
+         lost, run `kvorumctl member replace` for this member, and start it on an empty data directory; if it is \
          the only member, restore a snapshot",
         restored.consistent_index,
         config.effective_wal_dir().display()

@@ -251,7 +251,7 @@ fn a_member_that_lost_its_data_does_not_join_again() {
     peers.members.insert(local(24513), known);
     let refused = outcome(&three, &peers).expect_err("it has run");
     assert!(refused.contains("member m1 (http://127.0.0.1:24512) has run in this cluster before"), "{refused}");
-    assert!(refused.contains("kvorumctl member remove 3dc6453508cdbddd"), "{refused}");
+    assert!(refused.contains("kvorumctl member replace 3dc6453508cdbddd"), "{refused}");
 }
 
 /// Texts of etcd 3.7.1 for the same flags and members; etcd lists members in no fixed order.

@@ -34,7 +34,7 @@ pub enum UnfitLog {
     TwoLogs,
     #[error(
         "data loss: this member had stored log entries up to {stored}, but its log ends at {last}: the log is damaged, or an older \
-         copy. Remove this member from its cluster, add it again, and start it with an empty data directory and log. If it is the \
+         copy. Run `kvorumctl member replace` for this member, and start it with an empty data directory and log. If it is the \
          only member, restore a backup, or accept the loss with --force-new-cluster"
     )]
     LostEntries { stored: LogIndex, last: LogIndex },

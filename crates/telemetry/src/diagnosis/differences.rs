@@ -4,6 +4,7 @@ use kvorum_api::HistoryName;
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::Position;
+use kvorum_base::ids::to_hex;
 use kvorum_base::units::count;
 
 use super::cluster::{Cluster, Member};
@@ -105,9 +106,10 @@ fn is_dispensable(cluster: &Cluster, member: &Member) -> bool {
 
 fn replace(member: &Member) -> String {
     format!(
-        "{COMPARE} If it confirms that only {} differs, remove it from the cluster, move its data directory away, and add it \
-         again.",
-        member.name
+        "{COMPARE} If it confirms that only {} differs, run `kvorumctl member replace {}`, move its data directory away, and \
+         start it with the printed settings.",
+        member.name,
+        to_hex(member.id)
     )
 }
 

@@ -150,8 +150,8 @@ fn blocked_addition(cluster: &Cluster) -> Option<Finding> {
         failed.details()
     );
     let advice = format!(
-        "Bring back {down}. To replace a member that is gone for good, change the order: first take it out of the member list, \
-         then add the new one."
+        "Bring back {down}. For a member that is gone for good, use `kvorumctl member replace`, which removes it before it \
+         adds the new one."
     );
     Some(Finding::notice(Cause::FailingRequests, Subject::Cluster, summary).with_advice(advice))
 }

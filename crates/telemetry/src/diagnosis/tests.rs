@@ -200,9 +200,9 @@ fn a_corrupt_member_is_replaced_only_if_the_others_suffice() {
         });
         found.into_iter().find(|finding| finding.cause == "corrupt").expect("a finding").advice
     };
-    assert!(advice(&[2], &[]).contains("If it confirms that only m2 differs, remove it"));
+    assert!(advice(&[2], &[]).contains("If it confirms that only m2 differs, run `kvorumctl member replace 2`"));
     for advice in [advice(&[0], &[]), advice(&[2], &[2]), advice(&[2, 3], &[])] {
-        assert!(advice.contains("keep all of them") && !advice.contains("remove"), "{advice}");
+        assert!(advice.contains("keep all of them") && !advice.contains("replace"), "{advice}");
     }
     assert!(advice(&[9], &[]).starts_with("That member has left the cluster."));
 }

@@ -29,7 +29,8 @@ const OF_DELAYS: &[Cause] = &[LeaderChanges, FailingRequests, LaggingMember];
 const OF_LOAD: &[Cause] = &[BusyProcessor, HotPrefix];
 const OF_LONG_WRITES: &[Cause] = &[BusyProcessor, HotPrefix, LaggingMember];
 
-const RENEW: &str = "Renew the certificate and replace the file. The member reads it again without a restart.";
+const RENEW: &str =
+    "Renew the certificate (`kvorumutl certs renew`, if that made it) and replace the file. No restart is needed.";
 const COMPARE_DATA: &str =
     "Save a snapshot of each member, and compare them with `kvorumctl endpoint hashkv --cluster`.";
 

@@ -128,7 +128,8 @@ fn advice(reserve: &Reserve, rule: &Rule) -> &'static str {
         (_, Measure::Date { .. }) if reserve.used < 0 => catalog::entry(Cause::CertificateNotYetValid).remedy,
         (Kind::Certificate, _) if reserve.name.ends_with("trusted-ca-file") => {
             "Append the new authority to this file on all members and clients, then reissue the certificates. Remove the old \
-             authority last: without it, all that it signed is refused at once."
+             authority last: without it, all that it signed is refused at once. With --certs-dir, `kvorumutl certs \
+             authority` does these steps."
         }
         (Kind::AutomaticCertificate, _) => {
             "Move cert.pem and key.pem out of that folder, and restart the member: it generates new ones."

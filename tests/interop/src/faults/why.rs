@@ -26,15 +26,9 @@ const SLOW: Duration = Duration::from_millis(110);
 const INTERVAL: Duration = Duration::from_secs(2);
 
 const REMOVAL: &str = "member remove";
-const DESTRUCTIVE: [&str; 7] = [
-    "force-new-cluster",
-    REMOVAL,
-    "remove it from the cluster",
-    "snapshot restore",
-    "from a backup",
-    "empty data",
-    "directory away",
-];
+const REPLACEMENT: &str = "member replace";
+const DESTRUCTIVE: [&str; 7] =
+    ["force-new-cluster", REMOVAL, REPLACEMENT, "snapshot restore", "from a backup", "empty data", "directory away"];
 
 /// The causes that say that members are missing or cut off.
 const CUTS: [&str; 4] = ["no-leader", "unreachable-member", "member-without-leader", "broken-link"];
@@ -101,7 +95,10 @@ fn is_harmful(finding: &Value) -> bool {
     // Between `member add` and the start of a replacement.
     let has_no_data =
         text(finding, "cause") == "unreachable-member" && text(finding, "summary").contains("not started yet");
-    let is_destructive = |word: &&str| text(finding, "advice").contains(word) && !(has_no_data && *word == REMOVAL);
+    // After a refused `member add`, for a member that the operator knows to be lost.
+    let is_asked_for = text(finding, "summary").starts_with("No member can be added");
+    let is_allowed = |word: &str| (has_no_data && word == REMOVAL) || (is_asked_for && word == REPLACEMENT);
+    let is_destructive = |word: &&str| text(finding, "advice").contains(word) && !is_allowed(word);
     DESTRUCTIVE.iter().any(is_destructive)
 }
 

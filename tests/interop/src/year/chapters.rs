@@ -112,7 +112,7 @@ impl Operator {
     }
 
     /// Adds a machine to the cluster as a learner, starts it with the settings that `member add` prints, and promotes it.
-    fn join(&mut self, mut machine: Member) {
+    fn join(&mut self, machine: Member) {
         let name = machine.name.clone();
         let urls = format!("--peer-urls={}", machine.peer_url());
         let add = ["member", "add", name.as_str(), "--learner", urls.as_str()];
@@ -123,16 +123,19 @@ impl Operator {
             self.remove(&name);
             self.ctl_until_done(&add)
         });
-        let setting = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-        let initial_cluster = setting.unwrap_or_else(|| panic!("no settings for the new member in {added}"));
-        machine = self.members.pop().expect("the new machine is the last");
-        machine.set_initial_cluster(initial_cluster.trim_matches('"').to_owned(), true);
-        self.members.push(machine);
-        self.start(self.members.len() - 1);
+        self.start_with(self.members.len() - 1, &added);
         let id = self.id(&name);
         // The answer to an earlier attempt may have been lost. The same text continues if the learner has not caught up yet.
         drop(self.ctl_until(&["member", "promote", &id], "can only promote a learner member\n"));
         self.ctl_until_done(&["endpoint", "health", "--cluster"]);
+    }
+
+    /// Starts a new member with the settings that a command has printed.
+    fn start_with(&mut self, index: usize, printed: &str) {
+        let setting = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+        let initial_cluster = setting.unwrap_or_else(|| panic!("no settings for the new member in {printed}"));
+        self.members[index].set_initial_cluster(initial_cluster.trim_matches('"').to_owned(), true);
+        self.start(index);
     }
 
     fn remove(&mut self, name: &str) {
@@ -152,10 +155,16 @@ impl Operator {
             output: refusal,
             refused: None,
         });
-        self.remove("m2");
-        let machine = self.members.remove(index);
-        std::fs::remove_dir_all(machine.folder().join("data")).ok();
-        self.join(machine);
+        std::fs::remove_dir_all(self.members[index].folder().join("data")).ok();
+        if self.programs.is_kvorum() {
+            let settings = self.ctl_until_done(&["member", "replace", "m2", "--no-wait", "--timeout=5m"]);
+            self.start_with(index, &settings);
+            self.ctl_until_done(&["member", "replace", "m2", "--timeout=5m"]);
+        } else {
+            self.remove("m2");
+            let machine = self.members.remove(index);
+            self.join(machine);
+        }
     }
 
     /// First everybody trusts the old and the new authority, then all get new certificates, then the old one is dropped.

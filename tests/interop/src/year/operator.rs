@@ -143,6 +143,7 @@ impl Operator {
     pub fn run(&self, program: &Path, arguments: &[&str], input: Option<&Path>) -> Result<(String, String), String> {
         let mut command = Command::new(program);
         command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command.env("XDG_STATE_HOME", self.file("state"));
         let urls: Vec<&str> = self.members.iter().map(Member::url).collect();
         let file = |name: &str| self.client_file(name).display().to_string();
         let settings = [

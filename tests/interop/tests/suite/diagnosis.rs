@@ -39,7 +39,8 @@ async fn expect_with(flags: &[&str], endpoints: &[&str], cause: &str, words: &[&
         let output = kvorumctl(endpoints, &[flags, &["why", "-w", "json"]].concat()).await;
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(cause == "forced-new-cluster" || !text.contains("force-new-cluster"), "{text}");
-        assert!(["failed-member", "forced-new-cluster"].contains(&cause) || !text.contains("member remove"), "{text}");
+        let removes = text.contains("member remove") || text.contains("member replace");
+        assert!(["failed-member", "forced-new-cluster"].contains(&cause) || !removes, "{text}");
         let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         let has_words = |finding: &Value| words.iter().all(|word| finding["summary"].to_string().contains(word));
         let mut findings = answer["findings"].as_array().into_iter().flatten();

@@ -92,9 +92,9 @@ fn a_member_that_was_restored_or_rolled_back_alone_stops_although_the_others_hav
         start_all(&mut cluster.members[..2]);
 
         restore(&cluster, 2, &tools::kvorumutl(), &snapshot, &[]);
-        assert_stops(&mut cluster.members[2], &["data of another history", "kvorumctl member remove"]);
+        assert_stops(&mut cluster.members[2], &["data of another history", "kvorumctl member replace"]);
         copy(&cluster.members[2], "copy", "data");
-        assert_stops(&mut cluster.members[2], &["data loss: this member confirmed", "kvorumctl member remove"]);
+        assert_stops(&mut cluster.members[2], &["data loss: this member confirmed", "kvorumctl member replace"]);
         put(&cluster.members[0], "the others serve").await;
     });
 }

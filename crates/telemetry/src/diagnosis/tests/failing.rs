@@ -79,7 +79,7 @@ fn a_member_that_does_not_answer_blocks_an_addition() {
             }
         })
     };
-    expect(&refused(true)[1..], "failing-requests", &["No member can be added without m3", "gone for good"]);
+    expect(&refused(true)[1..], "failing-requests", &["No member can be added without m3", "member replace"]);
     assert_eq!(refused(false), []);
 }
 

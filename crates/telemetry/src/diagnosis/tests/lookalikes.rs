@@ -131,7 +131,11 @@ fn revisions_that_one_log_cannot_explain() {
     assert_eq!([at([(100, 50), (110, 50), (120, 60)], 4), at([(100, 50), (100, 50), (100, 53)], 3)], [[], []]);
     for odd in [(100, 51), (100, 49), (110, 61), (90, 51), (110, 49)] {
         let found = at([(100, 50), (100, 50), odd], 4);
-        expect(&found, "different-data", &["data of m3 differ", "m1 has revision 50 after entry 100", "add it again"]);
+        expect(
+            &found,
+            "different-data",
+            &["data of m3 differ", "m1 has revision 50 after entry 100", "member replace 3"],
+        );
         assert_eq!((found[0].severity(), found[0].member_id), (Severity::Critical, 3));
     }
     // In the second case, either of the first two may be right.
