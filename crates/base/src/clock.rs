@@ -53,6 +53,52 @@ impl Sub for MemberTime {
     }
 }
 
+/// A moment on the same clock, to the microsecond: for the stages of a request. Arithmetic saturates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ExactTime(u64);
+
+impl ExactTime {
+    pub fn since_start(uptime: Duration) -> Self {
+        Self(0) + uptime
+    }
+
+    pub fn rounded_down(self) -> MemberTime {
+        MemberTime(self.0 / 1_000)
+    }
+
+    pub fn rounded_up(self) -> MemberTime {
+        MemberTime(self.0.div_ceil(1_000))
+    }
+}
+
+impl Add<Duration> for ExactTime {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(microseconds(duration)))
+    }
+}
+
+impl Sub<Duration> for ExactTime {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(microseconds(duration)))
+    }
+}
+
+impl Sub for ExactTime {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        Duration::from_micros(self.0.saturating_sub(earlier.0))
+    }
+}
+
+pub fn microseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
 fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -27,7 +27,7 @@ use crate::{Outcome, ReplicaConfig};
 pub struct Answer<W> {
     pub waiter: W,
     pub outcome: Outcome,
-    pub entry_index: LogIndex,
+    pub entry_index: Option<LogIndex>,
 }
 
 /// What the caller must do after applying entries.
@@ -362,7 +362,7 @@ impl<W> Machine<W> {
     fn answer(&mut self, shared: &SharedReplica<W>, id: u64, outcome: Outcome, output: &mut MachineOutput<W>) {
         self.last_refusal = outcome.as_ref().err().copied();
         if let Some(waiter) = shared.waiters().remove(id) {
-            output.replies.push(Answer { waiter, outcome, entry_index: self.writer.applied().index });
+            output.replies.push(Answer { waiter, outcome, entry_index: Some(self.writer.applied().index) });
         }
     }
 

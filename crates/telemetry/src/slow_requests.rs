@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_api::fields::{bytes_field, bytes_fields};
 use kvorum_api::kvorumpb::Stage;
+use kvorum_base::clock::ExactTime;
 use kvorum_base::golang::{duration_text, quote};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
@@ -47,7 +48,7 @@ impl<'a> ApplyTiming<'a> {
 
     /// Logs the slow requests, and notes them in the timeline as a reason for others to be slow. `now` is the moment at
     /// which the round ended.
-    pub fn log_slow(self, now: u64, timeline: &Timeline) {
+    pub fn log_slow(self, now: ExactTime, timeline: &Timeline) {
         for (took, request) in self.slow {
             timeline.note_background(now, took, || shortened(format!("the member applied {request}")));
             self.metrics.slow_apply_total.increment();

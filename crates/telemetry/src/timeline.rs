@@ -1,12 +1,12 @@
 //! When log entries passed each stage of a write, and what the member did in the background meanwhile. This explains
-//! slow requests, and shows where the others spend their time. It is written once for each batch. All times are in
-//! microseconds since the member started.
+//! slow requests, and shows where the others spend their time. It is written once for each batch.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use kvorum_api::kvorumpb;
+use kvorum_api::{LogIndex, kvorumpb};
+use kvorum_base::clock::ExactTime;
 use kvorum_base::golang::duration_text;
 use parking_lot::Mutex;
 
@@ -18,8 +18,8 @@ const BACKGROUND_WORK_MIN: Duration = Duration::from_millis(10);
 /// Shorter waits are no reason why a request was slow.
 const EXPLAINED_WAIT_MIN: Duration = Duration::from_millis(1);
 
-/// Older marks are this far apart, in microseconds.
-const OLD_MARKS_GAP: u64 = 1_000;
+/// Older marks are this far apart.
+const OLD_MARKS_GAP: Duration = Duration::from_millis(1);
 
 /// What happens to a log entry on each member, in this order. On the leader, an entry may be committed before its own
 /// disk has it.
@@ -92,21 +92,21 @@ impl Wait {
     }
 }
 
-/// The times of a request, in microseconds since the member started.
+/// The times of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Slow {
-    pub began: u64,
-    pub ended: u64,
-    /// The log entry that answered the request; 0 if there is none.
-    pub entry_index: u64,
+    pub began: ExactTime,
+    pub ended: ExactTime,
+    /// The log entry that answered the request.
+    pub entry_index: Option<LogIndex>,
     /// Reads have no log entry.
     pub is_read: bool,
-    pub login: u64,
+    pub login: Duration,
     /// How long a linearizable read waited for the leader's confirmation.
-    pub confirmation: u64,
-    pub database: u64,
+    pub confirmation: Duration,
+    pub database: Duration,
     /// How long the client took to read the reply.
-    pub client: u64,
+    pub client: Duration,
     /// Whether this member is the leader.
     pub leads: bool,
 }
@@ -120,9 +120,9 @@ pub struct Timeline {
 
 /// Work that other requests may have waited for.
 struct BackgroundWork {
-    began: u64,
-    /// In the distant future while it runs.
-    ended: u64,
+    began: ExactTime,
+    /// `None` while it runs.
+    ended: Option<ExactTime>,
     description: String,
 }
 
@@ -134,16 +134,16 @@ struct Marks {
     /// At most one each millisecond.
     old: VecDeque<Mark>,
     /// Entries up to this index passed earlier than any mark tells.
-    forgotten: u64,
+    forgotten: Option<LogIndex>,
 }
 
 struct Mark {
-    index: u64,
-    at: u64,
+    index: LogIndex,
+    at: ExactTime,
 }
 
 impl Marks {
-    fn note(&mut self, index: u64, at: u64) {
+    fn note(&mut self, index: LogIndex, at: ExactTime) {
         // A new leader may replace entries that were not committed.
         while self.recent.back().is_some_and(|last| last.index > index) {
             self.recent.pop_back();
@@ -167,15 +167,15 @@ impl Marks {
             Some(last) if mark.at < last.at + OLD_MARKS_GAP => last.index = mark.index,
             _ => {
                 if self.old.len() == STAGE_MARKS_MAX {
-                    self.forgotten = self.old.pop_front().map_or(0, |mark| mark.index);
+                    self.forgotten = self.old.pop_front().map(|mark| mark.index);
                 }
                 self.old.push_back(mark);
             }
         }
     }
 
-    fn passed_at(&self, index: u64) -> Option<u64> {
-        if index <= self.forgotten {
+    fn passed_at(&self, index: LogIndex) -> Option<ExactTime> {
+        if Some(index) <= self.forgotten {
             return None;
         }
         let marks = if self.old.back().is_some_and(|last| index <= last.index) { &self.old } else { &self.recent };
@@ -192,7 +192,7 @@ pub fn rounded_text(duration: Duration) -> String {
 impl Timeline {
     /// Notes that the entries up to these indexes have passed their stages. Called in order, under the lock that
     /// advances them.
-    pub fn note(&self, now: u64, passed: &[(Stage, u64)]) {
+    pub fn note(&self, now: ExactTime, passed: &[(Stage, LogIndex)]) {
         let mut stages = self.stages.lock();
         for (stage, index) in passed {
             stages[*stage as usize].note(*index, now);
@@ -200,12 +200,11 @@ impl Timeline {
     }
 
     /// Notes background work that has just ended, unless it was short.
-    pub fn note_background(&self, ended: u64, took: Duration, describe: impl FnOnce() -> String) {
+    pub fn note_background(&self, ended: ExactTime, took: Duration, describe: impl FnOnce() -> String) {
         if took < BACKGROUND_WORK_MIN {
             return;
         }
-        let began = ended.saturating_sub(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-        self.add_background(BackgroundWork { began, ended, description: describe() });
+        self.add_background(BackgroundWork { began: ended - took, ended: Some(ended), description: describe() });
     }
 
     fn add_background(&self, work: BackgroundWork) {
@@ -217,32 +216,32 @@ impl Timeline {
     }
 
     /// Notes background work that begins. Call [`Self::end_background`] with the same moment when it ends.
-    pub fn begin_background(&self, began: u64, description: String) {
-        self.add_background(BackgroundWork { began, ended: u64::MAX, description });
+    pub fn begin_background(&self, began: ExactTime, description: String) {
+        self.add_background(BackgroundWork { began, ended: None, description });
     }
 
     /// Short work is forgotten.
-    pub fn end_background(&self, began: u64, ended: u64) {
-        let is_short = u128::from(ended - began) < BACKGROUND_WORK_MIN.as_micros();
+    pub fn end_background(&self, began: ExactTime, ended: ExactTime) {
+        let is_short = ended - began < BACKGROUND_WORK_MIN;
         let mut background = self.background.lock();
-        background.retain(|work| !(is_short && work.began == began && work.ended == u64::MAX));
-        for work in background.iter_mut().filter(|work| work.began == began && work.ended == u64::MAX) {
-            work.ended = ended;
+        background.retain(|work| !(is_short && work.began == began && work.ended.is_none()));
+        for work in background.iter_mut().filter(|work| work.began == began && work.ended.is_none()) {
+            work.ended = Some(ended);
         }
     }
 
-    /// What a request waited for, longest first, and how long in microseconds.
-    pub fn waits(&self, slow: &Slow) -> Vec<(Wait, u64)> {
+    /// What a request waited for, longest first, and how long.
+    pub fn waits(&self, slow: &Slow) -> Vec<(Wait, Duration)> {
         let mut waits = self.waits_in_order(slow);
-        waits.sort_by_key(|(_, microseconds)| std::cmp::Reverse(*microseconds));
+        waits.sort_by_key(|(_, took)| std::cmp::Reverse(*took));
         waits
     }
 
     /// As [`Self::waits`], in the order in which the request waited. Together they last from its begin to its end.
-    pub fn waits_in_order(&self, slow: &Slow) -> Vec<(Wait, u64)> {
+    pub fn waits_in_order(&self, slow: &Slow) -> Vec<(Wait, Duration)> {
         let mut waits = Vec::with_capacity(8);
         let mut reached = slow.began;
-        let mut until = |wait, at: u64| {
+        let mut until = |wait, at: ExactTime| {
             let at = at.clamp(reached, slow.ended);
             waits.push((wait, at - reached));
             reached = at;
@@ -250,9 +249,9 @@ impl Timeline {
         };
         let identified = until(Wait::Login, slow.began + slow.login);
         let mut begun = until(Wait::Confirmation, identified + slow.confirmation);
-        if slow.entry_index != 0 {
+        if let Some(index) = slow.entry_index {
             let stages = self.stages.lock();
-            let at = |stage| stages[stage as usize].passed_at(slow.entry_index);
+            let at = |stage| stages[stage as usize].passed_at(index);
             if let (Some(appended), Some(committed), Some(applied)) =
                 (at(Stage::Appended), at(Stage::Committed), at(Stage::Applied))
             {
@@ -269,18 +268,19 @@ impl Timeline {
             begun = until(Wait::Log, slow.ended);
         }
         until(Wait::Database, begun + slow.database);
-        until(Wait::Reply, slow.ended.saturating_sub(slow.client));
+        until(Wait::Reply, slow.ended - slow.client);
         until(Wait::Client, slow.ended);
-        waits.retain(|(_, microseconds)| *microseconds > 0);
+        waits.retain(|(_, took)| !took.is_zero());
         waits
     }
 
     /// Explains a slow request by its [`Self::waits`], or `None` if it took less than a millisecond: `171ms waiting for the
     /// disk (fdatasync of the log), while the backend committed 40000 operations; 9ms …`.
-    pub fn explain(&self, slow: &Slow, waits: &[(Wait, u64)]) -> Option<String> {
+    pub fn explain(&self, slow: &Slow, waits: &[(Wait, Duration)]) -> Option<String> {
         let mut text = String::new();
-        let waits = waits.iter().map(|(wait, microseconds)| (wait, Duration::from_micros(*microseconds)));
-        for (place, (wait, took)) in waits.take_while(|(_, took)| *took >= EXPLAINED_WAIT_MIN).enumerate() {
+        for (place, (wait, took)) in
+            waits.iter().copied().take_while(|(_, took)| *took >= EXPLAINED_WAIT_MIN).enumerate()
+        {
             let separator = if place == 0 { "" } else { "; " };
             let took = rounded_text(took);
             write!(text, "{separator}{took} {}", wait.text()).expect("writing to a string never fails");
@@ -294,9 +294,10 @@ impl Timeline {
     /// The background work that ran during most of the request, if it ran for a good part of it.
     fn longest_background(&self, slow: &Slow) -> Option<String> {
         let background = self.background.lock();
-        let overlap = |work: &BackgroundWork| work.ended.min(slow.ended).saturating_sub(work.began.max(slow.began));
+        let overlap =
+            |work: &BackgroundWork| work.ended.unwrap_or(slow.ended).min(slow.ended) - work.began.max(slow.began);
         let longest = background.iter().max_by_key(|work| overlap(work))?;
-        let is_long = u128::from(overlap(longest)) >= BACKGROUND_WORK_MIN.as_micros();
+        let is_long = overlap(longest) >= BACKGROUND_WORK_MIN;
         let is_relevant = is_long && overlap(longest) * 4 >= slow.ended - slow.began;
         is_relevant.then(|| longest.description.clone())
     }
@@ -308,16 +309,35 @@ mod tests {
 
     const ALL: [Stage; 4] = [Stage::Appended, Stage::Synced, Stage::Committed, Stage::Applied];
 
+    fn at(microseconds: u64) -> ExactTime {
+        ExactTime::since_start(micros(microseconds))
+    }
+
+    fn micros(count: u64) -> Duration {
+        Duration::from_micros(count)
+    }
+
+    /// [`Marks`] with plain numbers.
+    impl Marks {
+        fn mark(&mut self, index: u64, microseconds: u64) {
+            self.note(LogIndex(index), at(microseconds));
+        }
+
+        fn microseconds(&self, index: u64) -> Option<u64> {
+            self.passed_at(LogIndex(index)).map(|passed| u64::try_from((passed - at(0)).as_micros()).unwrap())
+        }
+    }
+
     fn slow(began: u64, ended: u64, entry_index: u64) -> Slow {
         Slow {
-            began,
-            ended,
-            entry_index,
+            began: at(began),
+            ended: at(ended),
+            entry_index: (entry_index > 0).then_some(LogIndex(entry_index)),
             is_read: entry_index == 0,
-            login: 0,
-            confirmation: 0,
-            database: 0,
-            client: 0,
+            login: micros(0),
+            confirmation: micros(0),
+            database: micros(0),
+            client: micros(0),
             leads: true,
         }
     }
@@ -325,9 +345,9 @@ mod tests {
     /// Entries 8 to 10 are appended at 1 s, on the disk at 1.17 s, committed 5 ms and applied 20 ms later.
     fn timeline() -> Timeline {
         let timeline = Timeline::default();
-        timeline.note(900_000, &ALL.map(|stage| (stage, 7)));
-        for (stage, at) in ALL.into_iter().zip([1_000_000, 1_170_000, 1_175_000, 1_195_000]) {
-            timeline.note(at, &[(stage, 10)]);
+        timeline.note(at(900_000), &ALL.map(|stage| (stage, LogIndex(7))));
+        for (stage, time) in ALL.into_iter().zip([1_000_000, 1_170_000, 1_175_000, 1_195_000]) {
+            timeline.note(at(time), &[(stage, LogIndex(10))]);
         }
         timeline
     }
@@ -336,7 +356,7 @@ mod tests {
     fn a_slow_write_is_explained_by_its_longest_stage() {
         let timeline = timeline();
         let work = |ended, took, what: &str| {
-            timeline.note_background(ended, Duration::from_millis(took), || what.to_owned());
+            timeline.note_background(at(ended), Duration::from_millis(took), || what.to_owned());
         };
         work(1_160_000, 150, "the backend committed 40000 operations");
         work(1_190_000, 20, "a snapshot was saved");
@@ -352,16 +372,16 @@ mod tests {
     fn background_work_explains_also_while_it_runs() {
         let timeline = timeline();
         let explain = |slow: Slow| timeline.explain(&slow, &timeline.waits(&slow)).unwrap_or_default();
-        timeline.begin_background(1_000_000, "the backend committed 7 operations".to_owned());
+        timeline.begin_background(at(1_000_000), "the backend committed 7 operations".to_owned());
         assert!(
             explain(slow(990_000, 1_200_000, 9))
                 .contains("fdatasync of the log), while the backend committed 7 operations")
         );
-        timeline.end_background(1_000_000, 1_100_000);
+        timeline.end_background(at(1_000_000), at(1_100_000));
         assert!(explain(slow(990_000, 1_200_000, 9)).contains("while the backend"));
         assert!(!explain(slow(1_100_000, 1_200_000, 9)).contains("while the backend"));
-        timeline.begin_background(1_150_000, "a short commit".to_owned());
-        timeline.end_background(1_150_000, 1_155_000);
+        timeline.begin_background(at(1_150_000), "a short commit".to_owned());
+        timeline.end_background(at(1_150_000), at(1_155_000));
         assert_eq!(timeline.background.lock().len(), 1);
     }
 
@@ -369,61 +389,64 @@ mod tests {
     fn followers_know_when_the_leader_committed_and_reads_when_it_was_confirmed() {
         let timeline = timeline();
         let through_follower = Slow { leads: false, ..slow(900_000, 1_195_000, 10) };
-        assert_eq!(timeline.waits(&through_follower), [(Wait::Leader, 275_000), (Wait::Applying, 20_000)]);
-        let read = Slow { confirmation: 150, ..slow(1_000, 1_200, 0) };
-        assert_eq!(timeline.waits(&read), [(Wait::Confirmation, 150), (Wait::Reply, 50)]);
+        assert_eq!(
+            timeline.waits(&through_follower),
+            [(Wait::Leader, micros(275_000)), (Wait::Applying, micros(20_000))]
+        );
+        let read = Slow { confirmation: micros(150), ..slow(1_000, 1_200, 0) };
+        assert_eq!(timeline.waits(&read), [(Wait::Confirmation, micros(150)), (Wait::Reply, micros(50))]);
         let long = Slow {
-            login: 10_000,
-            confirmation: 150_000,
-            database: 50_000,
-            client: 100_000,
+            login: micros(10_000),
+            confirmation: micros(150_000),
+            database: micros(50_000),
+            client: micros(100_000),
             ..slow(1_000_000, 1_400_000, 0)
         };
         assert_eq!(
             timeline.waits_in_order(&long),
             [
-                (Wait::Login, 10_000),
-                (Wait::Confirmation, 150_000),
-                (Wait::Database, 50_000),
-                (Wait::Reply, 90_000),
-                (Wait::Client, 100_000)
+                (Wait::Login, micros(10_000)),
+                (Wait::Confirmation, micros(150_000)),
+                (Wait::Database, micros(50_000)),
+                (Wait::Reply, micros(90_000)),
+                (Wait::Client, micros(100_000))
             ]
         );
         let timed_out = Slow { is_read: false, ..slow(1_000, 8_000, 0) };
-        assert_eq!(timeline.waits(&timed_out), [(Wait::Log, 7_000)]);
+        assert_eq!(timeline.waits(&timed_out), [(Wait::Log, micros(7_000))]);
     }
 
     #[test]
     fn a_majority_may_have_an_entry_before_the_leaders_disk() {
         let timeline = Timeline::default();
-        timeline.note(10, &[(Stage::Appended, 1)]);
-        timeline.note(30, &[(Stage::Committed, 1), (Stage::Applied, 1)]);
-        assert_eq!(timeline.waits(&slow(10, 31, 1)), [(Wait::Disk, 20), (Wait::Reply, 1)]);
+        timeline.note(at(10), &[(Stage::Appended, LogIndex(1))]);
+        timeline.note(at(30), &[(Stage::Committed, LogIndex(1)), (Stage::Applied, LogIndex(1))]);
+        assert_eq!(timeline.waits(&slow(10, 31, 1)), [(Wait::Disk, micros(20)), (Wait::Reply, micros(1))]);
     }
 
     #[test]
     fn recent_marks_are_exact_and_old_ones_are_gathered_in_milliseconds() {
         let mut marks = Marks::default();
         let batches = EXACT_STAGE_MARKS_MAX as u64 + 30;
-        (1..=batches).for_each(|index| marks.note(index, index * 100));
+        (1..=batches).for_each(|index| marks.mark(index, index * 100));
         assert_eq!((marks.recent.len(), marks.old.len()), (EXACT_STAGE_MARKS_MAX, 3));
-        assert_eq!((marks.passed_at(10), marks.passed_at(11)), (Some(100), Some(1_100)));
-        assert_eq!((marks.passed_at(31), marks.passed_at(batches)), (Some(3_100), Some(batches * 100)));
-        assert_eq!(marks.passed_at(batches + 1), None);
+        assert_eq!((marks.microseconds(10), marks.microseconds(11)), (Some(100), Some(1_100)));
+        assert_eq!((marks.microseconds(31), marks.microseconds(batches)), (Some(3_100), Some(batches * 100)));
+        assert_eq!(marks.microseconds(batches + 1), None);
     }
 
     #[test]
     fn marks_are_limited_and_forgotten_entries_have_no_time() {
         let mut marks = Marks::default();
         let marks_max = STAGE_MARKS_MAX + EXACT_STAGE_MARKS_MAX;
-        (1..=marks_max as u64 + 5).for_each(|index| marks.note(index, index * 2_000));
+        (1..=marks_max as u64 + 5).for_each(|index| marks.mark(index, index * 2_000));
         assert_eq!(marks.old.len() + marks.recent.len(), marks_max);
-        assert_eq!((marks.passed_at(5), marks.passed_at(6)), (None, Some(12_000)));
+        assert_eq!((marks.microseconds(5), marks.microseconds(6)), (None, Some(12_000)));
         // A new leader replaced entry 8 and later ones.
-        marks.note(7, 90_000_000);
-        marks.note(8, 90_000_001);
+        marks.mark(7, 90_000_000);
+        marks.mark(8, 90_000_001);
         assert_eq!(
-            (marks.passed_at(7), marks.passed_at(8), marks.passed_at(9)),
+            (marks.microseconds(7), marks.microseconds(8), marks.microseconds(9)),
             (Some(14_000), Some(90_000_001), None)
         );
     }

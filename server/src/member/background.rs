@@ -127,7 +127,7 @@ impl BackendThread {
         }
         let is_empty = commit.is_empty();
         let began = Instant::now();
-        let moment = self.core.microseconds_at(began);
+        let moment = self.core.exact_time(began);
         if !is_empty {
             self.core
                 .records
@@ -137,7 +137,7 @@ impl BackendThread {
         let committed = commit.commit(&*self.backend, &self.core.reader)?;
         if !is_empty {
             self.core.metrics.backend_commit_seconds.observe_duration(began.elapsed());
-            self.core.records.timeline.end_background(moment, self.core.now_microseconds());
+            self.core.records.timeline.end_background(moment, self.core.exact_time(Instant::now()));
             let sizes = self.backend.generation().sizes();
             self.core.backend.note_size(sizes);
             self.core.machine().writer().set_backend_size(sizes.in_use_bytes);

@@ -64,9 +64,9 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 let took = step_began.elapsed();
                 core.backend.note_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
                 core.metrics.compaction_pause_milliseconds.observe(took.as_secs_f64() * 1_000.0);
-                core.records
-                    .timeline
-                    .note_background(core.now_microseconds(), took, || "a compaction held the store".to_owned());
+                core.records.timeline.note_background(core.exact_time(Instant::now()), took, || {
+                    "a compaction held the store".to_owned()
+                });
             }
             match step {
                 Ok(CompactionStep::Finished) => break,

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, ResponseHeader};
 use kvorum_api::{EtcdError, LogIndex, MemberId, Term};
-use kvorum_base::clock::MemberTime;
+use kvorum_base::clock::{ExactTime, MemberTime};
 use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::Wal;
 use kvorum_node::RequestIds;
@@ -75,7 +75,7 @@ pub enum Waiter {
         slot: usize,
     },
     /// Any other task that waits for a proposal. It also receives the index of the entry; 0 if there is none.
-    Channel(oneshot::Sender<(Outcome, LogIndex)>),
+    Channel(oneshot::Sender<(Outcome, Option<LogIndex>)>),
     /// A linearizable read.
     Read(oneshot::Sender<Result<(), EtcdError>>),
     /// Linearizable reads of a connection thread.
@@ -295,23 +295,17 @@ impl Core {
     }
 
     pub fn now(&self) -> MemberTime {
-        MemberTime::from_millis(self.now_microseconds() / 1_000)
+        self.exact_time(Instant::now()).rounded_down()
     }
 
-    /// Microseconds since the member started: the clock of the [`Timeline`].
-    pub fn now_microseconds(&self) -> u64 {
-        self.microseconds_at(Instant::now())
-    }
-
-    /// This moment on the same clock.
-    pub fn microseconds_at(&self, moment: Instant) -> u64 {
-        let since_start = moment.saturating_duration_since(self.clock.started);
-        u64::try_from(since_start.as_micros()).expect("an uptime fits into 64 bits")
+    /// This moment on the clock of [`Self::now`], as the [`Timeline`] needs it.
+    pub fn exact_time(&self, moment: Instant) -> ExactTime {
+        ExactTime::since_start(moment.saturating_duration_since(self.clock.started))
     }
 
     /// The first millisecond on the clock of [`Self::now`] that is not before this moment.
     pub fn deadline_at(&self, moment: Instant) -> MemberTime {
-        MemberTime::from_millis(self.microseconds_at(moment).div_ceil(1_000))
+        self.exact_time(moment).rounded_up()
     }
 
     pub fn header(&self, revision: i64) -> Header {

@@ -85,12 +85,15 @@ async fn ask_all<V: View>(view: &V, revision: i64, silent: &BTreeSet<MemberId>) 
     .await
 }
 
+/// Whom etcd's alarm names if no data has a majority.
+const NO_MAJORITY: MemberId = MemberId(0);
+
 /// Describes a member for log lines.
 fn describe<V: View>(view: &V, member_id: MemberId) -> String {
     match view.peers().iter().find(|peer| peer.id == member_id) {
         Some(peer) => peer.to_string(),
         None if member_id == view.member_id() => "this member".to_owned(),
-        None if member_id == MemberId(0) => "all members: no data has a majority".to_owned(),
+        None if member_id == NO_MAJORITY => "all members: no data has a majority".to_owned(),
         None => to_hex(member_id),
     }
 }
@@ -353,7 +356,7 @@ fn compare<V: View>(view: &V, own: &FinishedHash, answers: &[Answer]) -> Compare
     let members = answers.len() + 1;
     let quorum = members / 2 + 1;
     let Some(right) = holders.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash) else {
-        return Compared::Differing(BTreeSet::from([MemberId(0)]));
+        return Compared::Differing(BTreeSet::from([NO_MAJORITY]));
     };
     holders.remove(&right);
     Compared::Differing(holders.into_values().flatten().collect())

@@ -14,7 +14,7 @@ pub struct Reply {
     pub slot: usize,
     pub outcome: Outcome,
     /// The log entry that was applied for it; 0 if there is none.
-    pub entry_index: LogIndex,
+    pub entry_index: Option<LogIndex>,
 }
 
 /// What other threads deliver to a connection thread.

@@ -9,7 +9,8 @@ use tokio::sync::oneshot::error::RecvError;
 
 #[derive(Clone, Copy, Default)]
 pub struct TaskWaits {
-    /// The index of the last log entry that the task proposed; 0 until that entry is applied.
+    pub has_proposed: bool,
+    /// The last log entry that the task proposed, once it is applied.
     pub entry: Option<LogIndex>,
     /// Until the leader was confirmed, for linearizable reads.
     pub confirmation: Duration,
@@ -29,16 +30,16 @@ pub async fn observe<T>(work: impl Future<Output = T>) -> (T, TaskWaits) {
 }
 
 /// Waits for the outcome of an entry that the current task proposed, which comes with the entry's index.
-pub async fn outcome<T>(receiver: Receiver<(T, LogIndex)>) -> Result<T, RecvError> {
-    note(|waits| TaskWaits { entry: Some(LogIndex(0)), ..waits });
-    let (outcome, index) = receiver.await?;
-    note(|waits| TaskWaits { entry: Some(index), ..waits });
+pub async fn outcome<T>(receiver: Receiver<(T, Option<LogIndex>)>) -> Result<T, RecvError> {
+    note(|waits| TaskWaits { has_proposed: true, entry: None, ..waits });
+    let (outcome, entry) = receiver.await?;
+    note(|waits| TaskWaits { entry, ..waits });
     Ok(outcome)
 }
 
 /// Whether the current task has proposed an entry.
 pub fn has_proposed() -> bool {
-    WAITS.try_with(|waits| waits.get().entry.is_some()).unwrap_or(false)
+    WAITS.try_with(|waits| waits.get().has_proposed).unwrap_or(false)
 }
 
 /// Counts the time until it is dropped as a wait for the leader's confirmation, even if the call gives up.

@@ -184,7 +184,7 @@ impl Kv {
     }
 
     /// Answers a write with what became of its proposal.
-    pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: LogIndex) {
+    pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: Option<LogIndex>) {
         let PendingWrite { mut respond, deadline, method, is_physical } = write;
         respond.note(|record| record.entry_index = entry_index);
         let applied = match outcome {

@@ -8,7 +8,7 @@ use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{SlowRequest, Stage};
 use kvorum_api::status::Status;
 use kvorum_base::calendar::utc_text;
-use kvorum_base::clock::MemberTime;
+use kvorum_base::clock::microseconds;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
@@ -37,8 +37,8 @@ pub struct EndedCall<'a> {
     took: Duration,
     /// The size of the response, or the error.
     result: Result<usize, &'a Status>,
-    /// What the call waited for, longest first, in microseconds.
-    waits: OnceCell<Vec<(Wait, u64)>>,
+    /// What the call waited for, longest first.
+    waits: OnceCell<Vec<(Wait, Duration)>>,
     reason: OnceCell<SlowReason>,
 }
 
@@ -161,7 +161,7 @@ impl<'a> EndedCall<'a> {
             error: self.result.err().map(|status| (status.code, shortened(status.message.to_string()))),
             ended: SystemTime::now(),
             took: self.took,
-            stages: waits.into_iter().map(|(wait, time)| (wait.stage(), Duration::from_micros(time))).collect(),
+            stages: waits.into_iter().map(|(wait, time)| (wait.stage(), time)).collect(),
             request: Bytes::copy_from_slice(self.record.request_start(shown_bytes)),
             request_bytes: self.record.request_bytes,
             user: self.record.user.clone(),
@@ -171,7 +171,7 @@ impl<'a> EndedCall<'a> {
     }
 
     fn remember(&self, load: &Load) {
-        let now = MemberTime::from_millis((self.core.microseconds_at(self.record.began) + load.microseconds) / 1_000);
+        let now = self.core.exact_time(self.record.began + self.took).rounded_down();
         let slowest = &self.core.records.activity.slowest;
         if !slowest.lock().would_keep(now, self.method, load.microseconds) {
             return;
@@ -198,29 +198,30 @@ impl<'a> EndedCall<'a> {
     fn times(&self) -> Slow {
         let record = self.record;
         let waited = &self.record.waited;
-        let began = self.core.microseconds_at(record.began);
-        let took = microseconds(self.took);
+        let began = self.core.exact_time(record.began);
+        // In whole microseconds, as the others.
+        let took = (began + self.took) - began;
         let is_login = self.method == GrpcMethod::Authenticate;
         Slow {
             began,
             ended: began + took,
-            entry_index: record.entry_index.0,
+            entry_index: record.entry_index,
             is_read: !record.is_in_log && record.measured_as.is_none_or(RequestType::is_read),
-            login: if is_login { took } else { waited.login.into() },
-            confirmation: waited.confirmation.into(),
-            database: waited.database.into(),
-            client: waited.client.into(),
+            login: if is_login { took } else { Duration::from_micros(waited.login.into()) },
+            confirmation: Duration::from_micros(waited.confirmation.into()),
+            database: Duration::from_micros(waited.database.into()),
+            client: Duration::from_micros(waited.client.into()),
             leads: self.core.leader() == Some(self.core.config.member_id),
         }
     }
 
-    fn waits(&self) -> &[(Wait, u64)] {
+    fn waits(&self) -> &[(Wait, Duration)] {
         self.waits.get_or_init(|| self.core.records.timeline.waits(&self.times()))
     }
 
     fn stages(&self) -> StageTimes {
         let mut stages = StageTimes::default();
-        self.waits().iter().for_each(|(wait, microseconds)| stages.add(wait.stage(), *microseconds));
+        self.waits().iter().for_each(|(wait, took)| stages.add(wait.stage(), microseconds(*took)));
         stages
     }
 
@@ -248,8 +249,4 @@ impl<'a> EndedCall<'a> {
 fn waits_for_others(method: GrpcMethod) -> bool {
     use GrpcMethod as M;
     matches!(method, M::Lock | M::Campaign | M::Activity | M::SlowRequests | M::Diagnose | M::Examine | M::Report)
-}
-
-fn microseconds(duration: Duration) -> u64 {
-    duration.as_secs() * 1_000_000 + u64::from(duration.subsec_micros())
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kvorum_api::kvorumpb::{FutureWatcher, LaggingWatcher, WatchingClient};
-use kvorum_api::{EtcdError, GrpcMethod, LogIndex};
+use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
 use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures};
 use kvorum_telemetry::audit::{Audit, Requester};
@@ -224,7 +224,7 @@ fn note_denial(audit: &Audit, method: GrpcMethod, respond: &Responder, status: &
         [EtcdError::PermissionDenied, EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthFailed];
     let Some(error) = denials.into_iter().find(|error| error.text() == status.message) else { return };
     // An entry of the log has its own line.
-    let Some(record) = respond.record().filter(|record| record.entry_index == LogIndex(0)) else { return };
+    let Some(record) = respond.record().filter(|record| record.entry_index.is_none()) else { return };
     let name = if method == GrpcMethod::Authenticate { record.login_name() } else { None };
     let requester = Requester { client: record.remote(), user: record.user.clone().or(name.map(Arc::from)) };
     audit.note_denial(method.path(), &record.content(method), &requester, error);

@@ -24,8 +24,8 @@ pub struct CallRecord {
     pub began: Instant,
     /// How the duration is counted, once the request is known to be valid.
     pub measured_as: Option<RequestType>,
-    /// The log entry that was applied for the request; 0 if there is none.
-    pub entry_index: LogIndex,
+    /// The log entry that was applied for the request.
+    pub entry_index: Option<LogIndex>,
     /// A task proposed an entry for the request, even if it was not applied in time.
     pub is_in_log: bool,
     pub waited: KnownWaits,
@@ -75,7 +75,7 @@ impl CallRecord {
         Self {
             began: Instant::now(),
             measured_as: None,
-            entry_index: LogIndex(0),
+            entry_index: None,
             is_in_log: false,
             waited: KnownWaits::default(),
             user: None,
@@ -112,8 +112,8 @@ impl CallRecord {
     /// Notes what the task that answered the call waited for.
     pub fn note_task(&mut self, waits: TaskWaits) {
         add_wait(&mut self.waited.confirmation, waits.confirmation);
-        if let Some(index) = waits.entry {
-            self.entry_index = index;
+        if waits.has_proposed {
+            self.entry_index = waits.entry;
             self.is_in_log = true;
         }
     }

@@ -1,7 +1,7 @@
 //! Passes the results of raft and the machine on: to waiters, peers, metrics and the log. It never waits for any of them.
 
 use kvorum_api::etcdserverpb::AlarmType;
-use kvorum_api::{EtcdError, LogIndex, MemberId};
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::{NEVER_OMITTED, RepeatLimit};
 use kvorum_node::InvalidMessage;
@@ -27,7 +27,7 @@ impl Core {
         }
         let mut mail: Vec<Mail> = Vec::new();
         let refused = self.take_failed_proposals(&mut raft).into_iter();
-        let refused = refused.map(|(waiter, error)| Answer { waiter, outcome: Err(error), entry_index: LogIndex(0) });
+        let refused = refused.map(|(waiter, error)| Answer { waiter, outcome: Err(error), entry_index: None });
         for Answer { waiter, outcome, entry_index } in machine.replies.into_iter().chain(refused) {
             match waiter {
                 Waiter::Slot { worker, slot } => {

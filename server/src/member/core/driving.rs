@@ -101,8 +101,8 @@ impl Core {
         if self.lifecycle.failure().is_some() {
             return Ok(false);
         }
-        let moment = self.now_microseconds();
-        let now = MemberTime::from_millis(moment / 1_000);
+        let moment = self.exact_time(Instant::now());
+        let now = moment.rounded_down();
         raft.note_database_backlog(self.backend.backlog_bytes());
         raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
         let consensus = raft.consensus();
@@ -110,9 +110,9 @@ impl Core {
         self.records.timeline.note(
             moment,
             &[
-                (Stage::Appended, consensus.last_index().0),
-                (Stage::Synced, consensus.persisted_index().0),
-                (Stage::Committed, consensus.commit_index().0),
+                (Stage::Appended, consensus.last_index()),
+                (Stage::Synced, consensus.persisted_index()),
+                (Stage::Committed, consensus.commit_index()),
             ],
         );
         let wanted_entries = consensus.wanted_entries();
@@ -189,8 +189,8 @@ impl Core {
         if let Some(archive) = &self.archive {
             archive.note(machine.writer().take_changes(), &fingerprints);
         }
-        let moment = self.now_microseconds();
-        self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index().0)]);
+        let moment = self.exact_time(Instant::now());
+        self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
         self.authenticator.note_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
             // Before anybody gets a reply: a learner that has published itself begins to serve clients.
