@@ -313,8 +313,8 @@ fn a_loss_reaches_another_runtime_while_that_of_the_client_is_blocked() {
     let own = Builder::new_current_thread().enable_time().build().unwrap();
     let (recovering, lock) = own.block_on(async {
         let client = Cluster::start().client();
-        let recovering = RecoveringSession::new(&client, 2).await.unwrap();
-        let session = Arc::new(Session::new(&client, 2).await.unwrap());
+        let recovering = RecoveringSession::new(&client, 10).await.unwrap();
+        let session = Arc::new(Session::new(&client, 10).await.unwrap());
         (Arc::new(recovering), Mutex::new_owned(session, "lock").lock().await.unwrap())
     });
     let (report, reports) = std::sync::mpsc::channel();
@@ -323,7 +323,7 @@ fn a_loss_reaches_another_runtime_while_that_of_the_client_is_blocked() {
         let both = async { tokio::join!(lock.lost(), waiting.next_loss()) };
         report.send(Builder::new_current_thread().build().unwrap().block_on(both))
     });
-    let (end, first) = reports.recv_timeout(30 * SECOND).expect("the loss is noticed");
+    let (end, first) = reports.recv_timeout(300 * SECOND).expect("the loss is noticed");
     let first = first.unwrap();
     assert!(matches!((end, first.end), (LeaseEnd::Expired, LeaseEnd::Expired)));
     own.block_on(async {

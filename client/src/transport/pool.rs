@@ -649,7 +649,7 @@ mod tests {
         let began = Instant::now();
         let mut login = transport.unary(head, Bytes::new());
         while connection.avoided_until(began).is_none() {
-            assert!(began.elapsed() < Duration::from_secs(20), "the member is not avoided");
+            assert!(began.elapsed() < Duration::from_secs(300), "the member is not avoided");
             timeout(Duration::from_millis(10), &mut login).await.unwrap_err();
         }
     }

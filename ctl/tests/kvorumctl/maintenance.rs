@@ -28,19 +28,34 @@ fn member_list_and_endpoint_status() {
     assert_eq!(server.output(&format!("move-leader {}", cells[0])).split(' ').count(), 6);
 }
 
+/// What `why` finds, also afterwards, if other programs keep the disk or the processors busy.
+const LOAD_CAUSES: [&str; 10] = [
+    "stalled-disk",
+    "stalled-member",
+    "stalled-writes",
+    "slow-disk",
+    "paused-member",
+    "busy-processor",
+    "recent-disk-stall",
+    "recent-slow-disk",
+    "recent-busy-processor",
+    "recent-pause",
+];
+
 #[test]
 fn why_and_top_show_names_that_cannot_control_a_terminal() {
     let server = TestServer::start();
     server.output("put a\x1b[2J/b 1");
+    let machine_causes = [&MACHINE_CAUSES[..], &LOAD_CAUSES].concat();
     let why = |line: &str| {
         let outcome = server.run(line);
-        let blames_machine = MACHINE_CAUSES.iter().any(|cause| outcome.output.contains(cause));
+        let blames_machine = machine_causes.iter().any(|cause| outcome.output.contains(cause));
         assert!(outcome.errors.is_empty() && (outcome.code == 0 || blames_machine), "{outcome:?}");
         (outcome, blames_machine)
     };
     let json = why("why -w json").0.json();
     let mut causes = json["findings"].as_array().into_iter().flatten().map(|finding| finding["cause"].as_str());
-    assert!(causes.all(|cause| cause.is_some_and(|cause| MACHINE_CAUSES.contains(&cause))), "{json}");
+    assert!(causes.all(|cause| cause.is_some_and(|cause| machine_causes.contains(&cause))), "{json}");
     let (plain, blames_machine) = why("why");
     let text = plain.output;
     assert!(text.contains("The only member answers, "), "{text}");

@@ -186,8 +186,12 @@ fn the_authority_changes_while_members_run() {
         }
     }
     let outdated = "--certs-dir user-ann --cacert certs/ca.crt get a --command-timeout 2s --dial-timeout 2s";
-    ctl(&folder, &urls[0], outdated).check(1, &[]);
-    kvorum_testkit::wait::run(m1.until_logged("certificate signed by unknown authority"));
+    // On a busy machine, the command may give up before its handshake.
+    let refusal = async || {
+        ctl(&folder, &urls[0], outdated).check(1, &[]);
+        if m1.log().contains("certificate signed by unknown authority") { Ok(()) } else { Err("no such line") }
+    };
+    kvorum_testkit::wait::run(kvorum_testkit::wait::until("the member logs the refusal", refusal));
 }
 
 #[test]

@@ -51,10 +51,7 @@ fn a_stop_does_not_wait_for_a_paused_compaction() {
             member.stop();
             stopped.send(()).expect("the test is waiting");
         });
-        tokio::time::timeout(Duration::from_secs(20), is_stopped)
-            .await
-            .expect("the member stops in time")
-            .expect("the member stops without a panic");
+        kvorum_testkit::wait::in_time("the member stops", is_stopped).await.expect("the member stops without a panic");
     });
 }
 
